@@ -176,27 +176,40 @@ e2e(
   },
 );
 
-e2e('Prometheus alerts fire when network policies are unenforced or stale', TOOLS, async (lab) => {
-  const cluster = new PolicyRouters(lab, 1);
-  // This is the router's own port, not the separate port for policy metrics.
-  const target = '127.0.0.1:6782';
-  cluster.setApi(false);
-  await cluster.startRouter(0);
-  const { firing, fires, ends } = await watch(lab, cluster.host(0).netns, [target]);
-  await triggerAlerts({
-    WeavePoliciesNotEnforced: async () => {
-      await fires('WeavePoliciesNotEnforced', target);
-      cluster.setApi(true);
-      await cluster.settled();
-      await ends('.+', target);
-    },
-    WeavePoliciesOutdated: async () => {
-      cluster.setApi(false);
-      await fires('WeavePoliciesOutdated', target);
-      assert.equal(await firing('WeavePoliciesNotEnforced', target), '');
-    },
-  });
-});
+e2e(
+  'Prometheus alerts fire for unenforced or stale policies and for a stopped router',
+  TOOLS,
+  async (lab) => {
+    const cluster = new PolicyRouters(lab, 1);
+    // This is the router's own port, not the separate port for policy metrics.
+    const target = '127.0.0.1:6782';
+    const unrelatedTarget = '127.0.0.1:1';
+    cluster.setApi(false);
+    await cluster.startRouter(0);
+    const { firing, fires, ends } = await watch(lab, cluster.host(0).netns, [
+      target,
+      unrelatedTarget,
+    ]);
+    await triggerAlerts({
+      WeavePoliciesNotEnforced: async () => {
+        await fires('WeavePoliciesNotEnforced', target);
+        cluster.setApi(true);
+        await cluster.settled();
+        await ends('.+', target);
+      },
+      WeavePoliciesOutdated: async () => {
+        cluster.setApi(false);
+        await fires('WeavePoliciesOutdated', target);
+        assert.equal(await firing('WeavePoliciesNotEnforced', target), '');
+      },
+      WeaveRouterDown: async () => {
+        await cluster.host(0).stopRouter('SIGKILL');
+        await fires('WeaveRouterDown', target);
+        assert.equal(await firing('.+', unrelatedTarget), '');
+      },
+    });
+  },
+);
 
 test('every alert in alerts.yaml is triggered by a test', (t) => {
   if (firedAlerts.length === 0) return t.skip('no alert was tried');

@@ -3,6 +3,15 @@
 groups:
   - name: weave-net
     rules:
+      # Job names depend on how Prometheus discovers targets, so a target counts as a router if it
+      # has exported weave_build_info within the last day.
+      - alert: WeaveRouterDown
+        expr: up == 0 and on (job, instance) max_over_time(weave_build_info[1d])
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus cannot scrape the router on {{ $labels.instance }}."
+          description: "Run 'weave status' to check whether the router is running. If it is not, its log shows why it stopped."
       - alert: WeaveCutOff
         expr: sum by (instance) (weave_unreachable_hosts) > 0 unless sum by (instance) (weave_hosts{state=~"connected|unencrypted|relayed|slow|lossy"}) > 0
         for: 2m
