@@ -2,7 +2,7 @@
  * Compiles ClusterNetworkPolicy objects into chains, and determines which of them apply to the
  * local pods of a namespace.
  */
-import { type Ip, ipFamily } from '../../core/ip.js';
+import { type Cidr, getCidrBounds, type Ip, ipFamily, ipFromBytes } from '../../core/ip.js';
 import {
   type ClusterPolicy,
   type ClusterPolicyRule,
@@ -21,6 +21,7 @@ import {
   type Chain,
   type Direction,
   LINK_SCOPE_RANGES,
+  type NamedSet,
   type OrderedRule,
   type Rule,
 } from './ruleset.js';
@@ -101,6 +102,22 @@ function compileClusterPolicy(policy: ClusterPolicy, direction: Direction): Comp
 const deniesBySelector = ({ action, peers }: ClusterPolicyRule): boolean =>
   action === 'Deny' && peers?.some(({ kind }) => kind !== 'block') === true;
 
+/** The name of the set that `buildBroadcastSet` fills. */
+export const BROADCAST_SET = 'broadcast4';
+
+/**
+ * Returns the broadcast addresses of the pods' IPv4 subnet. A pod accepts packets for them even in
+ * a unicast frame. Linux before 5.14 also treats the subnet's first address as a broadcast address.
+ */
+export function buildBroadcastSet(subnet: Cidr | undefined): NamedSet {
+  const addresses = (subnet === undefined ? [] : getCidrBounds(subnet)).map((bound) => {
+    const bytes = Buffer.alloc(4);
+    bytes.writeUInt32BE(Number(bound));
+    return ipFromBytes(bytes);
+  });
+  return { family: 4, type: 'address', elements: new Set(addresses) };
+}
+
 /**
  * Matches for the addresses that reach a pod or node without identifying it. A rule that denies
  * selected pods or nodes also denies these addresses, because they could be used to bypass it.
@@ -111,4 +128,5 @@ const LINK_SCOPE_MATCHES: readonly Rule[] = [
     peer: { kind: 'block', cidr, except: [], exceptNodes: null } as const,
   })),
   { family: null, peer: { kind: 'broadcast' } as const },
+  { family: 4, peer: { kind: 'set', set: BROADCAST_SET } } as const,
 ].map((match) => ({ ...match, protocol: null, ports: null, endpoints: null }));

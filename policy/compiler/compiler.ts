@@ -2,15 +2,20 @@
  * Compiles the cluster state into the ruleset for one node. Pods appear only as set and map
  * elements, so the number of rules depends only on the policies. Identical peer selectors share one
  * set. Pod selectors match only the addresses of known pods. Any other address can be matched only
- * by an ipBlock.
+ * by a CIDR or a node selector.
  *
  * The compiler caches its results for each namespace and each policy. Unchanged parts of the output
  * keep their object identity, which lets render.ts skip them.
  * Source: networking.k8s.io/v1; docs/reference/network-policy.md 8.
  */
-import { FAMILIES, type Family, type Ip, ipFamily } from '../../core/ip.js';
+import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../core/ip.js';
 import type { ClusterState, NamespacePodsAndPolicies } from './cluster.js';
-import { type PolicySelection, selectClusterPolicies } from './cluster-policy-rules.js';
+import {
+  BROADCAST_SET,
+  buildBroadcastSet,
+  type PolicySelection,
+  selectClusterPolicies,
+} from './cluster-policy-rules.js';
 import {
   isolationAddresses,
   isSubjectToPolicies,
@@ -41,6 +46,8 @@ import {
 
 export interface CompileOptions {
   readonly allowMulticast: boolean;
+  /** The pods' IPv4 subnet, if it is known. */
+  readonly podSubnet?: Cidr | undefined;
 }
 
 /** Compiles the ruleset for the named node, without caching. */
@@ -109,11 +116,13 @@ const DENY_ALL: { readonly [D in Direction]: Chain } = {
   ingress: { kind: 'policy', direction: 'ingress', policy: '(unknown pod)', rules: [] },
   egress: { kind: 'policy', direction: 'egress', policy: '(unknown pod)', rules: [] },
 };
+const denyAllChainName = (direction: Direction): string => `${direction}-unknown`;
 
 export class PolicyCompiler {
   readonly #cluster: ClusterState;
   readonly #node: string;
   readonly #options: CompileOptions;
+  readonly #broadcastSet: NamedSet;
   readonly #parts = new WeakMap<Policy, { readonly [D in Direction]: CompiledPolicy | null }>();
   /**
    * The cached compilation results for each namespace, keyed by namespace name. Like the other
@@ -149,6 +158,7 @@ export class PolicyCompiler {
     this.#cluster = cluster;
     this.#node = node;
     this.#options = options;
+    this.#broadcastSet = buildBroadcastSet(options.podSubnet);
   }
 
   /** Compiles the ruleset for the current cluster state. */
@@ -164,13 +174,16 @@ export class PolicyCompiler {
     ];
     const ingress = this.#group('ingress', ingressPolicies, chains, groups);
     const egress = this.#group('egress', egressPolicies, chains, groups);
-    const toNode = this.#group('egress', policiesTowardsNode(egress, groups), chains, groups);
+    const hasClusterPolicies = this.#cluster.clusterPolicies.size > 0;
+    const toNodePolicies = hasClusterPolicies ? policiesTowardsNode(egress, groups) : new Map();
+    const toNode = this.#group('egress', toNodePolicies, chains, groups);
     for (const [name, chain] of groups) chains.set(name, chain);
     this.#groups = groups;
     this.#groupsByKey = this.#newGroups;
     this.#newGroups = new Map();
     const { allowMulticast } = this.#options;
     const sets = this.#fill(sources);
+    if (hasClusterPolicies) sets.set(BROADCAST_SET, this.#broadcastSet);
     const subjects = { ingress, egress, chains };
     const interfaces = this.#interfaces();
     const ports =
@@ -235,7 +248,7 @@ export class PolicyCompiler {
       });
     }
     for (const address of unknown) {
-      const name = `${direction}-unknown`;
+      const name = denyAllChainName(direction);
       chains.set(name, DENY_ALL[direction]);
       policiesOf.set(address, policiesOf.get(address) ?? name);
     }
@@ -544,13 +557,17 @@ const addressesOfPort = ({ addresses, linkLocal }: PodPort): readonly Ip[] => [
 /**
  * Returns the policy chains for connections from each pod to its own node. The NetworkPolicy tier
  * always allows these connections, so only the cluster policies of the pod's egress group remain.
+ * A pod whose policies are unknown stays blocked, because a cluster policy might deny it access.
  */
 function policiesTowardsNode(
   egress: ReadonlyMap<Ip, string>,
   groups: ReadonlyMap<string, GroupChain>,
 ): Map<Ip, string> {
   const namesOf = new Map(
-    [...groups].map(([name, { admin, baseline }]) => [name, [...admin, ...baseline].join(' ')]),
+    [...groups].map(([name, { admin, policies, baseline }]) => {
+      const denyAll = policies.filter((policy) => policy === denyAllChainName('egress'));
+      return [name, [...admin, ...denyAll, ...baseline].join(' ')];
+    }),
   );
   const policiesOf = new Map<Ip, string>();
   for (const [address, group] of egress) {

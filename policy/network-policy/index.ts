@@ -5,6 +5,7 @@
 import type { RouterFeature } from '../../api/feature.js';
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
+import type { Cidr } from '../../core/ip.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { DELETE_POLICY_TABLES_SCRIPT } from '../compiler/render.js';
 import type { PolicyClusterWatch, PolicyHostServices, PolicyService } from './policy-service.js';
@@ -20,6 +21,7 @@ export interface NetworkPolicyFeatureConfig {
   readonly allowMulticast: boolean;
   readonly bridge: string;
   readonly nickname: string;
+  readonly ipam: { readonly defaultSubnet: Cidr } | null;
   readonly kubernetes: { readonly isSecond: boolean } | null;
 }
 
@@ -54,7 +56,7 @@ export interface NetworkPolicyFeature
  * null.
  */
 export async function createNetworkPolicyFeature(
-  { expectNpc, bridge, nickname, allowMulticast, kubernetes }: NetworkPolicyFeatureConfig,
+  { expectNpc, bridge, nickname, allowMulticast, ipam, kubernetes }: NetworkPolicyFeatureConfig,
   { env, version, processEnv, host, hostDeps, findEndpoint }: NetworkPolicyFeatureDeps,
 ): Promise<NetworkPolicyFeature | null> {
   if (!expectNpc) {
@@ -65,8 +67,10 @@ export async function createNetworkPolicyFeature(
   const { createPolicyMetrics } = await import('./metrics.js');
   const nodeName = processEnv['HOSTNAME'] || nickname;
   const isSecond = kubernetes?.isSecond ?? false;
+  const { ipv6Mapping } = hostDeps;
+  const podSubnet = ipam?.defaultSubnet;
   const service = new PolicyService(
-    { version, nodeName, bridge, allowMulticast, isSecond, ipv6Mapping: hostDeps.ipv6Mapping },
+    { version, nodeName, bridge, allowMulticast, isSecond, ipv6Mapping, podSubnet },
     { env },
   );
   return {

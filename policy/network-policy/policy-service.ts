@@ -14,7 +14,7 @@ import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
 import type { PolicyExplanationReply } from '../../api/policies.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
-import { type Ip, ipFromBytes } from '../../core/ip.js';
+import { type Cidr, type Ip, ipFromBytes } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
 import { deriveLinkLocalAddress, type PodBridgePort } from '../../host/firewall/port-elements.js';
@@ -67,6 +67,8 @@ export interface PolicyOptions {
   readonly nodeName: string;
   readonly bridge: string;
   readonly allowMulticast: boolean;
+  /** The pods' IPv4 subnet, if the router allocates their addresses. */
+  readonly podSubnet?: Cidr | undefined;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   /**
    * Whether Weave Net runs as a secondary pod network. If so, it enforces MultiNetworkPolicy
@@ -159,9 +161,9 @@ export class PolicyService {
    * Starts enforcement. Call this after the host's network is set up, and before pods can be added.
    */
   async start(host: PolicyHostServices, source: PolicyClusterWatch): Promise<void> {
-    const { nodeName, bridge, allowMulticast } = this.#options;
+    const { nodeName, bridge, allowMulticast, podSubnet } = this.#options;
     const { log } = this.#env;
-    const compiler = new PolicyCompiler(this.#cluster, nodeName, { allowMulticast });
+    const compiler = new PolicyCompiler(this.#cluster, nodeName, { allowMulticast, podSubnet });
     this.#host = host;
     this.#source = source;
     await this.#checkIpvs();
@@ -276,7 +278,10 @@ export class PolicyService {
       isIgnored ? message : [],
     );
     if (!this.#isSynced) gaps.unshift('this node has not read all policies from the API server');
-    return qualifyVerdict(explainConnectionBetweenEndpoints(this.#cluster, from, to, port), gaps);
+    return qualifyVerdict(
+      explainConnectionBetweenEndpoints(this.#cluster, from, to, port, this.#options.podSubnet),
+      gaps,
+    );
   }
 
   #policyWarnings(): PolicyWarning[] {

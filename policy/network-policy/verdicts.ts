@@ -4,9 +4,9 @@
  */
 import { invalidPortError, type PolicyExplanationReply, parsePort } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
-import { type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
+import { type Cidr, type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
 import type { ClusterState } from '../compiler/cluster.js';
-import { clusterPolicyId } from '../compiler/cluster-policy-rules.js';
+import { buildBroadcastSet, clusterPolicyId } from '../compiler/cluster-policy-rules.js';
 import { explainConnection, type PolicyExplanation } from '../compiler/explain.js';
 import {
   isSubjectToPolicies,
@@ -34,16 +34,38 @@ export function explainConnectionBetweenEndpoints(
   from: string,
   to: string,
   port: string,
+  podSubnet?: Cidr,
 ): PolicyExplanation {
   const [sources, targets] = [endpoint(cluster, from), endpoint(cluster, to)];
-  const pair = sources.addresses.flatMap((source) =>
+  const [pair, ...otherPairs] = sources.addresses.flatMap((source) =>
     targets.addresses
       .filter((target) => ipFamily(target) === ipFamily(source))
       .map((target) => ({ source, target })),
-  )[0];
+  );
   if (pair === undefined) {
     throw new RequestError('family-differs', `${from} and ${to} have no IP family in common`);
   }
+  if (buildBroadcastSet(podSubnet).elements.has(pair.target)) {
+    return { allowed: null, lines: ['unknown: broadcast addresses are not evaluated'] };
+  }
+  const explanation = explainAddressPair(cluster, sources, targets, pair, port);
+  // A CIDR matches only one IP family, so dual-stack pods can get a different verdict for each.
+  const notes = otherPairs.flatMap((other) => {
+    const { allowed } = explainAddressPair(cluster, sources, targets, other, port);
+    if (allowed === null || allowed === explanation.allowed) return [];
+    const verdict = allowed ? 'allowed' : 'denied';
+    return `warning: the connection from ${other.source} to ${other.target} is ${verdict}`;
+  });
+  return { ...explanation, lines: [...explanation.lines, ...notes] };
+}
+
+function explainAddressPair(
+  cluster: ClusterState,
+  sources: Endpoint,
+  targets: Endpoint,
+  pair: { readonly source: Ip; readonly target: Ip },
+  port: string,
+): PolicyExplanation {
   const notes = [sources, targets].flatMap(({ pod }) =>
     pod?.hostNetwork
       ? [`${namespacedName(pod)} is on the host network, so policies do not apply to it`]

@@ -146,6 +146,11 @@ const BYPASS_ATTEMPTS: readonly BypassAttempt[] = [
     isAllowed: group === '' ? false : ('on its node' as const),
   })),
   {
+    title: "the subnet's broadcast address in a unicast frame",
+    frame: (from, to, mark) => datagram(from, to, mark, { to: '10.36.255.255' }),
+    isAllowed: true,
+  },
+  {
     title: 'IPv4 to a broadcast MAC',
     frame: (from, to, mark) => datagram(from, to, mark, { toMac: BROADCAST }),
     isAllowed: true,

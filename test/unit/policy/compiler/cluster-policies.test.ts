@@ -4,9 +4,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIp } from '../../../../core/ip.js';
+import { parseCidr, parseIp } from '../../../../core/ip.js';
 import type { ClusterState } from '../../../../policy/compiler/cluster.js';
 import { compileNodeRuleset, PolicyCompiler } from '../../../../policy/compiler/compiler.js';
+import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
 import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
 import { renderRuleset, renderRulesetChange } from '../../../../policy/compiler/render.js';
 import {
@@ -138,6 +139,44 @@ test('a pod is isolated while its namespace is unknown and cluster policies exis
   assert.equal(explain(cluster).allowed, false);
   cluster.set('namespaces', namespace);
   assert.equal(explain(cluster).allowed, true);
+});
+
+test('a pod whose namespace is unknown cannot reach its own node while cluster policies exist', () => {
+  const cluster = createCluster();
+  addPolicy(cluster, 'p', { egress: [{ action: 'Deny', to: [{ nodes: {} }] }] });
+  cluster.delete('namespaces', cluster.namespaces.get('/a') ?? assert.fail());
+  assert.equal(explain(cluster, NODE).allowed, false);
+});
+
+test("a rule that denies selected pods also denies the subnet's broadcast addresses", () => {
+  const cluster = createCluster();
+  addPolicy(cluster, 'p', { egress: [{ action: 'Deny', to: [ALL_PODS] }] });
+  const podSubnet = parseCidr('10.1.0.0/16');
+  const ruleset = compileNodeRuleset(cluster, 'n0', { ...OPTIONS, podSubnet });
+  const attempt = { from: parseIp(CLIENT), protocol: 'UDP', port: 53 } as const;
+  const allowed = ['10.1.0.0', '10.1.255.255', '10.2.255.255'].filter((to) =>
+    isConnectionAllowed(ruleset, 'egress', { ...attempt, to: parseIp(to) }),
+  );
+  assert.deepEqual(allowed, ['10.2.255.255']);
+  const verdict = explainConnectionBetweenEndpoints(cluster, CLIENT, '10.1.255.255', '', podSubnet);
+  assert.equal(verdict.allowed, null);
+});
+
+test('the explanation warns if dual-stack pods get a different verdict over IPv6', () => {
+  const cluster = createCluster();
+  for (const [key, ipv6] of Object.entries({ 'a/p0': 'fd00::1', 'b/p1': 'fd00::2' })) {
+    const pod = cluster.pods.get(key) ?? assert.fail();
+    cluster.set('pods', { ...pod, addresses: [...pod.addresses, parseIp(ipv6)] });
+  }
+  const lastLineWhenDenying = (...networks: string[]) => {
+    addPolicy(cluster, 'p', { egress: [{ action: 'Deny', to: [{ networks }] }] });
+    return explainConnectionBetweenEndpoints(cluster, 'a/p0', 'b/p1', '80').lines.at(-1);
+  };
+  assert.equal(
+    lastLineWhenDenying('0.0.0.0/0'),
+    'warning: the connection from fd00::1 to fd00::2 is allowed',
+  );
+  assert.equal(lastLineWhenDenying('0.0.0.0/0', '::/0'), 'denied');
 });
 
 test('the explanation names each evaluated policy, and the rule that decides', () => {
