@@ -121,6 +121,7 @@ function runBuilt(script, args) {
 const BENCHMARKS = {
   cni: ['bench/cni/attach.js', { '/usr/lib/cni/bridge': 'containernetworking-plugins' }],
   npc: ['bench/npc/enforcement.js', {}],
+  handover: ['bench/handover.js', {}],
   lanes: ['bench/lanes.js', {}],
   mesh: ['bench/mesh.js', {}],
   scale: ['bench/scale.js', {}],
