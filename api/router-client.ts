@@ -238,9 +238,13 @@ export class RouterClient {
     await this.#call({ method: 'POST', path: ApiPath.stop });
   }
 
-  /** Asks the router to exit so that a new router process can take its place. */
-  async handOver(): Promise<void> {
-    await this.#call({ method: 'POST', path: ApiPath.handOver });
+  /**
+   * Asks the router to exit so that a new router process can take its place.
+   * @param linger Whether the router should keep forwarding until that process is ready.
+   */
+  async handOver({ linger = false } = {}): Promise<void> {
+    const query: KeyValuePairs = linger ? [['linger', 'true']] : [];
+    await this.#call({ method: 'POST', path: ApiPath.handOver, query });
   }
 
   #get(path: string, unknownRouteMessage?: string): Promise<string> {

@@ -165,14 +165,15 @@ export class HostNetwork {
    * Creates the bridge, or adopts the existing bridge and its addresses. Call this before the data
    * plane opens the TAP device, because an open TAP device is taken as a sign that another router
    * is running.
+   * @param isTapHandedOver Whether an old router still has the TAP device open during a handover.
    * @returns Whether the previous router process left its firewall rules in place. If it did,
    *   forwarding can resume before `setUpRules` has finished.
    * @throws {WeaveError} `router-running`, `bridge-type-differs`, `bridge-name-taken`,
    *   `tool-missing` or `ip-failed`.
    */
-  setUpBridge(): Promise<boolean> {
+  setUpBridge({ isTapHandedOver = false } = {}): Promise<boolean> {
     return this.#queue.run(async () => {
-      this.#exposures.adopt(await this.#bridge.setUp(), this.routes.addressCheck());
+      this.#exposures.adopt(await this.#bridge.setUp(isTapHandedOver), this.routes.addressCheck());
       return this.portSecurity.hasTable();
     });
   }

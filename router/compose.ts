@@ -1,15 +1,13 @@
 /**
  * Creates and starts the router's features. This is the only file that imports all of them.
  *
- * During an upgrade, traffic pauses from the moment the old router hands over until the new one has
- * reconnected to its peers. The start order keeps that pause short:
+ * During an upgrade, the old router forwards for as long as possible, which keeps the pause short:
  *
  *   1. State       Read the stored state and inspect the host. The old router keeps running.
- *   2. Forwarding  Start the data plane threads, take over from the old router (the pause begins),
- *                  and attach to the bridge. Bridge ports protected by `weave allow` rules are
- *                  blocked before any frame is forwarded.
- *   3. Mesh        Create everything that exchanges state with peers, so that no message is missed,
- *                  and then connect (the pause ends). Slow work such as nftables comes after that.
+ *   2. Forwarding  Load the data plane threads, take over the state and set up the bridge. Ports
+ *                  protected by `weave allow` rules are blocked before any frame is forwarded.
+ *   3. Mesh        Create everything that exchanges state with peers, so that no message is missed.
+ *                  Then replace the old data plane (the pause begins) and connect (the pause ends).
  *   4. Services    Start network policies before anything can add a pod, then CNI and Docker.
  *   5. API         Serve the routes of all features. The router is ready after this step.
  *   6. Background  Start background work, such as DHCP and assigning the host's overlay address.
@@ -44,7 +42,7 @@ import {
   resolveAllocationRange,
   startWorkloads,
 } from '../workloads/index.js';
-import { startDataPlane } from './data-plane/index.js';
+import { loadDataPlane } from './data-plane/index.js';
 import { createRouterHttpApi } from './http/index.js';
 import { inspectHost } from './inspect-host.js';
 import { lockAndLoadState } from './open-state.js';
@@ -142,22 +140,18 @@ export class RouterInstance {
       await preloadWorkloadModules(config);
       await preloadDockerModules(config);
     };
-    let hasOldRules = false;
-    const prepareHost = async (): Promise<void> => {
-      if (takeOver.isPending) await preload();
-      await takeOver.finish();
-      store.load();
-      hasOldRules = await host.setUpBridge();
-      await rules.start();
-      // No previous router has set up this host, so a slow startup does not interrupt any traffic.
-      // Install the nftables rules and load the remaining modules now instead of deferring that
-      // work.
-      if (!hasOldRules) await Promise.all([host.setUpRules(), preload()]);
-    };
-    const { onEnd } = this.#deps;
-    const dataPlane = await startDataPlane(this.context, { name, host, prepareHost, onEnd });
+    const dataPlane = await loadDataPlane(this.context, { name, host, onEnd: this.#deps.onEnd });
     this.#use('forwarding', dataPlane);
-    return { found, rules, dataPlane, hasOldRules };
+    if (takeOver.isPending) await preload();
+    // Kernel forwarding must be set up before the mesh is created, and continues without a router.
+    const oldRouter = await takeOver.finish({ linger: !dataPlane.mayUseKernel });
+    store.load();
+    const hasOldRules = await host.setUpBridge({ isTapHandedOver: oldRouter !== null });
+    await rules.start();
+    // If no previous router has set up this host, a slow startup does not interrupt any traffic.
+    if (!hasOldRules) await Promise.all([host.setUpRules(), preload()]);
+    if (oldRouter === null) await dataPlane.open();
+    return { found, rules, dataPlane, hasOldRules, oldRouter };
   }
 
   /**
@@ -230,12 +224,13 @@ export class RouterInstance {
     return { ...parts, peers, multicast, roundTrips, lans, workloads, membership };
   }
 
-  async #connect({
-    found,
-    hasOldRules,
-    peers: { peering },
-    workloads,
-  }: MeshStageComponents): Promise<void> {
+  async #connect(parts: MeshStageComponents): Promise<void> {
+    const { found, hasOldRules, oldRouter, dataPlane, workloads } = parts;
+    const { peering } = parts.peers;
+    if (oldRouter !== null) {
+      await oldRouter.stop();
+      await dataPlane.open();
+    }
     await peering.start();
     await peering.connect();
     this.#deps.checkIdentity();
@@ -313,7 +308,11 @@ export class RouterInstance {
     const lifecycle = createLifecycleRoutes({
       reset: () => this.#reset(parts),
       stop: () => this.#requestStop(parts),
-      handOver: this.#deps.onHandOver,
+      handOver: (mayLinger) => {
+        const { linger, config } = this.context;
+        if (mayLinger && dataPlane.kernel.overlay === null) linger.enable(config.socketPath);
+        this.#deps.onHandOver();
+      },
     });
     await api.start([...lifecycle, ...this.#features.flatMap(({ routes = [] }) => routes)]);
 

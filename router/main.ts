@@ -84,8 +84,11 @@ async function run(first: LoadedConfig): Promise<void> {
   let node: KubernetesNode | null = null;
   let router: Router | null = null;
   const end = (code: number, why: string | null = null): void => {
+    // During a handover, the file belongs to the successor by the time that this process exits.
+    const isHandOver = code === HANDED_OVER_EXIT_CODE;
+    if (isHandOver) exitReason.ended(null);
     const exit = (): void => {
-      exitReason.ended(why);
+      if (!isHandOver) exitReason.ended(why);
       process.exit(code);
     };
     setTimeout(exit, STOP_TIMEOUT_MS).unref();

@@ -16,14 +16,18 @@ import { importLegacyDatabase } from './state/legacy/import-database.js';
  *   shutdown.
  */
 export async function lockAndLoadState(
-  { config, env, store, members, shutdown }: RouterInstanceContext,
+  { config, env, store, members, shutdown, linger }: RouterInstanceContext,
   takeOver: RouterHandover,
   isReset: () => boolean,
 ): Promise<void> {
   const { dbPrefix, name, ipam } = config;
   // Shutdown steps run in reverse order, so the lock is released after all state has been written.
   // The next router process therefore sees complete files.
-  shutdown.add('state lock', () => takeOver.release());
+  shutdown.add('state lock', async () => {
+    // A lingering process outlives its lock, so make sure that no late callback writes the state.
+    if (linger.isEnabled) await Promise.all([store.close(), members.close()]);
+    await linger.run(() => takeOver.release());
+  });
   shutdown.add('state removal after reset', () => {
     // Failures are ignored here, because the `weave reset` command checks for remaining files after
     // the router has exited.

@@ -15,6 +15,7 @@ import {
 } from './peers/change-identity.js';
 import { type ConfiguredPassword, MembersStore } from './peers/members-store.js';
 import { createPeerNameConflictError } from './peers/name-taken.js';
+import { Linger } from './process/lingering.js';
 import { filterSupportedCiphers } from './process/usable-ciphers.js';
 import type { RouterDeps, RouterInstanceContext } from './run-context.js';
 import type { RunningComponents } from './started-parts.js';
@@ -26,7 +27,7 @@ export class Router {
    * The configuration and services that are kept when the router restarts within this process,
    * which it does to change its identity.
    */
-  readonly #context: Omit<RouterInstanceContext, 'shutdown'>;
+  readonly #context: Omit<RouterInstanceContext, 'shutdown' | 'linger'>;
   #run: RouterInstance;
   #isStopping = false;
   /** The reason why this router must restart with another identity, or null if there is none. */
@@ -122,7 +123,7 @@ export class Router {
   #makeRun(): RouterInstance {
     const { log } = this.#deps;
     return new RouterInstance(
-      { ...this.#context, shutdown: new ShutdownCoordinator(log) },
+      { ...this.#context, shutdown: new ShutdownCoordinator(log), linger: new Linger(log) },
       {
         ...this.#deps,
         onIdentityChange: (change) => this.#handleIdentityChange(change),

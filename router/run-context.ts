@@ -11,6 +11,7 @@ import type { KubernetesNode } from '../kubernetes/index.js';
 import type { RouterConfig } from './options/router-config.js';
 import type { IdentityChange } from './peers/change-identity.js';
 import type { MembersStore } from './peers/members-store.js';
+import type { Linger } from './process/lingering.js';
 import type { StateStore } from './state/state-store.js';
 
 /** The dependencies that main.ts provides to the router. */
@@ -57,4 +58,6 @@ export interface RouterInstanceContext {
    * when it starts.
    */
   readonly shutdown: ShutdownCoordinator;
+  /** Keeps the data plane running during a handover, after everything else has stopped. */
+  readonly linger: Linger;
 }

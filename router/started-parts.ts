@@ -11,6 +11,7 @@ import type { WorkloadsFeature } from '../workloads/index.js';
 import type { DataPlaneFeature } from './data-plane/index.js';
 import type { RouterHttpApi } from './http/index.js';
 import type { MembershipFeature, PeerApi, PeerManagementFeature } from './peers/index.js';
+import type { LingeringRouter } from './process/lingering.js';
 import type { SystemdNotifier } from './process/service-manager.js';
 import type { StatusReportingFeature } from './report/index.js';
 
@@ -25,7 +26,7 @@ export interface RunningComponents {
 }
 
 /**
- * The components that exist once the router has started forwarding frames (step 2 in
+ * The components that exist once the router has taken over the host (step 2 in
  * compose.ts). Each later startup step extends this interface with the components that it creates.
  */
 export interface ForwardingStageComponents {
@@ -37,6 +38,8 @@ export interface ForwardingStageComponents {
    * installing the new rules can wait until traffic is flowing again.
    */
   readonly hasOldRules: boolean;
+  /** The old router if it is still forwarding. In that case, the data plane is not open yet. */
+  readonly oldRouter: LingeringRouter | null;
 }
 
 /** The components that exist once the mesh has been created (step 3). */

@@ -90,10 +90,22 @@ export class SleeveOverlay implements OverlayTransport {
   #isGsoDisabled = false;
   /** The reason the thread exited, used in errors from later calls. */
   #exitReason = 'it was shut down';
+  #isFrozen = false;
+  /** Settles when the thread has opened its devices or has failed to start. */
+  readonly #started: Promise<void>;
   #settleStart: { resolve: () => void; reject: (error: Error) => void } | null = null;
 
-  private constructor(options: DataPlaneThreadOptions, log: Logger) {
+  /**
+   * Starts the data plane thread, which loads its code and then waits for `open`. Commands that are
+   * sent in the meantime are queued. The caller must call `close`, even if it never calls `open`.
+   */
+  constructor(options: DataPlaneThreadOptions, log: Logger) {
     this.#log = log;
+    this.#started = new Promise((resolve, reject) => {
+      this.#settleStart = { resolve, reject };
+    });
+    // The thread may fail before `loaded` or `open` awaits this promise.
+    this.#started.catch(() => {});
     this.#thread = new DataPlaneThread(options, {
       wake: this.#wake,
       onReport: (report) => this.#handleReport(report),
@@ -101,51 +113,48 @@ export class SleeveOverlay implements OverlayTransport {
     });
   }
 
+  /** Starts the data plane thread and opens it immediately. Throws the same errors as `open`. */
+  static async start(
+    options: DataPlaneThreadOptions,
+    deps: { readonly log: Logger },
+  ): Promise<SleeveOverlay> {
+    const overlay = new SleeveOverlay(options, deps.log);
+    await overlay.open();
+    return overlay;
+  }
+
   /**
-   * Starts the data plane thread, which opens the TAP device and the sockets.
-   *
-   * The thread loads its modules immediately, but `openAfter` can delay the opening of the device
-   * and sockets. If `openAfter` is a promise, the thread waits for that promise. If `openAfter` is
-   * a function, it is called after the modules have loaded, and the thread waits for its result.
+   * Waits until the thread has loaded its code and finished its self-tests.
+   * @throws {WeaveError} If the thread exits first.
+   */
+  async loaded(): Promise<void> {
+    while (!this.#thread.gate.arrived) {
+      if (this.#state !== 'starting') return await this.#started;
+      await new Promise((resolve) => setTimeout(resolve, LOADED_POLL_MS));
+    }
+  }
+
+  /**
+   * Makes the thread open the TAP device and the sockets, and start forwarding.
    * @throws {WeaveError} `udp-port-in-use`, or an errno name with a user-facing message, for
    *   example if /dev/net/tun is missing. Nothing is left open on failure.
    */
-  static async start(
-    options: DataPlaneThreadOptions,
-    deps: { readonly log: Logger; readonly openAfter?: Promise<void> | (() => Promise<void>) },
-  ): Promise<SleeveOverlay> {
-    const overlay = new SleeveOverlay(options, deps.log);
-    const started = new Promise<void>((resolve, reject) => {
-      overlay.#settleStart = { resolve, reject };
-    });
-    const { openAfter = Promise.resolve() } = deps;
-    const awaited = typeof openAfter === 'function' ? overlay.#whenLoaded(openAfter) : openAfter;
-    const allowed = awaited.then(
-      () => overlay.#thread.gate.open(),
-      (error: unknown) => {
-        overlay.#thread.gate.cancel();
-        throw error;
-      },
-    );
+  async open(): Promise<void> {
+    if (this.#state === 'starting') this.#thread.gate.open();
     try {
-      await Promise.all([allowed, started]);
-      return overlay;
+      await this.#started;
     } catch (error) {
-      overlay.#closeThread();
+      await this.close();
       throw error;
     }
   }
 
   /**
-   * Waits for the thread to load and then calls `next`. Throws without calling `next` if the thread
-   * exits first.
+   * Disconnects all data plane threads from the control plane. They keep forwarding with their
+   * current keys and routes until `close` is called, but their commands and events are discarded.
    */
-  async #whenLoaded(next: () => Promise<void>): Promise<void> {
-    while (!this.#thread.gate.arrived) {
-      if (this.#state !== 'starting') throw this.#endedError();
-      await new Promise((resolve) => setTimeout(resolve, LOADED_POLL_MS));
-    }
-    await next();
+  freeze(): void {
+    for (const plane of [this, ...this.lanes]) plane.#isFrozen = true;
   }
 
   /** Name of the TAP device. */
@@ -335,8 +344,12 @@ export class SleeveOverlay implements OverlayTransport {
 
   /** Stops all data plane threads, and resolves once the TAP device and sockets are closed. */
   async close(): Promise<void> {
-    if (this.#state === 'running') this.#closeThread();
+    if (this.#isActive) this.#closeThread();
     await Promise.all([this.#thread.exited, ...this.lanes.map((lane) => lane.close())]);
+  }
+
+  get #isActive(): boolean {
+    return this.#state === 'starting' || this.#state === 'running';
   }
 
   #closeThread(): void {
@@ -349,10 +362,11 @@ export class SleeveOverlay implements OverlayTransport {
   }
 
   #send(command: DataPlaneCommand): void {
-    if (this.#state === 'running') this.#thread.send(command);
+    if (this.#isActive && !this.#isFrozen) this.#thread.send(command);
   }
 
   #handleReport(report: DataPlaneThreadMessage): void {
+    if (this.#isFrozen) return;
     switch (report.type) {
       case 'ready':
         this.#ready = report;
@@ -427,7 +441,7 @@ export class SleeveOverlay implements OverlayTransport {
     for (const requestId of [...this.#statusRequests.keys()]) {
       this.#takeRequest(requestId)?.reject(this.#endedError());
     }
-    if (before !== 'running') return;
+    if (before !== 'running' || this.#isFrozen) return;
     this.#exitReason = text ?? 'the data plane thread exited unexpectedly';
     this.onDeviceEvent({ type: 'loop-ended', text: this.#exitReason });
   }

@@ -82,17 +82,18 @@ export class Bridge {
 
   /**
    * Creates or adopts the bridge and brings it up.
+   * @param isTapHandedOver Whether the process that has the TAP device open is about to hand it over.
    * @returns Whether the bridge was last used by Weave Net 2.
    * @throws {WeaveError} See `planBridgeSetup`.
    */
-  async setUp(): Promise<boolean> {
+  async setUp(isTapHandedOver = false): Promise<boolean> {
     const { ip, netns, sysctl } = this.#deps;
     const { log } = this.#deps.env;
     const { bridge } = this.#options;
     const links = this.links();
     const plan = planBridgeSetup(this.#options, {
       links,
-      ownsTap: this.#ownsTap,
+      ownsTap: this.#ownsTap || isTapHandedOver,
       isCaptured: (link) => netns.isCaptured(netns.host, link.index),
     });
     for (const warning of plan.warnings) log.warn(warning, { bridge });

@@ -79,6 +79,8 @@ export class MeshRunner {
   #pumping = false;
   #scheduled = false;
   #stopped = false;
+  /** The socket actions that `suspend` has held back, or null if they are performed immediately. */
+  #heldActions: MeshAction[] | null = null;
 
   constructor(deps: MeshRunnerDeps) {
     this.#deps = deps;
@@ -101,6 +103,7 @@ export class MeshRunner {
       onDialFailed: (target, failure, address) =>
         this.#run(() => mesh.handleDialFailed(target, failure, clock.nowMs(), address)),
       onBytes: (connId, chunk) => {
+        if (this.#stopped) return;
         const client = this.#joinClients.get(connId) ?? this.#detectJoinClient(connId, chunk);
         if (client !== null) client.handleBytes(chunk);
         else this.#run(() => this.#handleBytes(connId, chunk));
@@ -196,14 +199,33 @@ export class MeshRunner {
     return { ...status, counters: Object.assign({}, status.counters, ...counters) };
   }
 
-  /** Ends all sessions cleanly and closes the listener. The runner cannot be started again. */
-  async stop(): Promise<void> {
-    if (this.#stopped) return;
+  /**
+   * Stops the mesh without letting peers notice. Their connections stay open, and the messages that
+   * end the sessions are held back until `stop` is called. Anything that peers send is discarded.
+   */
+  suspend(): void {
+    this.#heldActions ??= [];
+    this.#stopMesh();
+  }
+
+  #stopMesh(): void {
     const { mesh, tcp, clock } = this.#deps;
     tcp.stopListening();
     this.#run(() => mesh.stop(clock.nowMs()));
     this.#stopped = true;
     if (this.#timer !== null) clearTimeout(this.#timer);
+  }
+
+  /**
+   * Ends all sessions cleanly. The listener is closed immediately, and the promise resolves when the
+   * connections have closed too. The runner cannot be started again.
+   */
+  async stop(): Promise<void> {
+    const { tcp } = this.#deps;
+    this.#stopMesh();
+    const held = this.#heldActions ?? [];
+    this.#heldActions = null;
+    for (const action of held) this.#perform(action);
     let grace: NodeJS.Timeout | undefined;
     const late = new Promise<void>((resolve) => {
       grace = setTimeout(resolve, STOP_GRACE_MS);
@@ -292,6 +314,10 @@ export class MeshRunner {
 
   #perform(action: MeshAction): void {
     const { mesh, tcp, log, onTargetsChanged } = this.#deps;
+    if (this.#heldActions !== null && (action.type === 'write' || action.type === 'close')) {
+      this.#heldActions.push(action);
+      return;
+    }
     switch (action.type) {
       case 'write':
         if (!tcp.write(action.connId, action.bytes)) mesh.handleBlocked(action.connId);

@@ -13,6 +13,7 @@ import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { ExtraThreadTransport } from '../../fastdp/io/lanes/lane.js';
 import {
+  type ExtraThreads,
   getDefaultExtraThreadCount,
   startExtraDataPlaneThreads,
 } from '../../fastdp/io/lanes/start-lanes.js';
@@ -26,6 +27,7 @@ import {
 } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import type { RouterConfig } from '../options/router-config.js';
+import type { Linger } from '../process/lingering.js';
 import { FlowSampler } from './flow-sampler.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
 import { KernelSelfTestCache } from './kernel-tests.js';
@@ -52,16 +54,12 @@ export interface DataPlaneContext {
    * soon as it has started, so it is cleaned up even if a later component fails to start.
    */
   readonly shutdown: ShutdownCoordinator;
+  readonly linger: Linger;
 }
 
 export interface DataPlaneFeatureDeps {
   readonly name: PeerName;
   readonly host: HostNetwork;
-  /**
-   * Creates the bridge. To save time, this callback runs in parallel with the startup of the data
-   * plane threads. The threads wait for it to finish before they open the TAP device.
-   */
-  readonly prepareHost: () => Promise<void>;
   /** Called if the data plane fails permanently. The router must then exit. */
   readonly onEnd: (fault: string) => void;
 }
@@ -69,8 +67,13 @@ export interface DataPlaneFeatureDeps {
 export interface DataPlaneFeature extends RouterFeature {
   readonly overlay: SleeveOverlay;
   readonly lanes: readonly ExtraThreadTransport[];
+  /** The state of kernel forwarding, which is disabled until `open` has been called. */
   readonly kernel: KernelForwarding;
   readonly flows: FlowSampler;
+  /** Whether the configuration allows `open` to enable kernel forwarding. */
+  readonly mayUseKernel: boolean;
+  /** Opens the TAP device and the UDP sockets, and attaches to the bridge, which must exist. */
+  open(): Promise<void>;
   /**
    * Returns the status of the forwarding threads, or null if they do not respond. Concurrent calls
    * share a single request to the threads.
@@ -100,22 +103,39 @@ export interface DataPlaneFeature extends RouterFeature {
   storePassedTests(): void;
 }
 
-/** Starts the data plane and attaches it to the bridge. */
-export async function startDataPlane(
+/**
+ * Starts the data plane threads and waits until they have loaded. The host is not modified until
+ * `open` is called, so an old router can keep forwarding in the meantime.
+ */
+export async function loadDataPlane(
   context: DataPlaneContext,
   deps: DataPlaneFeatureDeps,
 ): Promise<DataPlaneFeature> {
-  const { config, env, shutdown, store } = context;
+  const { config, env, shutdown, store, hasPassword } = context;
   const kernelTests = new KernelSelfTestCache(store, context.version);
-  const { overlay, lanes } = await startOverlay(context, deps, kernelTests);
-  const kernel = await startKernelForwarding(context, deps, overlay, kernelTests);
-  await deps.host.attachTap(kernel.overlay === null ? null : VXLAN_DEVICE_NAME);
-  const sampler = createFlowSampler(kernel, env);
+  const { overlay, lanes } = startThreads(context, deps, kernelTests);
+  await overlay.loaded();
+  // A lane that has failed to load is reported when it is opened.
+  await Promise.allSettled(overlay.lanes.map((lane) => lane.loaded()));
+  let kernel: KernelForwarding = { overlay: null, reason: 'the router is starting' };
+  let sampler = createFlowSampler(kernel, env);
   return {
     overlay,
-    lanes,
-    kernel,
-    flows: sampler,
+    lanes: lanes?.transports ?? [],
+    get kernel() {
+      return kernel;
+    },
+    get flows() {
+      return sampler;
+    },
+    mayUseKernel: config.fastdp && (!hasPassword || config.trustedSubnets.length > 0),
+    open: async () => {
+      await overlay.open();
+      await lanes?.open();
+      kernel = await startKernelForwarding(context, deps, overlay, kernelTests);
+      await deps.host.attachTap(kernel.overlay === null ? null : VXLAN_DEVICE_NAME);
+      sampler = createFlowSampler(kernel, env);
+    },
     metrics: dataPlaneMetrics,
     report: () => {
       const { flows } = sampler;
@@ -136,16 +156,12 @@ export async function startDataPlane(
   };
 }
 
-/**
- * Starts the forwarding threads. If another router process is already using the bridge, this
- * function throws without modifying the host.
- */
-async function startOverlay(
+function startThreads(
   context: DataPlaneContext,
-  { name, prepareHost }: DataPlaneFeatureDeps,
+  { name }: DataPlaneFeatureDeps,
   kernelTests: KernelSelfTestCache,
-): Promise<{ readonly overlay: SleeveOverlay; readonly lanes: readonly ExtraThreadTransport[] }> {
-  const { config, hasPassword, shutdown, env } = context;
+): { readonly overlay: SleeveOverlay; readonly lanes: ExtraThreads | null } {
+  const { config, hasPassword, shutdown, linger, env } = context;
   const { host, port, disabled } = config;
   const { log, health } = env;
   const wanted = hasPassword ? (config.lanes ?? getDefaultExtraThreadCount()) : 0;
@@ -162,29 +178,25 @@ async function startOverlay(
     offloadsTested: kernelTests.isPassed('offloads'),
     ...(steering && { steering: steering.handles }),
   };
-  const starting = SleeveOverlay.start(options, { log, openAfter: prepareHost });
-  const onFault = (running: number, reason: string): void => {
+  const overlay = new SleeveOverlay(options, log);
+  const close = async (): Promise<void> => {
+    await overlay.close();
+    steering?.close();
+  };
+  shutdown.add('data plane', () => (linger.isEnabled ? linger.postpone(close) : close()));
+  const onError = (running: number, reason: string): void => {
     const text = `only ${running} of ${count} additional data plane threads are running, so throughput may be lower: ${reason}; fix the cause and restart the router, or reduce --lanes`;
     health.set('lanes', text);
   };
   const lanes =
     steering &&
-    (await startExtraDataPlaneThreads(count, options, {
-      starting,
-      steering,
-      log,
-      onError: onFault,
-    }));
-  const overlay = await starting;
-  shutdown.add('data plane', () => overlay.close());
-  return { overlay, lanes: lanes ?? [] };
+    startExtraDataPlaneThreads(count, options, { primary: overlay, steering, log, onError });
+  return { overlay, lanes };
 }
 
-function openSteering({ shutdown, env }: DataPlaneContext): TapQueueSteering | null {
+function openSteering({ env }: DataPlaneContext): TapQueueSteering | null {
   try {
-    const steering = new TapQueueSteering();
-    shutdown.add('lane steering', () => steering.close());
-    return steering;
+    return new TapQueueSteering();
   } catch (error) {
     env.log.info('cannot start additional data plane threads; using a single thread', {
       reason: errorText(error),

@@ -177,6 +177,11 @@ export class MembersStore {
     await this.#saver.flush();
   }
 
+  /** Stops the background saves permanently. Call `flush` first to keep pending changes. */
+  async close(): Promise<void> {
+    await this.#saver.end();
+  }
+
   /**
    * Saves the current state before returning.
    * @throws {WeaveError} With code `state-unwritable`.

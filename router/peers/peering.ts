@@ -21,6 +21,7 @@ import { IPV4_RANGE_FEATURE_KEY, IPV6_RANGE_FEATURE_KEY } from '../../mesh/peer/
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterConfig } from '../options/router-config.js';
+import type { Linger } from '../process/lingering.js';
 import type { IdentityChange } from './change-identity.js';
 import { chooseInitialPeers, shouldReuseStoredPeers } from './choose-start-targets.js';
 import { waitForInitialConnections } from './first-connections.js';
@@ -65,6 +66,7 @@ export interface PeerManagementContext {
    * when it starts.
    */
   readonly shutdown: ShutdownCoordinator;
+  readonly linger: Linger;
 }
 
 export interface PeerConnectionServiceDeps {
@@ -136,7 +138,7 @@ export class PeerConnectionService {
     const { port, bridge, dockerBridges, lanDiscovery } = config;
     const { runner } = this;
     await runner.start();
-    shutdown.add('mesh', () => runner.stop());
+    shutdown.add('mesh', () => this.#stop());
     if (!lanDiscovery) return;
     const { LanDiscovery } = await import('./discovery-runner.js');
     const { name } = this.#deps;
@@ -147,6 +149,16 @@ export class PeerConnectionService {
     runner.addCounters(() => discovery.counters);
     await openOptionalListener('discovery', () => discovery.start(), env);
     shutdown.add('LAN discovery', () => discovery.stop());
+  }
+
+  async #stop(): Promise<void> {
+    const { linger } = this.#context;
+    if (!linger.isEnabled) return await this.runner.stop();
+    // Freeze the data plane first, because stopping the mesh would remove its links and routes.
+    this.#deps.dataPlane.overlay.freeze();
+    this.runner.suspend();
+    // The successor only needs the listener to be closed, so do not make it wait for slow peers.
+    linger.postpone(() => void this.runner.stop());
   }
 
   /**

@@ -3,7 +3,8 @@
  * upgrade.
  */
 import { ApiPath } from '../../api/http-paths.js';
-import { type Route, sendText } from '../../core/io/route-helpers.js';
+import type { HttpRequest } from '../../core/io/http-routes.js';
+import { getParameterValues, type Route, sendText } from '../../core/io/route-helpers.js';
 
 export interface RouterLifecycleHandlers {
   /**
@@ -14,8 +15,11 @@ export interface RouterLifecycleHandlers {
   reset(): Promise<string>;
   /** Starts a clean shutdown. */
   stop(): void;
-  /** Starts a clean shutdown so that a new router process can replace this one. */
-  handOver(): void;
+  /**
+   * Starts a clean shutdown so that a new router process can replace this one.
+   * @param mayLinger Whether the new process asked this one to keep forwarding (see lingering.ts).
+   */
+  handOver(mayLinger: boolean): void;
 }
 
 export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route[] => [
@@ -25,18 +29,20 @@ export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route
     handle: async (_request, reply) => sendText(reply, 200, await lifecycle.reset()),
   },
   shutdownRoute(ApiPath.stop, () => lifecycle.stop()),
-  shutdownRoute(ApiPath.handOver, () => lifecycle.handOver()),
+  shutdownRoute(ApiPath.handOver, (request) =>
+    lifecycle.handOver(getParameterValues(request, 'linger').includes('true')),
+  ),
 ];
 
 /**
  * Creates an HTTP route that shuts the router down. The response is sent first, because the
  * shutdown closes the client's connection.
  */
-const shutdownRoute = (path: string, shutDown: () => void): Route => ({
+const shutdownRoute = (path: string, shutDown: (request: HttpRequest) => void): Route => ({
   method: 'POST',
   path,
-  handle: async (_request, reply) => {
-    reply.once('close', shutDown);
+  handle: async (request, reply) => {
+    reply.once('close', () => shutDown(request));
     return sendText(reply, 202, '');
   },
 });

@@ -3,7 +3,8 @@
  * downtime. A wrong setting must not disconnect the host, so the new process makes two checks
  * first. It starts a temporary, isolated router (dry-run.ts), and it makes test connections to the
  * old router's peers. Only if both checks pass does it ask the old router to hand over. The old
- * router then saves its state and exits, which releases the lock on the state files.
+ * router then saves its state and releases the lock on the state files. If asked to, it keeps
+ * forwarding until the new process is ready to open the TAP device (lingering.ts).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createHttpTransport } from '../../api/io/http-transport.js';
@@ -15,6 +16,7 @@ import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { StateLock } from '../../host/index.js';
 import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
+import { LingeringRouter } from './lingering.js';
 
 /**
  * How long a router that is started without `--take-over` waits for the lock on the state files. A
@@ -141,13 +143,21 @@ export class RouterHandover {
 
   /**
    * Replaces the running router, if there is one: checks the new settings, asks that router to
-   * exit, and waits for the lock on the state files. Call this once this process is ready to
-   * forward traffic.
+   * exit, and waits for the lock on the state files. Call this once this process has done all
+   * the work that does not need the final state.
+   * @param linger Whether to ask the old router to keep forwarding after it has released the lock.
+   * @returns The old router if it is still forwarding, in which case the caller must stop it.
    * @throws {WeaveError} With code `trial-failed` if the checks fail, `hand-over-refused` if the
    *   running router does not agree to exit, or `state-in-use` or `state-unwritable` if the lock
    *   cannot be acquired.
    */
-  async finish(): Promise<void> {
+  async finish({ linger = false } = {}): Promise<LingeringRouter | null> {
+    await this.#replaceRunningRouter(linger);
+    const { socketPath } = this.#options;
+    return linger && socketPath !== null ? await LingeringRouter.find(socketPath) : null;
+  }
+
+  async #replaceRunningRouter(linger: boolean): Promise<void> {
     const { log } = this.#deps.env;
     const running = this.#running;
     if (this.#lock.tryAcquire() || running === null) return this.#deps.endTrial?.(false);
@@ -162,7 +172,7 @@ export class RouterHandover {
     this.#deps.endTrial?.(this.isPending);
     if (this.#lock.tryAcquire()) return;
     log.info('taking over from the running router');
-    if (!(await requestHandOver(running)))
+    if (!(await requestHandOver(running, linger)))
       log.warn('cannot reach the API of the running router; waiting for that router to exit');
     await this.#lock.acquire(TAKE_OVER_WAIT_MS);
   }
@@ -278,9 +288,9 @@ async function probeNeighbours(
  * Asks the running router to exit so that this process can replace it. Returns false if its API
  * refuses the connection, for example because it is already stopping.
  */
-async function requestHandOver(running: RouterClient): Promise<boolean> {
+async function requestHandOver(running: RouterClient, linger: boolean): Promise<boolean> {
   try {
-    await running.handOver();
+    await running.handOver({ linger });
     return true;
   } catch (error) {
     if (error instanceof RouterUnreachableError && error.reason === 'refused') return false;

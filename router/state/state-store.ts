@@ -110,6 +110,11 @@ export class StateStore implements StoredState<RouterState> {
     await this.#save.flush();
   }
 
+  /** Stops writing the file permanently. Call `flush` first to keep pending changes. */
+  async close(): Promise<void> {
+    await this.#save.end();
+  }
+
   /** The error from the last write, or null if it succeeded. */
   get saveError(): string | null {
     return this.#save.saveError;

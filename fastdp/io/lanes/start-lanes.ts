@@ -24,11 +24,8 @@ export function getDefaultExtraThreadCount(): number {
 }
 
 export interface ExtraThreadStartupDeps {
-  /**
-   * Resolves to the primary data plane once it has started. The primary data plane must use the
-   * same options and TAP queue steering as the additional threads.
-   */
-  readonly starting: Promise<SleeveOverlay>;
+  /** The primary data plane. It must use the same options and TAP queue steering as the lanes. */
+  readonly primary: SleeveOverlay;
   readonly steering: TapQueueSteering;
   readonly log: Logger;
   /**
@@ -38,50 +35,56 @@ export interface ExtraThreadStartupDeps {
   readonly onError: (running: number, reason: string) => void;
 }
 
+export interface ExtraThreads {
+  /** The lanes, without those that `open` has failed to open. */
+  readonly transports: readonly ExtraThreadTransport[];
+  /** Opens as many lanes as possible. Call this after the primary data plane has been opened. */
+  open(): Promise<void>;
+}
+
 /**
- * Starts up to `count` lanes (additional data plane threads) and returns the lanes that started.
- * Rejects if the primary data plane fails to start.
+ * Starts `count` lanes (additional data plane threads), which load their code and then wait to be
+ * opened. Closing the primary data plane closes them too.
  */
-export async function startExtraDataPlaneThreads(
+export function startExtraDataPlaneThreads(
   count: number,
   options: DataPlaneThreadOptions,
-  { starting, steering, log, onError: onFault }: ExtraThreadStartupDeps,
-): Promise<readonly ExtraThreadTransport[]> {
-  // Do not start additional threads if an offload failed its self-test on the primary thread.
-  // Offloads are settings of the shared TAP device, so all threads must use the same offloads.
-  let previous: Promise<unknown> = starting.then(({ failedOffloads: [failed] }) => {
-    if (failed !== undefined)
-      throw new Error(
-        `the ${failed} offload failed its self-test; add it to --disable to use additional data plane threads`,
-      );
-  });
-  const starts = Array.from({ length: count }, (_, index) => {
+  { primary, steering, log, onError }: ExtraThreadStartupDeps,
+): ExtraThreads {
+  const planes = Array.from({ length: count }, (_, index) => {
     const lane = index + 1;
-    const laneOptions = {
-      ...options,
-      lane,
-      port: getExtraThreadUdpPort(options.port, lane),
-      offloadsTested: true,
-    };
-    const start = SleeveOverlay.start(laneOptions, { log, openAfter: previous.then(() => {}) });
-    previous = start;
-    return start;
+    const port = getExtraThreadUdpPort(options.port, lane);
+    return new SleeveOverlay({ ...options, lane, port, offloadsTested: true }, log);
   });
-  const results = await Promise.allSettled(starts);
-  const first = await starting;
-  const planes = results.flatMap((result) => (result.status === 'fulfilled' ? result.value : []));
-  const refused = results[planes.length];
-  if (refused?.status === 'rejected') onFault(planes.length, errorText(refused.reason));
+  primary.lanes = planes;
   const lanes = planes.map((plane, index) => new ExtraThreadTransport(index + 1, plane, steering));
   for (const [index, plane] of planes.entries()) {
-    plane.onHeard = (heard) => first.learnFromLane(heard);
+    plane.onHeard = (heard) => primary.learnFromLane(heard);
     plane.onDeviceEvent = (event) => {
       if (event.type === 'tap-opened') planes[index + 1]?.reopenTap();
       if (event.type !== 'loop-ended') return;
       for (const lane of lanes) lane.end(event.text);
-      onFault(0, `an additional data plane thread has stopped: ${event.text}`);
+      onError(0, `an additional data plane thread has stopped: ${event.text}`);
     };
   }
-  first.lanes = planes;
-  return lanes;
+  const open = async (): Promise<void> => {
+    let running = 0;
+    try {
+      // Offloads are settings of the shared TAP device, so all threads must use the same offloads.
+      const [failed] = primary.failedOffloads;
+      if (failed !== undefined) {
+        throw new Error(
+          `the ${failed} offload failed its self-test; add it to --disable to use additional data plane threads`,
+        );
+      }
+      for (const plane of planes) {
+        await plane.open();
+        running += 1;
+      }
+    } catch (error) {
+      for (const lane of lanes.splice(running)) lane.end(errorText(error));
+      onError(running, errorText(error));
+    }
+  };
+  return { transports: lanes, open };
 }

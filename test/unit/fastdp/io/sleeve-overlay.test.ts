@@ -305,24 +305,19 @@ test('the data plane loop does not crash on a command with an unknown connection
   assert.equal((await overlay.status()).io.loopErrors, 0);
 });
 
-test('the sleeve transport opens its TAP device only if the `openAfter` promise resolves', async (t) => {
+test('the sleeve transport opens its TAP device only when `open` is called', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'g');
   const options = { localPeer, port: 6783, tapName: 'weave-tap', netnsPath: netns.path };
-  const refused = Promise.reject(new Error('no bridge'));
-  await assert.rejects(SleeveOverlay.start(options, { ...deps, openAfter: refused }), {
-    message: 'no bridge',
-  });
-  let allow = (): void => {};
-  const openAfter = new Promise<void>((resolve) => {
-    allow = resolve;
-  });
-  const starting = SleeveOverlay.start(options, { ...deps, openAfter });
+  const unopened = new SleeveOverlay(options, deps.log);
+  await unopened.close();
+  await assert.rejects(unopened.open(), { code: 'start-cancelled' });
+  const overlay = new SleeveOverlay(options, deps.log);
+  t.after(() => overlay.close());
+  await overlay.loaded();
   const [, before] = await run(netns, 'ip', 'link', 'show');
   assert.ok(!before.includes('weave-tap'), before);
-  allow();
-  const overlay = await starting;
-  t.after(() => overlay.close());
+  await overlay.open();
   const [, after] = await run(netns, 'ip', 'link', 'show');
   assert.ok(after.includes('weave-tap'), after);
 });

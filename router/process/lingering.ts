@@ -1,0 +1,129 @@
+/**
+ * Lets an old router keep forwarding frames while its successor loads the stored state.
+ *
+ * The old router stops all of its features, saves its state and releases the state lock. Only its
+ * data plane threads linger, with the keys and routes that they already have, and its TCP
+ * connections stay open so that peers keep their links. No key is passed between the processes.
+ *
+ * The two processes coordinate over a Unix socket, on which no data is sent:
+ *
+ *   old router                              new router
+ *   listens, then releases the state lock
+ *                                           acquires the lock and connects
+ *                                           loads the state and creates the mesh
+ *                                           shuts down its side of the connection
+ *   disconnects, closes the TAP device
+ *   closes the connection
+ *                                           opens the TAP device and dials its peers
+ *
+ * If either process dies, the kernel closes the connection, so the other one never waits for it.
+ */
+import { once } from 'node:events';
+import { rmSync } from 'node:fs';
+import { connect, createServer, type Socket } from 'node:net';
+import { errorText } from '../../core/errors.js';
+import type { Logger } from '../../core/log.js';
+
+/**
+ * The maximum time for which an old router lingers. It is short, because that router no longer
+ * reacts to changes in the network. It must be less than the router's shutdown timeout.
+ */
+const LINGER_LIMIT_MS = 5_000;
+/** How long a new router waits for a lingering router to stop forwarding. */
+const STOP_LIMIT_MS = 15_000;
+
+const getLingerSocketPath = (controlSocketPath: string): string => `${controlSocketPath}.old`;
+
+/** The old router's side of the protocol. */
+export class Linger {
+  readonly #log: Logger;
+  /** The shutdown steps that have been postponed. There is at most one for each component. */
+  readonly #postponed: (() => void | Promise<void>)[] = [];
+  #path: string | null = null;
+
+  constructor(log: Logger) {
+    this.#log = log;
+  }
+
+  /** Whether forwarding continues after the state lock has been released. */
+  get isEnabled(): boolean {
+    return this.#path !== null;
+  }
+
+  /**
+   * Makes the router linger when it stops, unless it has no control socket. Call this before the
+   * shutdown begins.
+   */
+  enable(controlSocketPath: string | null): void {
+    this.#path = controlSocketPath && getLingerSocketPath(controlSocketPath);
+  }
+
+  /** Postpones a shutdown step until the router stops lingering. It must not write any state. */
+  postpone(stop: () => void | Promise<void>): void {
+    this.#postponed.push(stop);
+  }
+
+  /**
+   * Calls `releaseLock`, waits until the successor is ready to forward, and then runs the postponed
+   * steps. If the router does not linger, this only calls `releaseLock`.
+   */
+  async run(releaseLock: () => void, limitMs = LINGER_LIMIT_MS): Promise<void> {
+    const path = this.#path;
+    if (path === null) return releaseLock();
+    const successors: Socket[] = [];
+    const server = createServer({ allowHalfOpen: true });
+    let timer: NodeJS.Timeout | undefined;
+    try {
+      rmSync(path, { force: true });
+      await once(server.listen(path), 'listening');
+      releaseLock();
+      this.#log.info('released the state; forwarding until the new router is ready');
+      await new Promise((resolve, reject) => {
+        timer = setTimeout(resolve, limitMs);
+        server.on('error', reject).on('connection', (socket) => {
+          successors.push(socket.on('end', resolve).on('error', resolve).resume());
+        });
+      });
+    } catch (error) {
+      this.#log.warn('cannot keep forwarding during the handover', { error: errorText(error) });
+    }
+    clearTimeout(timer);
+    await Promise.allSettled(this.#postponed.map(async (stop) => await stop()));
+    releaseLock();
+    server.close();
+    for (const socket of successors) socket.destroy();
+  }
+}
+
+/** The new router's side of the protocol. */
+export class LingeringRouter {
+  readonly #socket: Socket;
+  readonly #closed: Promise<void>;
+
+  private constructor(socket: Socket) {
+    this.#socket = socket;
+    this.#closed = new Promise((resolve) => socket.once('close', () => resolve()));
+    // An error means that the old router has exited. The `close` event follows.
+    socket.on('error', () => {}).resume();
+  }
+
+  /**
+   * Connects to the old router. Returns null if no router is lingering. Call this after acquiring
+   * the state lock.
+   */
+  static async find(controlSocketPath: string): Promise<LingeringRouter | null> {
+    const socket = connect(getLingerSocketPath(controlSocketPath));
+    try {
+      await once(socket, 'connect');
+      return new LingeringRouter(socket);
+    } catch {
+      return null;
+    }
+  }
+
+  /** Tells the old router to stop forwarding, and waits until it has closed its devices and ports. */
+  async stop(): Promise<void> {
+    this.#socket.setTimeout(STOP_LIMIT_MS, () => this.#socket.destroy()).end();
+    await this.#closed;
+  }
+}
