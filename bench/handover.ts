@@ -1,9 +1,9 @@
 #!/usr/bin/env node
 /**
  * Implements `npm run bench -- handover`, which replaces a router with `--take-over` and measures
- * the pause in encrypted traffic between two hosts. The pause is the longest gap between the replies
- * to a continuous ping. Its length depends on the load of the machine, so the benchmark also reports
- * the CPU time that each router used during the gap.
+ * the pause in encrypted traffic between two hosts. The pause is the longest gap between the
+ * replies to a continuous ping. Its length depends on the load of the machine, so the benchmark
+ * also reports the CPU time that each router used during the gap.
  */
 import { readdirSync, readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -84,15 +84,18 @@ async function run(first: LoadedConfig): Promise<void> {
   let node: KubernetesNode | null = null;
   let router: Router | null = null;
   const end = (code: number, why: string | null = null): void => {
-    // During a handover, the file belongs to the successor by the time that this process exits.
-    const isHandOver = code === HANDED_OVER_EXIT_CODE;
-    if (isHandOver) exitReason.ended(null);
     const exit = (): void => {
-      if (!isHandOver) exitReason.ended(why);
+      exitReason.ended(why);
       process.exit(code);
     };
     setTimeout(exit, STOP_TIMEOUT_MS).unref();
     void (router?.stop() ?? Promise.resolve()).then(exit);
+  };
+  const failToStart = (error: unknown): void => {
+    const text = describeStartFailure(error, first.config);
+    log.error('failed to start the router', { code: errorCode(error), error: text });
+    exitReason.ended(text);
+    process.exit(1);
   };
   handleSignals(log, end, async () => await node?.waitForReplacement());
   try {
@@ -112,6 +115,31 @@ async function run(first: LoadedConfig): Promise<void> {
       log,
       installed: () => readPackageVersion(import.meta.url),
     });
+    let isHandingOver = false;
+    const handOver = async (): Promise<void> => {
+      isHandingOver = true;
+      log.info('stopping the router so that a new router process can take over');
+      node?.handOver();
+      // Clear the exit reason now, because the file belongs to the successor from here on.
+      exitReason.ended(null);
+      const exit = (): void => {
+        // Report the new PID as late as possible. systemd cannot see the successor exit while it is
+        // a child of this process, and would not restart the service.
+        const pid = successor.takesOver();
+        if (pid !== null) started.replacedBy(pid);
+        process.exit(HANDED_OVER_EXIT_CODE);
+      };
+      const timeout = setTimeout(exit, STOP_TIMEOUT_MS);
+      const hasSuccessorDied = await started.handOver();
+      // In Kubernetes, the restarted container takes the node back (kubernetes/node/standby.ts).
+      if (!hasSuccessorDied || node !== null) return exit();
+      clearTimeout(timeout);
+      log.error('the new router process died during the handover; restarting the current router');
+      await started.resume();
+      isHandingOver = false;
+      log.info('ready');
+      exitReason.running();
+    };
     const started = new Router(loaded, {
       log,
       random: systemRandom,
@@ -128,11 +156,7 @@ async function run(first: LoadedConfig): Promise<void> {
         end(failure === null ? 0 : 1, failure);
       },
       onHandOver: () => {
-        log.info('stopping the router so that a new router process can take over');
-        const pid = successor.takesOver();
-        if (pid !== null) started.replacedBy(pid);
-        node?.handOver();
-        end(HANDED_OVER_EXIT_CODE);
+        if (!isHandingOver) handOver().catch(failToStart);
       },
       health,
     });
@@ -149,7 +173,8 @@ async function run(first: LoadedConfig): Promise<void> {
     });
     hangUp = () => {
       logFile.reopen(log);
-      if (!successor.upgrade()) void reload.run();
+      if (isHandingOver) successor.requestReload();
+      else if (!successor.upgrade()) void reload.run();
     };
     if (hasHungUp) hangUp();
     await started.start();
@@ -157,10 +182,7 @@ async function run(first: LoadedConfig): Promise<void> {
     exitReason.running();
     reload.allow();
   } catch (error) {
-    const text = describeStartFailure(error, first.config);
-    log.error('failed to start the router', { code: errorCode(error), error: text });
-    exitReason.ended(text);
-    process.exit(1);
+    failToStart(error);
   }
 }
 

@@ -7,6 +7,7 @@ import { errorText, WeaveError } from '../core/errors.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { ShutdownCoordinator } from '../core/shutdown.js';
 import { RouterInstance } from './compose.js';
+import { Linger } from './lingering.js';
 import type { LoadedConfig } from './options/router-config.js';
 import {
   discardHostKey,
@@ -15,7 +16,6 @@ import {
 } from './peers/change-identity.js';
 import { type ConfiguredPassword, MembersStore } from './peers/members-store.js';
 import { createPeerNameConflictError } from './peers/name-taken.js';
-import { Linger } from './process/lingering.js';
 import { filterSupportedCiphers } from './process/usable-ciphers.js';
 import type { RouterDeps, RouterInstanceContext } from './run-context.js';
 import type { RunningComponents } from './started-parts.js';
@@ -25,13 +25,15 @@ export class Router {
   readonly #deps: RouterDeps;
   /**
    * The configuration and services that are kept when the router restarts within this process,
-   * which it does to change its identity.
+   * which it does to change its identity or after a failed handover.
    */
-  readonly #context: Omit<RouterInstanceContext, 'shutdown' | 'linger'>;
+  #context: Omit<RouterInstanceContext, 'shutdown' | 'linger'>;
   #run: RouterInstance;
   #isStopping = false;
   /** The reason why this router must restart with another identity, or null if there is none. */
   #identityChange: IdentityChange | null = null;
+  /** The components that were running when the handover began, or null if none has begun. */
+  #handedOver: RunningComponents | null = null;
   /** The started components, or null until the router is ready. */
   #running: RunningComponents | null = null;
 
@@ -87,6 +89,31 @@ export class Router {
   }
 
   /**
+   * Stops the router so that a new router process can take over. Returns true if that process has
+   * died in the meantime, in which case the caller may call `resume`.
+   */
+  async handOver(): Promise<boolean> {
+    this.#handedOver = this.#running;
+    this.#running = null;
+    this.#handedOver?.service.restarting();
+    await this.#run.stop();
+    return this.#run.context.linger.isAbandoned && !this.#isStopping;
+  }
+
+  /**
+   * Starts the router again from the stored state after a failed handover.
+   * @throws {WeaveError} If startup fails, for example because another router holds the state lock.
+   */
+  async resume(): Promise<void> {
+    const { config, store, members } = this.#context;
+    store.reopen();
+    members.reopen();
+    this.#context = { ...this.#context, config: { ...config, takeOver: false } };
+    this.#run = this.#makeRun();
+    await this.start();
+  }
+
+  /**
    * Updates the list of peers that the router connects to, after the configured peers have changed.
    * This has no effect until the router is ready.
    */
@@ -110,7 +137,7 @@ export class Router {
    * process.
    */
   replacedBy(pid: number): void {
-    this.#running?.service.replacedBy(pid);
+    this.#handedOver?.service.replacedBy(pid);
   }
 
   /**

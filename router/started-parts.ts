@@ -10,8 +10,8 @@ import type { NetworkPolicyFeature } from '../policy/network-policy/index.js';
 import type { WorkloadsFeature } from '../workloads/index.js';
 import type { DataPlaneFeature } from './data-plane/index.js';
 import type { RouterHttpApi } from './http/index.js';
+import type { LingeringRouter } from './lingering.js';
 import type { MembershipFeature, PeerApi, PeerManagementFeature } from './peers/index.js';
-import type { LingeringRouter } from './process/lingering.js';
 import type { SystemdNotifier } from './process/service-manager.js';
 import type { StatusReportingFeature } from './report/index.js';
 

@@ -101,6 +101,11 @@ export class DebouncedSaver {
     this.#resolveWaiters(this.#waiting.splice(0));
   }
 
+  /** Allows saving again after `end`. */
+  resume(): void {
+    this.#isEnded = false;
+  }
+
   #schedule(): void {
     const delayMs = Math.max(MIN_SAVE_DELAY_MS, SAVE_DELAY_FACTOR * this.#lastSaveMs);
     this.#timer ??= setTimeout(() => this.#write(), Math.min(delayMs, MAX_SAVE_DELAY_MS));

@@ -82,7 +82,7 @@ export class Bridge {
 
   /**
    * Creates or adopts the bridge and brings it up.
-   * @param isTapHandedOver Whether the process that has the TAP device open is about to hand it over.
+   * @param isTapHandedOver Whether an old router still has the TAP device open during a handover.
    * @returns Whether the bridge was last used by Weave Net 2.
    * @throws {WeaveError} See `planBridgeSetup`.
    */

@@ -217,8 +217,8 @@ export class MeshRunner {
   }
 
   /**
-   * Ends all sessions cleanly. The listener is closed immediately, and the promise resolves when the
-   * connections have closed too. The runner cannot be started again.
+   * Ends all sessions cleanly. The listener is closed immediately, and the promise resolves when
+   * the connections have closed too. The runner cannot be started again.
    */
   async stop(): Promise<void> {
     const { tcp } = this.#deps;

@@ -177,9 +177,18 @@ export class MembersStore {
     await this.#saver.flush();
   }
 
-  /** Stops the background saves permanently. Call `flush` first to keep pending changes. */
+  /** Stops the background saves until `reopen` is called. Call `flush` first to keep changes. */
   async close(): Promise<void> {
     await this.#saver.end();
+  }
+
+  /**
+   * Allows saving again after `close`. The membership in memory is discarded, because another
+   * process may have changed the file.
+   */
+  reopen(): void {
+    this.members = null;
+    this.#saver.resume();
   }
 
   /**

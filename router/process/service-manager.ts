@@ -70,9 +70,9 @@ export class SystemdNotifier {
   }
 
   /**
-   * Call this before the router restarts within the same process. It stops this object's watchdog
-   * messages and suppresses its "stopping" notification. The restarted router creates a new
-   * `SystemdNotifier`.
+   * Call this before the router restarts within the same process or hands over to another one. It
+   * stops this object's watchdog messages and suppresses its "stopping" notification. The next
+   * router creates a new `SystemdNotifier`.
    */
   restarting(): void {
     this.#notify(ALIVE);

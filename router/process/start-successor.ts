@@ -3,7 +3,7 @@
  * process (the successor) with `--take-over`. A reload starts a successor in two cases: a different
  * version has been installed, or a changed setting requires a restart.
  *
- * When the successor asks to take over, this process tells systemd the successor's PID. If the
+ * When the successor has taken over, this process tells systemd the successor's PID. If the
  * successor fails to start, this process keeps running.
  * Source: sd_notify(3), MAINPID.
  */
@@ -43,7 +43,7 @@ export class ReplacementRouterProcess {
   }
 
   /**
-   * Call this when another process asks to take over from this router. Returns the PID of the
+   * Call this when another process has taken over from this router. Returns the PID of the
    * replacement process that this object started, or null if it did not start one.
    */
   takesOver(): number | null {
@@ -52,6 +52,11 @@ export class ReplacementRouterProcess {
     if (this.#isOutdated) this.#process?.kill('SIGHUP');
     this.#isOutdated = false;
     return this.#process?.pid ?? null;
+  }
+
+  /** Makes the replacement process, if there is one, reload its settings after it takes over. */
+  requestReload(): void {
+    this.#isOutdated = this.#process !== null;
   }
 
   /**

@@ -16,7 +16,7 @@ import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { StateLock } from '../../host/index.js';
 import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
-import { LingeringRouter } from './lingering.js';
+import { LingeringRouter } from '../lingering.js';
 
 /**
  * How long a router that is started without `--take-over` waits for the lock on the state files. A

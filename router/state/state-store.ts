@@ -110,9 +110,14 @@ export class StateStore implements StoredState<RouterState> {
     await this.#save.flush();
   }
 
-  /** Stops writing the file permanently. Call `flush` first to keep pending changes. */
+  /** Stops writing the file until `reopen` is called. Call `flush` first to keep changes. */
   async close(): Promise<void> {
     await this.#save.end();
+  }
+
+  /** Allows writing again after `close`. The caller must load the state before updating it. */
+  reopen(): void {
+    this.#save.resume();
   }
 
   /** The error from the last write, or null if it succeeded. */

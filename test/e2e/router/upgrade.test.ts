@@ -5,7 +5,8 @@
  *   near, w1 ── [h1 replaced] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── w2
  */
 import assert from 'node:assert/strict';
-import { readFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import {
   attachWorkloadPerHost,
   e2e,
@@ -68,6 +69,52 @@ e2eOnEitherPath(
     assert.deepEqual(await deviceNumbers(h1), before, 'bridge and TAP device are the same');
     assert.equal(local.longestLossMs(), 0, 'traffic on the host lost nothing');
     assert.equal((await h1.report()).Router.Name, h1.name);
+  },
+);
+
+const LINGERING_MODULE = new URL('../../../router/lingering.js', import.meta.url);
+/** A preload script that suspends a new router just before it would start forwarding. */
+const STALL_SCRIPT = `
+  const { LingeringRouter } = await import('${LINGERING_MODULE}');
+  LingeringRouter.prototype.stop = () => new Promise(() => process.kill(process.pid, 'SIGSTOP'));`;
+
+e2e(
+  'the old router forwards until its successor is ready, and survives its death',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { password: PASSWORD });
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
+    await waitFor('first answer', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
+    const ping = startPing(w1, w2.address, 'ping');
+    const old = h1.router;
+    assert.ok(old !== null);
+    const script = join(lab.folder, 'stall.mjs');
+    writeFileSync(script, STALL_SCRIPT);
+    const options = { password: PASSWORD, peers: [h2.address], args: ['--take-over'] };
+    const stalled = h1.spawnRouter({ ...options, env: { NODE_OPTIONS: `--import=${script}` } });
+    await waitFor('the successor to stall', RESUME_LIMIT_MS, () =>
+      /^State:\sT/m.test(readFileSync(`/proc/${stalled.pid}/status`, 'utf8')),
+    );
+    const stalledAtMs = Date.now();
+    await waitFor(
+      'replies during the stall',
+      RESUME_LIMIT_MS,
+      () => ping.countSince(stalledAtMs) > 5,
+    );
+    assert.equal(ping.longestLossMs(), 0);
+
+    stalled.kill('SIGKILL');
+    h1.router = old;
+    await waitFor('the old router to be ready again', RESUME_LIMIT_MS, () =>
+      /died during the handover.*\bready\b/s.test(readFileSync(old.logPath, 'utf8')),
+    );
+    await waitFor('a reply after the restart', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
+
+    h1.spawnRouter(options);
+    assert.equal(await old.ended, 4, 'a later handover succeeds');
+    await waitFor('a reply after the handover', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
   },
 );
 

@@ -5,24 +5,25 @@
  * data plane threads linger, with the keys and routes that they already have, and its TCP
  * connections stay open so that peers keep their links. No key is passed between the processes.
  *
- * The two processes coordinate over a Unix socket, on which no data is sent:
+ * The two processes coordinate over a Unix socket:
  *
  *   old router                              new router
  *   listens, then releases the state lock
  *                                           acquires the lock and connects
  *                                           loads the state and creates the mesh
- *                                           shuts down its side of the connection
+ *                                           sends one byte
  *   disconnects, closes the TAP device
  *   closes the connection
  *                                           opens the TAP device and dials its peers
  *
- * If either process dies, the kernel closes the connection, so the other one never waits for it.
+ * If either process dies, the kernel closes the connection, so the other one never waits for it. If
+ * the connection closes before the byte arrives, the old router knows that its successor has died.
  */
 import { once } from 'node:events';
 import { rmSync } from 'node:fs';
 import { connect, createServer, type Socket } from 'node:net';
-import { errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
+import { errorText } from '../core/errors.js';
+import type { Logger } from '../core/log.js';
 
 /**
  * The maximum time for which an old router lingers. It is short, because that router no longer
@@ -40,6 +41,7 @@ export class Linger {
   /** The shutdown steps that have been postponed. There is at most one for each component. */
   readonly #postponed: (() => void | Promise<void>)[] = [];
   #path: string | null = null;
+  #isAbandoned = false;
 
   constructor(log: Logger) {
     this.#log = log;
@@ -48,6 +50,11 @@ export class Linger {
   /** Whether forwarding continues after the state lock has been released. */
   get isEnabled(): boolean {
     return this.#path !== null;
+  }
+
+  /** Whether `run` has ended because the successor died or never connected. */
+  get isAbandoned(): boolean {
+    return this.#isAbandoned;
   }
 
   /**
@@ -71,17 +78,20 @@ export class Linger {
     const path = this.#path;
     if (path === null) return releaseLock();
     const successors: Socket[] = [];
-    const server = createServer({ allowHalfOpen: true });
+    const server = createServer();
     let timer: NodeJS.Timeout | undefined;
     try {
       rmSync(path, { force: true });
       await once(server.listen(path), 'listening');
       releaseLock();
       this.#log.info('released the state; forwarding until the new router is ready');
-      await new Promise((resolve, reject) => {
-        timer = setTimeout(resolve, limitMs);
+      this.#isAbandoned = await new Promise<boolean>((resolve, reject) => {
+        // A successor that is still connected at the time limit is only slow.
+        timer = setTimeout(() => resolve(successors.length === 0), limitMs);
         server.on('error', reject).on('connection', (socket) => {
-          successors.push(socket.on('end', resolve).on('error', resolve).resume());
+          successors.push(socket);
+          socket.on('data', () => resolve(false));
+          socket.on('error', () => {}).on('close', () => resolve(true));
         });
       });
     } catch (error) {
@@ -121,9 +131,9 @@ export class LingeringRouter {
     }
   }
 
-  /** Tells the old router to stop forwarding, and waits until it has closed its devices and ports. */
+  /** Tells the old router to stop forwarding, and waits until its devices and ports are closed. */
   async stop(): Promise<void> {
-    this.#socket.setTimeout(STOP_LIMIT_MS, () => this.#socket.destroy()).end();
+    this.#socket.setTimeout(STOP_LIMIT_MS, () => this.#socket.destroy()).write('\n');
     await this.#closed;
   }
 }
