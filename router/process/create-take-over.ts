@@ -6,6 +6,7 @@
 import type { HostFeature } from '../../host/index.js';
 import { TRIAL_PASSED_EXIT_CODE, TRIAL_VARIABLE } from '../../kubernetes/options.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../../mesh/io/handshake-probe.js';
+import { warmUpMesh } from '../../mesh/warm-up.js';
 import { shouldReuseStoredPeers } from '../peers/choose-start-targets.js';
 import { chooseMinProtocolVersion } from '../peers/min-protocol-version.js';
 import { buildHandshakeFeatures } from '../peers/peering.js';
@@ -37,7 +38,12 @@ export function createRouterHandover(
   return new RouterHandover(config, {
     env,
     ...(isTrial ? { endTrial } : {}),
-    dryRun: () => tryDryRun(run, processEnv),
+    dryRun: async () => {
+      const failure = await tryDryRun(run, processEnv);
+      // Warm up after the dry run, because V8 discards compiled code that stays unused for long.
+      if (failure === null) warmUpMesh(config, env);
+      return failure;
+    },
     newPeers: () => newPeers(run.context),
     probe: (address) => {
       probeOptions ??= buildProbeOptions(run.context);

@@ -72,11 +72,17 @@ e2eOnEitherPath(
   },
 );
 
-const LINGERING_MODULE = new URL('../../../router/lingering.js', import.meta.url);
-/** A preload script that suspends a new router just before it would start forwarding. */
+/** A preload script that suspends a new router when it is about to stop the old data plane. */
 const STALL_SCRIPT = `
-  const { LingeringRouter } = await import('${LINGERING_MODULE}');
-  LingeringRouter.prototype.stop = () => new Promise(() => process.kill(process.pid, 'SIGSTOP'));`;
+  import { Socket } from 'node:net';
+  const { connect } = Socket.prototype;
+  Socket.prototype.connect = function (...args) {
+    connect.apply(this, args);
+    if (args.flat()[0].path?.endsWith('.old')) {
+      this.write = () => process.kill(process.pid, 'SIGSTOP');
+    }
+    return this;
+  };`;
 
 e2e(
   'the old router forwards until its successor is ready, and survives its death',

@@ -1,0 +1,14 @@
+/** Tests that the warm-up before a handover exercises a complete connection. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { systemClock } from '../../../core/clock.js';
+import { warmUpMesh } from '../../../mesh/warm-up.js';
+import { systemRandom } from '../../../sys/random.js';
+
+test('the warm-up runs until both meshes have a route to each other', () => {
+  const deps = { random: systemRandom, clock: systemClock };
+  const [first, second] = warmUpMesh({ ciphers: ['aes-256-gcm'] }, deps);
+  assert.ok(first && second);
+  assert.ok(first.canReach(second.topology.self.name));
+  assert.ok(second.canReach(first.topology.self.name));
+});
