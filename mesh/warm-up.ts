@@ -15,7 +15,7 @@ import type { MeshOptions } from './mesh-types.js';
 import type { OverlayTransport } from './overlay.js';
 
 const CONN_ID = 1;
-/** The number of times that each mesh runs. A handshake and the first gossip need fewer. */
+/** The number of message exchanges, which is enough for a handshake and the first gossip. */
 const ROUNDS = 12;
 /** The simulated time between rounds, which lets delayed work such as route calculation run. */
 const ROUND_MS = 20;

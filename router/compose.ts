@@ -143,7 +143,8 @@ export class RouterInstance {
     const dataPlane = await loadDataPlane(this.context, { name, host, onEnd: this.#deps.onEnd });
     this.#use('forwarding', dataPlane);
     if (takeOver.isPending) await preload();
-    // Kernel forwarding must be set up before the mesh is created, and continues without a router.
+    // With kernel forwarding, the data plane must be opened before the mesh is created, so the old
+    // router cannot linger. The kernel keeps forwarding without a router.
     const oldRouter = await takeOver.finish({ linger: !dataPlane.mayUseKernel });
     store.load();
     const hasOldRules = await host.setUpBridge({ isTapHandedOver: oldRouter !== null });

@@ -65,7 +65,7 @@ export class Linger {
     this.#path = controlSocketPath && getLingerSocketPath(controlSocketPath);
   }
 
-  /** Postpones a shutdown step until the router stops lingering. It must not write any state. */
+  /** Postpones a shutdown step until lingering ends. The step must not write any state. */
   postpone(stop: () => void | Promise<void>): void {
     this.#postponed.push(stop);
   }

@@ -172,8 +172,8 @@ export class Reflector {
   }
 
   /**
-   * Handles the case that an optional resource type is installed, but may not be listed. The sink
-   * may still hold the empty list from before the installation, so it no longer counts as synced.
+   * Handles a 403 response for an optional resource type that is installed. The sink may still hold
+   * the empty list from before the installation, so a forbidden list request clears `synced`.
    */
   handleForbiddenKind(reason: string, nowMs: number): void {
     if (this.#state.kind === 'listing') this.#synced = false;

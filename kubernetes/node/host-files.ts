@@ -175,9 +175,9 @@ export class NodeFileManager {
   }
 
   /**
-   * Reports whether node setup has yet to complete for the first time since the host booted. If
-   * pods are attached, the marker file is missing only because another program cleaned up /run, or
-   * because Weave Net 2 set up the node.
+   * Returns true if node setup has not completed since the host booted. Setup leaves a marker file
+   * in /run. A node with attached pods counts as set up even without that file, because another
+   * program may have cleaned up /run, or Weave Net 2 may have set up the node.
    */
   isAwaitingSetup(): boolean {
     return !existsSync(this.#configuredPath) && !this.hasPods();

@@ -424,7 +424,10 @@ export class KubernetesNode {
     return { stop: () => this.#stop() };
   }
 
-  /** Uses a separate watcher, so that policy enforcement does not wait for this watch to sync. */
+  /**
+   * Watches for the pod that will replace this one. The watch has its own `ResourceWatcher`, so
+   * that policy enforcement does not wait for it to sync.
+   */
   #watchForSuccessor(scheduler: Scheduler, signal: AbortSignal): void {
     const rollout = this.#rollout;
     if (rollout === null) return;

@@ -147,7 +147,7 @@ export class RolloutApi {
     return this.#patch(pod, 'status', { metadata: { labels } });
   }
 
-  /** Makes the scheduler keep lower-priority pods out of the room that a pending pod needs. */
+  /** Reserves a node's resources for a pending pod, so that lower-priority pods can't use them. */
   nominate(pod: string, nodeName: string): Promise<void> {
     return this.#patch(pod, 'status', { status: { nominatedNodeName: nodeName } });
   }

@@ -129,8 +129,8 @@ export class RolloutCoordinator {
     if (shortagesAlone.length > 0) {
       return `pod ${successor.name} would not fit even in place of this pod (insufficient ${shortagesAlone.join(', ')}); lower its requests, or move a pod to another node`;
     }
-    // Another Weave Net pod on this node is about to free its resources. A successor that the
-    // scheduler has not examined may never be scheduled.
+    // Wait if this node has another Weave Net pod, which is about to free its resources. Also wait
+    // until the scheduler has examined the successor, which might otherwise never be scheduled.
     const [own, ...others] = routers;
     if (own?.name !== podName || others.length > 0 || !successor.isUnschedulable) return null;
     return own.isTerminating ? null : await this.#replaceInPlace(own, successor, shortages);
@@ -169,7 +169,7 @@ export class RolloutCoordinator {
   /** Lifts the anti-affinity rule, which applies in both directions. */
   async #admit(successor: RolloutPod, routers: readonly RolloutPod[]): Promise<void> {
     this.#areLabelsRestored = false;
-    // The successor comes first, because only the change to a running pod wakes the scheduler.
+    // Update the successor first, because the scheduler retries only when a running pod changes.
     for (const { name, isExclusive } of [successor, ...routers]) {
       if (isExclusive) await this.#api.setExclusive(name, false);
     }
@@ -229,9 +229,10 @@ export class RolloutCoordinator {
   }
 
   /**
-   * Returns a live node that has given up its old pod for the successor's revision and still has no
-   * ready pod. The DaemonSet controller does not count such a node against `maxSurge`, so without
-   * this check, a fault that the trial misses would spread to every full node.
+   * Returns the name of another ready node that has a pod of the successor's revision but no ready
+   * Weave Net pod, or null if there is none. The DaemonSet controller does not count such a node
+   * against `maxSurge`, so without this check, a fault that the trial misses would spread to every
+   * full node.
    */
   async #findUnfinishedNode({ revision }: RolloutPod): Promise<string | null> {
     const pods = (await this.#api.routers()).filter(({ isTerminating }) => !isTerminating);

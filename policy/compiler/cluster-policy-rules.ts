@@ -119,8 +119,9 @@ export function buildBroadcastSet(subnet: Cidr | undefined): NamedSet {
 }
 
 /**
- * Matches for the addresses that reach a pod or node without identifying it. A rule that denies
- * selected pods or nodes also denies these addresses, because they could be used to bypass it.
+ * The conditions that match broadcast, multicast and link-local traffic, whose addresses are in no
+ * selector's set. A rule that denies selected pods or nodes also denies this traffic, which could
+ * otherwise bypass the rule.
  */
 const LINK_SCOPE_MATCHES: readonly Rule[] = [
   ...LINK_SCOPE_RANGES.map((cidr) => ({

@@ -46,7 +46,7 @@ import {
 
 export interface CompileOptions {
   readonly allowMulticast: boolean;
-  /** The pods' IPv4 subnet, if it is known. */
+  /** The default IPAM subnet, if any. Only its broadcast addresses are known to Deny rules. */
   readonly podSubnet?: Cidr | undefined;
 }
 

@@ -8,7 +8,8 @@
  *   ingress:  destination address -> group chain
  *
  * The two maps hold the local pods that a policy selects. Each distinct set of policies has a group
- * chain, which jumps to each policy's chain, tier by tier.
+ * chain, which jumps to each policy's chain, tier by tier. A third map, `toNode`, replaces the
+ * egress map for connections from a pod to its own node.
  */
 import { type Cidr, type Family, type Ip, parseCidr } from '../../core/ip.js';
 import type { PodPort, Protocol, RuleAction, Tier } from './objects.js';

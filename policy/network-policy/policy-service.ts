@@ -67,7 +67,7 @@ export interface PolicyOptions {
   readonly nodeName: string;
   readonly bridge: string;
   readonly allowMulticast: boolean;
-  /** The pods' IPv4 subnet, if the router allocates their addresses. */
+  /** The default IPAM subnet, or undefined if IPAM is disabled. */
   readonly podSubnet?: Cidr | undefined;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   /**

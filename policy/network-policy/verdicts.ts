@@ -93,7 +93,8 @@ function explainAddressPair(
 }
 
 /**
- * Withdraws the verdict "allowed" if the cluster has policies that it doesn't take into account.
+ * Adds warnings about policies that were not evaluated, and changes the verdict "allowed" to
+ * "unknown" if there are any.
  * @param gaps One sentence about each such policy.
  */
 export function qualifyVerdict(

@@ -97,7 +97,8 @@ serviceAccount:
 
 # The DaemonSet's update strategy. By default, the new pod starts alongside the old one, on one node
 # at a time. See "Upgrade" in docs/kubernetes.md.
-# Without a surge, a pending pod can take the old pod's room on a full node and is then preempted.
+# With maxSurge 0, another pending pod can take the old pod's resources on a full node. The new
+# Weave Net pod then preempts a pod.
 updateStrategy: {}
 minReadySeconds: 5
 revisionHistoryLimit: null

@@ -36,7 +36,7 @@ export interface ExtraThreadStartupDeps {
 }
 
 export interface ExtraThreads {
-  /** The lanes, without those that `open` has failed to open. */
+  /** The lanes. If a lane fails to open, `open` removes it and all later lanes from this list. */
   readonly transports: readonly ExtraThreadTransport[];
   /** Opens as many lanes as possible. Call this after the primary data plane has been opened. */
   open(): Promise<void>;

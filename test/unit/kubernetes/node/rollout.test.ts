@@ -86,7 +86,7 @@ async function pollOnce(...args: Parameters<typeof setUp>) {
 const ADMITTED = ['new nominated', 'new exclusive:null', 'old exclusive:null'];
 const RETIRED = { writes: ['new nominated', 'old Ready'], warning: '' };
 
-test('the successor is admitted alongside the running pod if the node has room for both', async () => {
+test('the successor may start alongside the running pod if the node has room for both', async () => {
   assert.deepEqual(await pollOnce(2, [router('old'), successor()]), {
     writes: ADMITTED,
     warning: '',

@@ -153,7 +153,7 @@ for (const [resource, version, kind] of UNENFORCED) {
   });
 }
 
-test('an unenforced kind that may not be listed causes a warning', async (t) => {
+test('a missing permission to list an unenforced kind causes a warning', async (t) => {
   const api = startApi(t);
   api.installCrd('adminnetworkpolicies', 'v1alpha1');
   api.forbidden = 'adminnetworkpolicies';
