@@ -13,6 +13,8 @@ export const WEAVE_INTERFACE_NAME_PREFIX = 'vethwe';
 export const NFT_TABLE = 'weave';
 /** The nftables table that limits what a host routes for other hosts (bridge, ip and ip6). */
 export const TRANSIT_NFT_TABLE = 'weave-transit';
+/** The nftables table that translates Kubernetes Service addresses outside the cluster (ip). */
+export const SERVICES_NFT_TABLE = 'weave-services';
 /** Temporary nftables table that exists while the firewall or the rule targets are being probed. */
 export const FIREWALL_PROBE_NFT_TABLE = 'weave-probe';
 /** The nftables table for Kubernetes network policies (families inet and bridge). */

@@ -200,7 +200,7 @@ export class RouterInstance {
     this.#use('LAN gateway', lans);
 
     const sections = [cniStoreSection, dockerStateSection];
-    const workloads = await startWorkloads(config, { ...shared, peering, members, sections });
+    const workloads = await startWorkloads(config, { ...shared, peering, members, sections, lans });
     this.#use('workloads', workloads);
     const { ipam, names, vms } = workloads;
 
@@ -213,12 +213,7 @@ export class RouterInstance {
     this.#use('membership', membership);
 
     const nickname = (): string => mesh.topology.self.nickname;
-    const residents = names && {
-      names,
-      workloads: workloads.workloads.registry,
-      vms,
-      nickname,
-    };
+    const residents = names && { names, workloads: workloads.workloads.registry, vms, nickname };
     const { isGatewayFor, listOffers } = lans;
     const networks = { isGatewayFor, listOffers, range: config.ipam?.universe ?? null };
     rules.connect({ mesh, authority, ...networks, hasRemoteNames: isSynced }, residents);
@@ -352,8 +347,9 @@ export class RouterInstance {
   #startKubernetesNode(parts: AllRouterComponents): void {
     const { kubernetes } = this.#deps;
     if (kubernetes === null) return;
-    const { found, workloads, membership, cni, reporting, peerApi } = parts;
+    const { found, peers, workloads, membership, cni, reporting, peerApi } = parts;
     const router = {
+      mesh: peers.peering.mesh,
       peers: peerApi.commands,
       members: membership?.forNode ?? null,
       attachments: workloads.attachments,

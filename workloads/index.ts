@@ -84,6 +84,7 @@ export interface WorkloadsDeps {
     readonly unresolved: { readonly texts: readonly string[] };
     targetCount(): number;
   };
+  readonly lans: NameServiceDeps['lans'];
   /** The members of the network, or null if it has no password. */
   readonly members: NetworkMembership | null;
   readonly store: StoredState<StoredIpamRangeState & StoredHostOverlayAddresses>;

@@ -8,6 +8,7 @@
  */
 import { encode, RECURSION_DESIRED } from 'dns-packet';
 import type { Clock } from '../../core/clock.js';
+import { isWithinDomain } from '../../core/domain-name.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { PeriodicTask } from '../../core/io/shared-ticks.js';
 import type { Cidr } from '../../core/ip.js';
@@ -50,10 +51,19 @@ export interface DnsServerOptions {
   readonly allowed: readonly string[];
 }
 
+/** Domains whose queries go to particular servers, and never to the host's resolvers. */
+export interface DnsForwardZone {
+  /** The domains, in lower case and with a trailing dot. */
+  readonly domains: readonly string[];
+  readonly servers: readonly string[];
+}
+
 export interface DnsServerDeps {
   /** The name table from which queries are answered. */
   readonly table: DnsNameTable;
   readonly overlayNetworks: () => readonly Cidr[];
+  /** Returns the domains that have their own upstream servers, or null if there are none. */
+  readonly forwardZone?: () => DnsForwardZone | null;
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
@@ -105,6 +115,8 @@ export class DnsServer {
   readonly #limits: DnsQueryLimiter;
   readonly #upstreams: UpstreamResolvers;
   readonly #forwarder: DnsForwarder;
+  readonly #zoneUpstreams: UpstreamResolvers;
+  readonly #zoneForwarder: DnsForwarder;
   readonly #zone: LocalDnsZone;
   readonly #listeners: DnsListeners;
   readonly #resolvConf: ResolvConfWatcher | null;
@@ -123,10 +135,14 @@ export class DnsServer {
       onLoop: () => this.#counters.upstreamFailed('loop'),
     });
     const { upstreamTimeoutMs: timeoutMs, upstreamPort, ttlSeconds } = options;
-    this.#forwarder = new DnsForwarder(
-      { timeoutMs, ...(upstreamPort === undefined ? {} : { port: upstreamPort }) },
-      { upstreams: this.#upstreams, counters: this.#counters, clock, random },
-    );
+    const createForwarder = (upstreams: UpstreamResolvers): DnsForwarder =>
+      new DnsForwarder(
+        { timeoutMs, ...(upstreamPort === undefined ? {} : { port: upstreamPort }) },
+        { upstreams, counters: this.#counters, clock, random },
+      );
+    this.#forwarder = createForwarder(this.#upstreams);
+    this.#zoneUpstreams = new UpstreamResolvers({ random, onLoop: () => {} });
+    this.#zoneForwarder = createForwarder(this.#zoneUpstreams);
     this.#zone = new LocalDnsZone({ domain: options.domain, ttlSeconds }, deps);
     this.#listeners = new DnsListeners(options.listen, {
       log,
@@ -161,6 +177,7 @@ export class DnsServer {
     this.#timer?.stop();
     this.#resolvConf?.stop();
     this.#forwarder.close();
+    this.#zoneForwarder.close();
     await this.#listeners.close();
   }
 
@@ -281,7 +298,7 @@ export class DnsServer {
     client: Client,
     startedMs: number,
   ): Promise<void> {
-    const answer = await this.#forwarder.forward(message, {
+    const answer = await this.#forwarderFor(query).forward(message, {
       client: client.address,
       transport: client.transport,
       limitBytes: query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES,
@@ -293,6 +310,13 @@ export class DnsServer {
     client.reply(answer);
     const rcode = rcodeText((answer[3] as number) & 15);
     this.#counters.answered(query.type, rcode, this.#deps.clock.nowMs() - startedMs);
+  }
+
+  #forwarderFor({ name }: DnsQuery): DnsForwarder {
+    const zone = this.#deps.forwardZone?.();
+    if (!zone?.domains.some((domain) => isWithinDomain(name, domain))) return this.#forwarder;
+    this.#zoneUpstreams.set(zone.servers);
+    return this.#zoneForwarder;
   }
 
   #drop(reason: DnsDropReason, client: Client): void {

@@ -16,7 +16,8 @@ const SYSCTL = 'net/bridge/bridge-nf-call-iptables';
 export class BridgeNetfilter {
   readonly #bridge: string;
   readonly #deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>;
-  #hasTriedModule = false;
+  /** Whether the module may still be loaded. Loading is attempted only once. */
+  #mayLoadModule: boolean;
   #isEnabled = false;
   /**
    * A message that explains why bridged packets bypass the firewall and how to fix it. It is null
@@ -24,7 +25,12 @@ export class BridgeNetfilter {
    */
   problem: string | null = null;
 
-  constructor(bridge: string, deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>) {
+  constructor(
+    bridge: string,
+    deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>,
+    { loadsModule = true } = {},
+  ) {
+    this.#mayLoadModule = loadsModule;
     this.#bridge = bridge;
     this.#deps = deps;
   }
@@ -60,8 +66,8 @@ export class BridgeNetfilter {
     const { netns, sysctl } = this.#deps;
     const isLoaded = (): boolean => sysctl.read(netns.host, SYSCTL) !== null;
     if (isLoaded()) return null;
-    if (!this.#hasTriedModule) netns.loadModule(MODULE);
-    this.#hasTriedModule = true;
+    if (this.#mayLoadModule) netns.loadModule(MODULE);
+    this.#mayLoadModule = false;
     if (isLoaded()) return null;
     return `the kernel module ${MODULE} is not loaded; run "modprobe ${MODULE}", and add it to a file in /etc/modules-load.d to load it at boot`;
   }

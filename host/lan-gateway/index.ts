@@ -12,6 +12,8 @@ export interface LanGatewayConfig {
   readonly bridge: string;
   readonly dockerBridges: readonly string[];
   readonly ipam: { readonly universe: Cidr } | null;
+  /** The settings of the node, or null if this host is not a Kubernetes node. */
+  readonly kubernetes: object | null;
 }
 
 /**
@@ -20,7 +22,7 @@ export interface LanGatewayConfig {
  */
 export interface LanGateway
   extends RouterFeature,
-    Pick<LanRouteService, 'isGatewayFor' | 'listOffers'> {
+    Pick<LanRouteService, 'isGatewayFor' | 'listOffers' | 'clusterDns'> {
   /**
    * Stops the periodic route check and waits for a running check to finish, so that `weave reset`
    * can remove the routes.
@@ -33,9 +35,9 @@ export interface LanGateway
  * every route that other hosts advertise.
  */
 export function createLanGateway(config: LanGatewayConfig, deps: LanRouteServiceDeps): LanGateway {
-  const { bridge, dockerBridges, ipam } = config;
+  const { bridge, dockerBridges, ipam, kubernetes } = config;
   const service = new LanRouteService(
-    { bridge, dockerBridges, range: ipam?.universe ?? null },
+    { bridge, dockerBridges, range: ipam?.universe ?? null, isClusterNode: kubernetes !== null },
     deps,
   );
   const { mesh, env, isSynced } = deps;
@@ -60,6 +62,7 @@ export function createLanGateway(config: LanGatewayConfig, deps: LanRouteService
     takeEvents: () => events.poll(),
     listOffers: () => service.listOffers(),
     isGatewayFor: (gateway, address) => service.isGatewayFor(gateway, address),
+    clusterDns: () => service.clusterDns(),
     stopChecks: () => service.stop(),
   };
 }

@@ -6,6 +6,9 @@
  * In a network with a password, an offer counts only if an admin has approved it (see
  * route-approvals.ts). A LAN without a usable gateway gets an unreachable route, so that its
  * traffic does not leave unencrypted through the default route.
+ *
+ * The Service ranges of a Kubernetes cluster share the routing table, but need no gateway (see
+ * ../cluster-services/).
  */
 import type { RouteFinding } from '../../api/route-check.js';
 import {
@@ -34,6 +37,9 @@ import type { StoredState } from '../../core/stored-state.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { type ClusterDns, ServiceDirectory } from '../cluster-services/service-directory.js';
+import { ServiceProxy } from '../cluster-services/service-proxy.js';
+import type { ServiceTable } from '../cluster-services/service-record.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { createLanProber, type LanProber } from '../linux/lan-prober.js';
@@ -52,6 +58,7 @@ import {
   type Offer,
   type RouteRecord,
 } from './route-record.js';
+import { planServiceRange, type ServiceRangeUse } from './service-ranges.js';
 import type { LanGatewayState } from './state.js';
 
 /**
@@ -72,6 +79,8 @@ export interface LanRouteServiceOptions {
   readonly dockerBridges: readonly string[];
   /** The IPAM range, or null if IPAM is disabled. */
   readonly range: Cidr | null;
+  /** Whether this host is a Kubernetes node, on which kube-proxy implements Services. */
+  readonly isClusterNode: boolean;
 }
 
 export interface LanRouteServiceDeps {
@@ -105,6 +114,12 @@ export class LanRouteService {
   readonly #queue = new SerialQueue();
   /** What this host does with the traffic for each network, as of the last check. */
   #uses: readonly RouteUse[] = [];
+  /** The Services that a cluster has published, or null if this host cannot use any. */
+  readonly #services: ServiceDirectory | null;
+  readonly #serviceProxy: ServiceProxy;
+  /** The Service table as of the last check. */
+  #serviceTable: ServiceTable | null = null;
+  #serviceUses: readonly ServiceRangeUse[] = [];
   #lastInputs = '';
   #idleChecks = 0;
   readonly #endChecks: readonly (() => void)[];
@@ -124,12 +139,22 @@ export class LanRouteService {
     });
     this.#approvals = authority && new RouteApprovals({ ...deps, authority });
     this.#approvals?.update();
+    const canReach = (peer: PeerName): boolean => mesh.canReach(peer);
+    const hasLeft = (peer: PeerName): boolean => ['left', 'removed'].includes(mesh.peerState(peer));
+    const isTrusted = (peer: PeerName): boolean =>
+      authority?.members.hasAdminCertificate(peer) ?? true;
+    const { range, isClusterNode, bridge } = options;
+    this.#services =
+      range === null || isClusterNode
+        ? null
+        : new ServiceDirectory({ records: mesh.records, range, isTrusted, canReach, hasLeft });
+    this.#serviceProxy = new ServiceProxy(bridge, deps.host.filter, deps.hostDeps);
     this.#selector = new GatewaySelector({
       store,
       records: this.#records,
       nowMs: () => env.clock.nowMs(),
-      canReach: (peer) => mesh.canReach(peer),
-      hasLeft: (peer) => ['left', 'removed'].includes(mesh.peerState(peer)),
+      canReach,
+      hasLeft,
       isApproved: (network, peer) => this.#approvals?.has(network, peer) ?? true,
     });
     this.#prober = createLanProber(deps.hostDeps.netns.host);
@@ -232,6 +257,11 @@ export class LanRouteService {
     return new Map(gateways.filter(([, networks]) => networks.length > 0));
   }
 
+  /** Returns the DNS settings of the Kubernetes cluster, or null if this host has joined none. */
+  clusterDns(): ClusterDns | null {
+    return this.#services?.dns ?? null;
+  }
+
   list(): readonly AdvertisedRouteInfo[] {
     const selections = this.#select();
     const networks = new Set([...this.#networks(selections), ...this.#selector.networks()]);
@@ -275,7 +305,8 @@ export class LanRouteService {
   /** Returns one line for each network, saying what this host does with its traffic. */
   summarise(): string[] {
     const exit = this.#deps.store.state.isExit ? ['the Internet is offered by this host'] : [];
-    return [...this.#uses.map(describeRouteUse), ...exit];
+    const services = this.#serviceUses.map(({ text }) => text);
+    return [...this.#uses.map(describeRouteUse), ...services, ...exit];
   }
 
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
@@ -314,7 +345,10 @@ export class LanRouteService {
     const { routes, routeChoices, isExit } = store.state;
     const selections = this.#select();
     const networks = this.#networks(selections);
-    const isIdle = networks.length + routes.length === 0 && !isExit;
+    const serviceTable = this.#services?.select() ?? null;
+    if (serviceTable !== this.#serviceTable) this.#lastInputs = '';
+    this.#serviceTable = serviceTable;
+    const isIdle = networks.length + routes.length === 0 && !isExit && serviceTable === null;
     const settings = [routes, routeChoices, isExit];
     const inputs = JSON.stringify([[...selections], networks, settings, isSynced()]);
     if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
@@ -335,8 +369,17 @@ export class LanRouteService {
     }
     const networksWhere = (...kinds: RouteUse['kind'][]): string[] =>
       this.#uses.filter(({ kind }) => kinds.includes(kind)).map(({ network }) => network);
-    this.#installRoutes(this.#deps.isSynced());
+    this.#planServiceRanges();
+    const isSynced = this.#deps.isSynced();
+    this.#installRoutes(isSynced);
     await this.#applyFirewall(offers);
+    // Until the records have arrived, the previous router's rules keep the Services reachable.
+    if (isSynced) {
+      const ports = this.#serviceTable?.ports ?? [];
+      const ranges = this.#serviceRanges();
+      const clients = this.#clientNetworks();
+      await this.#serviceProxy.apply({ ranges, clients, ports }, this.#isForwarding());
+    }
     this.#publish({
       ...own,
       keeps: networksWhere('local'),
@@ -375,6 +418,27 @@ export class LanRouteService {
     });
   }
 
+  /** Decides which Service ranges this host uses, and warns about the others. */
+  #planServiceRanges(): void {
+    const { store, env } = this.#deps;
+    this.#serviceUses = (this.#serviceTable?.ranges ?? []).map((range) =>
+      planServiceRange(range, {
+        networks: [
+          ...this.#ownRoutes().map(({ destination }) => destination),
+          ...this.#uses.map(({ network }) => parseRoutedNetwork(network)),
+        ],
+        choices: store.state.routeChoices,
+        hasOverlayAddress: this.#exposed().length > 0,
+      }),
+    );
+    const warnings = this.#serviceUses.flatMap(({ warning }) => warning ?? []);
+    env.health.set('Service ranges', warnings);
+  }
+
+  #serviceRanges(): Cidr[] {
+    return this.#serviceUses.flatMap(({ installed }) => installed ?? []);
+  }
+
   #applyFirewall(offers: readonly Offer[]): Promise<void> {
     const { host, mesh, store } = this.#deps;
     const { isExit, hasEnabledForwarding } = store.state;
@@ -406,6 +470,10 @@ export class LanRouteService {
         ? [{ destination, gateway: null, device: '' }]
         : [];
     });
+    // A Service route only makes the kernel choose this host's overlay address as the source.
+    for (const destination of this.#serviceRanges()) {
+      routes.push({ destination, gateway: null, device: this.#options.bridge });
+    }
     if (isSynced || routes.length > 0) this.#install(routes, !isSynced);
   }
 
@@ -413,13 +481,19 @@ export class LanRouteService {
     const { host, hostDeps } = this.#deps;
     const { ip, netns } = hostDeps;
     const smaller = this.#ownRoutes().filter(({ destination }) => covers(routes, destination));
+    const sources = [NO_SOURCE, ...this.#clientNetworks()];
+    const plan = { routes: [...routes, ...smaller], sources, keepsExisting };
+    if (ip.syncLanRoutes(netns.host, plan)) host.routes.check();
+  }
+
+  /** Returns the source networks that use the routes: the overlay and Docker's bridges. */
+  #clientNetworks(): Cidr[] {
+    const { ip, netns } = this.#deps.hostDeps;
     const containers = ip
       .links(netns.host)
       .filter(({ name }) => isDockerBridge(name, this.#options.dockerBridges))
       .flatMap((link) => link.addresses.filter(({ address }) => !isIpv6(address)));
-    const sources = [NO_SOURCE, ...[...this.#exposed(), ...containers].map(networkOf)];
-    const plan = { routes: [...routes, ...smaller], sources, keepsExisting };
-    if (ip.syncLanRoutes(netns.host, plan)) host.routes.check();
+    return [...this.#exposed(), ...containers].map(networkOf);
   }
 
   /**

@@ -31,6 +31,7 @@ import type { Environment, KubernetesConfig } from '../options.js';
 import { assertNoClusterOverlap } from '../second-network/cluster-ranges.js';
 import type { PodCniOperations } from '../second-network/connect-pods.js';
 import { SecondaryNetworkController } from '../second-network/second-network.js';
+import { ServicePublisher } from '../services/service-publisher.js';
 import { ClusterApi } from './cluster-api.js';
 import { ClusterMembershipController } from './cluster-member.js';
 import { createNodeFileManager, type NodeFileManager } from './host-files.js';
@@ -59,6 +60,7 @@ import { type ReplacementRouterState, StandbyFailoverMonitor } from './standby.j
 const STARTING = 'the router is starting';
 const READY_INTERVAL_MS = 5_000;
 const MEMBERS_INTERVAL_MS = 10_000;
+const SERVICES_INTERVAL_MS = 1_000;
 const PASSWORD_INTERVAL_MS = 1_000;
 const ROLLOUT_INTERVAL_MS = 1_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;
@@ -421,7 +423,29 @@ export class KubernetesNode {
     this.#setUp(router, pods, scheduler, signal).catch((error: unknown) => {
       if (!signal.aborted) throw error;
     });
-    return { stop: () => this.#stop() };
+    const services = this.#startPublishingServices(router, scheduler);
+    return {
+      stop: async () => {
+        this.#stop();
+        await services?.stop();
+      },
+    };
+  }
+
+  /**
+   * Starts publishing the Services for hosts outside the cluster. Returns null on a secondary
+   * network, where the Services' endpoints are not on the overlay.
+   */
+  #startPublishingServices(
+    { mesh }: NodeRouterServices,
+    scheduler: Scheduler,
+  ): ServicePublisher | null {
+    const { client, second, env } = this.#components;
+    if (second !== null) return null;
+    const isNode = (peer: string): boolean => this.nodeOf(peer) !== null;
+    const publisher = new ServicePublisher({ mesh, client, isNode, env });
+    scheduler.every(SERVICES_INTERVAL_MS, 'published Services', () => publisher.poll());
+    return publisher;
   }
 
   /**

@@ -1,6 +1,7 @@
 /** Declares the router configuration and services that a Kubernetes node depends on. */
 import type { RouterStatusReport } from '../../api/report.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
+import type { Mesh } from '../../mesh/mesh.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 import type { AttachOperations } from '../../workloads/attach-control.js';
 import type { DnsNameOperations } from '../../workloads/names/names-control.js';
@@ -19,6 +20,7 @@ export interface NodeConfig {
 
 /** The services of a router that has started. */
 export interface NodeRouterServices {
+  readonly mesh: Mesh;
   readonly peers: RouterPeerOperations;
   /**
    * The service that tracks which hosts are members of the mesh and rotates the network password.

@@ -31,6 +31,7 @@ export const HOST_RECORD_TYPE = {
   rules: 16,
   ruleFault: 17,
   routes: 18,
+  services: 19,
   ruleNames: 24,
   host: 128,
   absent: 129,

@@ -32,6 +32,7 @@ import { registerDnsReplication } from '../../dns/legacy/name-channel.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/names.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
+import type { ClusterDns } from '../../host/cluster-services/service-directory.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
@@ -87,6 +88,8 @@ export interface NameServiceDeps {
   readonly members: NetworkMembership | null;
   readonly host: HostNetwork;
   readonly hostDeps: Pick<HostDeps, 'ipv6Mapping'>;
+  /** Supplies the DNS settings of a Kubernetes cluster that this host has joined. */
+  readonly lans: { clusterDns(): ClusterDns | null };
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /** Returns the number of peers that this router is configured to connect to. */
@@ -146,6 +149,7 @@ export class NameService implements DnsNameOperations {
       {
         table: this.#names.table,
         overlayNetworks: () => this.#networks,
+        forwardZone: () => deps.lans.clusterDns(),
         clock,
         random,
         log,
@@ -202,7 +206,8 @@ export class NameService implements DnsNameOperations {
     if (this.#server.status().addresses.length === 0) return;
     const { host, port } = this.#options.config.listen;
     const isOnLoopback = host === null || host === '0.0.0.0' || host === '::';
-    void this.#splitDns?.check(isOnLoopback ? `127.0.0.1:${port}` : this.#withPort(host));
+    const server = isOnLoopback ? `127.0.0.1:${port}` : this.#withPort(host);
+    void this.#splitDns?.check(server, this.#deps.lans.clusterDns()?.domains);
   }
 
   /** Redirects DNS queries to the server's port, if it differs from the port that clients use. */

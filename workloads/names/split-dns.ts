@@ -82,15 +82,16 @@ export class SplitDns {
    * Configures systemd-resolved if it has started, or if the bridge or the server has changed. Call
    * this periodically. Failures are reported as a health warning and retried.
    * @param server The DNS server's address and port.
+   * @param clusterDomains The domains of a Kubernetes cluster, which the server forwards.
    */
-  async check(server: string): Promise<void> {
+  async check(server: string, clusterDomains: readonly string[] = []): Promise<void> {
     const { clock, health } = this.#env;
     if (this.#pending !== null || this.#withdrawn !== null) return;
     const instance = this.#system.instance(this.#bridge);
     if (instance === null) return health.set(HEALTH_KEY, null);
-    const wanted = `${instance} ${server}`;
+    const wanted = `${instance} ${server} ${clusterDomains}`;
     if (wanted === this.#applied || clock.nowMs() < this.#retryAtMs) return;
-    this.#pending = this.#apply(server).then(
+    this.#pending = this.#apply(server, clusterDomains).then(
       () => {
         this.#applied = wanted;
       },
@@ -118,7 +119,7 @@ export class SplitDns {
     await (this.#withdrawn ?? this.#pending);
   }
 
-  async #apply(server: string): Promise<void> {
+  async #apply(server: string, clusterDomains: readonly string[]): Promise<void> {
     const { health, log } = this.#env;
     const [bridge, domain] = [this.#bridge, this.#domain];
     if (await this.#isServedElsewhere()) {
@@ -130,7 +131,7 @@ export class SplitDns {
     }
     // Set the server last, so that it never receives queries for other domains.
     const settings = [
-      ['domain', `~${domain}`],
+      ['domain', ...[domain, ...clusterDomains].map((one) => `~${one.replace(/\.$/, '')}`)],
       ['default-route', 'no'],
       ['dnssec', 'no'],
       ['dnsovertls', 'no'],
@@ -138,7 +139,9 @@ export class SplitDns {
       ['llmnr', 'no'],
       ['dns', server],
     ] as const;
-    for (const [name, value] of settings) await this.#system.resolvectl([name, bridge, value]);
+    for (const [name, ...values] of settings) {
+      await this.#system.resolvectl([name, bridge, ...values]);
+    }
     health.set(HEALTH_KEY, null);
     log.info('configured split DNS in systemd-resolved', { domain, server });
   }

@@ -88,6 +88,19 @@ function manifests(cluster: Cluster): object[] {
           spec: {
             serviceAccountName: 'coredns',
             dnsPolicy: 'Default',
+            affinity: {
+              podAntiAffinity: {
+                preferredDuringSchedulingIgnoredDuringExecution: [
+                  {
+                    weight: 100,
+                    podAffinityTerm: {
+                      labelSelector: { matchLabels: labels },
+                      topologyKey: 'kubernetes.io/hostname',
+                    },
+                  },
+                ],
+              },
+            },
             terminationGracePeriodSeconds: 0,
             containers: [container],
             volumes: [{ name: 'config', configMap: { name: 'coredns' } }],

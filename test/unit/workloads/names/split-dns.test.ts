@@ -23,8 +23,8 @@ function createFixture(domain = 'weave.local.') {
   };
   const splitDns = new SplitDns({ bridge: 'weave', domain }, system, { clock, health, log });
   /** Runs one check, and returns the commands that have run since the previous check. */
-  const check = async (): Promise<string[]> => {
-    await splitDns.check(SERVER);
+  const check = async (clusterDomains: readonly string[] = []): Promise<string[]> => {
+    await splitDns.check(SERVER, clusterDomains);
     return commands.splice(0);
   };
   return { state, health, splitDns, check };
@@ -67,4 +67,12 @@ test('withdrawing during a change removes the settings last, and permanently', a
   await splitDns.withdraw();
   state.instance = 'second';
   assert.equal((await check()).at(-1), 'revert weave');
+});
+
+test("adds a Kubernetes cluster's domains when they appear, and removes them again", async () => {
+  const { check } = createFixture();
+  await check();
+  const added = await check(['svc.cluster.local.']);
+  assert.ok(added.includes('domain weave ~weave.local ~svc.cluster.local'));
+  assert.ok((await check()).includes('domain weave ~weave.local'));
 });

@@ -1,0 +1,54 @@
+/** Decides whether this host uses each Service range of a Kubernetes cluster that it has joined. */
+import { errorText } from '../../core/errors.js';
+import { type Cidr, cidrsOverlap, formatCidr } from '../../core/ip.js';
+import { parseRoutedNetwork } from './parse-network.js';
+import { decideRoute } from './route-consent.js';
+import type { LanGatewayState } from './state.js';
+
+export interface ServiceRangeUse {
+  /** The range to route to the bridge, or null if this host does not use it. */
+  readonly installed: Cidr | null;
+  /** The line for `weave status`. */
+  readonly text: string;
+  /** A health warning, or null if the range is in use or was declined. */
+  readonly warning: string | null;
+}
+
+export interface ServiceRangeHost {
+  /** The networks that this host already reaches, except through a default route. */
+  readonly networks: readonly Cidr[];
+  readonly choices: LanGatewayState['routeChoices'];
+  readonly hasOverlayAddress: boolean;
+}
+
+export function planServiceRange(range: string, host: ServiceRangeHost): ServiceRangeUse {
+  const refuse = (reason: string): ServiceRangeUse => ({
+    installed: null,
+    text: `${range} (Kubernetes Services) is not installed`,
+    warning: `the Kubernetes Services in ${range} are unreachable from this host: ${reason}`,
+  });
+  let network: Cidr;
+  try {
+    network = parseRoutedNetwork(range);
+  } catch (error) {
+    return refuse(errorText(error));
+  }
+  const consent = decideRoute(host.choices, network);
+  if (consent === 'declined') {
+    const text = `${range} (Kubernetes Services) was declined on this host`;
+    return { installed: null, text, warning: null };
+  }
+  // VPNs use a pair of routes with a prefix length of 1 as a default route.
+  const conflict = host.networks.find((one) => one.prefixLength > 1 && cidrsOverlap(one, network));
+  if (conflict !== undefined) {
+    return refuse(
+      `the range overlaps ${formatCidr(conflict)}, which this host already uses; to silence this warning, run 'weave route decline ${range}'`,
+    );
+  }
+  if (consent === 'public') {
+    return refuse(`the range is public; to use it, run 'weave route accept ${range}'`);
+  }
+  if (!host.hasOverlayAddress) return refuse("it has no overlay address; run 'weave expose'");
+  const text = `${range} (Kubernetes Services) is translated to pod addresses`;
+  return { installed: network, text, warning: null };
+}

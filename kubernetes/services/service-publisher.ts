@@ -1,0 +1,139 @@
+/**
+ * Publishes the cluster's Services for the hosts outside the cluster. Only two nodes watch and
+ * publish them, and only while such a host exists, so other clusters pay nothing for the feature.
+ */
+import { Resolver } from 'node:dns/promises';
+import { encodeUtf8 } from '../../core/bytes.js';
+import type { Env } from '../../core/env.js';
+import type { Ip } from '../../core/ip.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { encodeServiceRecords } from '../../host/cluster-services/service-record.js';
+import type { Mesh } from '../../mesh/mesh.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import type { KubernetesClient } from '../client/client.js';
+import { ResourceWatcher } from '../client/resource-watcher.js';
+import { ServiceCache } from './service-cache.js';
+
+/** The number of nodes that publish. The second table is ready when the first node fails. */
+const PUBLISHERS = 2;
+/** How long a node keeps publishing when it is no longer needed. This covers a host's reboot. */
+const LINGER_MS = 300_000;
+const DEFAULT_DOMAIN = 'cluster.local';
+const DOMAIN_RETRY_MS = 30_000;
+const DOMAIN_TIMEOUT_MS = 1_000;
+const HEALTH_KEY = 'published Services';
+
+export interface ServicePublisherDeps {
+  readonly mesh: Mesh;
+  readonly client: KubernetesClient;
+  /** Returns whether a peer, given by its formatted name, is a node of this cluster. */
+  readonly isNode: (peer: string) => boolean;
+  readonly env: Pick<Env, 'clock' | 'random' | 'health'>;
+}
+
+export class ServicePublisher {
+  readonly #deps: ServicePublisherDeps;
+  #watch: { readonly cache: ServiceCache; readonly watcher: ResourceWatcher } | null = null;
+  #neededUntilMs = Number.NEGATIVE_INFINITY;
+  /** The text of each published record, indexed by record number. */
+  #published: readonly string[] = [];
+  /** Identifies the cache version and the domain from which the records were built. */
+  #publishedInputs = '';
+  #nameServers: readonly Ip[] = [];
+  /** The cluster's DNS domain, or null until its DNS server has revealed it. */
+  #domain: string | null = null;
+  #domainRetryAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(deps: ServicePublisherDeps) {
+    this.#deps = deps;
+  }
+
+  /** Starts or stops watching, and publishes any changed records. Call this every second. */
+  async poll(): Promise<void> {
+    const { client, env } = this.#deps;
+    const nowMs = env.clock.nowMs();
+    if (this.#isNeeded()) this.#neededUntilMs = nowMs + LINGER_MS;
+    if (nowMs >= this.#neededUntilMs) {
+      this.#publish(this.#published.map(() => ''));
+      return await this.stop();
+    }
+    if (this.#watch === null) {
+      const cache = new ServiceCache();
+      this.#watch = { cache, watcher: new ResourceWatcher(client, cache.kinds, env) };
+      this.#watch.watcher.start();
+    }
+    const { cache, watcher } = this.#watch;
+    const failure = cache.failure;
+    env.health.set(
+      HEALTH_KEY,
+      failure && `cannot update the Services for hosts outside the cluster: ${failure}`,
+    );
+    if (!watcher.synced) return;
+    this.#update(cache);
+    if (this.#domain !== null || nowMs < this.#domainRetryAtMs) return;
+    if (cache.apiAddress === null || this.#nameServers.length === 0) return;
+    this.#domainRetryAtMs = nowMs + DOMAIN_RETRY_MS;
+    void queryClusterDomain(cache.apiAddress, this.#nameServers).then((domain) => {
+      this.#domain ??= domain;
+    });
+  }
+
+  /** Stops watching. The published records are left in place. */
+  async stop(): Promise<void> {
+    const watch = this.#watch;
+    if (watch === null) return;
+    this.#watch = null;
+    this.#publishedInputs = '';
+    for (const key of [HEALTH_KEY, `${HEALTH_KEY} limit`]) this.#deps.env.health.set(key, null);
+    await watch.watcher.stop();
+  }
+
+  #isNeeded(): boolean {
+    const { mesh, isNode } = this.#deps;
+    const self = mesh.topology.self.name;
+    // Peers that run Weave Net 2 can neither publish nor use the records.
+    const peers = [...mesh.topology.peers.keys()].filter(
+      (peer) => peer !== self && mesh.canReach(peer) && mesh.records.isOrigin(peer),
+    );
+    const isClusterNode = (peer: PeerName): boolean => isNode(formatPeerName(peer));
+    const nodes = peers.filter(isClusterNode);
+    const hasOutsideHost = nodes.length < peers.length;
+    // Until this node is in the cluster's peer list, it cannot tell the nodes from other hosts.
+    if (!hasOutsideHost || !isClusterNode(self)) return false;
+    return nodes.filter((peer) => peer < self).length < PUBLISHERS;
+  }
+
+  #update(cache: ServiceCache): void {
+    const domain = this.#domain ?? DEFAULT_DOMAIN;
+    const inputs = `${cache.version} ${domain}`;
+    if (inputs === this.#publishedInputs) return;
+    this.#publishedInputs = inputs;
+    const table = cache.build(domain);
+    this.#nameServers = table.nameServers;
+    const { texts, omitted } = encodeServiceRecords(table);
+    this.#publish(texts);
+    const warning = `${omitted} Service ports are unreachable from hosts outside the cluster, because the cluster has too many Services and endpoints`;
+    this.#deps.env.health.set(`${HEALTH_KEY} limit`, omitted === 0 ? null : warning);
+  }
+
+  #publish(texts: readonly string[]): void {
+    const { records } = this.#deps.mesh;
+    for (const [number, text] of texts.entries()) {
+      if (text === this.#published[number]) continue;
+      records.publish(HOST_RECORD_TYPE.services, number, encodeUtf8(text));
+    }
+    this.#published = texts;
+  }
+}
+
+/**
+ * Finds the cluster's DNS domain, which the Kubernetes API does not expose, with a reverse lookup
+ * of the `kubernetes` Service. Returns null if the lookup fails.
+ */
+async function queryClusterDomain(apiAddress: Ip, servers: readonly Ip[]): Promise<string | null> {
+  const resolver = new Resolver({ timeout: DOMAIN_TIMEOUT_MS, tries: 1 });
+  resolver.setServers(servers);
+  const reverseName = `${apiAddress.split('.').reverse().join('.')}.in-addr.arpa`;
+  const [name = ''] = await resolver.resolvePtr(reverseName).catch(() => []);
+  return /^kubernetes\.default\.svc\.([a-z\d.-]+)$/.exec(name)?.[1] ?? null;
+}

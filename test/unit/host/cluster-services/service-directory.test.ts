@@ -1,0 +1,158 @@
+/** Tests which published Service table a host uses, and which Service ranges it installs. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { encodeUtf8 } from '../../../../core/bytes.js';
+import { parseCidr, parseIp } from '../../../../core/ip.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { ServiceDirectory } from '../../../../host/cluster-services/service-directory.js';
+import {
+  decodeServiceRecord,
+  encodeServiceRecords,
+  type ServicePort,
+  type ServiceTable,
+} from '../../../../host/cluster-services/service-record.js';
+import {
+  planServiceRange,
+  type ServiceRangeHost,
+} from '../../../../host/lan-gateway/service-ranges.js';
+import {
+  MAX_RECORD_CONTENT_BYTES,
+  type RecordSubscriber,
+  type SignedRecord,
+} from '../../../../mesh/records/record.js';
+
+const RANGE = '10.96.0.0/16';
+const WORKER = 1;
+const EMPTY: ServiceTable = {
+  ranges: [RANGE],
+  domain: 'cluster.local',
+  nameServers: [],
+  isStale: false,
+  ports: [],
+};
+
+const servicePort = (address: string, pods: readonly string[]): ServicePort => ({
+  address: parseIp(address),
+  protocol: 'TCP',
+  port: 80,
+  hasAffinity: false,
+  endpoints: pods.map((pod) => [parseIp(pod), 8080]),
+});
+
+function createFixture() {
+  const [down, left] = [new Set<number>(), new Set<number>()];
+  let subscriber: RecordSubscriber<unknown>;
+  const directory = new ServiceDirectory({
+    records: {
+      subscribe: (_, given) => {
+        subscriber = given as RecordSubscriber<unknown>;
+      },
+    },
+    range: parseCidr('10.32.0.0/12'),
+    isTrusted: (peer) => peer !== WORKER,
+    canReach: (peer) => !down.has(peer),
+    hasLeft: (peer) => left.has(peer),
+  });
+  const publish = (host: number, table: Partial<ServiceTable>, recordCount?: number): void => {
+    const texts = encodeServiceRecords({ ...EMPTY, ...table }).texts.slice(0, recordCount);
+    const records = texts.map((text, number) =>
+      subscriber.decode(encodeUtf8(text), { number } as SignedRecord),
+    );
+    subscriber.onRecords(host as PeerName, records);
+  };
+  return { directory, down, left, publish };
+}
+
+test("ignores a worker's Services and DNS domain", () => {
+  const { directory, publish } = createFixture();
+  publish(WORKER, { domain: 'example.com' });
+  assert.equal(directory.select(), null);
+  assert.equal(directory.dns, null);
+  publish(2, {});
+  assert.deepEqual(directory.select(), EMPTY);
+  assert.deepEqual(directory.dns, {
+    domains: ['svc.cluster.local.', 'pod.cluster.local.'],
+    servers: [],
+  });
+});
+
+test('ignores a table until all of its records have arrived', () => {
+  const { directory, publish } = createFixture();
+  publish(2, {}, 5);
+  assert.equal(directory.select(), null);
+});
+
+test('ignores endpoints and DNS servers outside the overlay', () => {
+  const { directory, publish } = createFixture();
+  const addresses = ['127.0.0.1', '10.32.0.5', '192.168.1.1'];
+  publish(2, { ports: [servicePort('10.96.0.7', addresses)], nameServers: addresses.map(parseIp) });
+  assert.deepEqual(directory.select()?.ports, [servicePort('10.96.0.7', ['10.32.0.5'])]);
+  assert.deepEqual(directory.dns?.servers, ['10.32.0.5']);
+});
+
+test('prefers an up-to-date publisher, and keeps the last table until its publisher has left', () => {
+  const { directory, down, left, publish } = createFixture();
+  publish(2, { domain: 'two', isStale: true });
+  publish(3, { domain: 'three' });
+  assert.equal(directory.select()?.domain, 'three');
+  down.add(3);
+  assert.equal(directory.select()?.domain, 'two');
+  down.add(2);
+  assert.equal(directory.select()?.domain, 'two');
+  left.add(2);
+  assert.equal(directory.select(), null);
+});
+
+test('rejects a record that could inject nftables commands', () => {
+  const port = { ...servicePort('10.96.0.7', []), protocol: 'TCP; flush ruleset' };
+  assert.throws(
+    () => decodeServiceRecord(encodeUtf8(JSON.stringify([port])), { number: 1 }),
+    /malformed/,
+  );
+});
+
+test('counts the Service ports that do not fit into the records', () => {
+  const ports = Array.from({ length: 15_000 }, (_, n) =>
+    servicePort(`10.96.${n >> 8}.${n & 255}`, ['10.32.0.5']),
+  );
+  const { texts, omitted } = encodeServiceRecords({ ...EMPTY, ports });
+  assert.ok(texts.every((text) => text.length <= MAX_RECORD_CONTENT_BYTES));
+  assert.ok(omitted > 0);
+  assert.equal(texts.slice(1).flatMap((text) => JSON.parse(text)).length + omitted, ports.length);
+});
+
+const HOST: ServiceRangeHost = {
+  networks: [parseCidr('0.0.0.0/1')],
+  choices: {},
+  hasOverlayAddress: true,
+};
+const REFUSALS: Readonly<Record<string, [string, Partial<ServiceRangeHost>, RegExp]>> = {
+  'contains a local network': [
+    RANGE,
+    { networks: [parseCidr('10.96.7.0/24')] },
+    /overlaps 10\.96\.7\.0/,
+  ],
+  'is inside a local network': [
+    RANGE,
+    { networks: [parseCidr('10.0.0.0/8')] },
+    /overlaps 10\.0\.0\.0/,
+  ],
+  'is public': ['203.0.113.0/24', {}, /weave route accept 203\.0\.113\.0\/24/],
+  'would replace the default route': ['0.0.0.0/0', {}, /cannot route/],
+};
+for (const [condition, [range, host, expected]] of Object.entries(REFUSALS)) {
+  test(`does not install a Service range that ${condition}, and warns about it`, () => {
+    const { installed, warning } = planServiceRange(range, { ...HOST, ...host });
+    assert.equal(installed, null);
+    assert.match(warning ?? '', expected);
+  });
+}
+
+test('installs a private Service range unless the host has declined it', () => {
+  assert.deepEqual(planServiceRange(RANGE, HOST).installed, parseCidr(RANGE));
+  const { installed, warning } = planServiceRange(RANGE, {
+    ...HOST,
+    choices: { [RANGE]: 'decline' },
+  });
+  assert.deepEqual([installed, warning], [null, null]);
+});
