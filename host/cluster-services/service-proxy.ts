@@ -1,19 +1,27 @@
-/** Keeps the nftables table of service-rules.ts installed. */
+/** Installs the nftables table that service-rules.ts builds, and repairs it if it is changed. */
+import { isDeepStrictEqual } from 'node:util';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import { BridgeNetfilter } from '../bridge/bridge-netfilter.js';
 import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
+import {
+  type NftTableSpec,
+  renderDeleteTablesScript,
+  renderTableDiffScript,
+} from '../firewall/table-change.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
-import { renderServiceRules, SERVICES_TABLE, type ServiceRulesInput } from './service-rules.js';
+import { compileServiceTable, SERVICES_TABLE, type ServiceRulesInput } from './service-rules.js';
 
 export class ServiceProxy {
   readonly #bridge: string;
   readonly #deps: HostDeps;
-  readonly #tables: ManagedNftTables<string>;
+  readonly #tables: ManagedNftTables<NftTableSpec | null>;
   readonly #netfilter: BridgeNetfilter;
-  #script = '';
+  #table: NftTableSpec | null = null;
+  /** The input from which the table was built. */
+  #input: ServiceRulesInput | null = null;
   /** Whether the kernel has been checked for a table that a previous router left behind. */
   #hasCheckedKernel = false;
 
@@ -26,24 +34,30 @@ export class ServiceProxy {
       tables: [SERVICES_TABLE],
       gatherMs: 0,
       rules: {
-        start: () => this.#script,
-        compile: () => this.#script,
-        renderAll: (script) => script,
-        renderChange: (before, after) => (before === after ? null : after),
+        start: () => this.#table,
+        compile: () => this.#table,
+        renderAll: (table) => renderUpdate(null, table),
+        renderChange: (before, after) =>
+          before === after ? null : renderUpdate(before, after) || null,
       },
     });
-    this.#tables.handleSynced();
   }
 
-  /** Installs, updates or deletes the table. A failure raises a health warning, and is retried. */
+  /**
+   * Installs, updates or deletes the table. A failure raises a health warning, and is retried.
+   * While the Service ports are unknown, the previous router's table is left in place. If there is
+   * no such table, as after a reboot, connections to the Service ranges are refused.
+   */
   async apply(input: ServiceRulesInput, isForwarding: boolean): Promise<void> {
     const [range] = input.ranges;
     if (range === undefined && !this.#tables.isRunning && !this.#hasLeftoverTable()) return;
-    this.#script = renderServiceRules(input);
+    if (!isDeepStrictEqual(input, this.#input)) this.#table = compileServiceTable(input);
+    this.#input = input;
     this.#tables.start();
+    if (input.ports !== null || range === undefined) this.#tables.handleSynced();
     const warnings = range === undefined ? [] : this.#prepareForWorkloads(range, isForwarding);
     try {
-      await this.#tables.settle();
+      if (this.#tables.phase === 'enforcing') await this.#tables.settle();
     } catch (error) {
       warnings.push(`failed to install the rules for Kubernetes Services: ${errorText(error)}`);
     }
@@ -72,4 +86,10 @@ export class ServiceProxy {
     if (problems.length === 0 || !ip.links(netns.host).some(isWorkloadPort)) return [];
     return problems.map((one) => `workloads on this host cannot reach Kubernetes Services: ${one}`);
   }
+}
+
+/** Returns a script that changes only the chains and map elements that differ. */
+function renderUpdate(before: NftTableSpec | null, after: NftTableSpec | null): string {
+  if (after === null) return renderDeleteTablesScript([SERVICES_TABLE]);
+  return renderTableDiffScript(before && [before], [after]);
 }

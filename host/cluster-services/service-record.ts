@@ -8,6 +8,7 @@ import { decodeUtf8 } from '../../core/bytes.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { DecodeError } from '../../core/errors.js';
 import { ipBytes, isIpv6, parseCidr, parseIp, parseIpOrNull } from '../../core/ip.js';
+import { parsePeerName } from '../../core/peer-name.js';
 import { createValidatorFromParser } from '../../core/text.js';
 import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/record.js';
 
@@ -47,6 +48,12 @@ const summarySchema = z.object({
 });
 type Summary = z.infer<typeof summarySchema>;
 
+/** The part of the selected table that a host saves, so that it is known after a restart. */
+export const savedServicesSchema = summarySchema
+  .omit({ isStale: true })
+  .extend({ publisher: z.string().refine(createValidatorFromParser(parsePeerName)) });
+export type SavedServices = z.infer<typeof savedServicesSchema>;
+
 export interface ServiceTable extends Summary {
   readonly ports: readonly ServicePort[];
 }
@@ -55,7 +62,7 @@ export type ServiceRecord = { readonly summary: Summary } | { readonly ports: Se
 
 /**
  * Returns the JSON text of each record, indexed by record number, and the number of Service ports
- * that did not fit.
+ * that did not fit. If a record is full, the ports that come first in the table are kept.
  */
 export function encodeServiceRecords({ ports, ...summary }: ServiceTable): {
   readonly texts: readonly string[];
@@ -77,8 +84,9 @@ export function encodeServiceRecords({ ports, ...summary }: ServiceTable): {
       shard.bytes = bytes;
     }
   }
-  const texts = [JSON.stringify(summary), ...shards.map(({ entries }) => `[${entries.join()}]`)];
-  return { texts, omitted };
+  // Sort the entries, so that a record's text changes only if its content does.
+  const lists = shards.map(({ entries }) => `[${entries.sort().join()}]`);
+  return { texts: [JSON.stringify(summary), ...lists], omitted };
 }
 
 /**

@@ -4,7 +4,8 @@
  */
 import { SERVICES_NFT_TABLE } from '../../api/host-resources.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
-import { type Cidr, cidrContains } from '../../core/ip.js';
+import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
+import type { NftTableSpec } from '../firewall/table-change.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import type { ServicePort } from './service-record.js';
 
@@ -13,58 +14,78 @@ export const SERVICES_TABLE: NftTableName = { family: 'ip', name: SERVICES_NFT_T
 export interface ServiceRulesInput {
   /** The Service ranges that this host uses. Services outside them are ignored. */
   readonly ranges: readonly Cidr[];
+  /** This host's IPv4 overlay addresses. */
+  readonly overlay: readonly Cidr[];
   /**
    * The networks whose packets are translated. They never include an underlay address, so the
    * rules cannot affect the mesh's own traffic.
    */
   readonly clients: readonly Cidr[];
-  readonly ports: readonly ServicePort[];
+  /** The bridges from which forwarded packets are translated. */
+  readonly bridges: readonly string[];
+  /** The Service ports, or null if they are not known yet. */
+  readonly ports: readonly ServicePort[] | null;
 }
 
-/** Returns a script that replaces the table, or deletes it if no range is in use. */
-export function renderServiceRules(input: ServiceRulesInput): string {
-  const table = `table ip ${SERVICES_NFT_TABLE}`;
-  const isUsed = input.ranges.length > 0 && input.clients.length > 0;
-  const body = isUsed ? [`${table} {`, ...renderChains(input), '}'] : [];
-  return `${[`add ${table}`, `delete ${table}`, ...body].join('\n')}\n`;
-}
-
-function renderChains({ ranges, clients, ports }: ServiceRulesInput): string[] {
+/** Returns the table, or null if no range is in use. */
+export function compileServiceTable(input: ServiceRulesInput): NftTableSpec | null {
+  const { ranges, clients, bridges } = input;
+  if (ranges.length === 0 || clients.length === 0) return null;
   const toSet = (networks: readonly Cidr[]): string =>
     `{ ${formatUniqueSubnets(networks).join(', ')} }`;
   const toService = `ip daddr ${toSet(ranges)} ip saddr ${toSet(clients)}`;
-  const usable = ports.filter(
-    ({ address, endpoints }) =>
-      endpoints.length > 0 && ranges.some((range) => cidrContains(range, address)),
-  );
-  // The map removes duplicate keys, which would make the kernel reject the whole table.
-  const services = [...new Map(usable.map((port) => [chainName(port), port]))];
+  const services = [...listUsableServices(input)];
   const elements = services.map(
     ([name, { address, protocol, port }]) =>
       `${address} . ${PROTOCOL_NUMBERS[protocol]} . ${port} : goto ${name}`,
   );
-  return [
-    ...services.flatMap(([name, port]) => [`chain ${name} {`, ...balanceRules(port), '}']),
-    'map services {',
-    'type ipv4_addr . inet_proto . inet_service : verdict;',
-    ...(elements.length === 0 ? [] : [`elements = { ${elements.join(', ')} }`]),
-    '}',
-    ...['prerouting', 'output'].flatMap((hook) => [
-      `chain translate-${hook} {`,
-      `type nat hook ${hook} priority -110; policy accept;`,
-      `${toService} ip daddr . meta l4proto . th dport vmap @services`,
-      '}',
-    ]),
-    // A packet that still has a cluster IP as its destination matched no Service with endpoints.
-    ...['forward', 'output'].flatMap((hook) => [
-      `chain reject-${hook} {`,
-      `type filter hook ${hook} priority -20; policy accept;`,
-      // Prefer a TCP reset, because the kernel rate-limits ICMP errors.
-      `${toService} meta l4proto ${PROTOCOL_NUMBERS.TCP} counter reject with tcp reset`,
-      `${toService} counter reject`,
-      '}',
-    ]),
+  const translate = `${toService} ip daddr . meta l4proto . th dport vmap @services`;
+  // A packet that still has a cluster IP as its destination matched no Service with endpoints.
+  // Prefer a TCP reset, because the kernel rate-limits ICMP errors.
+  const reject = [
+    `${toService} meta l4proto ${PROTOCOL_NUMBERS.TCP} counter reject with tcp reset`,
+    `${toService} counter reject`,
   ];
+  return {
+    ...SERVICES_TABLE,
+    sets: { services: { type: 'ipv4_addr . inet_proto . inet_service : verdict', elements } },
+    chains: {
+      ...Object.fromEntries(services.map(([name, port]) => [name, { rules: balanceRules(port) }])),
+      'translate-prerouting': {
+        hook: 'type nat hook prerouting priority -110;',
+        // Check the interface, because a machine on the LAN can forge a client's source address,
+        // and firewalls such as firewalld forward every connection that DNAT has translated.
+        rules: [`iifname { "${bridges.join('", "')}" } ${translate}`],
+      },
+      'translate-output': { hook: 'type nat hook output priority -110;', rules: [translate] },
+      'reject-forward': { hook: 'type filter hook forward priority -20;', rules: reject },
+      'reject-output': { hook: 'type filter hook output priority -20;', rules: reject },
+    },
+  };
+}
+
+/**
+ * Returns the Service ports that have a usable endpoint, keyed by chain name. The keys are unique,
+ * because a duplicate would make the kernel reject the whole table.
+ *
+ * A user of the cluster can write any address into an EndpointSlice, so two kinds are ignored:
+ * - An address of this host. `weave allow` filters traffic to the host before DNAT, so a translated
+ *   connection would bypass the rules.
+ * - An address outside this host's overlay subnets, which would follow the default route.
+ */
+function listUsableServices({
+  ranges,
+  overlay,
+  ports,
+}: ServiceRulesInput): Map<string, ServicePort> {
+  const isUsable = (endpoint: Ip): boolean =>
+    overlay.some((subnet) => cidrContains(subnet, endpoint)) &&
+    overlay.every(({ address }) => address !== endpoint);
+  const usable = (ports ?? [])
+    .filter(({ address }) => ranges.some((range) => cidrContains(range, address)))
+    .map((port) => ({ ...port, endpoints: port.endpoints.filter(([pod]) => isUsable(pod)) }))
+    .filter(({ endpoints }) => endpoints.length > 0);
+  return new Map(usable.map((port) => [chainName(port), port]));
 }
 
 /** Protocols are given as numbers, because `nft` resolves their names through /etc/protocols. */

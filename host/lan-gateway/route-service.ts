@@ -37,9 +37,12 @@ import type { StoredState } from '../../core/stored-state.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
-import { type ClusterDns, ServiceDirectory } from '../cluster-services/service-directory.js';
+import {
+  type ClusterDns,
+  type SelectedServices,
+  ServiceDirectory,
+} from '../cluster-services/service-directory.js';
 import { ServiceProxy } from '../cluster-services/service-proxy.js';
-import type { ServiceTable } from '../cluster-services/service-record.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { createLanProber, type LanProber } from '../linux/lan-prober.js';
@@ -118,7 +121,7 @@ export class LanRouteService {
   readonly #services: ServiceDirectory | null;
   readonly #serviceProxy: ServiceProxy;
   /** The Service table as of the last check. */
-  #serviceTable: ServiceTable | null = null;
+  #serviceTable: SelectedServices | null = null;
   #serviceUses: readonly ServiceRangeUse[] = [];
   #lastInputs = '';
   #idleChecks = 0;
@@ -147,7 +150,14 @@ export class LanRouteService {
     this.#services =
       range === null || isClusterNode
         ? null
-        : new ServiceDirectory({ records: mesh.records, range, isTrusted, canReach, hasLeft });
+        : new ServiceDirectory({
+            records: mesh.records,
+            store,
+            range,
+            isTrusted,
+            canReach,
+            hasLeft,
+          });
     this.#serviceProxy = new ServiceProxy(bridge, deps.host.filter, deps.hostDeps);
     this.#selector = new GatewaySelector({
       store,
@@ -373,13 +383,8 @@ export class LanRouteService {
     const isSynced = this.#deps.isSynced();
     this.#installRoutes(isSynced);
     await this.#applyFirewall(offers);
-    // Until the records have arrived, the previous router's rules keep the Services reachable.
-    if (isSynced) {
-      const ports = this.#serviceTable?.ports ?? [];
-      const ranges = this.#serviceRanges();
-      const clients = this.#clientNetworks();
-      await this.#serviceProxy.apply({ ranges, clients, ports }, this.#isForwarding());
-    }
+    // Before the router has synchronised, it must not delete the previous router's table.
+    if (isSynced || this.#serviceRanges().length > 0) await this.#applyServiceRules();
     this.#publish({
       ...own,
       keeps: networksWhere('local'),
@@ -420,7 +425,7 @@ export class LanRouteService {
 
   /** Decides which Service ranges this host uses, and warns about the others. */
   #planServiceRanges(): void {
-    const { store, env } = this.#deps;
+    const { store, env, isSynced } = this.#deps;
     this.#serviceUses = (this.#serviceTable?.ranges ?? []).map((range) =>
       planServiceRange(range, {
         networks: [
@@ -432,11 +437,28 @@ export class LanRouteService {
       }),
     );
     const warnings = this.#serviceUses.flatMap(({ warning }) => warning ?? []);
+    const isWaiting = this.#serviceTable?.ports === null && isSynced();
+    for (const range of isWaiting ? this.#serviceRanges().map(formatCidr) : []) {
+      warnings.push(
+        `the Kubernetes Services in ${range} may be unreachable, because no node has sent the list of Services since this router started; if the cluster no longer exists, run 'weave route decline ${range}'`,
+      );
+    }
     env.health.set('Service ranges', warnings);
   }
 
   #serviceRanges(): Cidr[] {
     return this.#serviceUses.flatMap(({ installed }) => installed ?? []);
+  }
+
+  #applyServiceRules(): Promise<void> {
+    const input = {
+      ranges: this.#serviceRanges(),
+      overlay: this.#exposed(),
+      clients: this.#clientNetworks(),
+      bridges: [this.#options.bridge, ...this.#dockerBridges().map(({ name }) => name)],
+      ports: this.#serviceTable?.ports ?? null,
+    };
+    return this.#serviceProxy.apply(input, this.#isForwarding());
   }
 
   #applyFirewall(offers: readonly Offer[]): Promise<void> {
@@ -488,12 +510,16 @@ export class LanRouteService {
 
   /** Returns the source networks that use the routes: the overlay and Docker's bridges. */
   #clientNetworks(): Cidr[] {
-    const { ip, netns } = this.#deps.hostDeps;
-    const containers = ip
-      .links(netns.host)
-      .filter(({ name }) => isDockerBridge(name, this.#options.dockerBridges))
-      .flatMap((link) => link.addresses.filter(({ address }) => !isIpv6(address)));
+    const containers = this.#dockerBridges().flatMap((link) =>
+      link.addresses.filter(({ address }) => !isIpv6(address)),
+    );
     return [...this.#exposed(), ...containers].map(networkOf);
+  }
+
+  #dockerBridges(): LinkState[] {
+    const { ip, netns } = this.#deps.hostDeps;
+    const { dockerBridges } = this.#options;
+    return ip.links(netns.host).filter(({ name }) => isDockerBridge(name, dockerBridges));
   }
 
   /**

@@ -48,7 +48,8 @@ export function planServiceRange(range: string, host: ServiceRangeHost): Service
   if (consent === 'public') {
     return refuse(`the range is public; to use it, run 'weave route accept ${range}'`);
   }
-  if (!host.hasOverlayAddress) return refuse("it has no overlay address; run 'weave expose'");
+  if (!host.hasOverlayAddress)
+    return refuse("this host has no overlay address; run 'weave expose'");
   const text = `${range} (Kubernetes Services) is translated to pod addresses`;
   return { installed: network, text, warning: null };
 }

@@ -1,6 +1,7 @@
 /** The LAN gateway's section of `state.json`. */
 import { z } from 'zod';
 import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
+import { savedServicesSchema } from '../cluster-services/service-record.js';
 import { advertisementSchema, networkSchema, savedOfferSchema } from './route-record.js';
 
 export const lanGatewayStateSchema = z.object({
@@ -16,6 +17,8 @@ export const lanGatewayStateSchema = z.object({
   knownGateways: z.record(z.string(), advertisementSchema).default({}),
   /** The peer name of the gateway that was last used for each network. */
   activeGateways: z.record(z.string(), z.string()).default({}),
+  /** The Service ranges and DNS settings of the Kubernetes cluster that this host has joined. */
+  clusterServices: savedServicesSchema.nullable().default(null),
   /** The route approvals of the whole network. See route-approvals.ts. */
   routeApprovals: savedPoliciesSchema,
 });

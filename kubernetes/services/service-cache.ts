@@ -9,12 +9,17 @@ import {
   MAX_ENDPOINTS_PER_PORT,
   MAX_NAME_SERVERS,
   MAX_SERVICE_RANGES,
+  SERVICE_SHARDS,
   type ServicePort,
   type ServiceTable,
 } from '../../host/cluster-services/service-record.js';
+import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/record.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 
 const DNS_PORT = 53;
+/** Lower bounds for the encoded sizes of a Service port and of each of its endpoints. */
+const [PORT_BYTES, ENDPOINT_BYTES] = [80, 14];
+const MAX_TABLE_BYTES = SERVICE_SHARDS * MAX_RECORD_CONTENT_BYTES;
 
 const metadataSchema = z.object({
   name: z.string(),
@@ -85,28 +90,47 @@ export class ServiceCache {
     return [...this.#failures.values()][0] ?? null;
   }
 
-  /** Builds the table. Its order is stable, so that unchanged records are not published again. */
-  build(domain: string): ServiceTable {
+  /**
+   * Builds the table, and counts the Service ports that were left out because they cannot fit.
+   *
+   * The records have limited space, and earlier ports take precedence. The ports are therefore
+   * ordered by how much space their namespace has used so far, so that one tenant cannot displace
+   * the Services of the others.
+   */
+  build(domain: string): ServiceTable & { readonly omitted: number } {
     const slicesOf = new Map<string, Slice[]>();
-    for (const slice of this.#slices.values()) {
+    for (const [, slice] of sortByKey(this.#slices)) {
       const { namespace, labels } = slice.metadata;
-      const key = `${namespace}/${labels?.['kubernetes.io/service-name']}`;
-      slicesOf.set(key, [...(slicesOf.get(key) ?? []), slice]);
+      append(slicesOf, `${namespace}/${labels?.['kubernetes.io/service-name']}`, slice);
     }
-    const services = [...this.#services]
-      .sort(([a], [b]) => (a < b ? -1 : 1))
-      .map(([key, service]) => ({ service, ports: listPorts(service, slicesOf.get(key) ?? []) }));
-    const nameServers = services
-      .filter(({ service }) => isClusterDns(service))
-      .flatMap(({ ports }) => ports.filter(({ protocol }) => protocol === 'UDP'))
-      .flatMap(({ endpoints }) => endpoints.filter(([, port]) => port === DNS_PORT))
-      .map(([address]) => address);
+    const namespaceBytes = new Map<string, number>();
+    const ranked: { readonly port: ServicePort; readonly rank: number }[] = [];
+    const nameServers = new Set<Ip>();
+    let omitted = 0;
+    for (const [key, service] of sortByKey(this.#services)) {
+      const { namespace } = service.metadata;
+      const slicesByPort = indexByPort(slicesOf.get(key) ?? []);
+      for (const { name, ...port } of listPorts(service)) {
+        const usedBytes = namespaceBytes.get(namespace) ?? 0;
+        if (usedBytes > MAX_TABLE_BYTES) {
+          omitted += 1;
+          continue;
+        }
+        const endpoints = listEndpoints(slicesByPort.get(portKey(name, port.protocol)) ?? []);
+        const rank = usedBytes + PORT_BYTES + endpoints.length * ENDPOINT_BYTES;
+        namespaceBytes.set(namespace, rank);
+        ranked.push({ port: { ...port, endpoints }, rank });
+        if (!isClusterDns(service) || port.protocol !== 'UDP') continue;
+        for (const [pod, target] of endpoints) if (target === DNS_PORT) nameServers.add(pod);
+      }
+    }
     return {
       ranges: this.#listRanges().slice(0, MAX_SERVICE_RANGES),
       domain,
-      nameServers: [...new Set(nameServers)].slice(0, MAX_NAME_SERVERS),
+      nameServers: [...nameServers].slice(0, MAX_NAME_SERVERS),
       isStale: this.failure !== null,
-      ports: services.flatMap(({ ports }) => ports),
+      ports: ranked.sort((a, b) => a.rank - b.rank).map(({ port }) => port),
+      omitted,
     };
   }
 
@@ -169,32 +193,63 @@ const firstIpv4 = (texts: readonly string[] | null | undefined): Ip | null =>
 const isClusterDns = ({ metadata: { namespace, name, labels } }: Service): boolean =>
   namespace === 'kube-system' && (name === 'kube-dns' || labels?.['k8s-app'] === 'kube-dns');
 
-/** Returns the TCP and UDP ports of a Service, each with its ready endpoints. */
-function listPorts({ spec }: Service, slices: readonly Slice[]): ServicePort[] {
+const sortByKey = <T>(objects: ReadonlyMap<string, T>): [string, T][] =>
+  [...objects].sort(([a], [b]) => (a < b ? -1 : 1));
+
+function append<T>(lists: Map<string, T[]>, key: string, value: T): void {
+  const list = lists.get(key);
+  if (list === undefined) lists.set(key, [value]);
+  else list.push(value);
+}
+
+const portKey = (name: string | null | undefined, protocol: string): string =>
+  `${name ?? ''}/${protocol}`;
+
+/** Returns the TCP and UDP ports of a Service. */
+function listPorts({ spec }: Service): (Omit<ServicePort, 'endpoints'> & { name: string })[] {
   const address = firstIpv4(spec.clusterIPs);
   // A Service with this policy serves only the clients on an endpoint's own node.
   if (address === null || spec.internalTrafficPolicy === 'Local') return [];
-  return (spec.ports ?? []).flatMap(({ name, protocol, port }): ServicePort[] => {
-    if ((protocol !== 'TCP' && protocol !== 'UDP') || !port) return [];
-    // An endpoint can briefly appear in two slices, so the map removes duplicates.
-    const found = new Map<string, [Ip, number]>();
-    for (const slice of slices) {
-      const target = slice.ports?.find(
-        (one) => (one.name ?? '') === (name ?? '') && one.protocol === protocol,
-      )?.port;
-      // The API server does not validate the port numbers of an EndpointSlice.
-      if (!target || target < 1 || target > 65_535) continue;
-      for (const { addresses, conditions } of slice.endpoints ?? []) {
-        const pod = conditions?.ready === false ? null : firstIpv4(addresses);
-        if (pod !== null) found.set(`${pod}:${target}`, [pod, target]);
-      }
-    }
-    const endpoints = [...found]
-      .sort(([a], [b]) => (a < b ? -1 : 1))
+  const hasAffinity = spec.sessionAffinity === 'ClientIP';
+  return (spec.ports ?? []).flatMap(({ name, protocol, port }) =>
+    (protocol === 'TCP' || protocol === 'UDP') && port
+      ? { name: name ?? '', address, protocol, port, hasAffinity }
+      : [],
+  );
+}
+
+/** The ready pods of one EndpointSlice, and the port on which they listen. */
+interface SliceTarget {
+  readonly pods: readonly Ip[];
+  readonly port: number;
+}
+
+/** Groups a Service's EndpointSlices by the name and protocol of each port. */
+function indexByPort(slices: readonly Slice[]): Map<string, SliceTarget[]> {
+  const targets = new Map<string, SliceTarget[]>();
+  for (const slice of slices) {
+    const pods = (slice.endpoints ?? [])
+      .filter(({ conditions }) => conditions?.ready !== false)
       .slice(0, MAX_ENDPOINTS_PER_PORT)
-      .map(([, endpoint]) => endpoint);
-    return [
-      { address, protocol, port, hasAffinity: spec.sessionAffinity === 'ClientIP', endpoints },
-    ];
-  });
+      .flatMap(({ addresses }) => firstIpv4(addresses.slice(0, 1)) ?? []);
+    for (const { name, protocol, port } of slice.ports ?? []) {
+      // The API server does not validate the port numbers of an EndpointSlice.
+      if (port && port >= 1 && port <= 65_535)
+        append(targets, portKey(name, protocol), { pods, port });
+    }
+  }
+  return targets;
+}
+
+/** Returns the first MAX_ENDPOINTS_PER_PORT endpoints of a Service port, without duplicates. */
+function listEndpoints(targets: readonly SliceTarget[]): [Ip, number][] {
+  // An endpoint can briefly appear in two slices.
+  const found = new Map<string, [Ip, number]>();
+  let remaining = MAX_ENDPOINTS_PER_PORT;
+  for (const { pods, port } of targets) {
+    for (const pod of pods.slice(0, remaining)) found.set(`${pod}:${port}`, [pod, port]);
+    remaining -= pods.length;
+    if (remaining <= 0) break;
+  }
+  return sortByKey(found).map(([, endpoint]) => endpoint);
 }

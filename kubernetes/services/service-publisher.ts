@@ -1,6 +1,6 @@
 /**
  * Publishes the cluster's Services for the hosts outside the cluster. Only two nodes watch and
- * publish them, and only while such a host exists, so other clusters pay nothing for the feature.
+ * publish them, and only while such a host exists, so the feature adds no load to other clusters.
  */
 import { Resolver } from 'node:dns/promises';
 import { encodeUtf8 } from '../../core/bytes.js';
@@ -40,7 +40,7 @@ export class ServicePublisher {
   /** Identifies the cache version and the domain from which the records were built. */
   #publishedInputs = '';
   #nameServers: readonly Ip[] = [];
-  /** The cluster's DNS domain, or null until its DNS server has revealed it. */
+  /** The cluster's DNS domain, or null until it has been looked up. */
   #domain: string | null = null;
   #domainRetryAtMs = Number.NEGATIVE_INFINITY;
 
@@ -108,9 +108,10 @@ export class ServicePublisher {
     const inputs = `${cache.version} ${domain}`;
     if (inputs === this.#publishedInputs) return;
     this.#publishedInputs = inputs;
-    const table = cache.build(domain);
+    const { omitted: skipped, ...table } = cache.build(domain);
     this.#nameServers = table.nameServers;
-    const { texts, omitted } = encodeServiceRecords(table);
+    const { texts, omitted: overflowed } = encodeServiceRecords(table);
+    const omitted = skipped + overflowed;
     this.#publish(texts);
     const warning = `${omitted} Service ports are unreachable from hosts outside the cluster, because the cluster has too many Services and endpoints`;
     this.#deps.env.health.set(`${HEALTH_KEY} limit`, omitted === 0 ? null : warning);

@@ -8,8 +8,10 @@ import { ServiceDirectory } from '../../../../host/cluster-services/service-dire
 import {
   decodeServiceRecord,
   encodeServiceRecords,
+  type SavedServices,
   type ServicePort,
   type ServiceTable,
+  savedServicesSchema,
 } from '../../../../host/cluster-services/service-record.js';
 import {
   planServiceRange,
@@ -39,7 +41,13 @@ const servicePort = (address: string, pods: readonly string[]): ServicePort => (
   endpoints: pods.map((pod) => [parseIp(pod), 8080]),
 });
 
-function createFixture() {
+function createFixture(clusterServices: SavedServices | null = null) {
+  const store = {
+    state: { clusterServices },
+    update: (change: object) => void Object.assign(store.state, change),
+    flush: async () => {},
+    saveError: null,
+  };
   const [down, left] = [new Set<number>(), new Set<number>()];
   let subscriber: RecordSubscriber<unknown>;
   const directory = new ServiceDirectory({
@@ -48,6 +56,7 @@ function createFixture() {
         subscriber = given as RecordSubscriber<unknown>;
       },
     },
+    store,
     range: parseCidr('10.32.0.0/12'),
     isTrusted: (peer) => peer !== WORKER,
     canReach: (peer) => !down.has(peer),
@@ -60,7 +69,9 @@ function createFixture() {
     );
     subscriber.onRecords(host as PeerName, records);
   };
-  return { directory, down, left, publish };
+  const deliver = (host: number, records: readonly object[]): void =>
+    subscriber.onRecords(host as PeerName, records);
+  return { directory, store, down, left, publish, deliver };
 }
 
 test("ignores a worker's Services and DNS domain", () => {
@@ -100,6 +111,31 @@ test('prefers an up-to-date publisher, and keeps the last table until its publis
   down.add(2);
   assert.equal(directory.select()?.domain, 'two');
   left.add(2);
+  assert.equal(directory.select(), null);
+});
+
+test('remembers the ranges and DNS settings after a restart, until the publisher has left', () => {
+  const first = createFixture();
+  first.publish(2, { nameServers: [parseIp('10.32.0.5')], ports: [servicePort('10.96.0.7', [])] });
+  first.directory.select();
+  const saved = savedServicesSchema.parse(first.store.state.clusterServices);
+  const { directory, store, left } = createFixture(saved);
+  assert.deepEqual(directory.dns, first.directory.dns);
+  assert.deepEqual([directory.select()?.ranges, directory.select()?.ports], [[RANGE], null]);
+  left.add(2);
+  assert.deepEqual([directory.select(), store.state.clusterServices], [null, null]);
+  const untrusted = createFixture({ ...saved, publisher: '00:00:00:00:00:01' });
+  assert.equal(untrusted.directory.select(), null);
+});
+
+test("does not assemble a worker's table", () => {
+  const { directory, deliver } = createFixture();
+  const record = {
+    get summary(): never {
+      return assert.fail('the record was read');
+    },
+  };
+  deliver(WORKER, [record]);
   assert.equal(directory.select(), null);
 });
 

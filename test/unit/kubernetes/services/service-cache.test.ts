@@ -1,6 +1,7 @@
 /** Tests how Kubernetes objects become the Service table for hosts outside the cluster. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { encodeServiceRecords } from '../../../../host/cluster-services/service-record.js';
 import { ServiceCache } from '../../../../kubernetes/services/service-cache.js';
 
 const service = (name: string, address: string, spec: object = {}): object => ({
@@ -56,4 +57,22 @@ test('takes the ranges from ServiceCIDRs, or else derives one from the cluster I
   };
   assert.deepEqual(build(services, [], [declared]).ranges, ['10.96.0.0/12']);
   assert.deepEqual(build(services).ranges, ['10.96.0.0/20']);
+});
+
+test("a tenant's huge Service causes bounded work and does not displace other Services", () => {
+  const ports = Array.from({ length: 10_000 }, (_, n) => ({ name: `p${n}`, port: n + 1 }));
+  const pods = Array.from({ length: 1_000 }, (_, n) => [`10.32.${n >> 8}.${n & 255}`, true]);
+  // Both cluster IPs belong to the same record, and the tenant's namespace sorts first.
+  const huge = {
+    metadata: { name: 'web', namespace: 'aaa' },
+    spec: { clusterIPs: ['10.96.0.39'], ports },
+  };
+  const { omitted, ...table } = build(
+    [huge, service('web', '10.96.0.7')],
+    [{ ...slice('aaa', Object.fromEntries(pods)), ports }, slice('shop', { '10.32.9.9': true })],
+  );
+  assert.ok(table.ports.length < 1_200);
+  assert.equal(table.ports.length + omitted, ports.length + 1);
+  assert.equal(table.ports[0]?.address, '10.96.0.7');
+  assert.match(encodeServiceRecords(table).texts.join(), /"10\.96\.0\.7"/);
 });

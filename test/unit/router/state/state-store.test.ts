@@ -55,6 +55,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     routeChoices: {},
     knownGateways: {},
     activeGateways: {},
+    clusterServices: null,
     routes: [],
     range: null,
     passedSelfTests: ['x'],
