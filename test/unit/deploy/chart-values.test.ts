@@ -78,7 +78,7 @@ const examples = (value: unknown, ...paths: string[]): Values =>
 const ofMonitoringObjects = (key: string): string[] =>
   Object.keys(ALL_OBJECTS.metrics).map((object) => `metrics.${object}.${key}`);
 
-/** For each leaf of the schema, a value that differs from the default and from ALL_OBJECTS. */
+/** Maps each schema leaf to a test value that differs from the default and from ALL_OBJECTS. */
 const EXAMPLES: Values = {
   ...examples(false, 'enabled', 'policies', 'passwordSecret.create', 'serviceAccount.create'),
   ...examples(false, 'metrics.enabled', ...ofMonitoringObjects('enabled')),
