@@ -157,6 +157,8 @@ export interface LanRouteChangeRequest {
    * LAN, and can fail over to each other.
    */
   readonly site?: string | undefined;
+  /** For `add`, whether the gateway masquerades the traffic. The default is true. */
+  readonly masquerade?: boolean | undefined;
   /** The gateway's nickname or peer name, for `approve` and `revoke`. */
   readonly gateway?: string | undefined;
 }
@@ -175,6 +177,23 @@ export interface RouteGatewayInfo {
   readonly approvedBy: string | null;
 }
 
+/** The route to the overlay that a LAN needs if its gateway does not masquerade. */
+export interface ReturnRoute {
+  /** The gateway's nickname. */
+  readonly gateway: string;
+  /** The overlay's IPv4 subnets, in CIDR notation. */
+  readonly subnets: readonly string[];
+  /** The gateway's address on the LAN, or null if it has none. */
+  readonly via: string | null;
+}
+
+/** Returns the instruction for adding a return route, without a capital letter or a full stop. */
+export function formatReturnRouteAdvice({ gateway, subnets, via }: ReturnRoute): string {
+  const advice = `add a static route to ${subnets.join(' and ')} via ${via ?? gateway} on that network's router or VPN clients`;
+  const command = subnets.map((subnet) => `ip route replace ${subnet} via ${via}`).join('; ');
+  return via === null ? advice : `${advice}; on Linux, '${command}' adds it until the next reboot`;
+}
+
 /** An external network that is offered or approved, as listed by `/routes`. */
 export interface AdvertisedRouteInfo {
   readonly network: string;
@@ -190,6 +209,8 @@ export interface AdvertisedRouteInfo {
   readonly approvals: readonly RouteGatewayInfo[];
   /** One message for each host that cannot fully use the route, explaining why. */
   readonly exceptions: readonly string[];
+  /** One entry for each of `gateways` that does not masquerade, in the same order. */
+  readonly returnRoutes: readonly ReturnRoute[];
 }
 
 export const formatDeniedTraffic = ({

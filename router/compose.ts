@@ -214,8 +214,8 @@ export class RouterInstance {
 
     const nickname = (): string => mesh.topology.self.nickname;
     const residents = names && { names, workloads: workloads.workloads.registry, vms, nickname };
-    const { isGatewayFor, listOffers } = lans;
-    const networks = { isGatewayFor, listOffers, range: config.ipam?.universe ?? null };
+    const { isGatewayFor, listOffers, listRouted } = lans;
+    const networks = { isGatewayFor, listOffers, listRouted, range: config.ipam?.universe ?? null };
     rules.connect({ mesh, authority, ...networks, hasRemoteNames: isSynced }, residents);
     return { ...parts, peers, multicast, roundTrips, lans, workloads, membership };
   }

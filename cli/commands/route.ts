@@ -8,7 +8,7 @@ import type {
   LanRouteChangeRequest,
   RouteGatewayInfo,
 } from '../../api/rules.js';
-import { EXIT_ROUTE, LanRouteEndpoints } from '../../api/rules.js';
+import { EXIT_ROUTE, formatReturnRouteAdvice, LanRouteEndpoints } from '../../api/rules.js';
 import { type Command, joinLines, printResult } from '../command-interface.js';
 import { checkRoutes } from '../doctor/route-checks.js';
 import { CommandUsageError, EXIT_CODES } from '../exit.js';
@@ -20,7 +20,7 @@ export const route: Command = {
   summary: 'advertise an external network through this host, or list advertised routes',
   usage: [
     'route',
-    'route add NETWORK [--site NAME]',
+    'route add NETWORK [--site NAME] [--no-masquerade]',
     'route remove NETWORK',
     'route accept NETWORK',
     'route decline NETWORK',
@@ -31,14 +31,22 @@ export const route: Command = {
     ['NETWORK', 'an IPv4 network that the gateway has a route to, such as 192.168.1.0/24'],
     [EXIT_ROUTE, 'in place of NETWORK, lets other hosts reach the Internet through this host'],
     ['--site NAME', 'lets gateways with the same site name take over from each other'],
+    ['--no-masquerade', 'keeps source addresses, so that the network can connect to workloads'],
     ['HOST', 'the nickname or peer name of the gateway that an admin approves or no longer allows'],
   ],
   async run(args, context) {
-    const { positionals, values } = await parseCommandArgs(args, { values: ['site'] });
+    const { positionals, values, switches } = await parseCommandArgs(args, {
+      values: ['site'],
+      switches: ['no-masquerade'],
+    });
+    const masquerade = !switches.has('no-masquerade');
+    if (!masquerade && positionals[0] !== 'add') {
+      throw new CommandUsageError("--no-masquerade only applies to 'add NETWORK'");
+    }
     const { router } = context;
     const change = args.length === 0 ? null : parseChange(positionals, values.get('site')?.at(-1));
     if (change !== null) {
-      const { isSigned } = await router.call(LanRouteEndpoints.change, change);
+      const { isSigned } = await router.call(LanRouteEndpoints.change, { ...change, masquerade });
       const report = await waitForGossipAndFetchReport(context);
       if (isSigned) await warnIfUnconfirmed(report, context);
     }
@@ -103,9 +111,27 @@ function describeRoute(info: AdvertisedRouteInfo): string {
     : `${network} is not routed yet.`;
 }
 
+function describeReturnRoutes({ network, gateways, returnRoutes }: AdvertisedRouteInfo): string[] {
+  const [first, ...standby] = returnRoutes;
+  if (first === undefined) return [];
+  const masquerading = gateways.filter((host) => !returnRoutes.some((one) => one.gateway === host));
+  return [
+    `${first.gateway} keeps source addresses. If ${network} has no route to the overlay yet, ${formatReturnRouteAdvice(first)}.`,
+    ...standby.map(
+      ({ gateway, via }) =>
+        `If ${first.gateway} fails, that route must move to ${via ?? gateway}, for example with VRRP.`,
+    ),
+    ...masquerading.map(
+      (host) =>
+        `${host} masquerades this route, so source addresses depend on the gateway. Run this on ${host}, with its --site option if it has one: weave route add ${network} --no-masquerade`,
+    ),
+  ];
+}
+
 const routeLines = (info: AdvertisedRouteInfo): string[] => [
   describeRoute(info),
   ...info.approvals.map((one) => `  ${describeApproval(info.network, one)}`),
+  ...describeReturnRoutes(info).map((text) => `  ${text}`),
   ...info.otherSites.map(
     (host) =>
       `  ${host} is not used, because it may lead to a different LAN with the same addresses. If it leads to the same machines, run this on each gateway: weave route add ${info.network} --site NAME`,

@@ -85,13 +85,16 @@ export class AttachedWorkloadScanner {
   }
 
   /**
-   * Removes the router's nftables table from every workload's network namespace. Call this before
-   * deleting the workload interfaces.
+   * Removes the router's nftables table and LAN routes from every workload's network namespace.
+   * Call this before deleting the workload interfaces.
    */
   async removeRules(): Promise<void> {
-    const { nft } = this.#deps;
+    const { nft, ip } = this.#deps;
     for (const { discovered } of await this.#matches()) {
-      await this.#inside(discovered, async (handle) => nft.removeChain(handle, NFT_TABLE, null));
+      await this.#inside(discovered, async (handle) => {
+        nft.removeChain(handle, NFT_TABLE, null);
+        ip.syncLanRoutes(handle, { routes: [], sources: [] });
+      });
     }
   }
 

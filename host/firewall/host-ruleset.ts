@@ -14,6 +14,7 @@ import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/i
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { renderForgedIcmpDropRules, renderTrustedSubnetEgressRules } from './host-guards.js';
+import { renderKeepSourceChain, type UnmasqueradedLan } from './unmasqueraded-lans.js';
 
 export interface ExposedHostAddress {
   readonly cidr: Cidr;
@@ -25,6 +26,8 @@ export interface ExposedHostAddress {
 export interface RoutedLanSubnets {
   /** LANs for which this host is the gateway. */
   readonly offered: readonly Cidr[];
+  /** This host's offers with `--no-masquerade`, including those that are not served at present. */
+  readonly unmasqueraded?: readonly UnmasqueradedLan[];
   /** LANs that are reached through other hosts. */
   readonly reached: readonly Cidr[];
   /** Whether this host forwards other hosts' traffic to public addresses. */
@@ -346,14 +349,14 @@ function clearMasqueradeMark(
 /**
  * Returns the nftables chains for traffic from the overlay to LANs (`weave route`).
  *
- * A LAN's gateway host masquerades this traffic, because LAN devices have no route to the overlay.
+ * A LAN's gateway host masquerades this traffic by default, so LAN devices need no return route.
  * All other hosts keep the source address, so that the gateway can tell which workload sent a
  * packet. ICMP redirects are dropped, because they would make workloads keep using a gateway after
  * it fails.
  */
 function lanChains(
   bridge: string,
-  { offered, reached, isExit = false }: RoutedLanSubnets,
+  { offered, reached, unmasqueraded = [], isExit = false }: RoutedLanSubnets,
   exposures: readonly ExposedHostAddress[],
   isTracking: boolean,
 ): string[] {
@@ -361,6 +364,7 @@ function lanChains(
   if (overlay.length === 0 || (offered.length + reached.length === 0 && !isExit)) return [];
   const from = `ip saddr { ${overlay.join(', ')} }`;
   const translated = [
+    ...renderKeepSourceChain(bridge, from, unmasqueraded, offered),
     'chain lans {',
     'type nat hook postrouting priority 10; policy accept;',
     ...formatUniqueSubnets(reached).map(

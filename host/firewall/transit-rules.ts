@@ -17,6 +17,7 @@ import { type Cidr, type Family, ipFamily } from '../../core/ip.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
+import { renderLanIngressChains } from './unmasqueraded-lans.js';
 
 export interface TransitRulesInput {
   readonly bridge: string;
@@ -117,6 +118,7 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
     'counter drop',
     '}',
     ...clampMssChain(bridge),
+    ...renderLanIngressChains(family, bridge, overlay, lans.unmasqueraded ?? []),
     ...(family === 4 && lans.hasEnabledForwarding === true
       ? [`chain ${ENABLED_FORWARDING_CHAIN} {`, '}']
       : []),

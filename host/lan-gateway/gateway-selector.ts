@@ -10,7 +10,7 @@
  * Offers are saved on disk until they are withdrawn or their gateway leaves the network. An outage
  * therefore blocks the traffic instead of sending it to another site or to the default route.
  */
-import type { Ip } from '../../core/ip.js';
+import type { Cidr, Ip } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { MAX_ROUTES, type Offer, type RouteRecord } from './route-record.js';
@@ -33,6 +33,15 @@ export interface GatewaySelection {
   /** The other gateways of the chosen site. */
   readonly unavailable: readonly Gateway[];
   readonly otherSites: readonly Gateway[];
+}
+
+/** A routed network, and the gateways through which its addresses may enter the overlay. */
+export interface RoutedNetwork {
+  readonly network: Cidr;
+  /** The bridge MAC addresses of the chosen site's gateways, in colon-separated form. */
+  readonly gatewayMacs: readonly string[];
+  /** Whether this host is an approved gateway for the network. */
+  readonly isServed: boolean;
 }
 
 export interface GatewaySelectorDeps {

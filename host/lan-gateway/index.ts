@@ -22,7 +22,7 @@ export interface LanGatewayConfig {
  */
 export interface LanGateway
   extends RouterFeature,
-    Pick<LanRouteService, 'isGatewayFor' | 'listOffers' | 'clusterDns'> {
+    Pick<LanRouteService, 'isGatewayFor' | 'listOffers' | 'listRouted' | 'clusterDns'> {
   /**
    * Stops the periodic route check and waits for a running check to finish, so that `weave reset`
    * can remove the routes.
@@ -61,6 +61,7 @@ export function createLanGateway(config: LanGatewayConfig, deps: LanRouteService
     },
     takeEvents: () => events.poll(),
     listOffers: () => service.listOffers(),
+    listRouted: () => service.listRouted(),
     isGatewayFor: (gateway, address) => service.isGatewayFor(gateway, address),
     clusterDns: () => service.clusterDns(),
     stopChecks: () => service.stop(),

@@ -4,6 +4,7 @@
  */
 import { createFaultFinding, createOkFinding, createWarningFinding } from '../../api/findings.js';
 import type { RouteFinding } from '../../api/route-check.js';
+import { formatReturnRouteAdvice, type ReturnRoute } from '../../api/rules.js';
 import { type Cidr, cidrContains, getCidrBounds, type Ip, ipFromBytes } from '../../core/ip.js';
 import { parseRoutedNetwork } from './parse-network.js';
 
@@ -14,6 +15,8 @@ interface RoutedUse {
   /** The gateway's overlay address. */
   readonly via: Ip;
   readonly probeTargets: readonly Ip[];
+  /** The route that the LAN needs to the overlay, or null if the gateway masquerades. */
+  readonly returnRoute: ReturnRoute | null;
 }
 
 const UNROUTED = {
@@ -70,7 +73,7 @@ export async function diagnoseRoute(use: RouteUse, host: RouteCheckHost): Promis
 }
 
 async function probeRoute(
-  { network, gateway, via, probeTargets }: RouteUse & RoutedUse,
+  { network, gateway, via, probeTargets, returnRoute }: RouteUse & RoutedUse,
   host: RouteCheckHost,
 ): Promise<RouteFinding> {
   const cidr = parseRoutedNetwork(network);
@@ -98,6 +101,11 @@ async function probeRoute(
     return createOkFinding(SUBJECT, result);
   }
   const silent = targets.length > 0 ? targets.join(', ') : gateway;
+  if (returnRoute !== null && targets.length > 0) {
+    const text = `${route}, but ${silent} replied only to the gateway; the return route may be missing`;
+    const fix = formatReturnRouteAdvice(returnRoute);
+    return { ...createFaultFinding(SUBJECT, text), fix, unanswered: { route, addresses } };
+  }
   return {
     ...createFaultFinding(SUBJECT, `${route}, but ${silent} did not reply; the cause is unknown`),
     fix: `run 'weave doctor' on ${gateway}`,

@@ -32,6 +32,8 @@ export const savedOfferSchema = z.object({
   rank: z.number().min(0),
   /** The value of `--site`, or null. */
   site: siteSchema.nullable(),
+  /** False if the gateway keeps source addresses (`--no-masquerade`). */
+  masquerade: z.boolean().default(true),
   /** The peer names of the other gateways that this gateway has found on its LAN. */
   sameLan: z.array(z.string().max(17)).max(MAX_SAME_LAN),
 });

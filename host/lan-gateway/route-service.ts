@@ -16,11 +16,13 @@ import {
   EXIT_ROUTE,
   type LanRouteChangeReply,
   type LanRouteChangeRequest,
+  type ReturnRoute,
 } from '../../api/rules.js';
 import { encodeUtf8 } from '../../core/bytes.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
+import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import {
   type Cidr,
   cidrContains,
@@ -46,8 +48,14 @@ import { ServiceProxy } from '../cluster-services/service-proxy.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { createLanProber, type LanProber } from '../linux/lan-prober.js';
+import { NO_SOURCE } from '../linux/lan-routes.js';
 import { isDefaultRoute, type LinkState, type RouteState } from '../linux/link-state.js';
-import { type Gateway, type GatewaySelection, GatewaySelector } from './gateway-selector.js';
+import {
+  type Gateway,
+  type GatewaySelection,
+  GatewaySelector,
+  type RoutedNetwork,
+} from './gateway-selector.js';
 import { LanSurvey } from './lan-survey.js';
 import { parseRoutedNetwork } from './parse-network.js';
 import { RouteApprovals } from './route-approvals.js';
@@ -63,17 +71,13 @@ import {
 } from './route-record.js';
 import { planServiceRange, type ServiceRangeUse } from './service-ranges.js';
 import type { LanGatewayState } from './state.js';
+import { WorkloadLanRoutes } from './workload-routes.js';
 
 /**
  * The host's routing table is read again after this many periodic checks, even if no advertised
  * route has changed.
  */
 const MAX_IDLE_CHECKS = 6;
-/**
- * A routing rule with this source (0.0.0.0) matches new outgoing connections, because the kernel
- * looks up a connection's route before it chooses a source address.
- */
-const NO_SOURCE = parseCidr('0.0.0.0/32');
 
 const IP_FORWARD = 'net/ipv4/ip_forward';
 
@@ -114,6 +118,7 @@ export class LanRouteService {
   readonly #selector: GatewaySelector;
   readonly #prober: LanProber;
   readonly #survey: LanSurvey;
+  readonly #workloadRoutes: WorkloadLanRoutes;
   readonly #queue = new SerialQueue();
   /** What this host does with the traffic for each network, as of the last check. */
   #uses: readonly RouteUse[] = [];
@@ -177,7 +182,9 @@ export class LanRouteService {
     this.#applyFirewall(this.#offers()).catch((error: unknown) =>
       env.log.warn('failed to restore the firewall rules for routes', { error: errorText(error) }),
     );
+    this.#workloadRoutes = new WorkloadLanRoutes(bridge, this.#uses.length > 0, deps);
     this.#endChecks = [
+      env.scheduler.every(500, 'workload LAN routes', () => this.#syncWorkloadRoutes()),
       env.scheduler.every(500, 'LAN route check', () => this.#check()),
       env.scheduler.every(1000, 'LAN survey', () => this.#surveyLans()),
     ];
@@ -204,8 +211,14 @@ export class LanRouteService {
   }
 
   /** Applies a change to the saved state. Returns whether an approval was signed. */
-  #change({ network: text, action, gateway = '', site }: LanRouteChangeRequest): boolean {
+  #change(request: LanRouteChangeRequest): boolean {
+    const { network: text, action, gateway = '', site, masquerade = true } = request;
     const { store } = this.#deps;
+    if (text === EXIT_ROUTE && !masquerade) {
+      throw refusal(
+        'an exit node must masquerade, because the Internet has no route to the overlay',
+      );
+    }
     if (text === EXIT_ROUTE && (action === 'add' || action === 'remove')) {
       if (action === 'add' && this.#exposed().length === 0) throw refusal(NO_ADDRESS);
       store.update({ isExit: action === 'add' });
@@ -213,7 +226,7 @@ export class LanRouteService {
     }
     const network = parseRoutedNetwork(text);
     const name = formatCidr(network);
-    if (action === 'add') return this.#addOffer(network, site ?? null);
+    if (action === 'add') return this.#addOffer(network, site ?? null, masquerade);
     if (action === 'remove') return this.#removeOffer(name);
     if (action === 'accept' || action === 'decline') {
       store.update({ routeChoices: chooseRoute(store.state.routeChoices, network, action) });
@@ -223,7 +236,7 @@ export class LanRouteService {
     throw refusal('this network has no password, so its routes need no approval');
   }
 
-  #addOffer(network: Cidr, site: string | null): boolean {
+  #addOffer(network: Cidr, site: string | null, masquerade: boolean): boolean {
     const { store } = this.#deps;
     const name = formatCidr(network);
     const others = store.state.routes.filter((one) => one.network !== name);
@@ -236,7 +249,7 @@ export class LanRouteService {
     const ranks = this.#selector.gatewaysOf(name).map(({ offer }) => offer.rank);
     const previous = store.state.routes.find((one) => one.network === name);
     const added = { network: name, rank: Math.max(0, ...ranks) + 1, sameLan: [], ...previous };
-    store.update({ routes: [...others, { ...added, site }] });
+    store.update({ routes: [...others, { ...added, site, masquerade }] });
     return isSigned;
   }
 
@@ -267,6 +280,22 @@ export class LanRouteService {
     return new Map(gateways.filter(([, networks]) => networks.length > 0));
   }
 
+  /** Returns the routed networks, including those that this host does not use. */
+  listRouted(): RoutedNetwork[] {
+    const selections = this.#selector.select();
+    const self = this.#deps.mesh.topology.self.name;
+    return this.#networks(selections).flatMap((text) => {
+      const network = parseRoutedNetwork(text);
+      if (this.#overlapsOverlay(network)) return [];
+      const { available = [], unavailable = [], otherSites = [] } = selections.get(text) ?? {};
+      const site = [...available, ...unavailable];
+      // A host's peer name is also the MAC address of its bridge.
+      const gatewayMacs = site.map(({ name }) => formatPeerName(name)).sort();
+      const isServed = [...site, ...otherSites].some(({ name }) => name === self);
+      return [{ network, gatewayMacs, isServed }];
+    });
+  }
+
   /** Returns the DNS settings of the Kubernetes cluster, or null if this host has joined none. */
   clusterDns(): ClusterDns | null {
     return this.#services?.dns ?? null;
@@ -289,8 +318,32 @@ export class LanRouteService {
         otherSites: nicknames(otherSites),
         approvals: this.#approvals?.describe(network, offeredBy) ?? [],
         exceptions: available.length === 0 ? [] : this.#exceptions(network),
+        returnRoutes: available.flatMap((gateway) => this.#returnRoute(gateway) ?? []),
       };
     });
+  }
+
+  /** Returns the route that a LAN needs to the overlay, or null if the gateway masquerades. */
+  #returnRoute({ name, offer }: Gateway): ReturnRoute | null {
+    if (offer.masquerade) return null;
+    const exposed = this.#exposed();
+    const subnets = formatUniqueSubnets(
+      exposed.length > 0 ? exposed : [this.#options.range ?? []].flat(),
+    );
+    return { gateway: this.#nicknameOf(name), subnets, via: offer.nic?.address ?? null };
+  }
+
+  /** Routes the unmasqueraded LANs in the workloads whose default route avoids the overlay. */
+  async #syncWorkloadRoutes(): Promise<void> {
+    if (!this.#deps.isSynced()) return;
+    const selections = this.#selector.select();
+    const networks = this.#uses.flatMap(({ network, kind }) => {
+      const { available = [], unavailable = [] } = selections.get(network) ?? {};
+      const keepsSource = [...available, ...unavailable].some(({ offer }) => !offer.masquerade);
+      const isUsed = ['routed', 'offered', 'blocked'].includes(kind);
+      return keepsSource && isUsed ? [parseRoutedNetwork(network)] : [];
+    });
+    await this.#queue.run('', () => this.#workloadRoutes.sync(networks, this.#exposed()));
   }
 
   /** Returns a message for each host that cannot fully use the route to a network. */
@@ -414,10 +467,13 @@ export class LanRouteService {
       const consent = decideRoute(routeChoices, destination);
       if (consent === 'declined' || consent === 'public') return { ...common, kind: consent };
       if (exposed.length === 0) return { ...common, kind: 'no-address' };
-      for (const { name, addresses, offer } of available) {
+      for (const candidate of available) {
+        const { name, addresses, offer } = candidate;
         const via = addresses.find(isOnLink);
         const [gateway, { probeTargets }] = [this.#nicknameOf(name), offer];
-        if (via !== undefined) return { ...common, kind: 'routed', gateway, via, probeTargets };
+        if (via === undefined) continue;
+        const returnRoute = this.#returnRoute(candidate);
+        return { ...common, kind: 'routed', gateway, via, probeTargets, returnRoute };
       }
       return { ...common, kind: available.length === 0 ? 'blocked' : 'no-address' };
     });
@@ -467,7 +523,14 @@ export class LanRouteService {
     const isServed = ({ network, isActive }: Offer): boolean =>
       isActive && (this.#approvals?.has(network, mesh.topology.self.name) ?? true);
     const parse = ({ network }: { readonly network: string }): Cidr => parseRoutedNetwork(network);
+    const unmasqueraded = offers
+      .filter(({ masquerade }) => !masquerade)
+      .map((offer) => {
+        const network = parse(offer);
+        return { network, device: this.#linkTo(network)?.name ?? null, isServed: isServed(offer) };
+      });
     return host.setLans({
+      ...(unmasqueraded.length > 0 && { unmasqueraded }),
       offered: offers.filter(isServed).map(parse),
       reached: this.#uses.filter(({ kind }) => kind === 'routed').map(parse),
       ...(isExit && { isExit }),
@@ -535,7 +598,8 @@ export class LanRouteService {
       if (problem !== null)
         warnings.push(`not advertising a route to ${saved.network}: ${problem}`);
       const link = problem === null ? this.#linkTo(network) : null;
-      const address = link?.addresses.find((one) => !isIpv6(one.address))?.address;
+      const addresses = link?.addresses.map((one) => one.address).filter((one) => !isIpv6(one));
+      const address = addresses?.find((one) => cidrContains(network, one)) ?? addresses?.[0];
       return {
         ...saved,
         isActive: problem === null,

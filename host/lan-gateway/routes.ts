@@ -10,6 +10,7 @@ const routeRequest = z.strictObject({
   network: z.string().max(300),
   action: z.enum(['add', 'remove', 'approve', 'revoke', 'accept', 'decline']),
   site: siteSchema.optional(),
+  masquerade: z.boolean().optional(),
   gateway: z.string().max(300).optional(),
 });
 

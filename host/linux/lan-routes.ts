@@ -15,6 +15,11 @@ import { withNetlink } from './with-netlink.js';
  * as VPNs, and before the rules in reply-routes.ts.
  */
 const PRIORITY = 32_760;
+/**
+ * A routing rule with this source (0.0.0.0) matches new outgoing connections, because the kernel
+ * looks up a connection's route before it chooses a source address.
+ */
+export const NO_SOURCE = parseCidr('0.0.0.0/32');
 
 /** Replaces the LAN routes and their routing rules. Returns whether anything changed. */
 export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean =>

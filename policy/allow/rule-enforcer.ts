@@ -13,6 +13,7 @@ import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
 import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
 import { type NftTableSpec, renderTableDiffScript } from '../../host/firewall/table-change.js';
 import type { HostNetwork } from '../../host/host-network.js';
+import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
@@ -56,6 +57,10 @@ export interface EnforcerDeps {
   readonly env: Env;
 }
 
+interface RoutedNetworkSource {
+  readonly listRouted: () => readonly RoutedNetwork[];
+}
+
 /** The services that provide the names and addresses of this host and of its workloads and VMs. */
 export interface LocalIdentitySources {
   readonly names: DnsNameLookup &
@@ -68,7 +73,7 @@ export interface LocalIdentitySources {
 export class AllowRuleEnforcer {
   readonly refusals = new BlockedFlowHistory();
   readonly #options: EnforcerOptions;
-  readonly #deps: EnforcerDeps;
+  readonly #deps: EnforcerDeps & RoutedNetworkSource;
   readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
   readonly #netfilter: BridgeNetfilter;
   readonly #ports: BridgePortTracker;
@@ -89,7 +94,7 @@ export class AllowRuleEnforcer {
 
   constructor(
     options: EnforcerOptions,
-    deps: EnforcerDeps,
+    deps: EnforcerDeps & RoutedNetworkSource,
     rules: readonly AllowRule[],
     ruleNames: RuleNames,
   ) {
@@ -176,7 +181,7 @@ export class AllowRuleEnforcer {
     if (this.#managedTables.phase === 'enforcing') await this.settle();
   }
 
-  /** Polls for changes to the bridge ports and the host's identity. Call this twice a second. */
+  /** Polls for changes to the ports, routes and the host's identity. Call this twice a second. */
   check(): void {
     this.#drops.poll();
     this.#netfilter.check();
@@ -184,6 +189,7 @@ export class AllowRuleEnforcer {
       listBridgePortNames(this.#options.bridge),
       this.self(),
       this.fault,
+      this.#deps.listRouted(),
     ]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
     if (isQuiet && snapshot === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
@@ -307,6 +313,7 @@ export class AllowRuleEnforcer {
       ...found,
       self: self && { ...self, labels: local.hostLabels },
       tracksBridge,
+      routes: this.#deps.listRouted(),
       hasLabels: this.#hasLabels,
       isOverlayAddress: (address) => overlay.some((network) => cidrContains(network, address)),
       formerTargets: this.#ruleNames.listFormerNames().map(({ address }) => address),

@@ -32,6 +32,7 @@ import type { StoredState } from '../../core/stored-state.js';
 import { escapeUnprintable, truncateText } from '../../core/text.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
+import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
@@ -99,6 +100,8 @@ export interface RuleNetworkDeps {
   readonly authority: PolicyAuthority | null;
   /** Returns whether a host is an approved gateway for the LAN that contains an address. */
   readonly isGatewayFor: (host: PeerName, address: Ip) => boolean;
+  /** Returns the routed networks and their gateways. */
+  readonly listRouted: () => readonly RoutedNetwork[];
   /** Returns the LANs that each gateway offers, in CIDR notation. */
   readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]>;
   /** The IPAM range, or null if IPAM is disabled. */
@@ -282,7 +285,7 @@ export class RuleService {
       if (this.#rules.length > 0 && exemption === null) {
         this.#enforcer ??= new AllowRuleEnforcer(
           this.#options,
-          this.#deps,
+          { ...this.#deps, listRouted: () => this.#network?.listRouted() ?? [] },
           this.#rules,
           this.#ruleNames,
         );

@@ -17,6 +17,7 @@
 import { ALLOW_RULES_NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import { type Cidr, FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
 import type { NftTableSpec } from '../../host/firewall/table-change.js';
+import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
 import {
   OVERLAY_INTERFACE_GROUP,
   OVERLAY_INTERFACE_NAME_PREFIX,
@@ -24,6 +25,7 @@ import {
 import { hashForNftName } from '../compiler/policy-rules.js';
 import { DROP_NFLOG_GROUP, renderChainRules } from '../compiler/render.js';
 import type { Rule } from '../compiler/ruleset.js';
+import { compileRoutedSources, type RoutedSourceRules } from './routed-sources.js';
 import { type AllowRule, ANY_SOURCE_KEYWORD, isNamedEndpoint } from './rule.js';
 import {
   type AllowRuleIdentity,
@@ -62,6 +64,7 @@ export interface AllowRuleCompilerInput {
   readonly vms: readonly AllowRuleIdentity[];
   /** The addresses on any host that are protected under a former name. */
   readonly formerTargets: readonly Ip[];
+  readonly routes: readonly RoutedNetwork[];
   readonly isOverlayAddress: (address: Ip) => boolean;
   /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
   readonly dnsPort: number | null;
@@ -198,9 +201,10 @@ export function compileAllowTables(
     ]),
   };
   const chains = sharedChains(evaluator);
+  const routed = compileRoutedSources(state.routes, evaluator, sourceAddresses);
   return [
-    { ...ALLOW_RULE_NFT_TABLE_REFS[0], ...hostTable(evaluator, state, hostSets, chains) },
-    { ...ALLOW_RULE_NFT_TABLE_REFS[1], ...portTable(evaluator, state, portSets, chains) },
+    { ...ALLOW_RULE_NFT_TABLE_REFS[0], ...hostTable(evaluator, state, hostSets, chains, routed) },
+    { ...ALLOW_RULE_NFT_TABLE_REFS[1], ...portTable(evaluator, state, portSets, chains, routed) },
   ];
 }
 
@@ -292,6 +296,7 @@ function hostTable(
   state: AllowRuleCompilerInput,
   sets: Sets,
   chains: Chains,
+  routed: RoutedSourceRules,
 ) {
   const { bridge, self, dnsPort, hasLabels } = state;
   const isReply = replyMatches(hasLabels);
@@ -335,6 +340,7 @@ function hostTable(
       'routed-in': {
         rules: [
           ...perFamily((ip, f) => `${ip} saddr @protected${f} fib saddr ${to} goto spoofed`),
+          ...routed.matches.map((match) => `${match} fib saddr . iif oif missing goto spoofed`),
           'goto mark-verified',
         ],
       },
@@ -372,16 +378,20 @@ function hostTable(
       masqueraded: {
         rules: toTargets(evaluator, 'all-targets').map((match) => `${match} goto spoofed`),
       },
-      ...hook(
-        'postrouting',
-        110,
-        isSource
+      // Only a gateway may route a LAN's connections into the overlay without masquerading them.
+      // Bridged and locally generated packets have no input interface at this point.
+      'routed-source': {
+        rules: [...routed.fromOwnLans, `iif != 0 ${notFrom} ct direction original goto spoofed`],
+      },
+      ...hook('postrouting', 110, [
+        ...routed.matches.map((match) => `${match} ${to} goto routed-source`),
+        ...(isSource
           ? perFamily(
               (ip, f) =>
                 `${ip} saddr @self${f} ct direction original ${from} ${to} goto masqueraded`,
             )
-          : [],
-      ),
+          : []),
+      ]),
     },
   };
 }
@@ -391,6 +401,7 @@ function portTable(
   state: AllowRuleCompilerInput,
   sets: Sets,
   chains: Chains,
+  routed: RoutedSourceRules,
 ) {
   const { ports, self, tracksBridge } = state;
   const known = ports.filter(({ kind }) => kind !== 'new');
@@ -415,6 +426,8 @@ function portTable(
   // Match the IP version with `meta protocol`, because that expression also matches IP packets in
   // VLAN-tagged frames.
   const matchProtocol = (ip: string): string => `meta protocol ${ip}`;
+  // The hooks also see the host's other bridges, whose traffic must not be filtered.
+  const isOtherBridge = `iif != @known iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*"`;
   return {
     sets: {
       ...sets,
@@ -451,18 +464,21 @@ function portTable(
           `meta priority set ${VERIFIED} accept`,
         ],
       },
+      'routed-source': {
+        rules: [...routed.fromGateways, `${isOtherBridge} accept`, 'goto spoofed'],
+      },
       enter: {
         // The priority places this chain after the `weave-ports` table. That table must see each
         // packet first, because it records which addresses each bridge port uses.
         hook: 'type filter hook prerouting priority -240;',
         rules: [
+          ...routed.matches.map((match) => `${match} goto routed-source`),
           `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
           ...perFamily(
             (ip, f) =>
               `${matchProtocol(ip)} iif . ${ip} saddr @port-addresses${f} meta priority set ${VERIFIED} accept`,
           ),
-          // This hook also sees the host's other bridges, whose traffic must not be filtered.
-          `iif != @known iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*" accept`,
+          `${isOtherBridge} accept`,
           `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           'meta priority set none',
           ...perFamily((ip, f) => `${matchProtocol(ip)} ${ip} saddr @protected${f} goto spoofed`),

@@ -221,6 +221,7 @@ test('a host that cannot parse any access rule reports that it does not know whe
       authority: null,
       isGatewayFor: () => false,
       listOffers: () => new Map(),
+      listRouted: () => [],
       range: null,
     };
     service.connect({ ...deps, hasRemoteNames: () => true }, { names: { table: {} } } as never);

@@ -81,7 +81,15 @@ test('the dashboard lists rules and routes, and its headline names their most ur
   ];
   const route = { network: '192.168.1.0/24', gateways: [] };
   const Routes = [
-    { ...route, approvals, exceptions: [], activeGateway: null, unavailable: [], otherSites: [] },
+    {
+      ...route,
+      approvals,
+      exceptions: [],
+      activeGateway: null,
+      unavailable: [],
+      otherSites: [],
+      returnRoutes: [],
+    },
   ];
   const blocked = overviewWith({ Rules, Routes });
   assert.equal(blocked.summary.text, "192.168.1.0/24 can't be reached through gw1");

@@ -39,7 +39,14 @@ class Client {
   }
 
   offer(host: number, details: Partial<Offer> = {}): void {
-    const defaults = { rank: host, site: null, sameLan: [], nic: null, probeTargets: [] };
+    const defaults = {
+      rank: host,
+      site: null,
+      masquerade: true,
+      sameLan: [],
+      nic: null,
+      probeTargets: [],
+    };
     const offers = [{ network: LAN, isActive: true, ...defaults, ...details }];
     const addresses = [parseIp(`10.32.0.${host}`)];
     this.records.set(host as PeerName, { ...EMPTY_RECORD, addresses, offers });

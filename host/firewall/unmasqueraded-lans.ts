@@ -1,0 +1,93 @@
+/**
+ * Builds a gateway's nftables chains for `weave route add --no-masquerade`. They keep the source
+ * address in both directions, and stop LAN machines from entering the overlay under any other
+ * address. policy/allow/routed-sources.ts stops the overlay from using the LAN's addresses.
+ */
+import { type Cidr, type Family, formatCidr } from '../../core/ip.js';
+
+export interface UnmasqueradedLan {
+  readonly network: Cidr;
+  /** The interface through which this host reaches the LAN, or null if it has none at present. */
+  readonly device: string | null;
+  /** Whether the offer is active and, if the network has a password, approved. */
+  readonly isServed: boolean;
+}
+
+/**
+ * Returns an IPv4 chain that exempts traffic between the overlay and the LANs from masquerading,
+ * including that of other programs. The kernel skips all later NAT chains after a no-op SNAT.
+ * @param fromOverlay A match for the source addresses of the overlay.
+ * @param offered All networks that this host serves. The most specific offer applies.
+ */
+export function renderKeepSourceChain(
+  bridge: string,
+  fromOverlay: string,
+  lans: readonly UnmasqueradedLan[],
+  offered: readonly Cidr[],
+): string[] {
+  const served = lans.filter(({ isServed }) => isServed).map(({ network }) => formatCidr(network));
+  if (served.length === 0) return [];
+  const rules = [...offered]
+    .sort((a, b) => b.prefixLength - a.prefixLength)
+    .map(formatCidr)
+    .flatMap((network) => {
+      const action = served.includes(network) ? 'snat to ip saddr' : 'return';
+      return [
+        `${fromOverlay} ip daddr ${network} ${action}`,
+        `ip saddr ${network} oifname "${bridge}" ${action}`,
+      ];
+    });
+  return [
+    'chain unmasqueraded-lans {',
+    'type nat hook postrouting priority 5; policy accept;',
+    // Connections with DNAT may need masquerading, so that their replies return through this host.
+    'ct status dnat return',
+    ...rules,
+    '}',
+  ];
+}
+
+/**
+ * Returns the chains that filter packets from the LANs to the overlay. A packet with any source
+ * other than a served LAN must not pass, because it would be masqueraded and gain this host's
+ * access. Routes carry only IPv4, so the IPv6 chains admit no new connections.
+ * @param overlay This host's overlay subnets of the given family, in CIDR notation.
+ */
+export function renderLanIngressChains(
+  family: Family,
+  bridge: string,
+  overlay: readonly string[],
+  lans: readonly UnmasqueradedLan[],
+): string[] {
+  if (lans.length === 0 || overlay.length === 0) return [];
+  const ip = family === 4 ? 'ip' : 'ip6';
+  const subnets = `{ ${overlay.join(', ')} }`;
+  const devices = [...new Set(lans.flatMap(({ device }) => device ?? []))];
+  const routed = family === 4 ? lans : [];
+  return [
+    'chain lan-prerouting {',
+    // Run before conntrack, so that a forged packet cannot change the state of a connection.
+    'type filter hook prerouting priority -380; policy accept;',
+    ...devices.map(
+      (device) => `iifname "${device}" ${ip} saddr ${subnets} ${ip} daddr ${subnets} counter drop`,
+    ),
+    '}',
+    'chain lan-forward {',
+    'type filter hook forward priority -9; policy accept;',
+    `iifname "${bridge}" accept`,
+    `oifname != "${bridge}" accept`,
+    ...devices.map((device) => `iifname "${device}" goto from-lan`),
+    ...routed.map(({ network }) => `ip saddr ${formatCidr(network)} goto from-lan`),
+    '}',
+    'chain from-lan {',
+    `${ip} saddr ${subnets} counter drop`,
+    ...routed
+      .filter(({ isServed }) => isServed)
+      .map(({ network }) => `ip saddr ${formatCidr(network)} fib saddr . iif oif exists accept`),
+    'ct direction reply accept',
+    'ct state related accept',
+    'ct status dnat accept',
+    'counter drop',
+    '}',
+  ];
+}

@@ -1,0 +1,105 @@
+/**
+ * Gives workloads a return route to the LANs that are routed without masquerading. A Docker
+ * container's default route leads to one of Docker's bridges, so its replies to a LAN machine would
+ * leave through the wrong interface. The routes lead to this host, which chooses the gateway. They
+ * are in a separate routing table (see ../linux/lan-routes.ts), so the workload's own routes and
+ * its replies on published ports stay as they are.
+ */
+import type { Env } from '../../core/env.js';
+import { errorText } from '../../core/errors.js';
+import { type Cidr, cidrContains, cidrsOverlap, networkOf, parseCidr } from '../../core/ip.js';
+import type { HostNetwork } from '../host-network.js';
+import type { HostDeps, LanRoutingPlan } from '../linux/host-deps.js';
+import { NO_SOURCE } from '../linux/lan-routes.js';
+import { type AttachedWorkload, isDefaultRoute, type RouteState } from '../linux/link-state.js';
+
+/** The workloads are scanned again after this many calls, even if no bridge port has changed. */
+const MAX_IDLE_SYNCS = 60;
+
+export interface WorkloadLanRoutesDeps {
+  readonly host: Pick<HostNetwork, 'attachments'>;
+  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
+  readonly env: Pick<Env, 'health'>;
+}
+
+export class WorkloadLanRoutes {
+  readonly #bridge: string;
+  readonly #deps: WorkloadLanRoutesDeps;
+  #mayHaveRoutes: boolean;
+  #lastInputs = '';
+  #idleSyncs = 0;
+  #failedPorts: ReadonlySet<string> = new Set();
+
+  /** @param mayHaveRoutes Whether the previous router may have installed routes in workloads. */
+  constructor(bridge: string, mayHaveRoutes: boolean, deps: WorkloadLanRoutesDeps) {
+    this.#bridge = bridge;
+    this.#mayHaveRoutes = mayHaveRoutes;
+    this.#deps = deps;
+  }
+
+  /**
+   * Installs routes to `networks`, and removes the routes to other networks. Call this twice a
+   * second. A failure that repeats raises a health warning.
+   * @param exposed This host's IPv4 overlay addresses.
+   */
+  async sync(networks: readonly Cidr[], exposed: readonly Cidr[]): Promise<void> {
+    if (networks.length === 0 && !this.#mayHaveRoutes) return;
+    const { host, hostDeps, env } = this.#deps;
+    const { ip, netns } = hostDeps;
+    const ports = ip.links(netns.host).filter((one) => one.master === this.#bridge && one.carrier);
+    const inputs = JSON.stringify([networks, exposed, ports.map(({ index }) => index)]);
+    if (inputs === this.#lastInputs && ++this.#idleSyncs < MAX_IDLE_SYNCS) return;
+    const workloads = (await host.attachments()).filter(({ isUp }) => isUp);
+    const errors = new Map<string, string>();
+    for (const path of new Set(workloads.map(({ netnsPath }) => netnsPath))) {
+      const interfaces = workloads.filter(({ netnsPath }) => netnsPath === path);
+      try {
+        const handle = netns.open(path);
+        try {
+          ip.syncLanRoutes(handle, planRoutes(interfaces, ip.routes(handle), networks, exposed));
+        } finally {
+          handle.close();
+        }
+      } catch (error) {
+        for (const { portName, target } of interfaces) {
+          errors.set(portName, `failed to install LAN routes in ${target}: ${errorText(error)}`);
+        }
+      }
+    }
+    // A single failure may only mean that the workload is exiting, so it is retried first.
+    const lasting = [...errors].flatMap(([port, text]) =>
+      this.#failedPorts.has(port) ? text : [],
+    );
+    env.health.set('workload LAN routes', lasting);
+    this.#failedPorts = new Set(errors.keys());
+    this.#lastInputs = lasting.length === errors.size ? inputs : '';
+    this.#idleSyncs = 0;
+    this.#mayHaveRoutes = networks.length + errors.size > 0;
+  }
+}
+
+/** Plans the routes for one namespace, given its overlay interfaces and its main routing table. */
+function planRoutes(
+  interfaces: readonly AttachedWorkload[],
+  ownRoutes: readonly RouteState[],
+  networks: readonly Cidr[],
+  exposed: readonly Cidr[],
+): LanRoutingPlan {
+  const defaultDevice = ownRoutes.find(isDefaultRoute)?.device;
+  const [hop] = interfaces.flatMap(({ interfaceName: device, cidrs }) =>
+    cidrs.map(parseCidr).flatMap((cidr) => {
+      const gateway = exposed.find(({ address }) => cidrContains(cidr, address))?.address;
+      return gateway === undefined ? [] : [{ device, gateway, subnet: networkOf(cidr) }];
+    }),
+  );
+  if (hop === undefined || hop.device === defaultDevice) return { routes: [], sources: [] };
+  const { device, gateway, subnet } = hop;
+  // As on a host, the workload's own routes take precedence, except for its default route.
+  const specific = ownRoutes.filter(({ destination }) => destination.prefixLength > 1);
+  const routes = networks.flatMap((network) => {
+    const own = specific.filter(({ destination }) => cidrsOverlap(destination, network));
+    const isCovered = own.some((one) => one.destination.prefixLength <= network.prefixLength);
+    return isCovered ? [] : [{ destination: network, gateway, device }, ...own];
+  });
+  return { routes, sources: [NO_SOURCE, subnet] };
+}

@@ -1,0 +1,246 @@
+/**
+ * Tests `weave route add --no-masquerade`. The scenarios build on each other. h1 is the only admin.
+ *
+ *   db, evil ── [h1] ─┬─ underlay ─┬─ [h2] .2 ─┬─ LAN: laptop .9, neighbour .10
+ *                                  └─ [h3] .3 ─┘
+ */
+import assert from 'node:assert/strict';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import type { Lab } from '../../support/lab/lab.js';
+import {
+  demoteOtherAdmins,
+  Member,
+  NAMED_ARGS,
+  startNamed,
+} from '../../support/lab/named-hosts.js';
+import { IPP, LAN, PRINTER as LAPTOP, printerBehind } from '../../support/lab/printer.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { NamespaceSockets } from '../../support/traffic/station.js';
+import { waitFor } from '../../support/wait.js';
+
+const OVERLAY = '10.36.0.0/24';
+const NEIGHBOUR = '192.168.1.10';
+
+/** Creates a namespace whose interface eth0 is connected to the interface `name` in `parent`. */
+function addMachine(lab: Lab, name: string, parent: string, cidr: string, gateway: string) {
+  const netns = lab.addNetns(name);
+  lab.addVethPair({ netns: parent, device: name }, { netns, device: 'eth0' }, 1500);
+  lab.ip(netns, [`addr add ${cidr} dev eth0`, `route add default via ${gateway} dev eth0 onlink`]);
+  return Object.assign(new NamespaceSockets(lab, netns, [], 'eth0'), { netns });
+}
+
+async function setUp(lab: Lab) {
+  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  const [h1, h2, h3] = hosts;
+  const laptop = printerBehind(lab, 'office', [h2, h3]);
+  const neighbour = addMachine(lab, 'desk', laptop.netns, `${NEIGHBOUR}/24`, '192.168.1.2');
+  lab.ip(laptop.netns, ['link set desk master lan']);
+  for (const host of hosts) lab.sysctl(host.netns, 'net/ipv4/ip_forward', '1');
+  await startNamed(hosts, { password: PASSWORD });
+  await demoteOtherAdmins(h1, [h2, h3]);
+  for (const host of [h1, h2]) host.givesGateway = true;
+  const [db, open] = [
+    await Member.attach(h1, ['db'], [IPP]),
+    await Member.attach(h2, ['open'], [IPP]),
+  ];
+  return { h1, h2, h3, laptop, neighbour, db, open };
+}
+
+/** Waits until a connection succeeds and the server sees `source` as the client's address. */
+async function expectSource(
+  client: NamespaceSockets,
+  server: NamespaceSockets,
+  address: string,
+  source: string,
+) {
+  server.callers.length = 0;
+  await waitFor(`a connection from ${source} to ${address}`, 30_000, async () => {
+    return (await client.reaches(address, IPP)) && server.callers.includes(source);
+  });
+}
+
+/** Sends datagrams, and checks that none has arrived once several from `witness` have arrived. */
+async function expectDropped(
+  attack: string,
+  attacker: NamespaceSockets,
+  target: Member,
+  witness: NamespaceSockets,
+  address = target.ipv4,
+) {
+  for (let round = 0; round < 5; round++) {
+    attacker.send(address, IPP, attack);
+    await waitFor(`the witness of: ${attack}`, 15_000, () => {
+      const hasArrived = target.heard.has(`${attack} ${round}`);
+      witness.send(target.ipv4, IPP, `${attack} ${round}`);
+      return hasArrived;
+    });
+  }
+  assert.ok(!target.heard.has(attack), attack);
+}
+
+/** Rewrites the source address of the test datagrams that a namespace sends. */
+const forgeSource = (lab: Lab, netns: string, source: string) =>
+  lab.nft(
+    netns,
+    `add table inet forge
+    flush table inet forge
+    table inet forge {
+      chain out {
+        type filter hook postrouting priority 300;
+        udp dport ${IPP} ${source.includes(':') ? 'ip6' : 'ip'} saddr set ${source}
+      }
+    }`,
+  );
+
+e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquerading', setUp, {
+  'unusable arguments are refused, and an unapproved gateway admits no LAN machine': async ({
+    h2,
+    neighbour,
+    db,
+    open,
+  }) => {
+    const refusal = async (...args: string[]) =>
+      (await h2.weave('route', ...args, '--no-masquerade')).stderr;
+    assert.match(await refusal('add', 'default'), /must masquerade/);
+    assert.match(await refusal('add', 'fd00:1::/64'), /only IPv4/);
+    assert.match(await refusal('remove', LAN), /only applies to 'add/);
+    await h2.weaveOk('route', 'add', LAN, '--no-masquerade');
+    await expectDropped('before the approval', neighbour, db, open);
+  },
+
+  'doctor reports a missing return route, and the printed command adds it': async (
+    { h1, h2, laptop, neighbour, db, open },
+    lab,
+  ) => {
+    lab.ip(neighbour.netns, ['route del default']);
+    await h1.weaveOk('route', 'approve', LAN, 'host2');
+    await Member.of(h2).reaches(LAPTOP, IPP);
+    const command = await waitFor('the advice', 45_000, async () => {
+      const { stdout } = await h1.weave('doctor');
+      return /return route may be missing.*?'(ip route [^']*)'/s.exec(stdout)?.[1];
+    });
+    for (const { netns } of [laptop, neighbour]) await lab.exec(netns, ['sh', '-c', command]);
+    for (const workload of [db, open]) {
+      await expectSource(laptop, workload, workload.ipv4, LAPTOP);
+      await expectSource(workload, laptop, LAPTOP, workload.ipv4);
+    }
+    assert.match(await h1.weaveOk('route'), /host2 keeps source addresses.*replies to a ping/s);
+  },
+
+  'a rule admits one LAN machine and refuses its neighbour': async ({
+    h1,
+    laptop,
+    neighbour,
+    db,
+  }) => {
+    await expectSource(neighbour, db, db.ipv4, NEIGHBOUR);
+    await h1.weaveOk('allow', LAPTOP, 'db');
+    await expectSource(laptop, db, db.ipv4, LAPTOP);
+    await expectDropped('the neighbour', neighbour, db, laptop);
+  },
+
+  'workloads and unapproved hosts cannot use the address of a LAN machine': async (
+    { h1, h2, h3, laptop, db },
+    lab,
+  ) => {
+    for (const host of [h1, h2, h3]) {
+      const evil = await Member.attach(host, ['evil']);
+      forgeSource(lab, evil.netns, LAPTOP);
+      await expectDropped(`a workload on ${host.label}`, evil, db, laptop);
+      forgeSource(lab, evil.netns, db.ipv6.replace(/\w+:\w+$/, 'c0a8:109'));
+      await expectDropped(`the derived IPv6 address on ${host.label}`, evil, db, laptop, db.ipv6);
+      const docker = addMachine(lab, `ctr${host.label}`, host.netns, '172.17.0.2/24', '172.17.0.1');
+      lab.ip(host.netns, [`addr add 172.17.0.1/24 dev ctr${host.label}`]);
+      forgeSource(lab, docker.netns, LAPTOP);
+      await expectDropped(`a routed container on ${host.label}`, docker, db, laptop);
+    }
+    forgeSource(lab, h3.netns, LAPTOP);
+    await expectDropped('an unapproved host', Member.of(h3), db, laptop);
+    lab.nft(h3.netns, 'delete table inet forge');
+  },
+
+  'a host that is not a gateway does not admit its LAN to its own workloads': async (
+    { h3, laptop, neighbour },
+    lab,
+  ) => {
+    const replica = await Member.attach(h3, ['db'], [IPP]);
+    lab.ip(neighbour.netns, [`route add ${replica.ipv4} via 192.168.1.3`]);
+    forgeSource(lab, neighbour.netns, LAPTOP);
+    await expectDropped('through another host', neighbour, replica, laptop);
+  },
+
+  'a LAN machine cannot enter with an overlay address, a foreign address or IPv6': async (
+    { h2, laptop, neighbour, db, open },
+    lab,
+  ) => {
+    for (const source of ['10.36.0.250', '203.0.113.7']) {
+      forgeSource(lab, neighbour.netns, source);
+      await expectDropped(`the source ${source}`, neighbour, open, laptop);
+    }
+    lab.sysctl(h2.netns, 'net/ipv6/conf/all/forwarding', '1');
+    lab.ip(h2.netns, ['addr add 2001:db8:9::2/64 dev lan nodad']);
+    lab.ip(neighbour.netns, [
+      'addr add 2001:db8:9::10/64 dev eth0 nodad',
+      'route add ::/0 via 2001:db8:9::2',
+    ]);
+    await expectSource(neighbour, Member.of(h2, [IPP]), '2001:db8:9::2', '2001:db8:9::10');
+    await expectDropped('IPv6', neighbour, open, db, open.ipv6);
+  },
+
+  'a workload whose default route avoids the overlay has a return route while it needs one': async (
+    { h1, h2, laptop },
+    lab,
+  ) => {
+    h1.givesGateway = false;
+    const container = await Member.attach(h1, ['container', 'db'], [IPP]);
+    lab.ip(container.netns, ['link add eth1 up type veth', 'route add default dev eth1']);
+    lab.sysctl(container.netns, 'net/ipv4/conf/all/rp_filter', '1');
+    await expectSource(laptop, container, container.ipv4, LAPTOP);
+    await expectSource(container, laptop, LAPTOP, container.ipv4);
+    await h2.weaveOk('route', 'add', LAN);
+    await expectSource(Member.of(h1), laptop, LAPTOP, '192.168.1.2');
+    await waitFor('the removal of the route', 15_000, async () => {
+      return !(await lab.exec(container.netns, ['ip', 'rule'])).stdout.includes('22352');
+    });
+    await h2.weaveOk('route', 'add', LAN, '--no-masquerade');
+  },
+
+  'the option survives a restart that loses the firewall rules': async (
+    { h2, laptop, db },
+    lab,
+  ) => {
+    await h2.stopRouter();
+    lab.nft(h2.netns, 'flush ruleset');
+    await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD });
+    await expectSource(laptop, db, db.ipv4, LAPTOP);
+    await expectSource(db, laptop, LAPTOP, db.ipv4);
+  },
+
+  'connections survive an asymmetric path and a failover': async (
+    { h1, h2, h3, laptop, db },
+    lab,
+  ) => {
+    const waitForRoute = (pattern: RegExp) =>
+      waitFor(`${pattern}`, 30_000, async () => pattern.exec(await h1.weaveOk('route')));
+    await h3.weaveOk('route', 'add', LAN);
+    await h1.weaveOk('route', 'approve', LAN, 'host3');
+    const [, fix = ''] = await waitForRoute(/host3 masquerades this route.*: weave (.*)/);
+    await h3.weaveOk(...fix.split(' '));
+    const [, standby] = await waitForRoute(/If host2 fails, that route must move to ([\d.]+)/);
+    const sockets = [laptop.connect(db.ipv4, IPP).resume(), db.connect(LAPTOP, IPP).resume()];
+    const expectEchoes = async (): Promise<void> => {
+      for (const socket of sockets) socket.write(Buffer.alloc(100_000));
+      await waitFor('the echoes', 60_000, () =>
+        sockets.every((one) => one.bytesRead === one.bytesWritten && !one.destroyed),
+      );
+    };
+    await expectEchoes();
+    lab.ip(laptop.netns, [`route replace ${OVERLAY} via ${standby}`]);
+    await expectEchoes();
+    await expectSource(laptop, db, db.ipv4, LAPTOP);
+    lab.ip(h2.netns, ['link set lan down']);
+    await expectEchoes();
+    await expectSource(db, laptop, LAPTOP, db.ipv4);
+  },
+});
