@@ -35,6 +35,8 @@ export interface MeshStatusSources {
   readonly gossip: Gossip;
   readonly overlays: TransportSelector;
   readonly direct: readonly DirectLinkStatus[];
+  /** The reason for each avoided link, by peer. */
+  readonly avoided: ReadonlyMap<PeerName, string>;
   /**
    * A message that explains why data traffic to some peers is paused (see `Mesh.dataHold`), or null
    * if no traffic is paused.
@@ -70,7 +72,8 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
     discovery: options.discovery,
     peers: peerStatuses(topology),
     connections: connectionStatuses(source),
-    routes: routeStatus(options, topology, source.direct),
+    routes: routeStatus(options, source),
+    avoidedLinks: [...source.avoided].map(([peer, reason]) => ({ peer, reason })),
     holePunchFailures: source.direct.flatMap(({ peer, fault }) =>
       fault === null ? [] : [{ peer, fault }],
     ),
@@ -214,12 +217,11 @@ function refusalStatus({ address, code, text }: RefusedConnection): ConnectionSt
 
 function routeStatus(
   options: MeshOptions,
-  { routes }: Topology,
-  direct: readonly DirectLinkStatus[],
+  { topology: { routes }, direct, avoided }: MeshStatusSources,
 ): RouteStatus {
   const { broadcast } = routes.routes;
   const unicast = new Map(routes.routes.unicast);
-  for (const { peer, isOpen } of direct) if (isOpen) unicast.set(peer, peer);
+  for (const { peer, isOpen } of direct) if (isOpen && !avoided.has(peer)) unicast.set(peer, peer);
   return {
     unicast: [
       { dest: options.name, via: UNKNOWN_PEER },

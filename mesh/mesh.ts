@@ -7,7 +7,7 @@
  *   sockets ──> sessions ── admitted ──> topology.linkAdded, gossip, overlays
  *                        ── message ───> gossip or overlays
  *                        ── ended ─────> topology.linkRemoved, gossip, overlays, dialer
- *   overlays ── established, held ─────> topology.linkEstablished
+ *   overlays ── established, held ─────> link avoidance, topology.linkEstablished
  *   pollAction <── writes and closes, then dials, then gossip for writable sockets
  */
 import { strict as assert } from 'node:assert';
@@ -51,6 +51,7 @@ import {
   listPoorlyConnectedNeighbours,
 } from './topology/chosen-links.js';
 import { findPeerAddress } from './topology/link-address.js';
+import { LinkAvoidance } from './topology/link-avoidance.js';
 import type { PeerTable } from './topology/peer-table.js';
 import type { Routes } from './topology/routes.js';
 import { Topology } from './topology/topology.js';
@@ -84,6 +85,7 @@ export class Mesh {
   readonly #options: MeshOptions;
   readonly #counters = new MeshCounters();
   readonly #topology: Topology;
+  readonly #avoidance: LinkAvoidance;
   readonly #topologySender: TopologyGossipSender;
   readonly #peerStates: PeerStateTracker;
   /** The state that this router announces to its neighbours when it stops. */
@@ -202,10 +204,19 @@ export class Mesh {
         this.#handleEnded(session, reason, superseded, nowMs),
     });
     this.#sessions = sessions;
+    const avoidance = new LinkAvoidance(name, {
+      topology,
+      records: this.records,
+      log,
+      nowMs,
+      directPeers: () => this.#relayed.direct?.open ?? [],
+      onChange: () => this.#relayed.handleAvoidedChanged(),
+    });
+    this.#avoidance = avoidance;
     this.#paths = new SessionTransportManager(this.#options, {
       overlays,
       sessions,
-      topology,
+      avoidance,
       dataHold: () => this.dataHold(),
       onSeen: (nowMs) => this.#relayed.handleSeen(nowMs),
     });
@@ -213,6 +224,8 @@ export class Mesh {
       random,
       overlays,
       sessions: sessions.table,
+      avoidance,
+      nowMs,
       count,
       onUnlinked: (peer) => {
         if (!table.peers.has(peer)) this.#forgetPeer(peer);
@@ -455,6 +468,7 @@ export class Mesh {
     this.#sessions.handleTimeout(nowMs);
     this.#neighbours.dialer.handleTimeout(nowMs);
     this.#topology.handleTimeout(nowMs);
+    this.#avoidance.handleTimeout(nowMs);
     this.#gossip.handleTimeout(nowMs);
     this.#relayed.direct?.handleTimeout(nowMs);
     this.records.handleTimeout(nowMs);
@@ -472,6 +486,7 @@ export class Mesh {
     next = earliestTimeout(next, this.#sessions.nextTimeout(this.#nowMs));
     next = earliestTimeout(next, this.#relayed.direct?.nextTimeout() ?? null);
     next = earliestTimeout(next, this.records.nextTimeout());
+    next = earliestTimeout(next, this.#avoidance.nextTimeout());
     next = earliestTimeout(next, this.#trustRecords?.nextTimeout() ?? null);
     if (this.#gossip.hasMore) {
       next = earliestTimeout(next, {
@@ -597,6 +612,7 @@ export class Mesh {
       gossip: this.#gossip,
       overlays: this.#overlays,
       direct: this.#relayed.direct?.status() ?? [],
+      avoided: this.#avoidance.avoided,
       dataHold: this.#paths.dataHold,
       counters: this.#counters,
       nowMs,
@@ -715,6 +731,7 @@ export class Mesh {
     if (isAdmitted(session)) {
       if (!superseded) this.#topology.linkRemoved(session.introduction.name, nowMs);
       this.#paths.close(connId);
+      this.#avoidance.handleClosed(session.introduction.name, nowMs);
       this.#gossip.removeConnection(connId);
     }
     this.#neighbours.handleEnded(session, reason, nowMs);
@@ -750,6 +767,7 @@ export class Mesh {
    */
   #processPending(): void {
     this.#paths.settle(this.#nowMs);
+    this.#avoidance.settle(this.#nowMs);
     this.#sessions.admission.flush(this.#nowMs);
     this.#trustRecords?.settle(this.#nowMs);
     for (;;) {

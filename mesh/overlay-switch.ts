@@ -64,6 +64,7 @@ export type TransportSelectorAction =
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
   /** The neighbour has reported the source address from which it receives this host's datagrams. */
   | Extract<OverlayEvent, { type: 'seen' }>
+  | Extract<OverlayEvent, { type: 'cost' }>
   | OverlayPeerEvent;
 
 /**
@@ -376,6 +377,7 @@ export class TransportSelector {
         this.#noteKeys(connection);
         break;
       case 'seen':
+      case 'cost':
         this.#actions.push(event);
         break;
       case 'path-in-doubt':

@@ -88,6 +88,8 @@ export interface ForwardingTables {
    * links, because they are not in the topology.
    */
   readonly direct?: ReadonlySet<PeerName>;
+  /** Peers whose link works but must not carry frames, because the relayed path is better. */
+  readonly avoided?: ReadonlySet<PeerName>;
   /**
    * For each source peer, the neighbours to which its broadcasts are forwarded over established
    * links.
@@ -121,7 +123,30 @@ export interface EndToEndKey {
 /** Attributes shown after the overlay transport's name in status output, sorted by key. */
 export type OverlayAttributes = Readonly<Record<string, string | number | boolean>>;
 
+/** The cost of a link without known problems. Lower RTTs are not distinguished. */
+export const GOOD_LINK_COST_MS = 40;
+/** The cost of a link that should only be used if there is no reasonably clean path. */
+export const LAST_RESORT_COST_MS = 2_000;
+
+/** The cost of a link that is worse than a good link. The costs along a path add up. */
+export interface LinkCost {
+  /** The RTT plus penalties for loss and outages, in whole milliseconds. */
+  readonly ms: number;
+  /** A short ASCII phrase for status output, such as `30% packet loss`. */
+  readonly reason: string;
+}
+
+/** Whether a cost was measured, or is inherent in the transport. The higher cost counts. */
+export type LinkCostSource = 'probes' | 'transport';
+
 export type OverlayEvent =
+  /** The cost of the link has changed. It is null if the link is good again. */
+  | {
+      readonly type: 'cost';
+      readonly connId: number;
+      readonly source: LinkCostSource;
+      readonly cost: LinkCost | null;
+    }
   /**
    * The peer has acknowledged a heartbeat, so the overlay transport now works in both directions.
    */

@@ -3,7 +3,7 @@
  * passes their events to the session and the topology. A link is only used for routing when both
  * ends report it as established.
  *
- *   open ─> established ─> topology.linkEstablished        `dataHold` delays this
+ *   open ─> established ─> avoidance.setWorking            `dataHold` delays this
  *               ▲  └─ held ─┐
  *               └───────────┘
  */
@@ -20,12 +20,12 @@ import { createLocalCloseReason } from './peer/close-reasons.js';
 import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted } from './peer/session-table.js';
 import type { SessionManager } from './sessions.js';
-import type { Topology } from './topology/topology.js';
+import type { LinkAvoidance } from './topology/link-avoidance.js';
 
 export interface SessionTransportManagerDeps {
   readonly overlays: TransportSelector;
   readonly sessions: SessionManager;
-  readonly topology: Topology;
+  readonly avoidance: LinkAvoidance;
   /**
    * Returns a message that explains why data traffic to newly connected peers must wait, or null if
    * it may flow (see `Mesh.dataHold`).
@@ -102,13 +102,16 @@ export class SessionTransportManager {
   }
 
   handle(action: Exclude<TransportSelectorAction, OverlayPeerEvent>, nowMs: number): void {
-    const { sessions, topology, dataHold } = this.#deps;
+    const { sessions, avoidance, dataHold } = this.#deps;
     const session = sessions.table.get(action.connId);
     if (session === undefined || !isAdmitted(session)) return;
     switch (action.type) {
       case 'seen':
         session.observedEndpoint = action.endpoint;
         this.#deps.onSeen(nowMs);
+        break;
+      case 'cost':
+        avoidance.setCost(session.introduction.name, action.source, action.cost, nowMs);
         break;
       case 'send':
         sessions.send(session, action.tag, action.payload, nowMs);
@@ -120,7 +123,7 @@ export class SessionTransportManager {
       case 'held':
         this.#withheld.delete(action.connId);
         sessions.handleHeld(session, action.reason, nowMs);
-        topology.linkEstablished(session.introduction.name, false, nowMs);
+        avoidance.setWorking(session.introduction.name, false, nowMs);
         break;
       case 'switched':
         sessions.handleSwitched(session, action.overlay, action.fault, nowMs);
@@ -147,6 +150,6 @@ export class SessionTransportManager {
 
   #establish(session: AdmittedSession, overlay: string, nowMs: number): void {
     this.#deps.sessions.handleEstablished(session, overlay, nowMs);
-    this.#deps.topology.linkEstablished(session.introduction.name, true, nowMs);
+    this.#deps.avoidance.setWorking(session.introduction.name, true, nowMs);
   }
 }

@@ -94,6 +94,8 @@ export interface MeshStatus {
     readonly peer: PeerName;
     readonly fault: HolePunchFailure;
   }[];
+  /** Working links that carry no traffic because a relayed path is much better. */
+  readonly avoidedLinks: readonly { readonly peer: PeerName; readonly reason: string }[];
   /** The number of admitted sessions that have ended since startup. */
   readonly terminationCount: number;
   /** The configured peers, as the user entered them. */

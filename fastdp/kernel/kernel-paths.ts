@@ -183,6 +183,8 @@ export class VxlanTunnelManager {
   #retired: { readonly pair: VxlanSender; readonly untilMs: number }[] = [];
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   #unicast: ReadonlyMap<PeerName, PeerName> = new Map();
+  /** Peers that get no kernel route, so that user space can send their frames through a relay. */
+  #avoided: ReadonlySet<PeerName> = new Set();
   /**
    * Events waiting to be returned by `pollEvent`. The caller empties the queue after every method
    * call.
@@ -315,20 +317,22 @@ export class VxlanTunnelManager {
     const localShortId = this.#shortIds.get(this.#options.localPeer);
     const isLast = [...this.#paths.values()].every((other) => other.peer !== peer);
     const isKnown = shortId !== undefined && localShortId !== undefined;
-    if (used !== null && isLast && isKnown && !path.isPinned) {
+    if (used !== null && isLast && isKnown && !path.isPinned && !this.#avoided.has(peer)) {
       this.#lingering.set(shortId, { peer, localShortId, ...used, sinceMs: nowMs });
     }
     this.#syncMaps(nowMs);
     if (path.isPinned) this.#refuseRetired(({ remoteIp }) => remoteIp === path.admitted?.remoteIp);
   }
 
-  setForwarding({ shortIds, unicast }: ForwardingTables, nowMs: number): void {
+  setForwarding({ shortIds, unicast, avoided }: ForwardingTables, nowMs: number): void {
+    this.#avoided = avoided ?? new Set();
     this.#shortIds = shortIds ?? new Map();
     const before = this.#unicast;
     this.#unicast = unicast;
     for (const path of this.#paths.values()) {
       const { peer, lifecycle } = path;
       this.#begin(path, nowMs);
+      if (this.#avoided.has(peer)) continue;
       if (before.get(peer) !== peer || (unicast.get(peer) ?? peer) === peer) continue;
       lifecycle.giveUp('the user-space (sleeve) link to the peer is also down', nowMs);
       this.#drain(path, nowMs);
@@ -518,7 +522,7 @@ export class VxlanTunnelManager {
       pairs = [{ remoteIp, vni: makeVni(shortId, localShortId) }];
       if (relays) pairs = [...pairs, { remoteIp, vni: ANY_VNI }];
     }
-    wanted.set(shortId, { route, pairs });
+    wanted.set(shortId, { route: this.#avoided.has(path.peer) ? null : route, pairs });
     if (used !== null) this.#lingering.delete(shortId);
   }
 

@@ -31,7 +31,7 @@ import {
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
 } from '../gossip-channel.js';
-import { DEFAULT_TRANSPORT_NAME } from '../overlay.js';
+import { DEFAULT_TRANSPORT_NAME, type LinkCost } from '../overlay.js';
 import type { TransportSelector, TransportSelectorAction } from '../overlay-switch.js';
 import { filterUsableNatCandidates, isSymmetricNat, type NatCandidate } from './candidates.js';
 import type { EndToEndKeyExchangeResult } from './pair-key-exchange.js';
@@ -164,6 +164,8 @@ export interface HolePunchManagerDeps {
    * because the overlay must not be tunnelled through itself.
    */
   readonly isOverlayAddress: (ip: Ip) => boolean;
+  /** Called when the cost of a link changes. The cost is null if the link is good or closed. */
+  readonly onCost: (peer: PeerName, cost: LinkCost | null) => void;
   /** Called when the set of open links changes. */
   readonly onChange: () => void;
   readonly count: (event: string) => void;
@@ -305,6 +307,7 @@ export class HolePunchManager implements PartialGossipChannel {
     const link = this.#links.get(action.connId);
     if (link === undefined) return true;
     if (action.type === 'send') this.#send(link, KIND.control, action.tag, action.payload);
+    else if (action.type === 'cost') this.#deps.onCost(link.peer, action.cost);
     else if (action.type === 'established') this.#open(link, nowMs);
     else if (action.type === 'held' || action.type === 'exhausted') this.#fail(link, nowMs);
     return true;
@@ -437,6 +440,7 @@ export class HolePunchManager implements PartialGossipChannel {
     pair.link = null;
     this.#links.delete(link.connId);
     this.#deps.overlays.stop(link.connId);
+    this.#deps.onCost(link.peer, null);
     wipeBytes(link.macKey);
   }
 

@@ -11,6 +11,7 @@ import type { MeshOptions } from '../mesh-types.js';
 import type { ForwardingTables } from '../overlay.js';
 import type { TransportSelector } from '../overlay-switch.js';
 import type { SessionTable } from '../peer/session-table.js';
+import type { LinkAvoidance } from '../topology/link-avoidance.js';
 import {
   type LocalAndObservedAddress,
   listLocalNatCandidates,
@@ -23,6 +24,8 @@ export interface RelayedPeerManagerDeps {
   readonly random: Random;
   readonly overlays: TransportSelector;
   readonly sessions: SessionTable;
+  readonly avoidance: LinkAvoidance;
+  readonly nowMs: () => number;
   /** Increments the counter for an event. */
   readonly count: (event: string) => void;
   /** Called when a direct link closes and its peer has already left the topology. */
@@ -71,6 +74,11 @@ export class RelayedPeerManager {
     this.pairing?.handleRoutes(before.unicast, tables.unicast, nowMs);
   }
 
+  /** Updates forwarding after the set of avoided links has changed. */
+  handleAvoidedChanged(): void {
+    this.#setForwarding();
+  }
+
   /** Updates forwarding and direct links after host keys have been added or revoked. */
   handleMembersChanged(): void {
     this.#setForwarding();
@@ -116,14 +124,16 @@ export class RelayedPeerManager {
 
   #makeDirectLinks(): HolePunchManager {
     const { name, isOverlayAddress = () => false } = this.#options;
-    const { overlays, sessions, count } = this.#deps;
+    const { overlays, sessions, count, avoidance, nowMs } = this.#deps;
     return new HolePunchManager(name, {
       overlays,
       want: (peer, nowMs) => this.pairing?.requestKey(peer, nowMs),
       candidates: () => this.#candidates(),
       hasSession: (peer) => sessions.byPeer(peer) !== undefined,
       isOverlayAddress,
+      onCost: (peer, cost) => avoidance.setCost(peer, 'probes', cost, nowMs()),
       onChange: () => {
+        avoidance.review(nowMs());
         this.#setForwarding();
         this.#endLingering();
       },
@@ -151,12 +161,15 @@ export class RelayedPeerManager {
     if (this.#forwarding === null) return;
     const { unicast, broadcast } = this.#forwarding;
     const lost = this.#neighboursWithoutRoute(unicast);
-    const direct = new Set([...(this.direct?.open ?? []), ...lost]);
+    const isRelayed = (peer: PeerName): boolean => (unicast.get(peer) ?? peer) !== peer;
+    const avoided = new Set([...this.#deps.avoidance.avoided.keys()].filter(isRelayed));
+    const punched = [...(this.direct?.open ?? [])].filter((peer) => !avoided.has(peer));
+    const direct = new Set([...punched, ...lost]);
     const peers = new Set([...this.#forwarding.peers, ...direct]);
     const sealed = this.pairing?.behindRelays(unicast, direct) ?? new Set();
     const { name } = this.#options;
     const own = [...(broadcast.get(name) ?? []), ...lost];
-    const tables = { ...this.#forwarding, peers, direct, sealed };
+    const tables = { ...this.#forwarding, peers, direct, sealed, avoided };
     this.#deps.overlays.setForwarding(
       lost.length === 0 ? tables : { ...tables, broadcast: new Map([...broadcast, [name, own]]) },
     );

@@ -28,6 +28,7 @@ export const HOST_RECORD_TYPE = {
   groups: 2,
   facts: 4,
   roundTrips: 5,
+  linkCosts: 6,
   rules: 16,
   ruleFault: 17,
   routes: 18,

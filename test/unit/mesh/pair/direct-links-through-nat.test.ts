@@ -55,6 +55,7 @@ class Host {
       candidates: () => this.candidates,
       hasSession: () => false,
       isOverlayAddress: (ip) => ip.startsWith('10.32.'),
+      onCost: () => {},
       onChange: () => {
         this.changes += 1;
       },

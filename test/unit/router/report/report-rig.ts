@@ -62,6 +62,7 @@ export function mesh(changed: Partial<MeshStatus> = {}): MeshStatus {
     ],
     connections: [connection({})],
     holePunchFailures: [],
+    avoidedLinks: [],
     routes: {
       unicast: [{ dest: HOST2_PEER, via: HOST2_PEER }],
       broadcast: [

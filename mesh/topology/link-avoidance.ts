@@ -1,0 +1,197 @@
+/**
+ * Steers traffic away from links that work, but are much worse than a path through relays.
+ *
+ * Weave Net 2 routes by hop count, and routers that disagree about the metric create loops. Costs
+ * therefore never enter the route calculation. Instead, this router announces a bad link as not
+ * established for as long as a better path exists, which every version understands.
+ *
+ * A link is only avoided in favour of a path whose links all rank before it, by cost and then by
+ * peer name. The links of the minimum spanning tree thus stay in use, and the mesh stays connected
+ * although each host decides independently.
+ */
+import type { TimerDeadline } from '../../core/clock.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import type { RateLimitedLog } from '../../core/rate-limited-log.js';
+import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay.js';
+import type { RecordPubSub } from '../records/record.js';
+import { LinkCostTable } from './link-costs.js';
+import type { Routes } from './routes.js';
+import type { Topology } from './topology.js';
+
+/**
+ * A link is avoided when it costs more than LEAVE_RATIO times as much as another path. It is used
+ * again when that ratio has fallen to RETURN_RATIO.
+ */
+const LEAVE_RATIO = 2;
+const RETURN_RATIO = 1.25;
+/** A cost that is too high to be explained by distance alone. */
+const FAULTY_COST_MS = 400;
+const DEBOUNCE_MS = 50;
+/** Maximum number of links that one review examines, which takes a few milliseconds. */
+const MAX_SEARCH_STEPS = 50_000;
+
+export interface LinkAvoidanceDeps {
+  readonly topology: Topology;
+  readonly records: RecordPubSub;
+  readonly log: RateLimitedLog;
+  readonly nowMs: () => number;
+  /** Returns the peers that have a hole-punched link, which is not part of the topology. */
+  readonly directPeers: () => Iterable<PeerName>;
+  /** Called when a link becomes avoided or is used again. */
+  readonly onChange: () => void;
+}
+
+export class LinkAvoidance {
+  readonly #self: PeerName;
+  readonly #deps: LinkAvoidanceDeps;
+  readonly #costs: LinkCostTable;
+  /** Neighbours whose link carries data. The size is limited by the number of sessions. */
+  readonly #working = new Set<PeerName>();
+  #avoided: ReadonlyMap<PeerName, string> = new Map();
+  #reviewedRoutes: Routes | null = null;
+  #reviewAtMs: number | null = null;
+  #stepsLeft = 0;
+
+  constructor(self: PeerName, deps: LinkAvoidanceDeps) {
+    this.#self = self;
+    this.#deps = deps;
+    this.#costs = new LinkCostTable(self, deps.records, () => this.#reviewSoon(deps.nowMs()));
+  }
+
+  /** The peers whose link is currently avoided, each with a reason such as `30% packet loss`. */
+  get avoided(): ReadonlyMap<PeerName, string> {
+    return this.#avoided;
+  }
+
+  /** Records whether a session's link carries data in both directions, and updates the topology. */
+  setWorking(peer: PeerName, works: boolean, nowMs: number): void {
+    if (works) this.#working.add(peer);
+    else this.#working.delete(peer);
+    // Review first, so that a link that is known to be bad is not announced even briefly.
+    if (works) this.review(nowMs);
+    else if (this.#avoided.has(peer)) this.#reviewSoon(nowMs);
+    this.#deps.topology.linkEstablished(peer, works && !this.#avoided.has(peer), nowMs);
+  }
+
+  /** Sets the cost of the link to a peer, or clears it if `cost` is null. */
+  setCost(peer: PeerName, source: LinkCostSource, cost: LinkCost | null, nowMs: number): void {
+    this.#costs.set(peer, source, cost);
+    this.#reviewSoon(nowMs);
+  }
+
+  /** Forgets a closed link. The data plane reports its cost again if the link is reopened. */
+  handleClosed(peer: PeerName, nowMs: number): void {
+    this.#working.delete(peer);
+    if (this.#costs.delete(peer) || this.#avoided.has(peer)) this.#reviewSoon(nowMs);
+  }
+
+  /** Reviews the links if the routes have been recalculated after a change to any link. */
+  settle(nowMs: number): void {
+    if (this.#reviewedRoutes !== this.#deps.topology.routes.routes) this.review(nowMs);
+  }
+
+  nextTimeout(): TimerDeadline | null {
+    const atMs = this.#reviewAtMs;
+    return atMs === null ? null : { atMs, reason: 'link cost review' };
+  }
+
+  handleTimeout(nowMs: number): void {
+    if (nowMs < (this.#reviewAtMs ?? Infinity)) return;
+    this.#reviewAtMs = null;
+    this.#costs.publish();
+    this.review(nowMs);
+  }
+
+  /** Decides which links to avoid, and applies the changes. */
+  review(nowMs: number): void {
+    const { topology, log, onChange } = this.#deps;
+    this.#reviewedRoutes = topology.routes.routes;
+    const before = this.#avoided;
+    if (this.#costs.isEmpty && before.size === 0) return;
+    const now = this.#selectAvoided();
+    this.#avoided = now;
+    const changed = [...before.keys(), ...now.keys()].filter((p) => before.has(p) !== now.has(p));
+    for (const peer of changed) {
+      const reason = now.get(peer);
+      if (this.#working.has(peer)) topology.linkEstablished(peer, reason === undefined, nowMs);
+      const text = reason === undefined ? 'no longer avoiding link' : 'avoiding degraded link';
+      log.info(text, text, { peer: formatPeerName(peer), ...(reason && { reason }) }, nowMs);
+    }
+    if (changed.length > 0) onChange();
+  }
+
+  #reviewSoon(nowMs: number): void {
+    this.#reviewAtMs ??= nowMs + DEBOUNCE_MS;
+  }
+
+  #selectAvoided(): Map<PeerName, string> {
+    const links = [...this.#working, ...this.#deps.directPeers()]
+      .map((peer) => {
+        const { ms, reason } = this.#costs.between(this.#self, peer);
+        const limitMs = ms / (this.#avoided.has(peer) ? RETURN_RATIO : LEAVE_RATIO);
+        return { peer, ms, reason, limitMs };
+      })
+      // A relayed path has at least two links.
+      .filter(({ limitMs }) => limitMs > 2 * GOOD_LINK_COST_MS)
+      .sort((a, b) => a.ms - b.ms || a.peer - b.peer);
+    const avoided = new Map<PeerName, string>();
+    if (links.length === 0) return avoided;
+    this.#stepsLeft = MAX_SEARCH_STEPS;
+    const paths = this.#findPathCosts(this.#self, Math.max(...links.map((one) => one.limitMs)));
+    const kept: PeerName[] = [];
+    for (const { peer, ms, reason, limitMs } of links) {
+      const hasBetterPath = (paths.get(peer) ?? Infinity) < limitMs;
+      if (hasBetterPath || this.#attractsTransit(peer, kept, ms, limitMs)) {
+        avoided.set(peer, reason);
+      } else if (this.#isInUse(this.#self, peer)) kept.push(peer);
+    }
+    return avoided;
+  }
+
+  /**
+   * Returns true if keeping the link to `peer` could make this host the relay between `peer` and
+   * one of the `kept` neighbours, although they have a much better path. Routing by hop count would
+   * otherwise be free to choose a relay whose links are all bad.
+   */
+  #attractsTransit(peer: PeerName, kept: PeerName[], costMs: number, limitMs: number): boolean {
+    if (!this.#working.has(peer)) return false;
+    const connections = this.#deps.topology.table.peers.get(peer)?.connections;
+    const relayed = kept
+      .filter((other) => !this.#isInUse(peer, other))
+      // Most hosts in a large network are not connected, and a distant host should keep its links.
+      .filter((other) => costMs >= FAULTY_COST_MS || connections?.has(other) === true);
+    if (relayed.length === 0) return false;
+    const paths = this.#findPathCosts(peer, limitMs);
+    return relayed.some((other) => paths.has(other));
+  }
+
+  /**
+   * Returns the cost of the best path from `start` to each peer that it can reach for less than
+   * `limitMs` (Bellman-Ford). Paths with many hops are missed if MAX_SEARCH_STEPS is exhausted.
+   */
+  #findPathCosts(start: PeerName, limitMs: number): ReadonlyMap<PeerName, number> {
+    const { peers } = this.#deps.topology.table;
+    const best = new Map([[start, 0]]);
+    const queue = new Set([start]);
+    for (const from of queue) {
+      queue.delete(from);
+      for (const to of peers.get(from)?.connections.keys() ?? []) {
+        if (this.#stepsLeft-- <= 0) return best;
+        const ms = (best.get(from) as number) + this.#costs.between(from, to).ms;
+        if (ms >= (best.get(to) ?? limitMs) || !this.#isInUse(from, to)) continue;
+        best.set(to, ms);
+        queue.add(to);
+      }
+    }
+    return best;
+  }
+
+  /** Returns true if both ends announce the link as established. */
+  #isInUse(a: PeerName, b: PeerName): boolean {
+    const { peers } = this.#deps.topology.table;
+    return (
+      peers.get(a)?.connections.get(b)?.established === true &&
+      peers.get(b)?.connections.get(a)?.established === true
+    );
+  }
+}

@@ -1,0 +1,113 @@
+/**
+ * Replicates the costs of lossy, unstable and slow links. Each host publishes one record, which
+ * lists only the links that cost more than a good link. An entry has these fields:
+ *
+ *   peer name u48 ‖ cost in milliseconds u16 ‖ length u8 ‖ reason in printable ASCII
+ */
+import { ByteReader, ByteWriter, encodeUtf8 } from '../../core/bytes.js';
+import { DecodeError } from '../../core/errors.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/record.js';
+
+/** These two limits keep the record within the size limit of the record store. */
+const MAX_PUBLISHED_LINKS = 400;
+const MAX_REASON_BYTES = 64;
+const MAX_COST_MS = 0xffff;
+const GOOD_LINK: LinkCost = { ms: GOOD_LINK_COST_MS, reason: '' };
+
+type CostsByPeer = ReadonlyMap<PeerName, LinkCost>;
+
+export class LinkCostTable {
+  readonly #self: PeerName;
+  readonly #records: RecordPubSub;
+  /** The costs of this host's links. The size of the map is limited by the number of links. */
+  readonly #local = new Map<PeerName, Partial<Record<LinkCostSource, LinkCost | null>>>();
+  /** The costs that other hosts have published. The record store limits their total size. */
+  readonly #remote = new Map<PeerName, CostsByPeer>();
+  #isPublished = true;
+
+  /** `onChange` is called when the costs published by another host change. */
+  constructor(self: PeerName, records: RecordPubSub, onChange: () => void) {
+    this.#self = self;
+    this.#records = records;
+    records.subscribe(HOST_RECORD_TYPE.linkCosts, {
+      decode: decodeLinkCosts,
+      onRecords: (host, [costs]) => {
+        if (host === self) return;
+        if (costs === undefined) this.#remote.delete(host);
+        else this.#remote.set(host, costs);
+        onChange();
+      },
+    });
+  }
+
+  /** Whether every link in the network is good. */
+  get isEmpty(): boolean {
+    return this.#local.size + this.#remote.size === 0;
+  }
+
+  /** Returns the higher of the costs that the two ends of a link report. */
+  between(a: PeerName, b: PeerName): LinkCost {
+    return higher(this.#reportedBy(a, b), this.#reportedBy(b, a));
+  }
+
+  /** Sets the cost of a local link. A null cost means that the source considers the link good. */
+  set(peer: PeerName, source: LinkCostSource, cost: LinkCost | null): void {
+    const costs = { ...this.#local.get(peer), [source]: cost };
+    if (costs.probes || costs.transport) {
+      this.#local.set(peer, costs);
+      this.#isPublished = false;
+    } else this.delete(peer);
+  }
+
+  /** Removes the costs of a local link. Returns false if it had none. */
+  delete(peer: PeerName): boolean {
+    if (!this.#local.delete(peer)) return false;
+    this.#isPublished = false;
+    return true;
+  }
+
+  /** Publishes the local costs if they have changed. */
+  publish(): void {
+    if (this.#isPublished) return;
+    this.#isPublished = true;
+    const writer = new ByteWriter();
+    for (const peer of [...this.#local.keys()].slice(0, MAX_PUBLISHED_LINKS)) {
+      const { ms, reason } = this.#reportedBy(this.#self, peer);
+      const text = encodeUtf8(reason).subarray(0, MAX_REASON_BYTES);
+      writer.u48be(peer).u16be(Math.min(ms, MAX_COST_MS)).u8(text.length).bytes(text);
+    }
+    this.#records.publish(HOST_RECORD_TYPE.linkCosts, 0, writer.finish());
+  }
+
+  #reportedBy(host: PeerName, peer: PeerName): LinkCost {
+    if (host !== this.#self) return this.#remote.get(host)?.get(peer) ?? GOOD_LINK;
+    const costs = this.#local.get(peer);
+    return higher(costs?.transport ?? GOOD_LINK, costs?.probes ?? GOOD_LINK);
+  }
+}
+
+const higher = (a: LinkCost, b: LinkCost): LinkCost => (b.ms > a.ms ? b : a);
+
+/**
+ * Decodes a record of link costs.
+ * @throws {DecodeError} With code `truncated` or `record-invalid`.
+ */
+export function decodeLinkCosts(content: Uint8Array): CostsByPeer {
+  const reader = new ByteReader(content);
+  const costs = new Map<PeerName, LinkCost>();
+  while (reader.remaining > 0) {
+    const peer = reader.u48be() as PeerName;
+    const ms = Math.max(reader.u16be(), GOOD_LINK_COST_MS);
+    const reason = String.fromCharCode(...reader.bytes(reader.u8()));
+    if (/[^ -~]/.test(reason) || costs.size === MAX_PUBLISHED_LINKS) {
+      throw new DecodeError(
+        'record-invalid',
+        'link cost record has too many entries or an unprintable reason',
+      );
+    }
+    costs.set(peer, { ms, reason });
+  }
+  return costs;
+}
