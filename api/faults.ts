@@ -177,6 +177,11 @@ const FAULTS = {
     text: 'no UDP datagrams get through',
     fix: (_host, port) => `open UDP port ${port} on both hosts: 'ufw allow ${port}/udp'`,
   },
+  'over-tcp': {
+    text: 'connected over TCP, because UDP is blocked',
+    fix: (_host, port) =>
+      `for more speed, open UDP port ${port} on both hosts and on any firewall between them: 'ufw allow ${port}/udp'`,
+  },
   'addresses-first': {
     text: 'traffic is held until the address conflict check completes',
     fix: () => "if this takes a long time, run 'weave ipam check' to see what is pending",
@@ -388,6 +393,20 @@ export function isPeerUnresponsive(
   const isUnanswered = error === '' || toFaultCode(error) === 'tcp-etimedout';
   return State !== 'established' && (State === 'pending' || isUnanswered);
 }
+
+/** Reports whether a connection carries its datagrams over TCP because it has no UDP path. */
+export const isConnectionOverTcp = (
+  extra: ExtendedStatusReport['Connections'][number] | undefined,
+): boolean => extra?.ErrorCode === 'over-tcp';
+
+/**
+ * Returns the UDP port of a connection's peer. An inbound connection comes from an ephemeral port,
+ * so the peer is then assumed to use the same port as this host.
+ */
+export const getPeerUdpPort = (
+  { Address, Outbound }: ConnectionStatusReport,
+  localPort: number,
+): number => (Outbound && parseEndpoint(Address)?.port) || localPort;
 
 /**
  * Reports whether a connection is established but receives no heartbeats over fastdp (the kernel

@@ -4,7 +4,13 @@
  */
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/target-address.js';
-import { describeFault, explainConnectionFault, type MembershipState } from './faults.js';
+import {
+  describeFault,
+  explainConnectionFault,
+  getPeerUdpPort,
+  isConnectionOverTcp,
+  type MembershipState,
+} from './faults.js';
 import type { ConnectionStatusReport, ExtendedStatusReport, RouterStatusReport } from './report.js';
 
 export const HOST_STATES = [
@@ -172,6 +178,7 @@ class Connections {
   readonly #connections: readonly ConnectionStatusReport[];
   readonly #extras: readonly Extra[];
   readonly #hasPassword: boolean;
+  readonly #port: number;
   readonly #membership: MembershipState;
   readonly #reachesLegacyPeer: boolean;
   readonly #byPeer = new Map<string, number>();
@@ -180,6 +187,7 @@ class Connections {
     const { Router: router, WeaveNet: weaveNet } = report;
     this.#connections = router.Connections ?? [];
     this.#hasPassword = router.Encryption;
+    this.#port = router.Port;
     // `WeaveNet.Connections` has the same order as `Router.Connections`.
     this.#extras = weaveNet?.Connections ?? [];
     this.#membership = getMembershipState(report);
@@ -211,6 +219,16 @@ class Connections {
   assess(index: number): Assessment {
     const connection = this.#connections[index] as ConnectionStatusReport;
     const extra = this.#extras[index];
+    if (isConnectionOverTcp(extra)) {
+      const { text, fix } = describeFault('over-tcp');
+      const isPlain = isUnencryptedConnection(connection.Attrs, this.#hasPassword);
+      return {
+        state: isPlain ? 'unencrypted' : 'connected',
+        level: 'warning',
+        problem: text,
+        fix: fix('', getPeerUdpPort(connection, this.#port), this.#membership),
+      };
+    }
     if (connection.State === 'established')
       return assessEstablished(connection, extra, this.#hasPassword);
     if (connection.State === 'stopped') {

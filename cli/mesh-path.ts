@@ -4,6 +4,7 @@
  * the local router's own connections.
  * Source: docs/reference/wire-protocol.md 7.
  */
+import { isConnectionOverTcp } from '../api/faults.js';
 import { formatHostLabel } from '../api/find-endpoint.js';
 import { isUnencryptedConnection } from '../api/host-health.js';
 import type { PeerStatusReport, RouterStatusReport } from '../api/report.js';
@@ -22,6 +23,8 @@ export interface LinkDetails {
    * process).
    */
   readonly overlay: string;
+  /** Whether the link has fallen back to TCP. Defaults to false. */
+  readonly isOverTcp?: boolean;
   readonly encrypted: boolean;
   readonly mtu: number | null;
   readonly milliseconds: number | null;
@@ -121,6 +124,7 @@ export function getLinkDetails(
   const measured = WeaveNet?.Connections[index]?.RoundTrip ?? null;
   return {
     overlay: String(name),
+    ...(isConnectionOverTcp(WeaveNet?.Connections[index]) && { isOverTcp: true }),
     encrypted: !isUnencryptedConnection(attributes, Router.Encryption),
     mtu: typeof mtu === 'number' ? mtu : null,
     milliseconds: measured?.Milliseconds ?? null,
@@ -158,6 +162,7 @@ export function describeLink(details: LinkDetails | null): string {
   return [
     encrypted ? 'encrypted' : 'NOT encrypted',
     `${overlay} (forwarded by the ${overlay === 'fastdp' ? 'kernel' : 'router'})`,
+    ...(details.isOverTcp === true ? ['over TCP'] : []),
     ...(mtu === null ? [] : [`MTU ${mtu}`]),
     ...(loss === null ? [] : [ms === null ? 'no reply to probes' : `${ms} ms`, `${loss} % loss`]),
   ].join(', ');

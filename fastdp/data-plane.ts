@@ -50,6 +50,7 @@ import {
   PROBE_INTERVAL_MS,
   PROBE_INTERVAL_PER_LINK_MS,
 } from './link/round-trip-meter.js';
+import { TCP_SOURCE } from './link/tcp-fallback.js';
 import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
 import { ArpBroadcastToUnicastConverter } from './outbound/directed-arp.js';
 import { FrameForwarder } from './outbound/forward.js';
@@ -212,6 +213,8 @@ export class DataPlane {
     const macs = deps.laneMacs ?? this.#macs;
     const sealer = new OutboundDatagramBuilder(options, { datagrams, secretbox, counters });
     this.#sealer = sealer;
+    sealer.onTcpDatagram = (connId, datagram) =>
+      void this.#events.push({ type: 'datagram', connId, datagram });
     const active = this.#active;
     const arp =
       options.floodsArp === true || lane > 0 ? null : new ArpBroadcastToUnicastConverter();
@@ -488,6 +491,15 @@ export class DataPlane {
     datagram.nowMs = nowMs;
     const link = this.#inbound.handleDatagram(datagram);
     if (link !== null) this.#touch(link);
+  }
+
+  /** Processes a datagram from a connection's TCP session. It is at the start of `buffer`. */
+  handleTcpDatagram(connId: number, buffer: Uint8Array, bytes: number, nowMs: number): void {
+    const link = this.#routes.senderLink(buffer, 0);
+    // Without encryption, only this check stops a neighbour from using another sender's name.
+    if (link?.connId === connId && link.path.handleTcpDatagram(nowMs)) {
+      this.handleDatagram(buffer, 0, bytes, TCP_SOURCE, nowMs);
+    } else this.#counters.drop(DropReason.unknownSender);
   }
 
   /**
@@ -793,17 +805,17 @@ export class DataPlane {
         link.meter.probe(this.#preciseMs());
         return;
       case 'test-fragments':
-        this.#sealer.sendSpecial(link, false, action.frameBytes, FRAGMENTATION_PROBE_MARKER, 0);
+        this.#sendUdpProbe(link, false, action.frameBytes, FRAGMENTATION_PROBE_MARKER);
         return;
       case 'send-test':
-        this.#sealer.sendSpecial(link, action.df, action.frameBytes, 0, 0);
+        this.#sendUdpProbe(link, action.df, action.frameBytes, 0);
         return;
       case 'control':
         this.#events.push({ type: 'control', connId, subTag: action.subTag, data: action.data });
         return;
       case 'established':
         link.meter.start(this.#nowMs);
-        this.#events.push({ type: 'established', connId });
+        this.#events.push({ ...action, connId });
         return;
       case 'seen':
         this.#events.push({ ...action, connId });
@@ -822,6 +834,12 @@ export class DataPlane {
       case 'failed':
         this.#fail(link, action.code, action.reason);
     }
+  }
+
+  /** Sends an MTU or fragmentation probe. It uses UDP even while frames travel over TCP. */
+  #sendUdpProbe(link: Link, df: boolean, frameBytes: number, marker: number): void {
+    const { udpPath } = link.path;
+    if (udpPath !== null) this.#sealer.sendSpecial(link, df, frameBytes, marker, 0, 1, udpPath);
   }
 
   #fail(link: Link, code: string, reason: string): void {

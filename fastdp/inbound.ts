@@ -11,6 +11,7 @@ import type { InboundFrameDispatcher } from './inbound/dispatch.js';
 import { findSenderLink } from './inbound/ingest.js';
 import { openDatagram } from './inbound/open.js';
 import type { Link } from './link/link.js';
+import { TCP_SOURCE } from './link/tcp-fallback.js';
 import { forEachEncapsulatedFrame } from './packet/datagram-layout.js';
 import type { ForwardingTable } from './routes.js';
 
@@ -45,7 +46,8 @@ export class InboundPipeline {
       return null;
     }
     if (link.encrypted) counters.datagramsOpened += 1;
-    link.traffic.datagramsReceived += 1;
+    // This counter shows that the UDP path is alive, so it must not include TCP.
+    if (datagram.from !== TCP_SOURCE) link.traffic.datagramsReceived += 1;
     datagram.link = link;
     dispatcher.begin(datagram);
     const recordBytes = datagram.bytes - link.overheadBytes;

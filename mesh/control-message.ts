@@ -32,6 +32,8 @@ export const CONTROL_TAG = {
    * uses this tag.
    */
   rekey: 10,
+  /** Carries one datagram of a link that has no UDP path (see session-datagrams.ts). */
+  datagram: 11,
 } as const;
 
 /** A decoded gossip message. On the wire, the tag determines its kind. */

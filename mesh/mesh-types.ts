@@ -117,6 +117,8 @@ export type MeshAction =
    * If the peer does not, the caller closes the socket and calls `handleSocketClosed`.
    */
   | { readonly type: 'probe'; readonly connId: number }
+  /** Keeps the kernel's send queue short, because the connection now carries datagrams too. */
+  | { readonly type: 'limit-unsent'; readonly connId: number }
   /** Asks the caller to save the membership state (`members.state()`) to disk. */
   | { readonly type: 'members-changed' }
   /**

@@ -8,7 +8,7 @@
  *                        ── message ───> gossip or overlays
  *                        ── ended ─────> topology.linkRemoved, gossip, overlays, dialer
  *   overlays ── established, held ─────> link avoidance, topology.linkEstablished
- *   pollAction <── writes and closes, then dials, then gossip for writable sockets
+ *   pollAction <── writes and closes, then dials, then gossip and datagrams for writable sockets
  */
 import { strict as assert } from 'node:assert';
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
@@ -16,7 +16,7 @@ import { DEFAULT_FULL_MESH_LIMIT } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { RateLimitedLog } from '../core/rate-limited-log.js';
 import { buildMeshStatus } from './build-mesh-status.js';
-import { isOverlayControlTag } from './control-message.js';
+import { CONTROL_TAG, isOverlayControlTag } from './control-message.js';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
 import type { MemberKeyring } from './members/keyring.js';
@@ -41,6 +41,7 @@ import { type AdmittedSession, isAdmitted, type Session } from './peer/session-t
 import { type AnnouncedHostState, type PeerState, PeerStateTracker } from './records/peer-state.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/record.js';
 import { RecordStore } from './records/record-store.js';
+import { TCP_FALLBACK_FEATURE_KEY } from './session-datagrams.js';
 import { SessionGossipAdapter } from './session-gossip.js';
 import { SessionTransportManager } from './session-overlays.js';
 import { SessionManager } from './sessions.js';
@@ -129,11 +130,17 @@ export class Mesh {
     const eager = discovery ? (options.eager ?? DEFAULT_FULL_MESH_LIMIT) : Number.POSITIVE_INFINITY;
     const chosen = new LinkSelector({ self: name, eager, connLimit }, deps);
     const announced = discovery ? { [FULL_MESH_LIMIT_FEATURE_KEY]: `${chosen.eager}` } : {};
+    const hasTcpFallback =
+      options.maxVersion >= 3 && deps.overlays.some((one) => one.handleDatagram !== undefined);
     this.#options = {
       ...options,
       // Protocols 1 and 2 cannot rekey, and all ciphers except NaCl need regular rekeying.
       ciphers: options.ciphers.filter((name) => options.maxVersion >= 3 || name === 'nacl'),
-      extraFeatures: { ...options.extraFeatures, ...announced },
+      extraFeatures: {
+        ...options.extraFeatures,
+        ...announced,
+        ...(hasTcpFallback && { [TCP_FALLBACK_FEATURE_KEY]: '1' }),
+      },
     };
     this.#revokedKeys = options.members?.store.revocations.size ?? 0;
     const { random } = deps;
@@ -217,6 +224,7 @@ export class Mesh {
       overlays,
       sessions,
       avoidance,
+      count,
       dataHold: () => this.dataHold(),
       onSeen: (nowMs) => this.#relayed.handleSeen(nowMs),
     });
@@ -515,7 +523,8 @@ export class Mesh {
       if (this.#actions.length > 0) continue;
       const dial = this.#stopping ? null : this.#neighbours.dialer.pollAction();
       if (dial !== null) return dial;
-      if (!this.#messages.sendNext(this.#nowMs)) return null;
+      if (this.#messages.sendNext(this.#nowMs)) continue;
+      if (!this.#paths.sendNextDatagram(this.#nowMs)) return null;
     }
   }
 
@@ -723,6 +732,7 @@ export class Mesh {
 
   #handleMessage(session: Session, tag: number, payload: Uint8Array, nowMs: number): void {
     if (isOverlayControlTag(tag)) this.#overlays.handleControl(session.connId, tag, payload, nowMs);
+    else if (tag === CONTROL_TAG.datagram) this.#overlays.handleDatagram(session.connId, payload);
     else this.#messages.handleMessage(session, tag, payload, nowMs);
   }
 

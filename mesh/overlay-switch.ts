@@ -9,6 +9,7 @@
  *
  * Transports may report events synchronously or later. `pollAction` returns the results.
  */
+import { MAX_DATAGRAM_BYTES } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
 import { decodeOverlayControl, encodeOverlayControl } from './control-message.js';
@@ -37,9 +38,15 @@ export type TransportSelectorAction =
     }
   /**
    * A transport has started working for this connection, either for the first time or after an
-   * outage.
+   * outage, or has moved between UDP and TCP. `udpFault` is set while it works only over TCP.
    */
-  | { readonly type: 'established'; readonly connId: number; readonly overlay: string }
+  | {
+      readonly type: 'established';
+      readonly connId: number;
+      readonly overlay: string;
+      readonly udpFault?: string;
+    }
+  | Extract<OverlayEvent, { type: 'datagram' }>
   /** No overlay transport currently works in both directions. The transports keep retrying. */
   | { readonly type: 'held'; readonly connId: number; readonly reason: string }
   /** Traffic has moved to a different overlay transport. */
@@ -126,6 +133,8 @@ interface ConnectionOverlays {
    */
   newEpoch: number | null;
   established: boolean;
+  /** Why datagrams travel over TCP, or undefined if they use UDP. */
+  udpFault: string | undefined;
   exhausted: boolean;
   /** The name of the most recently used overlay transport, or null if none has been used. */
   used: string | null;
@@ -233,6 +242,7 @@ export class TransportSelector {
       hasKey: peering.sessionKey !== null,
       newEpoch: null,
       established: false,
+      udpFault: undefined,
       exhausted: false,
       used: null,
     });
@@ -271,6 +281,15 @@ export class TransportSelector {
     if (candidate === undefined) this.#counters['overlay-control-bad-index']++;
     else if (candidate.state === 'failed') this.#counters['overlay-control-after-failure']++;
     else candidate.overlay.handleControl(connId, message.subTag, message.data);
+  }
+
+  /** Passes on a datagram that arrived over TCP. An oversized datagram is counted and dropped. */
+  handleDatagram(connId: number, datagram: Uint8Array): void {
+    if (datagram.length > MAX_DATAGRAM_BYTES) {
+      this.#counters['overlay-control-unreadable']++;
+      return;
+    }
+    for (const overlay of this.#overlays) overlay.handleDatagram?.(connId, datagram);
   }
 
   /**
@@ -360,7 +379,7 @@ export class TransportSelector {
     if (connection === undefined || candidate === undefined || candidate.state === 'failed') return;
     switch (event.type) {
       case 'established':
-        this.#establish(connection, candidate);
+        this.#establish(connection, candidate, event.udpFault);
         break;
       case 'held':
         this.#hold(connection, candidate, event.reason);
@@ -376,6 +395,7 @@ export class TransportSelector {
         candidate.awaitsKey = event.epoch !== connection.newEpoch;
         this.#noteKeys(connection);
         break;
+      case 'datagram':
       case 'seen':
       case 'cost':
         this.#actions.push(event);
@@ -432,13 +452,20 @@ export class TransportSelector {
     return candidate.fault || 'no heartbeat received yet';
   }
 
-  #establish(connection: ConnectionOverlays, candidate: Candidate): void {
+  #establish(connection: ConnectionOverlays, candidate: Candidate, udpFault?: string): void {
     candidate.state = 'established';
-    if (connection.established || candidate.overlay.isPartial === true) return;
+    if (candidate.overlay.isPartial === true) return;
+    if (!connection.established) this.#counters['overlay-established']++;
+    else if (udpFault === connection.udpFault) return;
     connection.established = true;
-    this.#counters['overlay-established']++;
+    connection.udpFault = udpFault;
     const { connId } = connection;
-    this.#actions.push({ type: 'established', connId, overlay: candidate.overlay.name });
+    this.#actions.push({
+      type: 'established',
+      connId,
+      overlay: candidate.overlay.name,
+      ...(udpFault !== undefined && { udpFault }),
+    });
   }
 
   #hold(connection: ConnectionOverlays, candidate: Candidate, reason: string): void {

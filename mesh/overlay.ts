@@ -49,6 +49,8 @@ export interface OverlayConnectionParams {
    * Whether this is a UDP-only link that was opened by NAT hole punching and has no TCP connection.
    */
   readonly isDirect?: boolean;
+  /** Whether both ends can carry datagrams over the TCP connection. Defaults to false. */
+  readonly hasTcpFallback?: boolean;
   /** The cipher that both ends agreed on. */
   readonly cipher: DataCipher;
   /**
@@ -149,8 +151,12 @@ export type OverlayEvent =
     }
   /**
    * The peer has acknowledged a heartbeat, so the overlay transport now works in both directions.
+   * If `udpFault` is set, the transport works only over TCP, and the text says what is wrong with
+   * UDP. The event is repeated when that changes.
    */
-  | { readonly type: 'established'; readonly connId: number }
+  | { readonly type: 'established'; readonly connId: number; readonly udpFault?: string }
+  /** A datagram to send over the TCP connection. The mesh drops it if the queue is long. */
+  | { readonly type: 'datagram'; readonly connId: number; readonly datagram: Uint8Array }
   /**
    * The overlay transport is not working but keeps retrying. Other transports should be used in the
    * meantime.
@@ -244,6 +250,11 @@ export interface OverlayTransport {
    * untrusted.
    */
   handleControl(connId: number, subTag: number, data: Uint8Array): void;
+  /**
+   * Handles an untrusted datagram of at most 65,507 bytes that arrived over the TCP connection.
+   * Transports that cannot fall back to TCP omit this method.
+   */
+  handleDatagram?(connId: number, datagram: Uint8Array): void;
   /**
    * Installs a key that the neighbour will start encrypting with soon (peer/rekeying.ts). The
    * overlay transport must respond with `key-ready`. Transports without encryption omit this

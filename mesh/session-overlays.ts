@@ -8,8 +8,9 @@
  *               └───────────┘
  */
 import { parseEndpoint } from '../core/ip.js';
+import { CONTROL_TAG } from './control-message.js';
 import type { MeshOptions } from './mesh-types.js';
-import type { DataCipher } from './overlay.js';
+import { type DataCipher, LAST_RESORT_COST_MS, type LinkCost } from './overlay.js';
 import type {
   OverlayPeerEvent,
   TransportSelector,
@@ -19,13 +20,21 @@ import { listAlternativeEndpoints } from './pair/candidates.js';
 import { createLocalCloseReason } from './peer/close-reasons.js';
 import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted } from './peer/session-table.js';
+import { SessionDatagramQueues, TCP_FALLBACK_FEATURE_KEY } from './session-datagrams.js';
 import type { SessionManager } from './sessions.js';
 import type { LinkAvoidance } from './topology/link-avoidance.js';
+
+const TCP_COST: LinkCost = { ms: LAST_RESORT_COST_MS, reason: 'blocked UDP' };
+
+type Options = Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress' | 'extraFeatures'>;
+type EstablishedAction = Extract<TransportSelectorAction, { type: 'established' }>;
 
 export interface SessionTransportManagerDeps {
   readonly overlays: TransportSelector;
   readonly sessions: SessionManager;
   readonly avoidance: LinkAvoidance;
+  /** Increments the counter for an event. */
+  readonly count: (event: string) => void;
   /**
    * Returns a message that explains why data traffic to newly connected peers must wait, or null if
    * it may flow (see `Mesh.dataHold`).
@@ -39,19 +48,19 @@ export interface SessionTransportManagerDeps {
 }
 
 export class SessionTransportManager {
-  readonly #options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress'>;
+  readonly #options: Options;
   readonly #deps: SessionTransportManagerDeps;
   /**
    * Connections that are ready for data traffic but are being delayed by the `dataHold` callback.
-   * Maps each connection ID to the name of its working transport. The size of the map is limited by
+   * Maps each connection ID to the action that was delayed. The size of the map is limited by
    * the number of sessions.
    */
-  readonly #withheld = new Map<number, string>();
+  readonly #withheld = new Map<number, EstablishedAction>();
+  readonly #datagrams = new SessionDatagramQueues();
+  readonly #isWritable = (connId: number): boolean =>
+    this.#deps.sessions.table.get(connId)?.blocked === false;
 
-  constructor(
-    options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress'>,
-    deps: SessionTransportManagerDeps,
-  ) {
+  constructor(options: Options, deps: SessionTransportManagerDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -86,6 +95,9 @@ export class SessionTransportManager {
           introduction.ciphers !== null &&
           formatCiphersHandshakeField(this.#options.ciphers) !== null,
         isPinned,
+        hasTcpFallback:
+          this.#options.extraFeatures[TCP_FALLBACK_FEATURE_KEY] === '1' &&
+          introduction.features.get(TCP_FALLBACK_FEATURE_KEY) === '1',
         alternativeEndpoints: hasOthers
           ? listAlternativeEndpoints(remote.ip, introduction.addresses, isOverlayAddress)
           : [],
@@ -98,7 +110,19 @@ export class SessionTransportManager {
 
   close(connId: number): void {
     this.#deps.overlays.stop(connId);
+    this.#datagrams.discard(connId);
     this.#withheld.delete(connId);
+  }
+
+  /** Sends one queued datagram. Returns false if nothing is queued for a writable socket. */
+  sendNextDatagram(nowMs: number): boolean {
+    const { sessions, count } = this.#deps;
+    const next = this.#datagrams.take(this.#isWritable);
+    if (next === null) return false;
+    const session = sessions.table.get(next.connId) as AdmittedSession;
+    sessions.send(session, CONTROL_TAG.datagram, next.datagram, nowMs);
+    count('tcp-datagrams-sent');
+    return true;
   }
 
   handle(action: Exclude<TransportSelectorAction, OverlayPeerEvent>, nowMs: number): void {
@@ -116,9 +140,13 @@ export class SessionTransportManager {
       case 'send':
         sessions.send(session, action.tag, action.payload, nowMs);
         break;
+      case 'datagram':
+        if (!this.#datagrams.add(action.connId, action.datagram, nowMs))
+          this.#deps.count('tcp-datagrams-dropped');
+        break;
       case 'established':
-        if (dataHold() === null) this.#establish(session, action.overlay, nowMs);
-        else this.#withheld.set(action.connId, action.overlay);
+        if (dataHold() === null) this.#establish(session, action, nowMs);
+        else this.#withheld.set(action.connId, action);
         break;
       case 'held':
         this.#withheld.delete(action.connId);
@@ -141,15 +169,22 @@ export class SessionTransportManager {
    */
   settle(nowMs: number): void {
     if (this.#withheld.size === 0 || this.#deps.dataHold() !== null) return;
-    for (const [connId, overlay] of this.#withheld) {
+    for (const [connId, action] of this.#withheld) {
       const session = this.#deps.sessions.table.get(connId);
-      if (session !== undefined && isAdmitted(session)) this.#establish(session, overlay, nowMs);
+      if (session !== undefined && isAdmitted(session)) this.#establish(session, action, nowMs);
     }
     this.#withheld.clear();
   }
 
-  #establish(session: AdmittedSession, overlay: string, nowMs: number): void {
-    this.#deps.sessions.handleEstablished(session, overlay, nowMs);
-    this.#deps.avoidance.setWorking(session.introduction.name, true, nowMs);
+  #establish(
+    session: AdmittedSession,
+    { overlay, udpFault }: EstablishedAction,
+    nowMs: number,
+  ): void {
+    const { sessions, avoidance } = this.#deps;
+    const { name } = session.introduction;
+    sessions.handleEstablished(session, overlay, udpFault ?? null, nowMs);
+    avoidance.setCost(name, 'transport', udpFault === undefined ? null : TCP_COST, nowMs);
+    avoidance.setWorking(name, true, nowMs);
   }
 }

@@ -242,14 +242,28 @@ export class SessionManager {
     this.#drain(session, nowMs);
   }
 
-  /** Marks the session as established once an overlay transport carries data in both directions. */
-  handleEstablished(session: AdmittedSession, overlay: string, nowMs: number): void {
+  /**
+   * Marks the session as established once an overlay transport carries data in both directions.
+   * @param udpFault Why the data travels over TCP, or null if it uses UDP.
+   */
+  handleEstablished(
+    session: AdmittedSession,
+    overlay: string,
+    udpFault: string | null,
+    nowMs: number,
+  ): void {
     session.established = true;
     session.establishedMs ??= nowMs;
     this.#deps.names.noteMember();
-    session.lastTransportError = null;
+    session.lastTransportError =
+      udpFault === null ? null : { code: 'over-tcp', text: `over TCP: ${udpFault}` };
     this.#lastEnds.delete(session.introduction.name);
-    this.#log(session, 'connection established', { overlay }, nowMs);
+    if (udpFault === null) {
+      this.#log(session, 'connection established', { overlay }, nowMs);
+      return;
+    }
+    this.#deps.onAction({ type: 'limit-unsent', connId: session.connId });
+    this.#log(session, 'connection established over TCP', { overlay, reason: udpFault }, nowMs);
   }
 
   /** Marks the session as not carrying data in both directions. The session stays open. */

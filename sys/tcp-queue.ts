@@ -1,13 +1,14 @@
 /**
- * Reads a TCP connection's send queue length and retransmission state from the kernel. Source:
+ * Reads and limits a TCP connection's send queue, and reads its retransmission state. Source:
  * tcp(7), SIOCOUTQ, linux/tcp.h.
  */
 import { libc } from './libc.js';
 import { NativeMemory } from './memory.js';
-import { IPPROTO_TCP } from './socket.js';
+import { IPPROTO_TCP, trySetIntSocketOption } from './socket.js';
 
 const SIOCOUTQ = 0x5411;
 const TCP_INFO = 11;
+const TCP_NOTSENT_LOWAT = 25;
 /** Number of bytes of `struct tcp_info` to read, up to the last field needed. */
 const INFO_BYTES = 60;
 const RETRANSMITS_AT = 2;
@@ -19,6 +20,14 @@ const LAST_ACK_AT = 56;
 export function getUnacknowledgedBytes(fd: number): number {
   const memory = new NativeMemory(4);
   return libc.ioctl(fd, SIOCOUTQ, memory.address) < 0 ? 0 : memory.getInt(0);
+}
+
+/**
+ * Makes a socket refuse writes while it holds `bytes` of data that it has not sent yet. Data in
+ * flight does not count, so throughput is not limited. Errors are ignored.
+ */
+export function limitUnsentBytes(fd: number, bytes: number): void {
+  trySetIntSocketOption(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, bytes);
 }
 
 export interface TcpAckState {

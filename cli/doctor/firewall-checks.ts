@@ -4,7 +4,13 @@
  * host/firewall/find-dropping-rule.ts.
  */
 
-import { describeFault, isFastdpHeartbeatMissing, isPeerUnresponsive } from '../../api/faults.js';
+import {
+  describeFault,
+  getPeerUdpPort,
+  isConnectionOverTcp,
+  isFastdpHeartbeatMissing,
+  isPeerUnresponsive,
+} from '../../api/faults.js';
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import type { DiagnosticFinding } from '../../api/findings.js';
 import { ALLOW_RULES_NFT_TABLE, NFT_TABLE, NPC_NFT_TABLE } from '../../api/host-resources.js';
@@ -149,7 +155,10 @@ function underlayProbes({
   const hostsWhere = (isAffected: typeof isPeerUnresponsive) => {
     const ends = (Connections ?? [])
       .filter((connection, index) => isAffected(connection, local?.Connections[index]))
-      .flatMap(({ Address }) => parseEndpoint(Address) ?? []);
+      .flatMap((connection) => {
+        const ip = parseEndpoint(connection.Address)?.ip;
+        return ip === undefined ? [] : { ip, port: getPeerUdpPort(connection, Port) };
+      });
     return [...new Map(ends.map((end) => [end.ip, end])).values()].slice(0, MAX_HOSTS);
   };
   return [
@@ -162,6 +171,17 @@ function underlayProbes({
         ];
       }),
     ),
+    ...hostsWhere((_connection, extra) => isConnectionOverTcp(extra))
+      .flatMap(({ ip: host, port }) => [
+        outboundProbe({ protocol: 'udp', from: null, fromPort: Port, to: host, toPort: port }),
+        inboundProbe({ protocol: 'udp', from: host, fromPort: port, to: null, toPort: Port }),
+      ])
+      // Traffic still flows over TCP, so a rule that blocks UDP is only a warning.
+      .map(({ packet, traffic, replyTraffic }) => ({
+        packet,
+        traffic: { ...traffic, mayBeIntended: true },
+        replyTraffic: replyTraffic && { ...replyTraffic, mayBeIntended: true },
+      })),
     ...hostsWhere(isFastdpHeartbeatMissing).map(({ ip: host }) => {
       const ends = { from: host, fromPort: CLIENT_PORT, to: null, toPort: Port + 1 };
       const probe = inboundProbe({ protocol: 'udp', ...ends });

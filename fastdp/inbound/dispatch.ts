@@ -10,6 +10,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { DropReason } from '../drop-reason.js';
 import { isReachabilityFrame } from '../link/contact-interface.js';
 import type { Link } from '../link/link.js';
+import { TCP_SOURCE } from '../link/tcp-fallback.js';
 import {
   type EncapsulatedFrameSink,
   FRAGMENTATION_PROBE_MARKER,
@@ -168,7 +169,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
         return this.#handleHeartbeat(link, buffer, offset, frameBytes);
     }
     const { from } = datagram;
-    const remote = link.path.way?.remote;
+    const remote = from === TCP_SOURCE ? from : link.path.udpPath?.remote;
     if (strictSource && !link.encrypted && remote?.hasSameIp(from) !== true) {
       return DropReason.foreignSource;
     }
@@ -248,6 +249,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   #handleHeartbeat(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
     this.#linkTouched = true;
     const { from, nowMs } = this.#datagram;
+    if (from === TCP_SOURCE) return DropReason.specialMisdirected;
     const [uidHigh, uidLow] = [readU32(buffer, offset + 14), readU32(buffer, offset + 18)];
     const isAccepted = link.path.handleContact(frameBytes, uidHigh, uidLow, from, nowMs);
     return isAccepted ? DropReason.none : DropReason.heartbeatMismatch;

@@ -319,6 +319,18 @@ export class DataPlaneLoop {
     this.#warn('failed to receive UDP datagrams', errnoName(-received));
   }
 
+  #receiveOverTcp(connId: number, datagram: Uint8Array): void {
+    // The ciphers and the TAP device work on native memory.
+    const { bytes } = this.#udp.receiveMemory;
+    bytes.set(datagram);
+    try {
+      this.#dataPlane.handleTcpDatagram(connId, bytes, datagram.length, this.#nowMs);
+    } finally {
+      this.#tap.flush();
+    }
+    this.#dataPlane.flush(this.#nowMs);
+  }
+
   #reportEvents(): void {
     let event = this.#dataPlane.pollEvent();
     while (event !== null) {
@@ -363,6 +375,9 @@ export class DataPlaneLoop {
         return;
       case 'control':
         dataPlane.handleControl(command.connId, command.subTag, command.data, this.#nowMs);
+        return;
+      case 'datagram':
+        this.#receiveOverTcp(command.connId, command.datagram);
         return;
       case 'renew-key':
         dataPlane.renewKey(command.connId, command.epoch, command.key);

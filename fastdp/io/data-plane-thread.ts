@@ -17,6 +17,7 @@ import type {
   DataPlaneThreadMessage,
   DataPlaneThreadOptions,
 } from './messages.js';
+import { TcpBacklog } from './tcp-backlog.js';
 import { ThreadStartBarrier } from './thread-gate.js';
 
 export interface DataPlaneThreadDeps {
@@ -38,6 +39,8 @@ export class DataPlaneThread {
   readonly #worker: Worker;
   readonly #port: MessagePort;
   readonly #liveness = new LoopLivenessTimestamp();
+  readonly #tcpInbound = new TcpBacklog();
+  readonly #tcpOutbound = new TcpBacklog();
   #hasEnded = false;
   #errorText: string | null = null;
 
@@ -51,6 +54,8 @@ export class DataPlaneThread {
       wakeFd: deps.wake.fd,
       liveness: this.#liveness.buffer,
       gate: this.gate.buffer,
+      tcpInbound: this.#tcpInbound.buffer,
+      tcpOutbound: this.#tcpOutbound.buffer,
     };
     this.#worker = new Worker(new URL('./data-plane.worker.js', import.meta.url), {
       name: 'data-plane',
@@ -59,7 +64,11 @@ export class DataPlaneThread {
       // Do not pass on the environment, which may contain secrets.
       env: {},
     });
-    port1.on('message', deps.onReport);
+    port1.on('message', (report: DataPlaneThreadMessage) => {
+      if (report.type === 'event' && report.event.type === 'datagram')
+        this.#tcpOutbound.remove(report.event.datagram);
+      deps.onReport(report);
+    });
     this.#worker.on('error', (error) => {
       this.#errorText = errorText(error);
     });
@@ -79,9 +88,15 @@ export class DataPlaneThread {
     return this.#liveness.ageMs();
   }
 
+  /** The number of datagrams to or from TCP sessions that were dropped between the threads. */
+  get tcpBacklogDrops(): number {
+    return this.#tcpInbound.drops + this.#tcpOutbound.drops;
+  }
+
   /** Sends a command to the thread. Does nothing if the thread has exited. */
   send(command: DataPlaneCommand): void {
     if (this.#hasEnded) return;
+    if (command.type === 'datagram' && !this.#tcpInbound.tryAdd(command.datagram)) return;
     this.#port.postMessage(command);
     // Signal after posting, so that the worker finds the command when it wakes.
     this.#deps.wake.signal();

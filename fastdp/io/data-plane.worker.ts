@@ -24,6 +24,7 @@ import type {
 } from './messages.js';
 import { runOffloadSelfTest } from './offload-self-test.js';
 import { OffloadStateTracker, SELF_TEST_PASSED } from './offloads.js';
+import { TcpBacklog } from './tcp-backlog.js';
 import { ThreadStartBarrier } from './thread-gate.js';
 
 /** Startup data passed from the main thread. */
@@ -31,6 +32,9 @@ export interface DataPlaneWorkerData {
   readonly options: DataPlaneThreadOptions;
   readonly port: MessagePort;
   readonly wakeFd: number;
+  /** The shared memory of the `TcpBacklog` for each direction. */
+  readonly tcpInbound: SharedArrayBuffer;
+  readonly tcpOutbound: SharedArrayBuffer;
   readonly liveness: SharedArrayBuffer;
   /**
    * Shared memory for the startup barrier. The thread waits on it before opening the TAP device and
@@ -53,7 +57,20 @@ const TIME_SLICE_NS = 100_000;
 const DATA_NICE = -10;
 
 const start = workerData as DataPlaneWorkerData;
-const report = (message: DataPlaneThreadMessage): void => start.port.postMessage(message);
+const tcpInbound = new TcpBacklog(start.tcpInbound);
+const tcpOutbound = new TcpBacklog(start.tcpOutbound);
+
+function report(message: DataPlaneThreadMessage): void {
+  const event = message.type === 'event' ? message.event : null;
+  if (event?.type !== 'datagram' || tcpOutbound.tryAdd(event.datagram))
+    start.port.postMessage(message);
+}
+
+function nextCommand(): DataPlaneCommand | undefined {
+  const command = receiveMessageOnPort(start.port)?.message as DataPlaneCommand | undefined;
+  if (command?.type === 'datagram') tcpInbound.remove(command.datagram);
+  return command;
+}
 
 const log = createForwardingLogger((level, text, fields) =>
   report({ type: 'log', level, text, fields }),
@@ -140,7 +157,7 @@ function openLoop(
       // Use whole milliseconds, because V8 allocates fractional numbers on the heap when they are
       // passed between functions.
       nowMs: () => Math.floor(performance.now()),
-      nextCommand: () => receiveMessageOnPort(start.port)?.message as DataPlaneCommand | undefined,
+      nextCommand,
       report,
       beat: (nowMs) => liveness.beat(nowMs),
       log,

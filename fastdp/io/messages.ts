@@ -74,6 +74,8 @@ export type DataPlaneCommand =
       readonly epoch: number;
       readonly key: Uint8Array;
     }
+  /** Delivers a datagram that arrived over the connection's TCP session. */
+  | { readonly type: 'datagram'; readonly connId: number; readonly datagram: Uint8Array }
   | { readonly type: 'use-new-key'; readonly connId: number }
   | { readonly type: 'test-path'; readonly connId: number }
   | { readonly type: 'stop'; readonly connId: number }

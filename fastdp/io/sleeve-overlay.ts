@@ -198,6 +198,10 @@ export class SleeveOverlay implements OverlayTransport {
     this.#send({ type: 'control', connId, subTag, data });
   }
 
+  handleDatagram(connId: number, datagram: Uint8Array): void {
+    this.#send({ type: 'datagram', connId, datagram });
+  }
+
   renewKey(connId: number, epoch: number, key: Uint8Array): void {
     this.#send({ type: 'renew-key', connId, epoch, key });
     key.fill(0);
@@ -396,7 +400,10 @@ export class SleeveOverlay implements OverlayTransport {
         this.#handleGsoLoss(report.peer);
         return;
       case 'status':
-        this.#takeRequest(report.requestId)?.resolve(report.status);
+        this.#takeRequest(report.requestId)?.resolve({
+          ...report.status,
+          drops: { ...report.status.drops, 'tcp-backlog': this.#thread.tcpBacklogDrops },
+        });
         return;
       case 'pong':
         this.#takePong(report.requestId, report.roundTripMs ?? 'no-neighbour');

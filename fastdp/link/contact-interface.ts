@@ -148,4 +148,10 @@ export const LinkControlMessageType = {
    * is one byte: 1 if the link is up, or 0 if it is down.
    */
   laneState: 6,
+  /**
+   * Tests the TCP session, and asks for a `tcpReport` in reply. The payload of both messages is one
+   * byte: 1 if the sender has no UDP path, or 0 otherwise. See tcp-fallback.ts.
+   */
+  tcpProbe: 7,
+  tcpReport: 8,
 } as const;

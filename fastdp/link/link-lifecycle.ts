@@ -8,12 +8,16 @@
  *                         │   ▲────── either direction fails ──────┘
  *                         └──────── 60 s timeout ──────▶ failed
  *
+ * These states describe the UDP path. While the link sends its datagrams over TCP instead
+ * (tcp-fallback.ts), it keeps probing UDP, reports itself as established and does not time out.
+ *
  * Unlike in Weave Net 2, send errors do not close the connection: a restarting neighbour briefly
  * causes ECONNREFUSED, and a route may briefly be missing. Only a heartbeat timeout closes the
  * connection.
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
+import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import type { DataCipher, OverlayAttributes } from '../../mesh/overlay.js';
@@ -27,6 +31,7 @@ import {
 import { LegacyHeartbeatMonitor } from './legacy/heartbeats.js';
 import { UdpPathSelector } from './path-failover.js';
 import { PathMtuDiscovery } from './pmtu.js';
+import { TCP_PATH, TcpFallback } from './tcp-fallback.js';
 
 const HEARTBEAT_TIMEOUT_MS = 60_000;
 /**
@@ -47,6 +52,8 @@ const PROBE_ACK_REFILL_MS = 10;
  * fragments.
  */
 const FRAGMENTED_BYTES = 100;
+/** The overlay MTU over TCP, where only the maximum size of a datagram limits a frame. */
+const TCP_MTU = 65_000;
 
 export type LinkLifecycleState = 'prepared' | 'probing' | 'established' | 'failed';
 
@@ -59,14 +66,15 @@ export type LinkAction =
    * DF bit, and contains FRAGMENTATION_PROBE_MARKER.
    */
   | { readonly type: 'test-fragments'; readonly frameBytes: number }
-  | { readonly type: 'established' }
+  /** `udpFault` is set if datagrams travel over TCP, and says why. */
+  | { readonly type: 'established'; readonly udpFault?: string }
   /** Reports that the path is down in at least one direction. The link keeps probing. */
   | { readonly type: 'held'; readonly reason: string }
   | {
       readonly type: 'attributes';
       readonly attributes: OverlayAttributes;
-      /** Path MTU of the underlay, in bytes. */
-      readonly pathMtu: number;
+      /** Path MTU of the underlay, in bytes. It is absent for a link over TCP. */
+      readonly pathMtu?: number;
     }
   | { readonly type: 'failed'; readonly code: string; readonly reason: string };
 
@@ -81,6 +89,8 @@ export interface LinkLifecycleOptions extends ReachabilityOptions {
    * probes from any other address are then rejected.
    */
   readonly isPinned?: boolean;
+  /** Whether the link may send its datagrams over the TCP session if UDP does not work. */
+  readonly hasTcpFallback?: boolean;
 }
 
 export class LinkLifecycle {
@@ -89,6 +99,8 @@ export class LinkLifecycle {
   readonly #uidLow: number;
   readonly #reachability: ReachabilityMonitor;
   readonly #pmtu: PathMtuDiscovery;
+  readonly #tcp: TcpFallback | null;
+  #isOverTcp = false;
   #family: Family;
   #state: LinkLifecycleState = 'prepared';
   #reportDownAtMs: number | null = null;
@@ -118,6 +130,10 @@ export class LinkLifecycle {
     this.#reachability = isV3Peer
       ? new UdpPathSelector(options)
       : new LegacyHeartbeatMonitor(options);
+    this.#tcp =
+      options.hasTcpFallback === true
+        ? new TcpFallback(options.traffic, (action) => this.#actions.push(action))
+        : null;
     const { family } = remote;
     this.#family = family;
     this.#pmtu = new PathMtuDiscovery({
@@ -130,23 +146,30 @@ export class LinkLifecycle {
     return this.#state;
   }
 
-  /**
-   * The current UDP path, or null while the neighbour's port is unknown and nothing can be sent.
-   */
+  /** The path for frames, which is `TCP_PATH` or `udpPath`. If it is null, nothing can be sent. */
   get way(): UnderlayPath | null {
+    return this.#isOverTcp ? TCP_PATH : this.#reachability.path;
+  }
+
+  get isOverTcp(): boolean {
+    return this.#isOverTcp;
+  }
+
+  /** The current UDP path, or null while the neighbour's port is unknown. */
+  get udpPath(): UnderlayPath | null {
     return this.#reachability.path;
   }
 
   get mtu(): number {
-    return this.#pmtu.mtu;
+    return this.#isOverTcp ? TCP_MTU : this.#pmtu.mtu;
   }
 
   get mtuKnown(): boolean {
-    return this.#pmtu.known;
+    return this.#isOverTcp || this.#pmtu.known;
   }
 
   get maxPayloadBytes(): number {
-    return this.#pmtu.maxPayloadBytes;
+    return this.#isOverTcp ? MAX_DATAGRAM_BYTES : this.#pmtu.maxPayloadBytes;
   }
 
   /**
@@ -184,6 +207,7 @@ export class LinkLifecycle {
       nowMs,
     );
     this.#reachability.start(nowMs);
+    this.#tcp?.start(nowMs);
     this.#collect(nowMs);
   }
 
@@ -252,7 +276,14 @@ export class LinkLifecycle {
       if (mtu !== 0) this.#pmtu.handleVerified(mtu, nowMs);
     }
     this.#reachability.handleControl(subTag, data, nowMs);
+    this.#tcp?.handleControl(subTag, data, nowMs);
     this.#collect(nowMs);
+  }
+
+  /** Records that a datagram arrived over TCP. Returns false if this link does not accept any. */
+  handleTcpDatagram(nowMs: number): boolean {
+    this.#tcp?.handleDatagrams(nowMs);
+    return this.#tcp !== null;
   }
 
   /** Handles EMSGSIZE from sending a datagram with the DF bit. */
@@ -283,6 +314,7 @@ export class LinkLifecycle {
    * while any link carries frames.
    */
   watch(nowMs: number): void {
+    this.#tcp?.watch(nowMs);
     if (this.#state !== 'established') return;
     this.#reachability.watch(nowMs);
     this.#collect(nowMs);
@@ -291,6 +323,7 @@ export class LinkLifecycle {
   nextTimeout(): TimerDeadline | null {
     if (!this.#isLive()) return null;
     let next = earliestTimeout(this.#pmtu.nextTimeout(), this.#reachability.nextTimeout());
+    next = earliestTimeout(next, this.#tcp?.nextTimeout() ?? null);
     next = earliestTimeout(next, timeoutAt(this.#fragmentationTestAtMs, 'fragmentation-test'));
     next = earliestTimeout(next, timeoutAt(this.#reportDownAtMs, 'path-in-doubt'));
     return earliestTimeout(next, timeoutAt(this.#failAtMs, 'heartbeat-timeout'));
@@ -305,6 +338,7 @@ export class LinkLifecycle {
       return;
     }
     this.#reachability.handleTimeout(nowMs);
+    this.#tcp?.handleTimeout(nowMs);
     if (this.#reportDownAtMs !== null && nowMs >= this.#reportDownAtMs) this.#reportDown(nowMs);
     if (this.#fragmentationTestAtMs !== null && nowMs >= this.#fragmentationTestAtMs) {
       this.#testFragmentation(nowMs);
@@ -328,7 +362,9 @@ export class LinkLifecycle {
     // heartbeats.
     if (this.#options.isV3Peer) this.#failAtMs = null;
     this.#downReason = '';
-    if (this.#options.isDirect !== true) this.#actions.push({ type: 'established' });
+    this.#tcp?.handleUdpUp();
+    if (this.#options.isDirect !== true && !this.#isOverTcp)
+      this.#actions.push({ type: 'established' });
     if (!this.#options.isV3Peer) this.#sendFragmentationTest(nowMs);
     this.#pmtu.start(nowMs);
     // The path may have changed during an outage, so verify its MTU.
@@ -338,12 +374,14 @@ export class LinkLifecycle {
   /** Returns to probing after the path has failed in at least one direction. */
   #returnToProbing(nowMs: number): void {
     this.#state = 'probing';
+    this.#tcp?.handleUdpDown(nowMs);
     this.#startDeadline(nowMs);
     this.#reportDown(nowMs);
   }
 
   #startDeadline(nowMs: number): void {
-    if (this.#options.isOptional !== true) this.#failAtMs ??= nowMs + HEARTBEAT_TIMEOUT_MS;
+    if (this.#options.isOptional !== true && !this.#isOverTcp)
+      this.#failAtMs ??= nowMs + HEARTBEAT_TIMEOUT_MS;
   }
 
   #reportDown(nowMs: number): void {
@@ -351,7 +389,27 @@ export class LinkLifecycle {
     const reason = this.#reachability.downReason;
     if (reason === this.#downReason) return;
     this.#downReason = reason;
-    this.#actions.push({ type: 'held', reason });
+    this.#actions.push(
+      this.#isOverTcp ? { type: 'established', udpFault: reason } : { type: 'held', reason },
+    );
+  }
+
+  /** Moves the link's frames to TCP or back to UDP, and reports the resulting state. */
+  #setOverTcp(isOverTcp: boolean, nowMs: number): void {
+    this.#isOverTcp = isOverTcp;
+    this.#failAtMs = null;
+    this.#downReason = '';
+    if (this.mtuKnown) {
+      const attributes = buildStatusAttributes(this.#options.cipher, this.mtu);
+      this.#actions.push({ type: 'attributes', attributes });
+    }
+    if (this.#state === 'established') {
+      const udpFault = this.#reachability.downReason;
+      this.#actions.push({ type: 'established', ...(isOverTcp && { udpFault }) });
+      return;
+    }
+    this.#startDeadline(nowMs);
+    this.#reportDown(nowMs);
   }
 
   /**
@@ -374,7 +432,7 @@ export class LinkLifecycle {
     this.#stackFragmentationTrusted = false;
     this.#fragmentationTestAtMs = nowMs + FRAGMENTATION_TEST_INTERVAL_MS;
     const { isV3Peer } = this.#options;
-    const frameBytes = Math.min(this.mtu + FRAGMENTED_BYTES, FRAGMENTATION_TEST_FRAME_BYTES);
+    const frameBytes = Math.min(this.#pmtu.mtu + FRAGMENTED_BYTES, FRAGMENTATION_TEST_FRAME_BYTES);
     this.#actions.push(
       isV3Peer
         ? { type: 'test-fragments', frameBytes }
@@ -405,6 +463,8 @@ export class LinkLifecycle {
       if (reachability.works) this.#establish(nowMs);
       else this.#returnToProbing(nowMs);
     }
+    const isOverTcp = this.#tcp?.isInUse === true;
+    if (isOverTcp !== this.#isOverTcp) this.#setOverTcp(isOverTcp, nowMs);
     for (let bytes = this.#pmtu.pollTest(); bytes !== 0; bytes = this.#pmtu.pollTest()) {
       this.#actions.push({ type: 'send-test', frameBytes: bytes, df: true });
     }

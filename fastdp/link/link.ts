@@ -121,6 +121,7 @@ export class Link {
       isPinned: peering.isPinned === true,
       isDirect: peering.isDirect === true,
       isOptional: lane > 0,
+      hasTcpFallback: peering.hasTcpFallback === true && this.partialChecksums && lane === 0,
       others: deps.others ?? [],
       isLeader: outbound,
       traffic: deps.traffic,

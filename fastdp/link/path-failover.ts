@@ -146,6 +146,8 @@ export class UdpPathSelector implements ReachabilityMonitor {
    * same address is not reported to the neighbour twice.
    */
   #reportedAddress: SocketAddress | null = null;
+  /** Whether the neighbour has lost its UDP path, and needs to learn if its probes still arrive. */
+  #mustReportAgain = false;
   /** Whether the neighbour has confirmed that it receives our probes. */
   #isSeen = false;
   #otherPort = 0;
@@ -214,6 +216,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
   }
 
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
+    if (subTag === LinkControlMessageType.tcpProbe && data[0] === 1) this.#mustReportAgain = true;
     if (
       subTag === LinkControlMessageType.wanted &&
       this.#path !== null &&
@@ -401,11 +404,12 @@ export class UdpPathSelector implements ReachabilityMonitor {
   }
 
   #reportAddress(from: SocketAddress): void {
-    if (this.#reportedAddress?.equals(from) === true) return;
+    if (this.#reportedAddress?.equals(from) === true && !this.#mustReportAgain) return;
     // While no path is selected, the neighbour's probes may arrive from several addresses. Report
     // only the first of those addresses back to the neighbour.
     if (this.#reportedAddress !== null && !this.#works) return;
     this.#reportedAddress = from;
+    this.#mustReportAgain = false;
     this.#actions.push({
       type: 'control',
       subTag: LinkControlMessageType.seen,

@@ -15,6 +15,7 @@ import type { UnderlayPath } from '../../core/socket-address.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
+import { TCP_PATH } from '../link/tcp-fallback.js';
 import { BufferCopier } from '../packet/copier.js';
 import {
   ENCAPSULATION_HEADER_BYTES,
@@ -64,6 +65,8 @@ export interface OutboundDatagramBuilderDeps {
 }
 
 export class OutboundDatagramBuilder {
+  /** Receives a copy of each datagram that must be sent over the connection's TCP session. */
+  onTcpDatagram: (connId: number, datagram: Uint8Array) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #datagrams: DatagramPort;
   readonly #secretbox: Secretbox;
@@ -160,6 +163,7 @@ export class OutboundDatagramBuilder {
    */
   appendLarge(target: SendTarget, df: boolean, frame: GsoFrame): boolean {
     const link = target.link as Link;
+    if (link.path.isOverTcp) return false;
     const { headerBytes, segmentBytes, count } = frame;
     const fullBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + segmentBytes;
     const maxPayload = link.path.maxPayloadBytes;
@@ -264,7 +268,9 @@ export class OutboundDatagramBuilder {
         writeU32(arena, frameAt + 18, uidLow + i);
       }
       this.#sealInPlace(link, df, at, recordBytes);
+      if (way === TCP_PATH) this.#sendOverTcp(link, at, bytes);
     }
+    if (way === TCP_PATH) return;
     transmit(this.#datagrams, link, count * bytes, bytes, df, way);
     this.#datagrams.flush();
   }
@@ -333,7 +339,12 @@ export class OutboundDatagramBuilder {
   #finish(link: Link, df: boolean, at: number, recordBytes: number): void {
     this.#sealInPlace(link, df, at, recordBytes);
     const datagramBytes = link.overheadBytes + recordBytes;
-    transmit(this.#datagrams, link, datagramBytes, datagramBytes, df);
+    if (link.path.isOverTcp) this.#sendOverTcp(link, at, datagramBytes);
+    else transmit(this.#datagrams, link, datagramBytes, datagramBytes, df);
+  }
+
+  #sendOverTcp(link: Link, at: number, bytes: number): void {
+    this.onTcpDatagram(link.connId, new Uint8Array(this.#datagrams.arena.subarray(at, at + bytes)));
   }
 
   #sealInPlace(link: Link, df: boolean, at: number, recordBytes: number): void {
@@ -370,7 +381,7 @@ export class OutboundDatagramBuilder {
  * because otherwise each MTU probe would trigger another probe.
  */
 function noteSize(link: Link, recordBytes: number): void {
-  if (recordBytes <= LARGE_RECORD_BYTES) return;
+  if (recordBytes <= LARGE_RECORD_BYTES || link.path.isOverTcp) return;
   link.path.noteLargeTraffic();
   link.meter.noteLargeTraffic();
 }

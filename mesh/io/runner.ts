@@ -331,6 +331,9 @@ export class MeshRunner {
       case 'probe':
         tcp.probe(action.connId);
         break;
+      case 'limit-unsent':
+        tcp.limitUnsent(action.connId);
+        break;
       case 'name-lost':
         this.#deps.onNameLost(action.holder);
         break;

@@ -5,7 +5,7 @@
  */
 import type { Socket } from 'node:net';
 import { WeaveError } from '../../core/errors.js';
-import { getUnacknowledgedBytes, readTcpAckState } from '../../sys/tcp-queue.js';
+import { getUnacknowledgedBytes, limitUnsentBytes, readTcpAckState } from '../../sys/tcp-queue.js';
 
 /**
  * Maximum size of one socket write. Small writes complete often enough to show that a slow peer is
@@ -133,9 +133,7 @@ export class TcpSession {
    *   counts as alive, even if more data is in flight.
    */
   failIfLost(isLast: boolean): boolean {
-    // Node.js has no public API for a socket's file descriptor.
-    const { _handle: handle } = this.#socket as unknown as { _handle?: { fd?: number } | null };
-    const fd = handle?.fd ?? -1;
+    const fd = this.#fd;
     if (fd < 0 || this.#closing || getUnacknowledgedBytes(fd) === 0) return true;
     const { unackedRetransmissions, silentMs } = readTcpAckState(fd);
     if (unackedRetransmissions < MAX_RETRANSMISSIONS && !(isLast && silentMs > SILENT_MS))
@@ -143,6 +141,21 @@ export class TcpSession {
     const { remoteAddr } = this.#options;
     this.#fail('unacknowledged', `peer ${remoteAddr} has stopped responding`);
     return true;
+  }
+
+  /**
+   * Limits the unsent data in the kernel. By default, the kernel accepts megabytes of datagrams,
+   * behind which gossip would have to wait.
+   */
+  limitUnsent(): void {
+    limitUnsentBytes(this.#fd, SLICE_BYTES);
+  }
+
+  /** The socket's file descriptor, or -1 if the socket is closed. */
+  get #fd(): number {
+    // Node.js has no public API for a socket's file descriptor.
+    const { _handle: handle } = this.#socket as unknown as { _handle?: { fd?: number } | null };
+    return handle?.fd ?? -1;
   }
 
   /**

@@ -213,6 +213,11 @@ export class TcpTransport {
     return session?.blocked !== true;
   }
 
+  /** See `TcpSession.limitUnsent`. */
+  limitUnsent(connId: number): void {
+    this.#sessions.get(connId)?.limitUnsent();
+  }
+
   /** Closes a connection. After this, `onClosed` is the only handler called for it. */
   close(connId: number, graceful: boolean): void {
     this.#sessions.get(connId)?.close(graceful);

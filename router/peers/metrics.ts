@@ -1,4 +1,5 @@
 /** The Prometheus metrics of the mesh. Source: docs/reference/metrics.md 2, 4. */
+import { isConnectionOverTcp } from '../../api/faults.js';
 import { assessHostHealth, HOST_STATES } from '../../api/host-health.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
@@ -21,6 +22,11 @@ export const peerMetrics: readonly MetricFamily<RouterStatusReport>[] = [
     'weave_connections',
     'Number of peer connections and connection attempts, by state, transport and encryption.',
     (report) => (report.Router.Connections ?? []).flatMap(connectionSamples),
+  ),
+  gauge(
+    'weave_connections_over_tcp',
+    'Number of peer connections that have fallen back to TCP because UDP is blocked.',
+    ({ WeaveNet: extras }) => extras?.Connections.filter(isConnectionOverTcp).length,
   ),
   counter(
     'weave_connection_terminations_total',

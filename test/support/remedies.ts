@@ -194,6 +194,12 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   },
   namesake: 'minutes must pass; unit/api/host-health has the fault',
   'no-datagrams': {
+    // A router that is limited to the cipher of Weave Net 2 does not fall back to TCP.
+    inject: relaunch(`${PASSWORD} --cipher=nacl`, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
+    on: 'both',
+    cleanUp: together,
+  },
+  'over-tcp': {
     inject: relaunch(PASSWORD, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
     on: 'both',
   },

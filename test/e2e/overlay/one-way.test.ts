@@ -1,6 +1,6 @@
 /**
- * Tests a firewall that allows outbound but not inbound UDP. Neither peer may report the connection
- * as established.
+ * Tests a firewall that allows outbound but not inbound UDP. Both peers must stop using UDP, and
+ * report the reason.
  *
  *   [h1] ── switch ── [h2]        h2 drops inbound UDP, either from the start or later
  */
@@ -37,20 +37,20 @@ function denyUdp(host: Host, from?: Host): void {
 }
 const allowUdp = (host: Host): void => host.lab.nft(host.netns, 'delete table inet deny');
 
-async function waitPending(host: Host, reason: RegExp): Promise<void> {
-  const line = new RegExp(` pending .*${reason.source}`);
+async function waitOverTcp(host: Host, reason: RegExp): Promise<void> {
+  const line = new RegExp(` established .*over TCP: ${reason.source}`);
   await waitFor(`${host.label} says "${reason.source}"`, NOTICE_DEADLINE_MS, async () =>
     line.test(await host.weaveOk('status', 'connections')),
   );
 }
 
 /** Waits until both hosts report the cause, regardless of which one dialled. */
-async function waitBothPending(h1: Host, h2: Host): Promise<void> {
-  await waitPending(
+async function waitBothOverTcp(h1: Host, h2: Host): Promise<void> {
+  await waitOverTcp(
     h2,
     new RegExp(`no UDP datagrams received from ${h1.address}; .* on this host`),
   );
-  await waitPending(
+  await waitOverTcp(
     h1,
     new RegExp(
       `(UDP datagrams from this host are not reaching|no UDP datagrams received from) ${h2.address}`,
@@ -59,7 +59,7 @@ async function waitBothPending(h1: Host, h2: Host): Promise<void> {
 }
 
 e2e(
-  'weave status shows a connection as pending, with the reason, if UDP works in only one direction',
+  'weave status shows a connection as over TCP, with the reason, if UDP works in only one direction',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
@@ -67,7 +67,7 @@ e2e(
     denyUdp(h2);
     await h1.startRouter({ password: PASSWORD });
     await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
-    await waitBothPending(h1, h2);
+    await waitBothOverTcp(h1, h2);
     allowUdp(h2);
     await waitFullMesh(hosts);
     assert.doesNotMatch(await h2.weaveOk('status', 'connections'), /UDP datagram/);
@@ -75,7 +75,8 @@ e2e(
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('answer', 5_000, () => w1.reaches(w2.address));
     denyUdp(h2);
-    await waitBothPending(h1, h2);
+    await waitFor('answer over TCP', 5_000, () => w1.reaches(w2.address));
+    await waitBothOverTcp(h1, h2);
     allowUdp(h2);
     await waitFullMesh(hosts, 5_000);
     await waitFor('answer after the interruption', 5_000, () => w1.reaches(w2.address));

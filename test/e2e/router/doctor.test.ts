@@ -127,12 +127,15 @@ e2e(
       const chain = `add chain inet t ${hook} { type filter hook ${hook} priority 0; }`;
       await run(host, 'nft', `add table inet t; ${chain}; add rule inet t ${hook} ${rule}`);
       await host.startRouter(options);
+      const isUdp = rule.startsWith('udp');
       await expectFault(
         host,
-        new RegExp(`blocks ${what.replace('H1', h1.address)}: ${rule} \\(inet t ${hook}\\)`),
+        new RegExp(
+          `blocks ${what.replace('H1', h1.address)}${isUdp ? ', possibly on purpose' : ''}: ${rule} \\(inet t ${hook}\\)`,
+        ),
         /accept'$/,
       );
-      if (rule.startsWith('udp')) assert.match(await metrics(host), /^weave_ready 0$/m);
+      if (isUdp) assert.match(await metrics(host), /^weave_connections_over_tcp 1$/m);
       // The suggested command fixes the connection.
       const { stdout } = await host.weave('doctor');
       await run(host, 'nft', /-> nft '(.*)'/.exec(stdout)?.[1] ?? stdout);

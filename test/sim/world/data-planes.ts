@@ -11,7 +11,12 @@ import { SocketAddress, type UnderlayPath } from '../../../core/socket-address.j
 import { DataPlane } from '../../../fastdp/data-plane.js';
 import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
 import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/port-interfaces.js';
-import type { DataCipher, ForwardingTables, OverlayAttributes } from '../../../mesh/overlay.js';
+import type {
+  DataCipher,
+  ForwardingTables,
+  OverlayAttributes,
+  OverlayEvent,
+} from '../../../mesh/overlay.js';
 import { loadAesGcmBackend } from '../../../sys/crypto/load-aead.js';
 import { showBytes } from '../../support/golden.js';
 import { EventQueue } from './event-queue.js';
@@ -166,6 +171,10 @@ export class DataPlaneNetwork {
   readonly nodes: DataPlaneNode[] = [];
   /** Address family for new connections. */
   family: Family = 4;
+  /** Whether new connections may fall back to TCP. */
+  hasTcpFallback = false;
+  /** Whether everything that is sent over TCP sessions is lost. */
+  isTcpBroken = false;
   readonly underlay: UnderlayConditions = {
     systemMtu: 1500,
     realMtu: 1500,
@@ -233,7 +242,12 @@ export class DataPlaneNetwork {
     const aId = this.#nextConnId++;
     const bId = this.#nextConnId++;
     const [aIp, bIp] = this.family === 4 ? [a.ip, b.ip] : [a.ipv6, b.ipv6];
-    const common = { connectionUid: UID + BigInt(aId), cipher, sessionKey };
+    const common = {
+      connectionUid: UID + BigInt(aId),
+      cipher,
+      sessionKey,
+      hasTcpFallback: this.hasTcpFallback,
+    };
     a.plane.prepare({
       ...common,
       connId: aId,
@@ -400,7 +414,7 @@ export class DataPlaneNetwork {
         else if (event.type === 'failed') node.failed.set(event.connId, event.code);
         else if (event.type === 'attributes') node.attributes.set(event.connId, event.attributes);
         else if (event.type === 'active') node.active.add(event.peer);
-        else if (event.type === 'control') this.#control(event.connId, event.subTag, event.data);
+        else if (event.type === 'control' || event.type === 'datagram') this.#sendOverTcp(event);
         else if (event.type === 'pair-wanted') this.onPairWanted(node, event.peer);
         else if (event.type === 'pair-too-big') {
           const source = this.nodes.find(({ name }) => name === event.source);
@@ -410,14 +424,21 @@ export class DataPlaneNetwork {
     }
   }
 
-  #control(connId: number, subTag: number, data: Uint8Array): void {
+  #sendOverTcp(event: Extract<OverlayEvent, { type: 'control' | 'datagram' }>): void {
+    const { connId } = event;
     const ends = this.#connections.find(({ ends }) =>
       ends.some((end) => end.connId === connId),
     )?.ends;
     const other = ends?.find((end) => end.connId !== connId);
-    if (other === undefined) return;
+    if (other === undefined || this.isTcpBroken) return;
     this.#events.after(1, () => {
-      other.node.plane.handleControl(other.connId, subTag, data, this.nowMs);
+      const { plane } = other.node;
+      if (event.type === 'control') {
+        plane.handleControl(other.connId, event.subTag, event.data, this.nowMs);
+      } else {
+        plane.handleTcpDatagram(other.connId, event.datagram, event.datagram.length, this.nowMs);
+        plane.flush(this.nowMs);
+      }
       this.#pollEvents();
     });
   }

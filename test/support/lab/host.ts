@@ -274,7 +274,9 @@ export class Host {
     const what = `established connection of ${this.label} to ${other.label}`;
     return waitFor(what, deadlineMs, async () =>
       (await this.connections()).find(
-        (c) => c.State === 'established' && c.Info.includes(other.name),
+        // A connection that has fallen back to TCP would hide a broken UDP path.
+        (c) =>
+          c.State === 'established' && c.Info.includes(other.name) && !c.Info.includes('over TCP'),
       ),
     );
   }

@@ -63,7 +63,7 @@ export class Lab {
    */
   kernelForwards = false;
   /** Whether routers run their DNS server. */
-  readonly hasDns = !WITHOUT_NAMES.includes(TESTED);
+  hasDns = !WITHOUT_NAMES.includes(TESTED);
   /** Whether every `weave` command runs as a separate process. */
   readonly startsCommands = TESTED === 'router';
   readonly #netns: string[] = [];

@@ -1,0 +1,106 @@
+/** Tests two data planes that fall back to their TCP session when UDP is blocked. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { TcpBacklog } from '../../../fastdp/io/tcp-backlog.js';
+import { MAC_A, MAC_B } from '../../sim/world/frames.js';
+import { type DataPlanePair, exchangeArp, pair, udp } from '../../sim/world/two-planes.js';
+
+function connect(udpLoss: number, hasTcpFallback = true): DataPlanePair {
+  const planes = pair('aes-256-gcm', (network) => {
+    network.hasTcpFallback = hasTcpFallback;
+    network.underlay.loss = udpLoss;
+  });
+  planes.network.run(2_000);
+  exchangeArp(planes);
+  return planes;
+}
+
+/** Sends a frame in each direction every 100 ms. Returns how many arrived at each end. */
+function exchange({ network, a, b }: DataPlanePair, count: number): number[] {
+  for (let i = 0; i < count; i++) {
+    network.capture(a, udp(1_000, true));
+    network.capture(b, udp(1_000, true, MAC_B, MAC_A));
+    network.run(100);
+  }
+  return [a, b].map(({ tap }) => tap.frames.splice(0).length);
+}
+
+/** Returns the state that each end last reported: `udp`, `tcp` or `held`. */
+const states = ({ network }: DataPlanePair): string[] =>
+  ['a', 'b'].map((end) => {
+    const report = new RegExp(`^\\d+ ${end} (established|held)`);
+    const line = network.journal.filter((one) => report.test(one)).at(-1) ?? 'held';
+    if (line.includes('held')) return 'held';
+    return line.includes('UDP') ? 'tcp' : 'udp';
+  });
+
+test('a link without UDP stays up over TCP, rekeys, and moves to UDP without loss', () => {
+  const planes = connect(1);
+  const { network, a, aId } = planes;
+  network.run(180_000);
+  network.renewKeys(aId, 2);
+  assert.deepEqual(exchange(planes, 10), [10, 10]);
+  assert.deepEqual(states(planes), ['tcp', 'tcp']);
+  network.underlay.loss = 0;
+  assert.deepEqual(exchange(planes, 60), [60, 60]);
+  assert.deepEqual(states(planes), ['udp', 'udp']);
+  assert.equal(a.attributes.get(aId)?.['mtu'], 1412);
+  network.isTcpBroken = true;
+  assert.deepEqual(exchange(planes, 5), [5, 5]);
+});
+
+for (const ends of [['a'], ['b'], ['a', 'b']] as const) {
+  test(`both ends use TCP within two seconds after UDP from ${ends.join(' and ')} is blocked`, () => {
+    const planes = connect(0);
+    exchange(planes, 10);
+    assert.deepEqual(states(planes), ['udp', 'udp']);
+    for (const end of ends) planes[end].datagrams.onFlush = () => null;
+    exchange(planes, 18);
+    assert.deepEqual(exchange(planes, 700), [700, 700]);
+    assert.deepEqual(states(planes), ['tcp', 'tcp']);
+  });
+}
+
+for (const [name, udpLoss] of Object.entries({ UDP: 0, TCP: 1 })) {
+  test(`a link over ${name} is reported as down within two seconds when nothing gets through`, () => {
+    const planes = connect(udpLoss);
+    exchange(planes, 10);
+    planes.network.underlay.loss = 1;
+    planes.network.isTcpBroken = true;
+    exchange(planes, 17);
+    assert.deepEqual(states(planes), ['held', 'held']);
+    planes.network.run(61_000);
+    assert.equal(planes.a.failed.get(planes.aId), 'heartbeat-timeout');
+  });
+}
+
+test('a link does not use TCP unless the fallback was negotiated', () => {
+  const planes = connect(1, false);
+  assert.deepEqual(exchange(planes, 10), [0, 0]);
+  assert.deepEqual(states(planes), ['held', 'held']);
+});
+
+test("a datagram is accepted only once, and only from its sender's session", () => {
+  const { network, a, b, bId } = connect(1);
+  const frame = udp(100, true);
+  network.capture(a, frame);
+  a.plane.handleFrame(frame, 0, frame.length, network.nowMs);
+  a.plane.flush(network.nowMs);
+  const event = a.plane.pollEvent();
+  assert.ok(event?.type === 'datagram');
+  const delivered = [bId + 1, bId, bId].map((connId) => {
+    b.plane.handleTcpDatagram(connId, event.datagram.slice(), event.datagram.length, network.nowMs);
+    return b.tap.frames.splice(0).length;
+  });
+  assert.deepEqual(delivered, [0, 1, 0]);
+});
+
+test('the backlog between the threads drops datagrams until the receiver catches up', () => {
+  const sender = new TcpBacklog();
+  const receiver = new TcpBacklog(sender.buffer);
+  const empty = new Uint8Array(0);
+  for (let i = 0; i < 5_000; i++) sender.tryAdd(empty);
+  assert.equal(receiver.drops, 5_000 - 4_096);
+  receiver.remove(empty);
+  assert.deepEqual([sender.tryAdd(empty), sender.tryAdd(empty)], [true, false]);
+});
