@@ -99,10 +99,12 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
         }
       : {},
   ),
+  qrencode: large({ qrencode: 'qrencode' }),
   rpm: large({ rpm: 'rpm', rpmbuild: 'rpm' }),
   'systemd-analyze': large({ 'systemd-analyze': 'systemd' }),
   'systemd-nspawn': large({ 'systemd-nspawn': 'systemd-container', debootstrap: 'debootstrap' }),
   'user-mode-linux': large({ 'linux.uml': 'user-mode-linux', kmod: 'kmod' }),
+  wireguard: large({ 'wg-quick': 'wireguard-tools', 'wireguard-go': 'wireguard-go' }),
   zsh: large({ zsh: 'zsh' }),
 
   docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX }),
@@ -113,6 +115,8 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   miniupnpd: service({ miniupnpd: 'miniupnpd-nftables' }),
   podman: service({ podman: 'podman', runc: 'runc', '/usr/lib/podman/netavark': 'netavark' }),
   prometheus: service({ prometheus: 'prometheus', promtool: 'prometheus' }),
+  // This package would replace systemd-resolved, so it is treated like a service.
+  resolvconf: service({ resolvconf: 'openresolv' }),
   ufw: service({ ufw: 'ufw' }),
 };
 

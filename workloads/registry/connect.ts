@@ -277,6 +277,8 @@ export class WorkloadConnector {
     if (ipv6Mapping.withoutDerived(rest).length === 0) {
       await this.detach(port);
       if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, getMulticastFilterChainName(dev));
+      // Routing rules outlive the interface (see host/lan-gateway/workload-routes.ts).
+      ip.syncLanRoutes(netns, { routes: [], sources: [] });
       return;
     }
     // Enable the `promote_secondaries` sysctl, which is not set on interfaces that Weave Net 2

@@ -4,6 +4,7 @@
  *
  *   ```console
  *   host1# weave attach web          a command, run as root on that host
+ *   laptop# wg-quick up alice        a command on an extra machine that runs no router
  *   10.32.0.2                        a line of expected output
  *   …                                matches any lines, or any text within a line
  *   ```
@@ -19,7 +20,7 @@
  * Commands that cannot run on these hosts are in `sh` blocks, and are covered by the tests listed
  * in TESTED_ELSEWHERE.
  *
- * @tools busybox dig docker iperf3 iptables socat tcpdump
+ * @tools busybox dig docker iperf3 iptables qrencode resolvconf socat tcpdump wireguard
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
@@ -30,6 +31,7 @@ import { requireDocker } from '../../support/lab/docker.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { NEAR } from '../../support/lab/underlay.js';
 import { WholeHost } from '../../support/lab/whole-host.js';
+import { requireTool } from '../../support/requirements.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -54,6 +56,7 @@ const REPEATABLE = new RegExp(
     '|(ip netns exec \\S+ )?(ping|nc)|docker run --rm|weave allow(?= $)) ',
 );
 const SOON_MS = 10_000;
+const WIREGUARD_PROGRAMS = ['wg-quick', 'wireguard-go', 'qrencode', 'resolvconf'];
 
 interface Step {
   readonly host: string;
@@ -77,7 +80,7 @@ function parseSteps(section: string): Step[] {
   const steps: Step[] = [];
   const add = (text: string): void => {
     for (const line of text.replaceAll('\\\n', ' ').trimEnd().split('\n')) {
-      const [, host, command] = /^(host\d)# (.*)/.exec(line.trim()) ?? [];
+      const [, host, command] = /^(host\d|laptop)# (.*)/.exec(line.trim()) ?? [];
       if (host !== undefined) steps.push({ host, command: command as string, output: [], code: 0 });
       else if (line !== '') steps.at(-1)?.output.push(line);
     }
@@ -89,7 +92,7 @@ function parseSteps(section: string): Step[] {
   )) {
     if (comment === 'hosts: joined') steps.push(...joining(Math.max(hostsNamed, 2)));
     else if (comment?.startsWith('exit ')) failure = Number(comment.slice(5));
-    else if (/^host\d# /.test(comment ?? '')) add(comment as string);
+    else if (/^(host\d|laptop)# /.test(comment ?? '')) add(comment as string);
     if (block === undefined) continue;
     add(block);
     (steps.at(-1) as Step).code = failure;
@@ -149,6 +152,8 @@ for (const { title, text } of sections) {
   e2e(title, [], async (lab, t) => {
     const hasDocker = steps.some(({ command }) => /\bdocker /.test(command));
     if (hasDocker && !requireDocker(t)) return;
+    const hasWireGuard = steps.some(({ command }) => command.startsWith('wg-quick '));
+    if (hasWireGuard && !WIREGUARD_PROGRAMS.every((name) => requireTool(t, name))) return;
     const { hosts } = switchedHosts(lab, new Set(steps.map(({ host }) => host)).size, {
       network: { ...NEAR, ipv4: '192.0.2.' },
       underlay: '4',
@@ -157,8 +162,9 @@ for (const { title, text } of sections) {
     const machines = new Map<string, WholeHost>();
     for (const host of hosts) {
       const machine = await WholeHost.boot(host, names);
-      machines.set(host.nickname, machine);
-      if (hasDocker) await machine.startDocker();
+      const isLaptop = host === hosts.at(-1) && steps.some((step) => step.host === 'laptop');
+      machines.set(isLaptop ? 'laptop' : host.nickname, machine);
+      if (hasDocker && !isLaptop) await machine.startDocker();
     }
     let token = '';
     for (const { host, command, output, code } of steps) {

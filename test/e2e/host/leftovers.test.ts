@@ -139,6 +139,8 @@ async function launch(
   await machine.weave('setup');
   await machine.weave(attach);
   await machine.weave('allow nobody blue');
+  await machine.weave('route add 192.0.2.0/24 --no-masquerade');
+  await machine.weave('allow 192.0.2.7 blue');
   return await waitFor('all leftovers', REPAIR_MS, async () => {
     const leftovers = await machine.leftovers();
     const missing = kinds.filter((kind) => !leftovers.some((one) => one.startsWith(kind)));
@@ -184,7 +186,7 @@ for (const [attach, kinds] of Object.entries(WORKLOADS)) {
     await machine.run(`kill -KILL ${pid}`);
     for (const script of Object.values(DISTURBANCES)) await machine.run(script);
     const blind = `setpriv --bounding-set -net_admin ${process.execPath} ${CLEAN_UP}`;
-    await assert.rejects(machine.run(blind), /failed to list rules/);
+    await assert.rejects(machine.run(blind), /failed to list IP forwarding: .*list nftables rules/);
     await machine.weave('reset --force');
     assert.deepEqual(await machine.leftovers(), ['']);
   });

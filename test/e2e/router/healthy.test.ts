@@ -79,7 +79,7 @@ const TOPOLOGIES: Readonly<Record<string, Topology>> = {
     await startMesh(hosts);
     return hosts;
   },
-  'with rules and a route': async (lab) => {
+  'with rules and routes': async (lab) => {
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
     const [h1, h2] = hosts;
     await startNamed(hosts, secret);
@@ -90,6 +90,10 @@ const TOPOLOGIES: Readonly<Record<string, Topology>> = {
     lab.ip(h2.netns, ['addr add 192.168.1.2/24 dev lan']);
     for (const host of hosts) lab.sysctl(host.netns, 'net/ipv4/ip_forward', '1');
     await h2.weaveOk('route', 'add', '192.168.1.0/24');
+    lab.ip(printer, ['addr add 192.168.2.9/24 dev lan', 'route add default via 192.168.2.2']);
+    lab.ip(h2.netns, ['addr add 192.168.2.2/24 dev lan']);
+    await h2.weaveOk('route', 'add', '192.168.2.0/24', '--no-masquerade');
+    await changeRule(h1, '192.168.2.9 db:5432');
     for (const rule of ['stopped-client db:5432', 'host1 host2:22', 'db 192.168.1.9:631']) {
       await changeRule(h1, rule);
     }

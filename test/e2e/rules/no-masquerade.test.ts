@@ -204,6 +204,10 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
       return !(await lab.exec(container.netns, ['ip', 'rule'])).stdout.includes('22352');
     });
     await h2.weaveOk('route', 'add', LAN, '--no-masquerade');
+    // This time, the workload is older than the route.
+    await expectSource(laptop, container, container.ipv4, LAPTOP);
+    await h1.weaveOk('detach', container.netns);
+    assert.doesNotMatch((await lab.exec(container.netns, ['ip', 'rule'])).stdout, /22352/);
   },
 
   'the option survives a restart that loses the firewall rules': async (

@@ -1,8 +1,10 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
+import { EXIT_ROUTE } from '../../../api/rules.js';
 import { createCniApiRoutes } from '../../../cni/routes.js';
 import type { Route } from '../../../core/io/route-helpers.js';
 import { createDashboardRoutes, type DashboardHistorySource } from '../../../dashboard/routes.js';
 import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
+import { parseRoutedNetwork } from '../../../host/lan-gateway/parse-network.js';
 import { createLanGatewayApiRoutes } from '../../../host/lan-gateway/routes.js';
 import { createAllowRuleRoutes } from '../../../policy/allow/routes.js';
 import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
@@ -64,7 +66,11 @@ export class FakeRouter {
         probeFirewall: async (packets) => packets.map(() => ({ refusal: null, source: null })),
       }),
       ...createLanGatewayApiRoutes({
-        change: async () => ({ isSigned: false }),
+        change: async ({ action, network }) => {
+          if (network !== EXIT_ROUTE && ['add', 'remove', 'accept', 'decline'].includes(action))
+            parseRoutedNetwork(network);
+          return { isSigned: false };
+        },
         list: () => [],
         diagnose: async () => [],
       }),

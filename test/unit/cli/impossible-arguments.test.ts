@@ -95,7 +95,10 @@ const IMPOSSIBLE: Readonly<
   'allow PORT': ['web ?', ['db:0', 'db:70000', 'db:80/icmp']],
   'allow --remove': ['--remove ? db', INVALID_NAMES],
   'allow --file': ['--file ?', ['no-such-file']],
-  'route NETWORK': null,
+  'route NETWORK': [
+    'add ? --no-masquerade',
+    ['10.0.0.300/24', '0.0.0.0/0', '224.0.0.0/8', '169.254.0.0/16', 'fd00::/64'],
+  ],
   'route --site': null,
   'route HOST': null,
   'npc FROM': ['explain ? 10.32.0.1', UNKNOWN_NAMES],
