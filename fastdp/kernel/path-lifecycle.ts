@@ -267,6 +267,11 @@ export class VxlanTunnelStateMachine {
     if (subTag === FastPathControlMessageType.alive && !this.#isReceivingHeartbeats) {
       this.#leaveAtMs = nowMs + ALIVE_GRACE_MS;
     }
+    // The peer has just discarded the heartbeats that it had received. If TCP delayed the exchange,
+    // this host may already be using the path again, and would send no heartbeat while it is idle.
+    if (subTag === FastPathControlMessageType.alive && this.#isReceivingHeartbeats) {
+      this.#heartbeatAtMs ??= nowMs;
+    }
     if (subTag === FastPathControlMessageType.echo)
       this.#sendControl(FastPathControlMessageType.echoed);
     if (subTag === FastPathControlMessageType.echoed) {
