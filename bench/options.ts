@@ -27,6 +27,9 @@ export interface BenchOptions {
   /** Whether to also run the microbenchmarks. */
   readonly micro: boolean;
   readonly microOnly: boolean;
+  /** Whether to also measure links with packet loss, delay and reordering. */
+  readonly impaired: boolean;
+  readonly impairedOnly: boolean;
   readonly outputDirectory: string | null;
   /** Whether to exit with status 1 if a performance target is missed. */
   readonly check: boolean;
@@ -67,13 +70,15 @@ const QUICK: TestDurations = {
 export const WORKLOAD_MTU = 1376;
 export const JUMBO_WORKLOAD_MTU = 8900;
 
-export const USAGE = `usage: npm run bench -- [options]
+export const USAGE = `usage: npm run bench -- [impaired] [options]
+  impaired          measure only links with loss, delay and reordering, and print the results
   --quick           run one round with shorter measurements
   --rounds N        maximum number of rounds (3)
-  --minutes N       time budget in minutes; skip rounds that would exceed it (12)
+  --minutes N       time budget in minutes; skip rounds that would exceed it (14)
   --only LIST       comma-separated ids or groups: baseline, field, ours, tinc, ours-aes, ...
   --engines         also measure the non-default variants of the Weave Net data path
   --jumbo           workload MTU 8900 over an underlay MTU of 9000 (default: 1376 over 1500)
+  --no-impaired     skip the impaired links
   --no-micro        skip the microbenchmarks
   --micro           run only the microbenchmarks
   --out DIRECTORY   output directory for latest.json and latest.svg (bench/results)
@@ -95,9 +100,10 @@ export function selectTestDurations(options: BenchOptions): TestDurations {
  * kind `usage` that contains the error message.
  */
 export function parseBenchOptions(argv: readonly string[]): ParsedBenchCommand {
+  const impairedOnly = argv[0] === 'impaired';
   let values: ReturnType<typeof parse>;
   try {
-    values = parse(argv);
+    values = parse(argv.slice(impairedOnly ? 1 : 0));
   } catch (error) {
     return { kind: 'usage', error: error instanceof Error ? error.message : String(error) };
   }
@@ -121,6 +127,8 @@ export function parseBenchOptions(argv: readonly string[]): ParsedBenchCommand {
     engines: values.engines,
     micro: values.micro || !(values['no-micro'] || values.quick),
     microOnly: values.micro,
+    impaired: impairedOnly || !(values['no-impaired'] || values.quick),
+    impairedOnly,
     outputDirectory: values.out ?? null,
     check: values.check,
   };
@@ -133,7 +141,7 @@ function parse(argv: readonly string[]) {
     args: [...argv],
     options: {
       rounds: { type: 'string' },
-      minutes: { type: 'string', default: '12' },
+      minutes: { type: 'string', default: '14' },
       only: { type: 'string' },
       out: { type: 'string' },
       jumbo: off,
@@ -143,6 +151,7 @@ function parse(argv: readonly string[]) {
       list: off,
       help: off,
       micro: off,
+      'no-impaired': off,
       'no-micro': off,
     },
   }).values;

@@ -9,6 +9,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
+import { benchmarkImpairedLinks, formatImpairedResults, type ImpairedSample } from './impaired.js';
 import { describeMachine, formatMachineSummary } from './machine.js';
 import { IDLE_CPU_UTILISATION_THRESHOLD } from './measure/quiet.js';
 import { benchmarkOverlay } from './measure.js';
@@ -31,13 +32,23 @@ import {
   type SkippedSystem,
 } from './sample.js';
 import type { SystemUnderTest } from './system.js';
-import { describeMissingPrograms, SYSTEMS_UNDER_TEST, selectSystemsUnderTest } from './systems.js';
+import {
+  describeMissingPrograms,
+  IMPAIRED_SYSTEM_IDS,
+  SYSTEMS_UNDER_TEST,
+  selectSystemsUnderTest,
+} from './systems.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /** The load average above which the benchmark warns that its results are unreliable. */
 const BUSY_LOAD = 0.5;
 /** The time reserved for the microbenchmarks at the end of a run. */
 const MICRO_MS = 45_000;
+/** The time reserved for one round on impaired links. */
+const IMPAIRED_MS = 120_000;
+
+const keepFolder = mkdtempSync(join(tmpdir(), 'weave-bench-'));
+process.on('exit', () => rmSync(keepFolder, { recursive: true, force: true }));
 
 const startedMs = performance.now();
 const elapsed = (): string => {
@@ -76,12 +87,15 @@ async function selectRunnableSystems(
   return result;
 }
 
-function summary({ values, notes, otherShare }: BenchSample): string {
+function formatLoadWarning(otherShare: number): string {
   const other = Math.round(otherShare * 100);
-  const disturbed =
-    otherShare > IDLE_CPU_UTILISATION_THRESHOLD
-      ? ` (UNRELIABLE: background load used ${other}% of the CPU)`
-      : '';
+  return otherShare > IDLE_CPU_UTILISATION_THRESHOLD
+    ? ` (UNRELIABLE: background load used ${other}% of the CPU)`
+    : '';
+}
+
+function summary({ values, notes, otherShare }: BenchSample): string {
+  const disturbed = formatLoadWarning(otherShare);
   const failed = notes.filter((note) => note.includes(' failed: '));
   return (
     `${formatValue(values.tcp1Mbps, 0)} / ${formatValue(values.tcp4Mbps, 0)} Mbit/s, ` +
@@ -96,9 +110,10 @@ async function runRounds(
   skipped: SkippedSystem[],
 ): Promise<BenchSample[]> {
   const samples: BenchSample[] = [];
-  const keepFolder = mkdtempSync(join(tmpdir(), 'weave-bench-'));
-  process.on('exit', () => rmSync(keepFolder, { recursive: true, force: true }));
-  const budgetMs = options.maxMinutes * 60_000 - (options.micro ? MICRO_MS : 0);
+  const budgetMs =
+    options.maxMinutes * 60_000 -
+    (options.micro ? MICRO_MS : 0) -
+    (options.impaired ? IMPAIRED_MS : 0);
   let longestRoundMs = 0;
   for (let round = 1; round <= options.rounds; round++) {
     const beganMs = performance.now();
@@ -127,6 +142,31 @@ async function runRounds(
   return samples;
 }
 
+/** Measures the systems on impaired links. A complete benchmark run has time for only one round. */
+async function runImpairedRounds(
+  systems: readonly SystemUnderTest[],
+  options: BenchOptions,
+): Promise<ImpairedSample[]> {
+  const samples: ImpairedSample[] = [];
+  const rounds = options.impairedOnly ? options.rounds : 1;
+  for (let round = 1; round <= rounds; round++) {
+    const beganMs = performance.now();
+    for (const system of systems) {
+      const where = `impaired links, round ${round}/${rounds}, ${system.id}`;
+      const sample = await benchmarkImpairedLinks(system, round, options, {
+        keepDirectory: keepFolder,
+        progress: (step) => showStep(`${where}: ${step} …`),
+      });
+      samples.push(sample);
+      const speeds = Object.values(sample.megabits).map(Math.round).join(' / ');
+      logProgress(`${where}: ${speeds} Mbit/s${formatLoadWarning(sample.otherShare)}`);
+    }
+    const roundMs = performance.now() - beganMs;
+    if (performance.now() - startedMs + roundMs > options.maxMinutes * 60_000) break;
+  }
+  return samples;
+}
+
 interface Outcome {
   readonly date: string;
   readonly samples: readonly BenchSample[];
@@ -135,6 +175,7 @@ interface Outcome {
   readonly releases: Readonly<Record<string, CompetitorRelease>>;
   readonly skipped: readonly SkippedSystem[];
   readonly targets: readonly PerformanceTarget[];
+  readonly impaired: readonly ImpairedSample[];
   readonly micro: MicrobenchmarkReport | null;
   /** The formatted result tables. */
   readonly text: string;
@@ -144,9 +185,20 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
   const directory = options.outputDirectory ?? join(projectRoot, 'bench/results');
   const name = options.jumbo ? 'latest-jumbo' : 'latest';
   mkdirSync(directory, { recursive: true });
-  const { date, samples, systems, releases, skipped, targets, micro } = all;
+  const { date, samples, systems, releases, skipped, targets, micro, impaired } = all;
   const medians = Object.fromEntries(systems.map(({ id }) => [id, computeMedians(samples, id)]));
-  const content = { date, machine, options, releases, targets, medians, skipped, micro, samples };
+  const content = {
+    date,
+    machine,
+    options,
+    releases,
+    targets,
+    medians,
+    skipped,
+    micro,
+    impaired,
+    samples,
+  };
   writeFileSync(join(directory, `${name}.json`), `${JSON.stringify(content, null, 1)}\n`);
   const stages = micro === null ? '' : `\nmicrobenchmarks\n${micro.text}\n`;
   const busy = samples.filter(
@@ -194,7 +246,15 @@ async function main(options: BenchOptions): Promise<void> {
       return { ...system, label: appendVersionToLabel(system.label, release) };
     },
   );
+  if (options.impairedOnly) {
+    const impaired = await runImpairedRounds(systems, options);
+    console.log(`\n${formatImpairedResults(impaired)}`);
+    process.exitCode = impaired.some(({ failures }) => failures.length > 0) ? 1 : 0;
+    return;
+  }
   const samples = await runRounds(systems, options, skipped);
+  const impairedSystems = systems.filter(({ id }) => IMPAIRED_SYSTEM_IDS.includes(id));
+  const impaired = options.impaired ? await runImpairedRounds(impairedSystems, options) : [];
   const micro = options.micro ? await runMicrobenchmarks(showStep) : null;
   const disturbed = samples.filter(
     ({ otherShare }) => otherShare > IDLE_CPU_UTILISATION_THRESHOLD,
@@ -208,11 +268,22 @@ async function main(options: BenchOptions): Promise<void> {
   });
   if (micro !== null) logProgress(`microbenchmarks\n${micro.text}`);
   const lines = [formatBenchmarkResults(samples, systems, targets), ''];
+  if (impaired.length > 0) lines.push(formatImpairedResults(impaired), '');
   lines.push(...formatCompetitorReleases(releases, samples));
   for (const { system, reason } of skipped) lines.push(`skipped ${system}: ${reason}`);
   const text = `${lines.join('\n')}\n`;
   console.log(`\n${text}`);
-  const all: Outcome = { date, samples, systems, releases, skipped, targets, micro, text };
+  const all: Outcome = {
+    date,
+    samples,
+    systems,
+    releases,
+    skipped,
+    targets,
+    micro,
+    impaired,
+    text,
+  };
   writeResults(options, machine, formatMachineSummary(machine, date), all);
   const missed = targets.filter(({ reached }) => reached === false);
   process.exitCode = options.check && missed.length > 0 ? 1 : 0;

@@ -10,6 +10,7 @@
  */
 import { readFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
+import { addImpairedLink, type ImpairedLink } from '../test/support/lab/impaired-link.js';
 import { type BackgroundProcess, Lab } from '../test/support/lab/lab.js';
 import { addAddresses, underlayAddresses } from '../test/support/lab/underlay.js';
 import { runSync } from '../test/support/shell.js';
@@ -57,6 +58,24 @@ export class BenchNetwork {
       return { index, netns, address, ipv6 };
     };
     this.hosts = [createHost(1, left), createHost(2, right)];
+  }
+
+  /** Replaces the veth pair between the hosts with an emulated link. */
+  async useImpairedLink(seed: number): Promise<ImpairedLink> {
+    const [left, right] = this.hosts;
+    this.lab.ip(left.netns, ['link del eth0']);
+    const link = await addImpairedLink(this.lab, [left.netns, right.netns], {
+      device: 'eth0',
+      seed,
+      hasOffloads: true,
+    });
+    for (const { netns, address, ipv6 } of this.hosts) {
+      this.lab.ip(netns, [
+        `link set eth0 mtu ${this.underlayMtu}`,
+        ...addAddresses([address, ipv6], 'eth0'),
+      ]);
+    }
+    return link;
   }
 
   /**

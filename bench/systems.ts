@@ -18,12 +18,16 @@ export const SYSTEMS_UNDER_TEST: readonly SystemUnderTest[] = [
   ...weaveBenchmarkVariants,
 ];
 
+/** The systems that are measured on impaired links, unless `impaired --only` selects others. */
+export const IMPAIRED_SYSTEM_IDS: readonly string[] = [bareVeth.id, wireguardGo.id, 'ours-aes'];
+
 /**
  * Returns the systems that the options select. The list is empty for `--micro` or if `--only`
  * matches nothing.
  */
 export function selectSystemsUnderTest(options: BenchOptions): SystemUnderTest[] {
-  const { only, engines, microOnly } = options;
+  const { engines, microOnly, impairedOnly } = options;
+  const only = impairedOnly && options.only.length === 0 ? IMPAIRED_SYSTEM_IDS : options.only;
   if (microOnly) return [];
   return SYSTEMS_UNDER_TEST.filter((system) => {
     if (only.includes(system.id)) return true;

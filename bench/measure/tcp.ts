@@ -29,7 +29,7 @@ export interface TcpThroughputResult {
   readonly overlaySecondsPerGb: number | null;
 }
 
-/** Starts the iperf3 server. All TCP tests of one overlay use the same server. */
+/** Starts the iperf3 server, which runs until it is killed or the lab closes. */
 export async function startTcpServer(
   lab: Lab,
   system: RunningSystemUnderTest,
@@ -46,6 +46,7 @@ export async function startTcpServer(
 /**
  * Runs an iperf3 TCP test that lasts `seconds` in total. The first second is a warm-up and does not
  * count towards the throughput.
+ * @param congestionControl An algorithm such as `cubic`. Defaults to the system's setting.
  * @throws {Error} If iperf3 fails.
  */
 export async function measureTcp(
@@ -53,10 +54,12 @@ export async function measureTcp(
   system: RunningSystemUnderTest,
   streams: number,
   seconds: number,
+  congestionControl?: string,
 ): Promise<TcpThroughputResult> {
   const { from, to, pids } = system;
   const argv = ['iperf3', '-J', '-c', to.address, '-P', `${streams}`, '-O', `${OMIT_SECONDS}`];
   argv.push('-t', `${seconds - OMIT_SECONDS}`, '--connect-timeout', '3000');
+  if (congestionControl !== undefined) argv.push('-C', congestionControl);
   const before = readCpuTime(pids);
   const result = await lab.exec(from.netns, argv, { timeoutMs: seconds * 1000 + GRACE_MS });
   const after = readCpuTime(pids);

@@ -9,8 +9,9 @@
 import assert from 'node:assert/strict';
 import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
+import { addImpairedLink } from '../../support/lab/impaired-link.js';
 import type { Lab } from '../../support/lab/lab.js';
-import { LOSSY_LINK_SCRIPT, routedHosts, switchedHosts } from '../../support/lab/topologies.js';
+import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
 import { agentIn, type Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -162,11 +163,7 @@ e2eOnBothPaths(
 async function attachVm(host: Host, name: string, cidr: string): Promise<string> {
   const { lab } = host;
   const netns = lab.addNetns(name);
-  const argv = [process.execPath, LOSSY_LINK_SCRIPT, host.netns, netns, name, '1', '0', '0', '0'];
-  lab.start(host.netns, argv, { label: name });
-  await waitFor('its card', 10_000, async () => {
-    return (await lab.exec(netns, ['ip', 'link', 'show', name])).code === 0;
-  });
+  await addImpairedLink(lab, [host.netns, netns], { device: name, seed: 1 });
   lab.ip(host.netns, [`link set ${name} mtu 1376 master weave up`]);
   lab.ip(netns, [`link set ${name} mtu 1500 up`, `addr add ${cidr} dev ${name}`]);
   await waitFor('the router to see its port', 15_000, async () => {

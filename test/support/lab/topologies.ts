@@ -4,10 +4,8 @@
  * 2001:db8:2::n.
  */
 
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
-import { waitFor } from '../wait.js';
 import { Host, ownRouter, type RouterKind } from './host.js';
+import { addImpairedLink } from './impaired-link.js';
 import type { Lab } from './lab.js';
 import {
   addAddresses,
@@ -18,8 +16,6 @@ import {
   type UnderlayNetwork,
   underlayAddresses,
 } from './underlay.js';
-
-export const LOSSY_LINK_SCRIPT = join(dirname(fileURLToPath(import.meta.url)), 'bad-cable.js');
 
 /**
  * Creates hosts 1 to n on a single Ethernet switch.
@@ -114,23 +110,17 @@ export function routedHosts(
 /**
  * Creates two hosts connected by a link that drops, reorders and delays frames in both directions.
  *
- *   h1 198.51.100.1 ══ bad-cable.ts ══ 198.51.100.2 h2
+ *   h1 198.51.100.1 ══ link-emulator.ts ══ 198.51.100.2 h2
  */
 export async function hostsOnLossyLink(
   lab: Lab,
   faults: { seed: number; lossPercent: number; reorderPercent: number; delayMs?: number },
 ): Promise<[Host, Host]> {
   const [left, right] = [lab.addNetns('h1'), lab.addNetns('h2')] as const;
-  const { seed, lossPercent, reorderPercent, delayMs = 0 } = faults;
-  const faultArgs = [seed, lossPercent, reorderPercent, delayMs];
-  const argv = [left, right, 'eth0', ...faultArgs].map(String);
-  const cable = lab.start(left, [process.execPath, LOSSY_LINK_SCRIPT, ...argv], { label: 'cable' });
+  const link = await addImpairedLink(lab, [left, right], { device: 'eth0', seed: faults.seed });
+  await link.impair(faults);
   for (const [index, netns] of [left, right].entries()) {
-    await waitFor('cable', 10_000, async () => {
-      if (!cable.running()) throw new Error('the cable broke');
-      return (await lab.exec(netns, ['ip', 'link', 'show', 'eth0'])).code === 0;
-    });
-    lab.ip(netns, ['link set eth0 up', ...addAddresses(underlayAddresses(index + 1), 'eth0')]);
+    lab.ip(netns, addAddresses(underlayAddresses(index + 1), 'eth0'));
   }
   return [
     new Host(lab, 1, left, underlayAddresses(1)),

@@ -1,0 +1,123 @@
+/**
+ * Measures TCP throughput over an emulated link with packet loss, delay and reordering. The link is
+ * also measured without an overlay, which shows the limits of the emulator and of TCP itself.
+ */
+import { errorText } from '../core/errors.js';
+import type { Impairments } from '../test/support/lab/impairments.js';
+import { waitReachable } from './measure/latency.js';
+import { trackStealTime, waitForIdleCpu } from './measure/quiet.js';
+import { measureTcp, startTcpServer } from './measure/tcp.js';
+import type { BenchmarkOverlayDeps } from './measure.js';
+import type { BenchOptions } from './options.js';
+import { finiteValues, median } from './report/statistics.js';
+import { alignColumns, formatValue } from './report/table.js';
+import { BenchNetwork } from './setting.js';
+import type { SystemUnderTest } from './system.js';
+
+const LOSS = { lossPercent: 1 };
+const DELAY = { delayMs: 25 };
+const REORDERING = { reorderPercent: 1 };
+const BOTH = ['cubic', 'bbr'];
+
+/** Each link's name, its impairments, and the congestion control algorithms to measure on it. */
+const LINKS: readonly (readonly [string, Impairments, readonly string[]])[] = [
+  ['no impairment', {}, BOTH],
+  ['1% loss', LOSS, BOTH],
+  ['1% reordering', REORDERING, BOTH],
+  ['50 ms RTT', DELAY, BOTH],
+  // Loss and delay together limit CUBIC to a few Mbit/s, even without an overlay (RFC 9438, 5.1).
+  ['all three', { ...LOSS, ...DELAY, ...REORDERING }, ['bbr']],
+];
+const TESTS = LINKS.flatMap(([link, impairments, algorithms]) =>
+  algorithms.map((algorithm) => ({
+    name: `${link}, ${algorithm.toUpperCase()}`,
+    impairments,
+    algorithm,
+    seconds: impairments.delayMs === undefined ? 3 : 4,
+  })),
+);
+const WARM_UP_SECONDS = 2;
+const QUIET_LIMIT_MS = 2_000;
+/** The default send buffer of 4 MiB would limit every system to about 500 Mbit/s at 50 ms RTT. */
+const TCP_BUFFER_LIMITS = `4096 131072 ${32 << 20}`;
+
+export interface ImpairedSample {
+  readonly system: string;
+  readonly round: number;
+  /** The throughput in Mbit/s, by test name. Failed tests are omitted. */
+  readonly megabits: Readonly<Record<string, number>>;
+  readonly failures: readonly string[];
+  /** The fraction of CPU capacity (0 to 1) that background load used. */
+  readonly otherShare: number;
+}
+
+/** Starts a system on two new hosts and runs every test. Errors are recorded in `failures`. */
+export async function benchmarkImpairedLinks(
+  system: SystemUnderTest,
+  round: number,
+  options: BenchOptions,
+  { keepDirectory, progress }: BenchmarkOverlayDeps,
+): Promise<ImpairedSample> {
+  const busyBefore = await waitForIdleCpu(QUIET_LIMIT_MS);
+  const stolenShare = trackStealTime();
+  const megabits: Record<string, number> = {};
+  const failures: string[] = [];
+  const network = new BenchNetwork(options, keepDirectory);
+  const { lab } = network;
+  try {
+    progress('start');
+    const link = await network.useImpairedLink(round);
+    const running = await system.start(network);
+    await waitReachable(lab, running);
+    lab.sysctl(running.from.netns, 'net/ipv4/tcp_wmem', TCP_BUFFER_LIMITS);
+    lab.sysctl(running.to.netns, 'net/ipv4/tcp_rmem', TCP_BUFFER_LIMITS);
+    // Keep each connection from inheriting the RTT and reordering estimates of the previous test.
+    lab.sysctl(running.from.netns, 'net/ipv4/tcp_no_metrics_save', '1');
+    const measure = async (seconds: number, algorithm: string): Promise<number> => {
+      // Use a new server each time. If the end of a test is delayed, the old server is still busy.
+      const server = await startTcpServer(lab, running);
+      try {
+        return (await measureTcp(lab, running, 1, seconds, algorithm)).megabits;
+      } finally {
+        server.kill('SIGKILL');
+        await server.ended;
+      }
+    };
+    await measure(WARM_UP_SECONDS, 'cubic');
+    for (const { name, impairments, algorithm, seconds } of TESTS) {
+      progress(name);
+      await link.impair(impairments);
+      try {
+        megabits[name] = await measure(seconds, algorithm);
+      } catch (error) {
+        failures.push(`${name}: ${errorText(error)}`);
+      }
+    }
+  } catch (error) {
+    failures.push(`${errorText(error)} — ${network.logTails()}`);
+  } finally {
+    network.close();
+  }
+  const otherShare = Math.max(busyBefore, stolenShare());
+  return { system: system.id, round, megabits, failures, otherShare };
+}
+
+/** Formats the median of all rounds as a table with one column per system, and lists failures. */
+export function formatImpairedResults(samples: readonly ImpairedSample[]): string {
+  const ids = [...new Set(samples.map(({ system }) => system))];
+  const formatCell = (id: string, name: string): string => {
+    const rounds = samples.filter(({ system }) => system === id);
+    return formatValue(median(finiteValues(rounds.map((s) => s.megabits[name] ?? null))), 0);
+  };
+  const table = alignColumns([
+    [
+      'impaired links, one TCP stream, Mbit/s',
+      ...ids.map((id) => (id === 'veth' ? 'no overlay' : id)),
+    ],
+    ...TESTS.map(({ name }) => [name, ...ids.map((id) => formatCell(id, name))]),
+  ]);
+  const failed = samples.flatMap(({ system, round, failures }) =>
+    failures.map((failure) => `FAILED ${system}, round ${round}: ${failure}`),
+  );
+  return [table, ...failed].join('\n');
+}

@@ -1,0 +1,61 @@
+/**
+ * Emulates a link with packet loss, reordering and delay, without needing netem. The process
+ * forwards frames between TAP devices in two namespaces until it is killed. To change
+ * the impairments, write them to SETTINGS_FILE as JSON. The process deletes the file once it has
+ * applied them.
+ *
+ *   node link-emulator.js NETNS_A NETNS_B DEVICE SEED SETTINGS_FILE
+ */
+import { existsSync, readFileSync, rmSync } from 'node:fs';
+import { Tap } from '../../../sys/ethernet/tap.js';
+import { getNativeAddress } from '../../../sys/memory.js';
+import { withNetns } from '../../../sys/netns.js';
+import { PollSet } from '../../../sys/poll.js';
+import { requestShortTimeSlice, setThreadNice } from '../../../sys/scheduling.js';
+import { ImpairedDirection, type Impairments } from './impairments.js';
+
+/** Maximum number of frames that are read in one direction before the other direction is served. */
+const BURST = 16;
+const SETTINGS_INTERVAL_MS = 50;
+
+const [netnsA, netnsB, name = '', seed, settingsPath = ''] = process.argv.slice(2);
+const [tapA, tapB] = [netnsA, netnsB].map((netns) =>
+  withNetns(`/run/netns/${netns}`, () => Tap.open({ name, offloads: true })),
+) as [Tap, Tap];
+const directions = [
+  { from: tapA, to: tapB, link: new ImpairedDirection(2 * Number(seed)) },
+  { from: tapB, to: tapA, link: new ImpairedDirection(2 * Number(seed) + 1) },
+];
+const buffer = Buffer.alloc(1 << 17);
+const bufferAddress = getNativeAddress(buffer);
+const poll = new PollSet([tapA.fd, tapB.fd]);
+let impairments: Impairments = {};
+let settingsDueMs = 0;
+
+function pollSettings(): void {
+  settingsDueMs = performance.now() + SETTINGS_INTERVAL_MS;
+  if (!existsSync(settingsPath)) return;
+  impairments = JSON.parse(readFileSync(settingsPath, 'utf8'));
+  rmSync(settingsPath);
+}
+
+// A real link never waits for a CPU. Routers raise their own priority, so they would otherwise
+// delay the emulator more than other overlays do.
+setThreadNice(-20);
+requestShortTimeSlice(100_000);
+for (;;) {
+  if (performance.now() >= settingsDueMs) pollSettings();
+  const dueMs = Math.min(settingsDueMs, ...directions.map(({ link }) => link.nextDueMs));
+  poll.wait(Math.max(0, Math.ceil(dueMs - performance.now())));
+  for (const [slot, { from, to, link }] of directions.entries()) {
+    const nowMs = performance.now();
+    for (let count = 0; count < BURST && poll.ready(slot) !== 0; count++) {
+      const bytes = from.read(bufferAddress, buffer.length);
+      if (bytes <= 0) break;
+      link.send(buffer.subarray(0, bytes), impairments, nowMs);
+    }
+    for (let frame = link.receive(nowMs); frame !== null; frame = link.receive(nowMs)) {
+      to.write(getNativeAddress(frame), frame.length);
+    }
+  }
+}
