@@ -19,7 +19,7 @@ export const HOST_STATES = [
   'connected',
   /** Connected without encryption. */
   'unencrypted',
-  /** Not directly connected. Other hosts relay the traffic. */
+  /** The direct link is missing or avoided. Other hosts relay the traffic. */
   'relayed',
   /** Connected, with high latency. */
   'slow',
@@ -93,11 +93,19 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   // their nicknames from the saved members.
   const known = new Map(weaveNet?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
+  const avoided = new Map(weaveNet?.AvoidedLinks?.map(({ Peer, Reason }) => [Peer, Reason]));
   const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
     const connection = connections.to(name);
     const address = () => (connection === null ? '' : connections.addressOf(connection));
     const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
     if (name === router.Name) return { ...host, ...ok('self') };
+    // A connection over TCP has its own diagnosis, which names the port to open.
+    const isOverTcp = connection !== null && isConnectionOverTcp(weaveNet?.Connections[connection]);
+    if (avoided.has(name) && !isOverTcp) {
+      const problem = `the direct link is avoided because of ${avoided.get(name)}`;
+      const fix = describeFault('lossy').fix(address() || name, 0, 'connected');
+      return { ...host, state: 'relayed', level: 'warning', problem, fix };
+    }
     const direct = connection === null ? null : connections.assess(connection);
     if (direct !== null && connections.isEstablished(connection)) return { ...host, ...direct };
     // The route to this peer is direct although there is no TCP connection. This means that the

@@ -420,6 +420,11 @@ export interface ExtendedStatusReport {
   }[];
   /** Peers that are reached through a relay because no direct link could be established. */
   readonly RelayedPeers?: readonly { readonly Peer: string; readonly Reason: string }[];
+  /**
+   * Peers whose direct link works, but is avoided because a relayed path is much better. `Reason`
+   * is a phrase such as `30% packet loss`.
+   */
+  readonly AvoidedLinks?: readonly { readonly Peer: string; readonly Reason: string }[];
   /** The network's members, or null if the network has no password. */
   readonly Members?: MembershipReport | null;
   /** The software version and uptime of each router. Weave Net 2 peers are not listed. */

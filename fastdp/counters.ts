@@ -3,6 +3,7 @@
  * numbers, so they do not wrap around.
  */
 import type { PeerName } from '../core/peer-name.js';
+import type { LinkTraffic } from '../mesh/overlay.js';
 import { DROP_REASON_NAMES, type DropReason } from './drop-reason.js';
 import type { PeerTraffic } from './status.js';
 
@@ -14,6 +15,19 @@ export class PeerTrafficCounters {
   bytesReceived = 0;
   datagramsSent = 0;
   datagramsReceived = 0;
+}
+
+type WorkloadCounters = Omit<PeerTrafficCounters, 'datagramsSent' | 'datagramsReceived'>;
+
+/** Returns the traffic between two readings of the counters, or null if there was none. */
+export function subtractTraffic(
+  now: WorkloadCounters,
+  before: WorkloadCounters,
+): LinkTraffic | null {
+  const framesSent = now.framesSent - before.framesSent;
+  const framesReceived = now.framesReceived - before.framesReceived;
+  const bytes = now.bytesSent + now.bytesReceived - before.bytesSent - before.bytesReceived;
+  return bytes > 0 ? { framesSent, framesReceived, bytes } : null;
 }
 
 export class DataPlaneCounters {

@@ -23,6 +23,7 @@ import { SocketAddress } from '../core/socket-address.js';
 import type {
   EndToEndKey,
   ForwardingTables,
+  LinkTraffic,
   OverlayConnectionParams,
   OverlayEvent,
 } from '../mesh/overlay.js';
@@ -43,6 +44,7 @@ import {
 } from './link/contact-interface.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';
+import { LinkQualityMonitor } from './link/quality-monitor.js';
 import {
   IDLE_PROBE_INTERVAL_MS,
   MAX_PROBE_INTERVAL_MS,
@@ -143,6 +145,7 @@ export class DataPlane {
   readonly #routes: ForwardingTable;
   readonly #active = new ActivePeerTracker((peer) => this.#events.push({ type: 'active', peer }));
   readonly #macs: MacTable;
+  readonly #quality: LinkQualityMonitor;
   readonly #pairs: RelayedPeerKeyStore;
   readonly #tooBigReports = new TokenBucket(TOO_BIG_REPORTS, 0);
   readonly #sealer: OutboundDatagramBuilder;
@@ -207,6 +210,13 @@ export class DataPlane {
     this.#ciphers = { aead: deps.aead, aegis: deps.aegis ?? null };
     this.#log = deps.log ?? silentLogger;
     this.#preciseMs = deps.preciseMs ?? (() => this.#nowMs);
+    this.#quality = new LinkQualityMonitor(lane > 0, {
+      onEvent: (event) => this.#events.push(event),
+      ping: (link, token, frameBytes) => {
+        link.meter.ping(token, frameBytes, this.#preciseMs());
+        this.#dirty.add(link);
+      },
+    });
     const routes = new ForwardingTable(localPeer);
     this.#routes = routes;
     this.#macs = new MacTable(options);
@@ -358,6 +368,12 @@ export class DataPlane {
     this.flush(nowMs);
   }
 
+  /** Records traffic that the kernel or a lane has exchanged with the neighbour. */
+  noteTraffic(connId: number, traffic: LinkTraffic, nowMs: number): void {
+    const link = this.#links.get(connId);
+    if (link !== undefined) this.#quality.noteTraffic(link, traffic, nowMs);
+  }
+
   /** Removes a connection's link and wipes its keys. Unknown connection IDs are ignored. */
   stop(connId: number): void {
     const link = this.#links.get(connId);
@@ -365,6 +381,7 @@ export class DataPlane {
     this.#links.delete(connId);
     this.#dirty.delete(link);
     this.#gsoLossLinks.delete(link);
+    this.#quality.handleClosed(link);
     this.#datagrams.setGsoDisabled?.(connId, false);
     this.#detach(link);
     link.close();
@@ -383,6 +400,7 @@ export class DataPlane {
     this.#pairs.forget(peer);
     for (const link of this.#links.values()) if (link.remotePeer === peer) return;
     this.#counters.forgetPeer(peer);
+    this.#quality.forgetPeer(peer);
   }
 
   /**
@@ -526,6 +544,7 @@ export class DataPlane {
     this.#floodUnansweredArp(nowMs);
     if (this.#silenceCheckTimer !== null && nowMs >= this.#silenceCheckTimer.atMs)
       this.#checkForSilentPeers(nowMs);
+    this.#quality.handleTimeout(nowMs);
     const intervalMs = this.#probeIntervalMs;
     const links = [...this.#links.values()];
     // When one link is due for an RTT probe, also probe the links that will be due soon. Sending
@@ -557,7 +576,8 @@ export class DataPlane {
     const arp =
       arpAtMs === Number.POSITIVE_INFINITY ? null : { atMs: arpAtMs, reason: 'arp-reply' };
     const tables = earliestTimeout(this.#macs.nextTimeout(), this.#pairs.nextTimeout());
-    const others = earliestTimeout(this.#silenceCheckTimer, earliestTimeout(arp, tables));
+    const checks = earliestTimeout(this.#silenceCheckTimer, this.#quality.nextTimeout());
+    const others = earliestTimeout(checks, earliestTimeout(arp, tables));
     if (this.#timeout !== undefined) return earliestTimeout(this.#timeout, others);
     let next = this.#kernelAddresses?.nextTimeout() ?? null;
     for (const link of this.#links.values()) next = earliestTimeout(next, link.nextTimeout());
@@ -699,6 +719,7 @@ export class DataPlane {
    */
   #scheduleSilenceCheck(nowMs: number): void {
     if (this.#silenceCheckTimer !== null || this.framesMoved === this.#framesAtLastCheck) return;
+    this.#quality.wake(nowMs);
     this.#silenceCheckTimer = {
       atMs: nowMs + PEER_LIVENESS_CHECK_INTERVAL_MS,
       reason: 'silence-check',
@@ -711,7 +732,10 @@ export class DataPlane {
     this.#framesAtLastCheck = this.framesMoved;
     for (const link of this.#links.values()) {
       link.path.watch(nowMs);
-      if (link.isActive) link.meter.hasten(nowMs + this.#probeIntervalMs);
+      // A slow link may be idle only because it is avoided, so keep measuring its RTT.
+      if (link.isActive || this.#quality.isCostly(link)) {
+        link.meter.hasten(nowMs + this.#probeIntervalMs);
+      }
       this.#dirty.add(link);
     }
   }
@@ -789,8 +813,10 @@ export class DataPlane {
       this.#gsoLossPeers.push(link.remotePeer);
     }
     for (let pong = meter.pollPong(); pong !== null; pong = meter.pollPong()) {
-      this.#pongs.push(pong);
+      if (!this.#quality.handlePong(link, pong, this.#nowMs)) this.#pongs.push(pong);
     }
+    const roundTripMs = meter.takeSample();
+    if (roundTripMs !== null) this.#quality.handleRoundTrip(link, roundTripMs, this.#nowMs);
   }
 
   #perform(link: Link, action: LinkAction): void {
@@ -815,12 +841,14 @@ export class DataPlane {
         return;
       case 'established':
         link.meter.start(this.#nowMs);
+        this.#quality.handleEstablished(link, this.#nowMs);
         this.#events.push({ ...action, connId });
         return;
       case 'seen':
         this.#events.push({ ...action, connId });
         return;
       case 'held':
+        this.#quality.handleDown(link, this.#nowMs);
         this.#events.push({ type: 'held', connId, reason: action.reason });
         return;
       case 'attributes':

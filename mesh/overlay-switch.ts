@@ -400,6 +400,11 @@ export class TransportSelector {
       case 'cost':
         this.#actions.push(event);
         break;
+      case 'traffic':
+        for (const { overlay: other, state } of connection.candidates) {
+          if (state !== 'failed') other.noteTraffic?.(event.connId, event.traffic);
+        }
+        break;
       case 'path-in-doubt':
         for (const { overlay: other, state } of connection.candidates) {
           if (state !== 'failed') other.testPath?.(event.connId);

@@ -141,7 +141,17 @@ export interface LinkCost {
 /** Whether a cost was measured, or is inherent in the transport. The higher cost counts. */
 export type LinkCostSource = 'probes' | 'transport';
 
+/** The workload traffic on a link since the previous report. */
+export interface LinkTraffic {
+  readonly framesSent: number;
+  readonly framesReceived: number;
+  /** The size of the frames in both directions. */
+  readonly bytes: number;
+}
+
 export type OverlayEvent =
+  /** A partial transport has carried traffic. The event repeats several times per second. */
+  | { readonly type: 'traffic'; readonly connId: number; readonly traffic: LinkTraffic }
   /** The cost of the link has changed. It is null if the link is good again. */
   | {
       readonly type: 'cost';
@@ -271,6 +281,8 @@ export interface OverlayTransport {
   stop(connId: number): void;
   /** Immediately probes whether large packets still reach the neighbour. */
   testPath?(connId: number): void;
+  /** Passes on another transport's traffic to the transport that measures the link's quality. */
+  noteTraffic?(connId: number, traffic: LinkTraffic): void;
   /** Passes on the path MTU that another overlay transport has discovered for this neighbour. */
   setPathMtu?(connId: number, pathMtu: number): void;
   setForwarding(tables: ForwardingTables): void;

@@ -386,6 +386,9 @@ export class DataPlaneLoop {
       case 'use-new-key':
         dataPlane.useNewKey(command.connId);
         return;
+      case 'traffic':
+        dataPlane.noteTraffic(command.connId, command.traffic, this.#nowMs);
+        return;
       case 'test-path':
         dataPlane.testPath(command.connId, this.#nowMs);
         return;

@@ -15,6 +15,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import type {
   EndToEndKey,
   ForwardingTables,
+  LinkTraffic,
   OverlayConnectionParams,
   OverlayEvent,
 } from '../../mesh/overlay.js';
@@ -77,6 +78,7 @@ export type DataPlaneCommand =
   /** Delivers a datagram that arrived over the connection's TCP session. */
   | { readonly type: 'datagram'; readonly connId: number; readonly datagram: Uint8Array }
   | { readonly type: 'use-new-key'; readonly connId: number }
+  | { readonly type: 'traffic'; readonly connId: number; readonly traffic: LinkTraffic }
   | { readonly type: 'test-path'; readonly connId: number }
   | { readonly type: 'stop'; readonly connId: number }
   | { readonly type: 'forwarding'; readonly tables: ForwardingTables }

@@ -13,6 +13,7 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type {
   EndToEndKey,
   ForwardingTables,
+  LinkTraffic,
   OverlayConnectionParams,
   OverlayEvent,
   OverlayTransport,
@@ -209,6 +210,10 @@ export class SleeveOverlay implements OverlayTransport {
 
   useNewKey(connId: number): void {
     this.#send({ type: 'use-new-key', connId });
+  }
+
+  noteTraffic(connId: number, traffic: LinkTraffic): void {
+    this.#send({ type: 'traffic', connId, traffic });
   }
 
   testPath(connId: number): void {

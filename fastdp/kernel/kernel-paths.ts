@@ -24,6 +24,7 @@ import type {
   OverlayConnectionParams,
   OverlayEvent,
 } from '../../mesh/overlay.js';
+import { subtractTraffic } from '../counters.js';
 import { parseHeartbeatFields, vxlanOverheadBytes } from './heartbeat-frame.js';
 import {
   ANY_VNI,
@@ -83,10 +84,12 @@ export interface RecordedHeartbeats {
   readonly rest: Uint8Array;
 }
 
-/** Cumulative number of frames that the kernel has exchanged with a peer. */
+/** Cumulative number of frames and bytes that the kernel has exchanged with a peer. */
 export interface FrameCounts {
   readonly framesSent: number;
   readonly framesReceived: number;
+  readonly bytesSent: number;
+  readonly bytesReceived: number;
 }
 
 /** The eBPF map operations that VxlanTunnelManager needs. See io/kernel-tables.ts. */
@@ -422,6 +425,8 @@ export class VxlanTunnelManager {
     if (before !== null && now !== null) {
       const hasSent = now.framesSent !== before.framesSent;
       path.lifecycle.handleFrames(hasSent, now.framesReceived !== before.framesReceived, nowMs);
+      const traffic = subtractTraffic(now, before);
+      if (traffic !== null) this.#events.push({ type: 'traffic', connId: path.connId, traffic });
     }
     const noted = tables.heartbeats(path.uid);
     if (noted === null || noted.count === path.heartbeats) return;

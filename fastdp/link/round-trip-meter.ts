@@ -4,7 +4,7 @@
  *
  *   offset  bytes  field
  *   0       14     all-zero Ethernet header
- *   14      4      PROBE_MARKER or REPLY_MARKER
+ *   14      4      PROBE_MARKER, REPLY_MARKER or LOADED_REPLY_MARKER
  *   18      4      probe number
  *   22      rest   zero padding
  *
@@ -30,6 +30,7 @@ import {
  */
 const PROBE_MARKER = 0x574e_5201;
 const REPLY_MARKER = 0x574e_5202;
+const LOADED_REPLY_MARKER = 0x574e_5203;
 const MARK_AT = 14;
 const NUMBER_AT = 18;
 /**
@@ -118,6 +119,10 @@ interface Pending {
 }
 
 export class RttProber {
+  /** Whether this host's links together carry enough traffic to fill a queue. Replies report it. */
+  isHostLoaded = false;
+  /** Whether the neighbour's latest reply reported such a load. */
+  isPeerLoaded = false;
   readonly #isV3Peer: boolean;
   readonly #gsoTest = new UdpGsoLossDetector();
   /**
@@ -136,6 +141,7 @@ export class RttProber {
   readonly #replyLimit = new TokenBucket({ capacity: ANSWER_BURST, refillMs: REPLY_REFILL_MS }, 0);
   #probeAtMs: number | null = null;
   #started = 0;
+  #newSampleMs: number | null = null;
   #nextNumber = 1;
   #totalProbes = 0;
   #totalLost = 0;
@@ -190,10 +196,13 @@ export class RttProber {
     if (!this.#isV3Peer || frameBytes < MIN_PROBE_BYTES) return 'other';
     const mark = readU32(buffer, offset + MARK_AT);
     const number = readU32(buffer, offset + NUMBER_AT);
-    if (mark === REPLY_MARKER) this.#handleReply(number, preciseMs);
-    else if (mark !== PROBE_MARKER) return 'other';
+    const replyMark = this.isHostLoaded ? LOADED_REPLY_MARKER : REPLY_MARKER;
+    if (mark === REPLY_MARKER || mark === LOADED_REPLY_MARKER) {
+      this.isPeerLoaded = mark === LOADED_REPLY_MARKER;
+      this.#handleReply(number, preciseMs);
+    } else if (mark !== PROBE_MARKER) return 'other';
     else if (!this.#replyLimit.tryTake(preciseMs)) return 'flood';
-    else this.#frames.push({ frameBytes, mark: REPLY_MARKER, number, count: 1 });
+    else this.#frames.push({ frameBytes, mark: replyMark, number, count: 1 });
     return 'taken';
   }
 
@@ -241,6 +250,13 @@ export class RttProber {
 
   pollFrame(): LatencyProbeFrame | null {
     return this.#frames.shift() ?? null;
+  }
+
+  /** Returns the latest RTT in milliseconds, or null if there is no new sample. */
+  takeSample(): number | null {
+    const sampleMs = this.#newSampleMs;
+    this.#newSampleMs = null;
+    return sampleMs;
   }
 
   pollPong(): Pong | null {
@@ -296,6 +312,7 @@ export class RttProber {
     if (probe === undefined) return;
     this.#pending.delete(key);
     const roundTripMs = preciseMs - probe.sentMs;
+    this.#newSampleMs = roundTripMs;
     if (probe.token !== null) {
       this.#pongs.push({ token: probe.token, roundTripMs });
       return;

@@ -302,6 +302,10 @@ function buildExtras(input: ReportInput): ExtendedStatusReport {
       Peer: formatPeerName(peer),
       Reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer)),
     })),
+    AvoidedLinks: mesh.avoidedLinks.map(({ peer, reason }) => ({
+      Peer: formatPeerName(peer),
+      Reason: reason,
+    })),
     Members: null,
     Routers: [],
     Counters: toSortedDictionary({ ...mesh.counters, ...merged(input, 'counters') }),

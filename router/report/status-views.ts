@@ -281,6 +281,9 @@ function relayedRows({ Router: router, WeaveNet: own }: RouterStatusReport): str
   const nicknames = new Map(listOf(router.Peers).map(({ Name, NickName }) => [Name, NickName]));
   const who = (name: string): string => `${name}(${nicknames.get(name) ?? ''})`;
   const reasons = new Map(own?.RelayedPeers?.map(({ Peer, Reason }) => [Peer, `: ${Reason}`]));
+  for (const { Peer, Reason } of own?.AvoidedLinks ?? []) {
+    reasons.set(Peer, `: the direct link is avoided because of ${Reason}`);
+  }
   const rows = relayed.slice(0, MAX_RELAYED_ROWS).map(({ Dest, Via }) => {
     const how =
       Dest === Via ? 'direct through NAT' : `relayed by ${who(Via)}${reasons.get(Dest) ?? ''}`;

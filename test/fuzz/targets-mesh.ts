@@ -18,6 +18,7 @@ import {
   encodePeerNameMessage,
 } from '../../mesh/peer/duplicate-peer-name.js';
 import { decodeFeatures, parseFeatures } from '../../mesh/peer/features.js';
+import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
@@ -86,6 +87,7 @@ function decodeMessage(input: Uint8Array): void {
   const payload = input.subarray(1);
   ignoreExpectedErrors(() => decodeGossip(CONTROL_TAG.gossip, payload));
   ignoreExpectedErrors(() => decodeGossip(CONTROL_TAG.gossipUnicast, payload));
+  ignoreExpectedErrors(() => decodeLinkCosts(payload));
   decodeOverlayControl(tag, payload, false);
   decodeOverlayControl(tag, payload, true);
 }

@@ -184,6 +184,11 @@ test('a direct link recovers after random NAT restarts, router restarts and conn
       outageMs <= MAX_OUTAGE_MS,
       `no answer for ${outageMs} ms: ${describe(scenario.hosts)}`,
     );
+    // A link that has failed repeatedly is open by now, but is avoided until its hold-down ends.
+    const isAvoided = (): boolean =>
+      scenario.hosts[0].node.status().avoidedLinks.some(({ peer }) => peer === NAMES[3]);
+    for (let i = 0; i < 30 && isAvoided(); i++) scenario.network.run(8 * SECOND);
+    scenario.ping(SECOND);
     assert.ok(scenario.isDirect, describe(scenario.hosts));
     assert.equal(scenario.ping(5 * SECOND), 0);
   });

@@ -128,15 +128,33 @@ export async function prepareHosts(
   const kinds = [ownRouter, ownRouter, relays, relays];
   const { hosts: all, switchNetns } = switchedHosts(lab, 4, { kinds, underlay: 'both' });
   const hosts = all as unknown as Hosts;
-  for (const [index, host] of hosts.entries()) {
-    const peers = hosts.slice(0, index).map((other) => addressOf(other, 4));
-    await host.startRouter({ password: PASSWORD, peers });
-  }
+  for (const [index, host] of hosts.entries()) await startRouter(host, hosts.slice(0, index));
   await waitConnected(hosts);
   const workloads = await attachWorkloadPerHost(hosts.slice(0, 2));
   const [w1, w2] = workloads as [Workload, Workload];
   await waitFor('answer', 10_000, () => w1.reaches(w2.address));
   return { hosts, workloads, switchNetns };
+}
+
+async function startRouter(host: Host, peers: readonly Host[]): Promise<void> {
+  await host.startRouter({ password: PASSWORD, peers: peers.map((peer) => addressOf(peer, 4)) });
+}
+
+/**
+ * Restarts h1 and h2 to clear the history of their links. Otherwise the series of faults would
+ * count as flapping, and later faults would hit a link that is already avoided.
+ */
+async function clearLinkHistory(hosts: Hosts): Promise<void> {
+  const [h1, h2, ...relays] = hosts;
+  await Promise.all([h1.stopRouter(), h2.stopRouter()]);
+  for (const relay of relays) {
+    await waitFor('the relay to forget both hosts', HEAL_MS, async () => {
+      return (await relay.report()).Router.Peers?.length === relays.length;
+    });
+  }
+  await startRouter(h1, relays);
+  await startRouter(h2, [h1, ...relays]);
+  await waitConnected(hosts);
 }
 
 async function waitConnected(hosts: Hosts): Promise<void> {
@@ -188,6 +206,7 @@ async function breakPath(
       host.router?.kill('SIGCONT');
     }
     await waitConnected(hosts);
+    await clearLinkHistory(hosts);
   }
 }
 

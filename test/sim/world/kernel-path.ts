@@ -32,7 +32,7 @@ const MARK = [0x57, 0x4e, 0x4b, 1];
 class Tables implements FastPathMapOperations {
   readonly routes = new Map<number, VxlanPeerRoute>();
   readonly noted = new Map<bigint, RecordedHeartbeats>();
-  readonly frames = { framesSent: 0, framesReceived: 0 };
+  readonly frames = { framesSent: 0, framesReceived: 0, bytesSent: 0, bytesReceived: 0 };
 
   setRoute(shortId: number, route: VxlanPeerRoute): void {
     this.routes.set(shortId, route);

@@ -67,8 +67,8 @@ class SimWorkload {
     path.onFrame = (frame) => this.#receive(frame);
   }
 
-  ping(target: number, number: number): void {
-    this.#sendTo(target, pingFrame(REQUEST, number, this.ip, target));
+  ping(target: number, number: number, bytes = 60): void {
+    this.#sendTo(target, pingFrame(REQUEST, number, this.ip, target, bytes));
   }
 
   #sendTo(target: number, frame: Uint8Array): void {
@@ -131,7 +131,7 @@ class SimWorkload {
     const [number, from, to] = [readU32(frame, 16), readU32(frame, 20), readU32(frame, 24)];
     if (to !== this.ip) return;
     if (readU16(frame, 14) === REPLY) this.answered.add(number);
-    else this.#sendTo(from, pingFrame(REPLY, number, this.ip, from));
+    else this.#sendTo(from, pingFrame(REPLY, number, this.ip, from, frame.length));
   }
 }
 
@@ -148,8 +148,14 @@ function arpFrame(kind: number, mac: number, ip: number, toMac: number, to: numb
   return frame;
 }
 
-function pingFrame(kind: number, number: number, from: number, to: number): Uint8Array {
-  const frame = new Uint8Array(60);
+function pingFrame(
+  kind: number,
+  number: number,
+  from: number,
+  to: number,
+  bytes: number,
+): Uint8Array {
+  const frame = new Uint8Array(bytes);
   writeU16(frame, 12, PING);
   writeU16(frame, 14, kind);
   writeU32(frame, 16, number);

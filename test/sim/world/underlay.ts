@@ -29,7 +29,12 @@ interface Mapping {
 
 type Receiver = (datagram: Uint8Array, from: SocketAddress) => void;
 
+/** Returns a datagram's additional delay in milliseconds, or null to drop it. */
+export type Impairment = (packetBytes: number) => number | null;
+
 export class Underlay {
+  /** Faults of individual directions, keyed by `FROM_IP TO_IP`. */
+  readonly impairments = new Map<string, Impairment>();
   /** Fraction of datagrams lost, by source address. Other sources use `loss`. */
   readonly lossFrom = new Map<Ip, number>();
   loss = 0;
@@ -83,13 +88,21 @@ export class Underlay {
     if (this.blocked.has(`${fromIp} ${to.ip}`)) return null;
     const port = this.#sourcePort(fromIp, `${to.ip} ${to.port}`);
     const from = SocketAddress.of({ ip: fromIp, port });
-    this.sendPacket(fromIp, packetBytes, df, () => {
+    const extraMs = this.impairments.get(`${fromIp} ${to.ip}`)?.(packetBytes);
+    if (extraMs === null) return null;
+    const arrive = (): void => {
       // Copy the datagram for each delivery, because the receiver decrypts it in place.
       const copy = bytes.slice();
       this.#corrupt(copy);
       if (!this.#isReachable(to.ip, to.port, `${fromIp} ${port}`)) return;
       this.#receivers.get(to.ip)?.(copy, from);
-    });
+    };
+    this.sendPacket(
+      fromIp,
+      packetBytes,
+      df,
+      extraMs ? () => this.#events.after(extraMs, arrive) : arrive,
+    );
     return null;
   }
 

@@ -298,10 +298,13 @@ export class Host {
     this.lab.nft(this.netns, [...this.#faultTable(), ...rules].join('\n'));
   }
 
-  /** Randomly drops the given percentage of incoming underlay packets. */
-  lose(percent: number): void {
-    const rule = `add rule ${FAULT_TABLE} arrive iifname eth0 numgen random mod 100 < ${percent} drop`;
-    this.lab.nft(this.netns, [...this.#faultTable(), rule].join('\n'));
+  /** Randomly drops the given percentage of incoming underlay packets from one or all hosts. */
+  lose(percent: number, from?: Host): void {
+    const matches = from?.addresses.map((one) => nftMatch('saddr', one)) ?? ['iifname eth0'];
+    const rules = matches.map(
+      (match) => `add rule ${FAULT_TABLE} arrive ${match} numgen random mod 100 < ${percent} drop`,
+    );
+    this.lab.nft(this.netns, [...this.#faultTable(), ...rules].join('\n'));
   }
 
   /** Removes all faults injected by `block` and `lose`. */

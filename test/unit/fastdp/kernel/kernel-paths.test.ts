@@ -35,7 +35,7 @@ class Tables implements FastPathMapOperations {
   readonly routes = new Map<number, VxlanPeerRoute>();
   readonly pairs = new Map<string, number>();
   readonly noted = new Map<bigint, RecordedHeartbeats>();
-  readonly frames = { framesSent: 0, framesReceived: 0 };
+  readonly frames = { framesSent: 0, framesReceived: 0, bytesSent: 0, bytesReceived: 0 };
 
   setRoute(shortId: number, route: VxlanPeerRoute): void {
     this.routes.set(shortId, route);

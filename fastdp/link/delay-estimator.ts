@@ -1,0 +1,70 @@
+/**
+ * Separates a link's propagation delay from its queueing delay. Only propagation delay may affect
+ * routes: queues follow the traffic, so routing around them oscillates (RFC 9616).
+ */
+import { GOOD_LINK_COST_MS } from '../../mesh/overlay.js';
+
+/** The estimate changes only if all samples differ from it by this factor for CONFIRM_MS. */
+const CHANGE_RATIO = 1.3;
+const CONFIRM_MS = 5_000;
+const CONFIRM_SAMPLES = 8;
+/**
+ * The first sample applies immediately, so that a distant host does not look like a fast relay when
+ * it joins. It is capped at this value, which is too low to get the link itself avoided.
+ */
+const MAX_UNCONFIRMED_MS = 120;
+const RECENT_SAMPLES = 5;
+/** An RTT indicates a queue if it exceeds the idle RTT by this factor plus a margin. */
+const QUEUE_RATIO = 1.1;
+/** Weight of a new sample when the idle RTT rises. */
+const IDLE_GAIN = 1 / 8;
+
+export class DelayEstimator {
+  #delayMs = GOOD_LINK_COST_MS;
+  #idleMs: number | null = null;
+  readonly #recent: number[] = [];
+  /** The current series of samples that are all above, or all below, the estimate. */
+  #change: { isRise: boolean; sinceMs: number; samples: number; lowestMs: number } | null = null;
+
+  /** The RTT without queueing delay, but at least GOOD_LINK_COST_MS. */
+  get delayMs(): number {
+    return this.#delayMs;
+  }
+
+  /** Whether more samples are needed to confirm a change. */
+  get isChanging(): boolean {
+    return this.#change !== null;
+  }
+
+  /** Returns true if most of the recent probes have waited in a queue for more than `marginMs`. */
+  isQueueing(marginMs: number): boolean {
+    const limitMs = (this.#idleMs ?? Infinity) * QUEUE_RATIO + marginMs;
+    return 2 * this.#recent.filter((ms) => ms > limitMs).length > this.#recent.length;
+  }
+
+  /** Adds an RTT sample. A sample taken under load can only lower the estimate. */
+  add(roundTripMs: number, isLoaded: boolean, nowMs: number): void {
+    if (this.#recent.push(roundTripMs) > RECENT_SAMPLES) this.#recent.shift();
+    const idleMs = Math.min(this.#idleMs ?? Infinity, roundTripMs);
+    this.#idleMs = isLoaded ? idleMs : idleMs + (roundTripMs - idleMs) * IDLE_GAIN;
+    // The idle RTT is usable under load, in case the link has been busy since it came up.
+    const sampleMs = Math.max(isLoaded ? idleMs : roundTripMs, GOOD_LINK_COST_MS);
+    const isRise = sampleMs > this.#delayMs * CHANGE_RATIO;
+    if (!isRise && sampleMs * CHANGE_RATIO >= this.#delayMs) {
+      this.#change = null;
+      return;
+    }
+    if (this.#recent.length === 1)
+      this.#delayMs = Math.min(Math.round(sampleMs), MAX_UNCONFIRMED_MS);
+    if (this.#change?.isRise !== isRise) {
+      this.#change = { isRise, sinceMs: nowMs, samples: 0, lowestMs: sampleMs };
+    }
+    const change = this.#change;
+    change.samples += 1;
+    change.lowestMs = Math.min(change.lowestMs, sampleMs);
+    if (change.samples < CONFIRM_SAMPLES || nowMs < change.sinceMs + CONFIRM_MS) return;
+    this.#delayMs = Math.round(change.lowestMs);
+    this.#idleMs = Math.min(change.lowestMs, roundTripMs);
+    this.#change = null;
+  }
+}
