@@ -15,6 +15,8 @@ export const NFT_TABLE = 'weave';
 export const TRANSIT_NFT_TABLE = 'weave-transit';
 /** The nftables table that translates Kubernetes Service addresses outside the cluster (ip). */
 export const SERVICES_NFT_TABLE = 'weave-services';
+/** The nftables table of a host that uses an exit node (ip and ip6). */
+export const EXIT_NFT_TABLE = 'weave-exit';
 /** Temporary nftables table that exists while the firewall or the rule targets are being probed. */
 export const FIREWALL_PROBE_NFT_TABLE = 'weave-probe';
 /** The nftables table for Kubernetes network policies (families inet and bridge). */
@@ -42,6 +44,9 @@ export const REPLY_ROUTING_TABLE = 0x574e;
 export const UNDERLAY_ROUTING_TABLE = 0x574f;
 /** ID of the routing table for `weave route`. See host/linux/lan-routes.ts. */
 export const LAN_ROUTING_TABLE = 0x5750;
+/** IDs of the routing tables for `weave route use`. See host/exit-node/exit-routes.ts. */
+export const EXIT_ROUTING_TABLE = 0x5751;
+export const EXIT_DNS_ROUTING_TABLE = 0x5752;
 
 /** Unix sockets on which Docker discovers the network plugins. */
 export const DOCKER_PLUGIN_SOCKET_PATHS = {

@@ -465,6 +465,7 @@ export interface ExtendedStatusReport {
   readonly Routes?: readonly AdvertisedRouteInfo[];
   /** What this host does with the traffic for each advertised network. Absent if there are none. */
   readonly LanRoutes?: readonly string[];
+  readonly ExitNodes?: ExitNodeReport;
   readonly Multicast?: MulticastStatusReport | undefined;
   /** Counts of rejected API requests, keyed by reason. */
   readonly ApiRejections: Readonly<Record<string, number>>;
@@ -568,4 +569,12 @@ export interface RouterStatusReport {
       }
     | undefined;
   readonly WeaveNet?: ExtendedStatusReport | undefined;
+}
+
+/** The `ExitNodes` section of the report. It is absent if no exit node is offered or chosen. */
+export interface ExitNodeReport {
+  /** Where this host's Internet traffic goes, or null if this host uses no exit node. */
+  readonly Summary: string | null;
+  /** The reachable hosts that offer to be an exit node. */
+  readonly Offers: readonly { readonly Name: string; readonly NickName: string }[];
 }

@@ -132,6 +132,8 @@ function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: RouterStatusRepo
     ...(WeaveNet?.Members ? [`Role:        ${formatLocalRole(WeaveNet.Members)}`] : []),
     `IPAM:        ${range || 'disabled'}`,
     `DNS:         ${DNS == null ? 'disabled' : DNS.Domain.replace(/\.$/, '')}`,
-    ...(WeaveNet?.LanRoutes ?? []).map((route) => `Route:       ${route}`),
+    ...[WeaveNet?.LanRoutes ?? [], WeaveNet?.ExitNodes?.Summary ?? []]
+      .flat()
+      .map((route) => `Route:       ${route}`),
   ];
 }

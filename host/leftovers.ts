@@ -5,6 +5,7 @@
  * test/e2e/host/leftovers.test.ts checks that the list is complete.
  * Source: docs/reference/host-network.md 3.
  */
+
 import { existsSync, readdirSync, readFileSync, readlinkSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import {
@@ -42,6 +43,8 @@ import type { NftChainInfo } from '../core/nftables.js';
 import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { SERVICES_TABLE } from './cluster-services/service-rules.js';
+import { describeExitRoutes, removeExitRoutes } from './exit-node/exit-routes.js';
+import { EXIT_TABLES } from './exit-node/exit-rules.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/foreign-chain-scripts.js';
 import { removeAcceptChain } from './firewall/foreign-chains.js';
 import { ENABLED_FORWARDING_CHAIN, TRANSIT_TABLES } from './firewall/transit-rules.js';
@@ -84,6 +87,7 @@ const TABLES: readonly NftTableName[] = [
   { family: 'ip6', name: NFT_TABLE },
   ...TRANSIT_TABLES,
   SERVICES_TABLE,
+  ...EXIT_TABLES,
   // The firewall probe tables are left behind if the router is killed during `weave trace`.
   { family: 'ip', name: FIREWALL_PROBE_NFT_TABLE },
   { family: 'ip6', name: FIREWALL_PROBE_NFT_TABLE },
@@ -168,8 +172,10 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
         ...describeReplyRoutes(host),
         ...describeUnderlayRoutes(host),
         ...describeLanRoutes(host),
+        ...describeExitRoutes(host),
       ],
       remove: () => {
+        removeExitRoutes(host);
         ip.syncReplyRoutes(host, null, true);
         ip.syncLanRoutes(host, { routes: [], sources: [] });
         ip.syncUnderlayRoutes(host, null);

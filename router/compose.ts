@@ -16,6 +16,7 @@
  * starts its components in different steps, the feature itself registers each component with
  * `context.shutdown`.
  */
+
 import { resolve } from 'node:path';
 import type { RouterFeature } from '../api/feature.js';
 import { createCniFeature } from '../cni/index.js';
@@ -30,6 +31,7 @@ import {
   preloadDockerModules,
 } from '../docker/index.js';
 import { dockerStateSection } from '../docker/state.js';
+import { startExitNodeFeature } from '../host/exit-node/index.js';
 import type { HostFeature } from '../host/index.js';
 import { createLanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
@@ -198,6 +200,8 @@ export class RouterInstance {
     };
     const lans = createLanGateway(config, { ...shared, mesh, authority, isSynced });
     this.#use('LAN gateway', lans);
+    const exitNode = await startExitNodeFeature(config, { ...shared, mesh, authority });
+    this.#use('exit node', exitNode);
 
     const sections = [cniStoreSection, dockerStateSection];
     const workloads = await startWorkloads(config, { ...shared, peering, members, sections, lans });
@@ -217,7 +221,7 @@ export class RouterInstance {
     const { isGatewayFor, listOffers, listRouted } = lans;
     const networks = { isGatewayFor, listOffers, listRouted, range: config.ipam?.universe ?? null };
     rules.connect({ mesh, authority, ...networks, hasRemoteNames: isSynced }, residents);
-    return { ...parts, peers, multicast, roundTrips, lans, workloads, membership };
+    return { ...parts, peers, multicast, roundTrips, lans, exitNode, workloads, membership };
   }
 
   async #connect(parts: MeshStageComponents): Promise<void> {
@@ -386,6 +390,7 @@ export class RouterInstance {
     await policies?.stop();
     await rules.stop();
     await lans.stopChecks();
+    await parts.exitNode.stop();
     await found.host.tearDown();
     await workloads.ipam?.stop();
     this.#isReset = true;

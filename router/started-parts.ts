@@ -1,7 +1,9 @@
 /** The results of the startup steps in compose.ts. Each step passes its result to the next. */
+
 import type { CniFeature } from '../cni/index.js';
 import type { Dashboard, RttMeasurementExchange } from '../dashboard/index.js';
 import type { DockerFeature } from '../docker/index.js';
+import type { ExitNodeFeature } from '../host/exit-node/index.js';
 import type { HostFeature } from '../host/index.js';
 import type { LanGateway } from '../host/lan-gateway/index.js';
 import type { MulticastFeature } from '../multicast/index.js';
@@ -48,6 +50,7 @@ export interface MeshStageComponents extends ForwardingStageComponents {
   readonly multicast: MulticastFeature;
   readonly roundTrips: RttMeasurementExchange;
   readonly lans: LanGateway;
+  readonly exitNode: ExitNodeFeature;
   readonly workloads: WorkloadsFeature;
   readonly membership: MembershipFeature | null;
 }

@@ -2,6 +2,7 @@
  * `weave route` advertises, approves and lists external networks that are reachable through a host.
  */
 
+import { ExitNodeEndpoints, NO_EXIT_NODE } from '../../api/exit-node.js';
 import { formatFinding } from '../../api/findings.js';
 import type {
   AdvertisedRouteInfo,
@@ -26,13 +27,15 @@ export const route: Command = {
     'route decline NETWORK',
     'route approve NETWORK HOST',
     'route revoke NETWORK HOST',
+    'route use HOST',
   ],
   options: [
     ['NETWORK', 'an IPv4 network that the gateway has a route to, such as 192.168.1.0/24'],
     [EXIT_ROUTE, 'in place of NETWORK, lets other hosts reach the Internet through this host'],
     ['--site NAME', 'lets gateways with the same site name take over from each other'],
     ['--no-masquerade', 'keeps source addresses, so that the network can connect to workloads'],
-    ['HOST', 'the nickname or peer name of the gateway that an admin approves or no longer allows'],
+    ['HOST', 'the nickname or peer name of a gateway, or of the exit node to use'],
+    [NO_EXIT_NODE, 'in place of HOST, stops sending Internet traffic through an exit node'],
   ],
   async run(args, context) {
     const { positionals, values, switches } = await parseCommandArgs(args, {
@@ -44,6 +47,12 @@ export const route: Command = {
       throw new CommandUsageError("--no-masquerade only applies to 'add NETWORK'");
     }
     const { router } = context;
+    const [action, host] = positionals;
+    if (action === 'use' && host !== undefined && args.length === 2) {
+      const reply = await router.call(ExitNodeEndpoints.use, { host });
+      printResult(context, joinLines([`${reply.summary}.`]), reply);
+      return EXIT_CODES.ok;
+    }
     const change = args.length === 0 ? null : parseChange(positionals, values.get('site')?.at(-1));
     if (change !== null) {
       const { isSigned } = await router.call(LanRouteEndpoints.change, { ...change, masquerade });
@@ -58,20 +67,27 @@ export const route: Command = {
       return EXIT_CODES.ok;
     }
     // Right after a change, the other hosts may not have applied it yet, so probes would mislead.
-    const isChecked = change === null && routes.length > 0;
-    const findings = isChecked ? await checkRoutes(router, await router.report()) : [];
-    const lines = routes.length === 0 ? ['No routes are advertised.'] : routes.flatMap(routeLines);
+    const report = change === null ? await router.report() : null;
+    const findings = report === null ? [] : await checkRoutes(router, report);
+    const exitNodes = report?.WeaveNet?.ExitNodes?.Offers;
+    const lines = routes.flatMap(routeLines);
+    for (const { Name, NickName } of exitNodes ?? []) {
+      lines.push(
+        `${NickName} is an exit node. To use it from another host, run: weave route use ${Name}`,
+      );
+    }
+    if (lines.length === 0) lines.push('No routes are advertised.');
     const results = findings.map(
       (one) => `  ${one.state === 'fault' ? 'FAULT: ' : ''}${formatFinding(one)}`,
     );
     const checked = results.length === 0 ? [] : ['On this host:', ...results];
-    printResult(context, joinLines([...lines, ...checked]), { routes, findings });
+    printResult(context, joinLines([...lines, ...checked]), { routes, exitNodes, findings });
     return EXIT_CODES.ok;
   },
 };
 
 const EXIT_ADDED =
-  "This host now forwards other hosts' traffic to public addresses. To use it, run 'ip route replace default via ADDRESS dev weave' on another host, where ADDRESS is this host's overlay address.";
+  "This host now forwards other hosts' traffic to public addresses. To use it, run 'weave route use HOST' on another host, where HOST is this host's name.";
 const EXIT_REMOVED = "This host no longer forwards other hosts' traffic to public addresses.";
 
 function parseChange(args: readonly string[], site: string | undefined): LanRouteChangeRequest {
@@ -85,7 +101,7 @@ function parseChange(args: readonly string[], site: string | undefined): LanRout
     return { action, network, gateway };
   }
   throw new CommandUsageError(
-    "expected 'add NETWORK', 'remove NETWORK', 'accept NETWORK', 'decline NETWORK', 'approve NETWORK HOST' or 'revoke NETWORK HOST'",
+    "expected 'add NETWORK', 'remove NETWORK', 'accept NETWORK', 'decline NETWORK', 'approve NETWORK HOST', 'revoke NETWORK HOST' or 'use HOST'",
   );
 }
 

@@ -1,4 +1,5 @@
 /** Asks the router to probe this host's routes, for `weave doctor` and `weave route`. */
+import { ExitNodeEndpoints } from '../../api/exit-node.js';
 import { createOkFinding, type DiagnosticFinding } from '../../api/findings.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check.js';
@@ -8,8 +9,20 @@ import type { CommandContext } from '../command-interface.js';
 /** A port that no rule is likely to name. Rules that refuse this port also refuse pings. */
 const UNUSED_PORT = '1';
 
-/** Returns the findings for each route. A ping that an access rule refuses is not a fault. */
+/** Returns the findings for the LAN routes and the exit node that this host uses. */
 export async function checkRoutes(
+  router: CommandContext['router'],
+  report: RouterStatusReport,
+): Promise<DiagnosticFinding[]> {
+  const [lans, exitNode] = await Promise.all([
+    checkLanRoutes(router, report),
+    report.WeaveNet?.ExitNodes?.Summary ? router.call(ExitNodeEndpoints.check, {}) : null,
+  ]);
+  return [...lans, ...(exitNode?.findings ?? [])];
+}
+
+/** Returns the findings for each route. A ping that an access rule refuses is not a fault. */
+async function checkLanRoutes(
   router: CommandContext['router'],
   report: RouterStatusReport,
 ): Promise<DiagnosticFinding[]> {

@@ -11,6 +11,7 @@
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { renderForgedIcmpDropRules, renderTrustedSubnetEgressRules } from './host-guards.js';
@@ -32,6 +33,8 @@ export interface RoutedLanSubnets {
   readonly reached: readonly Cidr[];
   /** Whether this host forwards other hosts' traffic to public addresses. */
   readonly isExit?: boolean;
+  /** The subnets of an exit node's interfaces, which stay closed even if they are public. */
+  readonly attached?: readonly Cidr[];
   /** Whether IP forwarding was disabled until the router enabled it. */
   readonly hasEnabledForwarding?: boolean;
 }
@@ -39,7 +42,13 @@ export interface RoutedLanSubnets {
 /** The private IPv4 ranges (RFC 1918 and RFC 6598). */
 export const PRIVATE_NETWORKS = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12', '192.168.0.0/16'];
 /** The IPv4 ranges that an exit host does not forward to, unless it also offers them. */
-export const NON_PUBLIC_NETWORKS = [...PRIVATE_NETWORKS, '169.254.0.0/16'];
+export const NON_PUBLIC_NETWORKS = [
+  ...PRIVATE_NETWORKS,
+  '169.254.0.0/16',
+  // Azure and Oracle Cloud also serve instance metadata at these addresses.
+  '168.63.129.16',
+  '192.0.0.192',
+];
 export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offered: [], reached: [] };
 
 /**
@@ -148,6 +157,8 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   // Match the mesh's two port numbers without checking whether the packet is TCP or UDP. This keeps
   // the check to one comparison for most packets. The `peers` chain checks the protocol later.
   const toPeers = [meshPort, meshPort + 1].map((port) => `th dport ${port}`);
+  const notToNeighbours =
+    neighbours.length === 0 ? '' : `ip daddr != { ${neighbours.join(', ')} } `;
   const lines = [
     // Add the table first, because `delete` fails if it does not exist.
     `add table ${ip} ${NFT_TABLE}`,
@@ -182,6 +193,10 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     // Allow reply packets, because a client that connects to a workload may happen to use a mesh
     // port number as its source port.
     ...(isTracking ? ['ct direction reply return'] : []),
+    // An exit node that listens on a port such as 443 must still forward HTTPS to the Internet.
+    ...(lans.isExit === true && meshPort !== DEFAULT_MESH_PORT
+      ? [`${notToNeighbours}ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} } return`]
+      : []),
     ...bridges.map((from) => `iifname "${from}" oifname != "${from}" goto peers`),
     '}',
     // The `peers` chain drops traffic to the mesh ports. For TCP, dropping the SYN is sufficient.

@@ -88,6 +88,7 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
   const overlay = formatUniqueSubnets(
     input.overlay.filter(({ address }) => ipFamily(address) === family),
   );
+  const attached = (lans.attached ?? []).filter(({ address }) => ipFamily(address) === family);
   const ip = family === 4 ? 'ip' : 'ip6';
   return [
     'set remote-senders {',
@@ -114,6 +115,7 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
     // DNAT is how an administrator publishes a service: Docker's published ports, Kubernetes
     // Services, and the service import rules of Weave Net 2.
     ...(usesConntrack ? ['ct direction reply accept', 'ct status dnat accept'] : []),
+    ...formatUniqueSubnets(attached).map((network) => `${ip} daddr ${network} counter drop`),
     ...(lans.isExit === true ? [`${toInternet} accept`] : []),
     'counter drop',
     '}',

@@ -30,6 +30,7 @@ import {
   formatCidr,
   type Ip,
   isIpv6,
+  isLinkLocal,
   networkOf,
   parseCidr,
 } from '../../core/ip.js';
@@ -221,6 +222,7 @@ export class LanRouteService {
     }
     if (text === EXIT_ROUTE && (action === 'add' || action === 'remove')) {
       if (action === 'add' && this.#exposed().length === 0) throw refusal(NO_ADDRESS);
+      if (action === 'add' && store.state.exitNode !== null) throw refusal(USES_EXIT_NODE);
       store.update({ isExit: action === 'add' });
       return false;
     }
@@ -412,7 +414,7 @@ export class LanRouteService {
     if (serviceTable !== this.#serviceTable) this.#lastInputs = '';
     this.#serviceTable = serviceTable;
     const isIdle = networks.length + routes.length === 0 && !isExit && serviceTable === null;
-    const settings = [routes, routeChoices, isExit];
+    const settings = [routes, routeChoices, isExit, store.state.exitNode];
     const inputs = JSON.stringify([[...selections], networks, settings, isSynced()]);
     if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
     this.#idleChecks = 0;
@@ -533,7 +535,7 @@ export class LanRouteService {
       ...(unmasqueraded.length > 0 && { unmasqueraded }),
       offered: offers.filter(isServed).map(parse),
       reached: this.#uses.filter(({ kind }) => kind === 'routed').map(parse),
-      ...(isExit && { isExit }),
+      ...(isExit && { isExit, attached: this.#attachedNetworks() }),
       ...(hasEnabledForwarding && { hasEnabledForwarding }),
     });
   }
@@ -577,6 +579,12 @@ export class LanRouteService {
       link.addresses.filter(({ address }) => !isIpv6(address)),
     );
     return [...this.#exposed(), ...containers].map(networkOf);
+  }
+
+  #attachedNetworks(): Cidr[] {
+    const { ip, netns } = this.#deps.hostDeps;
+    const addresses = ip.links(netns.host).flatMap((link) => link.addresses);
+    return addresses.filter((cidr) => !isLinkLocal(cidr)).map(networkOf);
   }
 
   #dockerBridges(): LinkState[] {
@@ -652,7 +660,9 @@ export class LanRouteService {
     const { store, hostDeps, env } = this.#deps;
     const { sysctl, netns } = hostDeps;
     const { routes, routeChoices, isExit } = store.state;
-    if (routes.length === 0 && !isExit && !Object.values(routeChoices).includes('accept')) return;
+    const isClient =
+      store.state.exitNode !== null || Object.values(routeChoices).includes('accept');
+    if (routes.length === 0 && !isExit && !isClient) return;
     if (sysctl.read(netns.host, IP_FORWARD) === '0') {
       sysctl.writeAll(netns.host, [[IP_FORWARD, '1']]);
       if (sysctl.read(netns.host, IP_FORWARD) !== '1') return;
@@ -730,6 +740,7 @@ const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr):
 const forwardingKey = (device: string): string => `net/ipv4/conf/${device}/forwarding`;
 
 const NO_ADDRESS = "this host has no overlay address; run 'weave expose'";
+const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use none' first";
 const NO_FORWARDING = 'IP forwarding is disabled, and the router is not allowed to enable it';
 
 const refusal = (problem: string): RequestError =>

@@ -1,14 +1,15 @@
 /** The LAN gateway's section of `state.json`. */
+
 import { z } from 'zod';
 import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
 import { savedServicesSchema } from '../cluster-services/service-record.js';
+import { exitNodeStateSchema } from '../exit-node/state.js';
 import { advertisementSchema, networkSchema, savedOfferSchema } from './route-record.js';
 
 export const lanGatewayStateSchema = z.object({
   /** The networks that this host advertises to its peers. */
   routes: z.array(savedOfferSchema).default([]),
-  /** Whether this host forwards other hosts' traffic to public addresses. */
-  isExit: z.boolean().default(false),
+  ...exitNodeStateSchema.shape,
   /** Whether IP forwarding was disabled until the router enabled it. */
   hasEnabledForwarding: z.boolean().default(false),
   /** The networks for which `weave route accept` or `weave route decline` was run on this host. */

@@ -6,7 +6,7 @@
 
 import type { ContainerEngines } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
-import type { Cidr, Family, Ip } from '../../core/ip.js';
+import type { Cidr, Endpoint, Family, Ip } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Mac } from '../../core/mac.js';
 import type {
@@ -79,6 +79,8 @@ export interface UnderlayRoutingPlan {
   readonly meshPort: number;
   /** The destination ports that this router uses to connect to other hosts. */
   readonly peerPorts: readonly number[];
+  /** The peers that this router has dialled on a port other than the default. */
+  readonly peerEndpoints?: readonly Endpoint[];
 }
 
 export interface LanRoutingPlan {

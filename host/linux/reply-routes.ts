@@ -13,6 +13,8 @@
  *    to RANGE, sent by this host      TABLE     default via …
  */
 import {
+  EXIT_DNS_ROUTING_TABLE,
+  EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   REPLY_ROUTING_TABLE,
   ROUTING_RULE_PROTOCOL_ID,
@@ -32,6 +34,13 @@ import { withNetlink } from './with-netlink.js';
  * so other programs' rules take precedence.
  */
 const FIRST_PRIORITY = 32_762;
+/** The routing tables whose rules belong to other modules of the router. */
+const OTHER_TABLES = [
+  UNDERLAY_ROUTING_TABLE,
+  LAN_ROUTING_TABLE,
+  EXIT_ROUTING_TABLE,
+  EXIT_DNS_ROUTING_TABLE,
+];
 const NO_ADDRESS = parseCidr('0.0.0.0/32');
 const ANY_ADDRESS = parseCidr('0.0.0.0/0');
 
@@ -107,9 +116,7 @@ export function filterReplyRoutingRules(rules: readonly RoutingRule[]): RoutingR
     .map(({ destination }) => formatCidr(destination));
   return rules.filter(
     ({ protocol, table, source, destination, suppressPrefixLength }) =>
-      (protocol === ROUTING_RULE_PROTOCOL_ID &&
-        table !== UNDERLAY_ROUTING_TABLE &&
-        table !== LAN_ROUTING_TABLE) ||
+      (protocol === ROUTING_RULE_PROTOCOL_ID && !OTHER_TABLES.includes(table)) ||
       table === REPLY_ROUTING_TABLE ||
       (table === RT_TABLE_MAIN &&
         ranges.includes(formatCidr(destination)) &&

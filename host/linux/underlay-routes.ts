@@ -5,6 +5,7 @@
  * routes, including any route that the user's route replaced.
  */
 import {
+  EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   REPLY_ROUTING_TABLE,
   ROUTING_RULE_PROTOCOL_ID,
@@ -21,7 +22,7 @@ import {
   parseCidr,
 } from '../../core/ip.js';
 import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
-import { getExtraThreadUdpPort } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT, getExtraThreadUdpPort } from '../../core/ports.js';
 import {
   BUILTIN_ROUTING_TABLE_IDS,
   type KernelRouteEntry,
@@ -51,6 +52,8 @@ const ANY: Readonly<Record<Family, Cidr>> = { 4: parseCidr('0.0.0.0/0'), 6: pars
  * mesh connections, VXLAN and LAN discovery.
  */
 const PORTS = 3;
+/** The ports below the kernel's default range of ephemeral ports. */
+const SERVER_PORTS: PortRange = { first: 1, last: 32_767 };
 const LOOPBACK = 1;
 const KNOWN_TABLES = [...BUILTIN_ROUTING_TABLE_IDS, REPLY_ROUTING_TABLE, UNDERLAY_ROUTING_TABLE];
 /**
@@ -88,7 +91,8 @@ export class UnderlayRouteManager {
     // one of those ports.
     const toOverlay = over.filter((route) => isOverlaySubnet(route.destination, plan));
     const overlayRules = rulesOver(netlink, family, overlay, plan);
-    const isDiverted = over.length > toOverlay.length || overlayRules.length > 0;
+    const usesExitNode = plan !== null && netlink.routes(family, EXIT_ROUTING_TABLE).length > 0;
+    const isDiverted = usesExitNode || over.length > toOverlay.length || overlayRules.length > 0;
     const devices = new Set(links.flatMap(({ index }) => (overlay.has(index) ? [] : index)));
     // After a router restart, recover the remembered routes from the underlay routing table in the
     // kernel.
@@ -104,7 +108,9 @@ export class UnderlayRouteManager {
       ...overlayRules.map((rule) => rule.priority - PRIORITIES),
     );
     const rules =
-      isDiverted && plan !== null ? rulesFor(family, plan, localAddresses, Math.max(first, 1)) : [];
+      isDiverted && plan !== null
+        ? rulesFor(family, plan, localAddresses, Math.max(first, 1), usesExitNode)
+        : [];
     setRules(netlink, family, rules);
     if (isDiverted) return wanted.filter((route) => route.device !== 0);
     // Remember the underlay's default route even after it has been deleted, because users typically
@@ -231,12 +237,8 @@ const listUnderlayAddresses = (
     .slice(0, MAX_OWN_ADDRESSES)
     .map(({ address }) => ({ address, prefixLength: getAddressBitLength(address) }));
 
-function rulesFor(
-  family: Family,
-  { meshPort, peerPorts }: UnderlayRoutingPlan,
-  localAddresses: readonly Cidr[],
-  first: number,
-): readonly RoutingRule[] {
+/** Returns the ranges of local ports on which the router listens and from which it sends UDP. */
+export function listMeshSourcePorts(meshPort: number): readonly [PortRange, ...PortRange[]] {
   const ports: PortRange = { first: meshPort, last: meshPort + PORTS - 1 };
   const lanes = {
     first: getExtraThreadUdpPort(meshPort, 1),
@@ -244,9 +246,46 @@ function rulesFor(
   };
   // Omit the UDP ports of the additional data plane threads if their range reaches 65535. The
   // kernel rejects a routing rule whose port range includes that port.
-  const sources = lanes.last < 65_535 ? [ports, lanes] : [ports];
+  return lanes.last < 65_535 ? [ports, lanes] : [ports];
+}
+
+/**
+ * Returns the destinations that the router dials. With an exit node, a port other than the default
+ * is matched together with the peer's address. Otherwise, one peer on port 443 would take all HTTPS
+ * traffic away from the exit node.
+ */
+function dialledDestinations(
+  family: Family,
+  { meshPort, peerPorts, peerEndpoints = [] }: UnderlayRoutingPlan,
+  usesExitNode: boolean,
+): Partial<RoutingRule>[] {
+  const toPort = (port: number) => ({ destinationPorts: { first: port, last: port } });
+  if (usesExitNode) {
+    const peers = peerEndpoints
+      .filter(({ ip }) => ipFamily(ip) === family)
+      .map(({ ip, port }) => ({
+        destination: { address: ip, prefixLength: getAddressBitLength(ip) },
+        ...toPort(port),
+      }));
+    return [toPort(DEFAULT_MESH_PORT), ...peers];
+  }
+  const [ports] = listMeshSourcePorts(meshPort);
   const others = peerPorts.filter((port) => port < ports.first || port > ports.last);
-  const dialled = [ports, ...others.map((port) => ({ first: port, last: port }))];
+  return [{ destinationPorts: ports }, ...others.map(toPort)];
+}
+
+function rulesFor(
+  family: Family,
+  plan: UnderlayRoutingPlan,
+  localAddresses: readonly Cidr[],
+  first: number,
+  usesExitNode: boolean,
+): readonly RoutingRule[] {
+  const sources = listMeshSourcePorts(plan.meshPort);
+  const dialled = dialledDestinations(family, plan, usesExitNode);
+  // If an IPv6 route lookup fails, the kernel chooses a source address and tries again. A rule that
+  // matched only that address would let outbound connections bypass an exit node's blocking route.
+  const servers = usesExitNode && family === 6 ? { sourcePorts: SERVER_PORTS } : {};
   // Match only locally generated packets. Traffic from containers to the same ports still follows
   // the user's route.
   const any = {
@@ -258,11 +297,11 @@ function rulesFor(
   const rule = { ...any, table: UNDERLAY_ROUTING_TABLE, protocol: ROUTING_RULE_PROTOCOL_ID };
   return [
     ...sources.map((range) => ({ ...rule, priority: first, sourcePorts: range })),
-    ...dialled.map((range) => ({ ...rule, priority: first + 1, destinationPorts: range })),
+    ...dialled.map((match) => ({ ...rule, priority: first + 1, ...match })),
     // Also use the underlay routing table for packets from this host's underlay addresses. This is
     // needed for strict reverse path filtering, which looks up routes without port numbers and so
     // never matches the port-based rules.
-    ...localAddresses.map((source) => ({ ...rule, priority: first + 2, source })),
+    ...localAddresses.map((source) => ({ ...rule, priority: first + 2, source, ...servers })),
   ];
 }
 
@@ -270,17 +309,20 @@ function setRules(netlink: RouteNetlink, family: Family, wanted: readonly Routin
   const present = listUnderlayRules(netlink, family);
   // Compare the rules including their port numbers, because `--port` may have changed since the
   // rules were installed.
-  if (rulesKey(present) === rulesKey(wanted)) return;
-  for (const rule of present) netlink.deleteRule(rule);
-  for (const rule of wanted) netlink.addRule(rule);
+  const missing = new Map(wanted.map((rule) => [ruleKey(rule), rule]));
+  // Leave correct rules in place, so that the mesh is not diverted even briefly.
+  for (const rule of present) if (!missing.delete(ruleKey(rule))) netlink.deleteRule(rule);
+  for (const rule of missing.values()) netlink.addRule(rule);
 }
 
-const rulesKey = (rules: readonly RoutingRule[]): string =>
-  JSON.stringify(
-    rules.map(({ priority, source, sourcePorts, destinationPorts }) => [
-      ...[priority, formatCidr(source), sourcePorts, destinationPorts],
-    ]),
-  );
+const ruleKey = ({
+  priority,
+  source,
+  destination,
+  sourcePorts,
+  destinationPorts,
+}: RoutingRule): string =>
+  JSON.stringify([priority, [source, destination].map(formatCidr), sourcePorts, destinationPorts]);
 
 const routeKey = ({ destination, device, gateway }: KernelRouteEntry): string =>
   `${formatCidr(destination)} ${device} ${gateway}`;

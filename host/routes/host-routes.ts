@@ -1,15 +1,19 @@
 /** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
+
 import { errorText } from '../../core/errors.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/host-cidr.js';
 import {
   type Cidr,
   cidrContains,
+  type Endpoint,
+  formatEndpoint,
   getAddressBitLength,
   type Ip,
   isIpv6,
   networkOf,
   parseCidr,
 } from '../../core/ip.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { RouteState } from '../linux/link-state.js';
 import type { AddressConflictChecker, ExposedAddressRecord } from './exposures.js';
@@ -29,6 +33,8 @@ const MAX_ROUTES = 20_000;
  * rule.
  */
 const MAX_PEER_PORTS = 16;
+/** Maximum number of remembered peer endpoints. With an exit node, each needs a routing rule. */
+const MAX_PEER_ENDPOINTS = 256;
 
 export interface HostRouteManagerDeps
   extends Pick<HostDeps, 'ip' | 'netns' | 'ipv6Mapping' | 'env'> {
@@ -45,6 +51,10 @@ export class HostRouteManager {
   #hasTooManyRoutes = false;
   /** The remote ports on which this router connects to its peers. Holds at most MAX_PEER_PORTS. */
   #peerPorts: readonly number[] = [];
+  /** The endpoints that `handleDial` has recorded, least recently dialled first. */
+  readonly #peerEndpoints = new Map<string, Endpoint>();
+  /** Called before the router dials an endpoint that was not in `peerEndpoints`. */
+  onNewPeerEndpoint: () => void = () => {};
 
   constructor(
     { bridge, meshPort }: { readonly bridge: string; readonly meshPort: number },
@@ -60,6 +70,22 @@ export class HostRouteManager {
     const before = `${this.#peerPorts}`;
     this.#peerPorts = [...new Set(ports)].sort((a, b) => a - b).slice(0, MAX_PEER_PORTS);
     if (`${this.#peerPorts}` !== before) this.check();
+  }
+
+  /** The peers that the router has dialled on a port other than the default, in a stable order. */
+  get peerEndpoints(): readonly Endpoint[] {
+    return [...this.#peerEndpoints].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, one]) => one);
+  }
+
+  /** Records that the router is about to dial a peer. */
+  handleDial(endpoint: Endpoint): void {
+    // The kernel rejects a routing rule for port 65535.
+    if (endpoint.port === DEFAULT_MESH_PORT || endpoint.port === 65_535) return;
+    const key = formatEndpoint(endpoint);
+    const isKnown = this.#peerEndpoints.delete(key);
+    const [oldest = key] = this.#peerEndpoints.set(key, endpoint).keys();
+    if (this.#peerEndpoints.size > MAX_PEER_ENDPOINTS) this.#peerEndpoints.delete(oldest);
+    if (!isKnown) this.onNewPeerEndpoint();
   }
 
   /**
@@ -120,7 +146,12 @@ export class HostRouteManager {
     const { ip, netns } = this.#deps;
     const { health } = this.#deps.env;
     const ports = { meshPort: this.#meshPort, peerPorts: this.#peerPorts };
-    const plan = { bridge: this.#bridge, overlay: exposed, ...ports };
+    const plan = {
+      bridge: this.#bridge,
+      overlay: exposed,
+      ...ports,
+      peerEndpoints: this.peerEndpoints,
+    };
     let warning: string | null = null;
     try {
       ip.syncUnderlayRoutes(netns.host, plan);

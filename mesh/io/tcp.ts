@@ -5,6 +5,7 @@
 import { connect, createServer, type Server, Socket } from 'node:net';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import {
+  type Endpoint,
   formatEndpoint,
   type Ip,
   ipFamily,
@@ -45,6 +46,8 @@ const ANY = ['0.0.0.0', '::'].map(parseIp) as [Ip, Ip];
 const NO_IPV6: ReadonlySet<string> = new Set(['EAFNOSUPPORT', 'EADDRNOTAVAIL']);
 
 export interface TcpOptions {
+  /** Called just before each connection attempt, so that the host can prepare a route for it. */
+  readonly beforeDial?: (remote: Endpoint) => void;
   /**
    * Local addresses to listen on and dial from, at most one per family. An empty list means all
    * addresses.
@@ -174,6 +177,7 @@ export class TcpTransport {
     const remote = parseEndpoint(address);
     try {
       if (remote === null) throw new WeaveError('EINVAL', address);
+      this.#options.beforeDial?.(remote);
       const localAddress = this.#localIpFor(remote.ip);
       return connect({
         host: remote.ip,

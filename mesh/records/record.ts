@@ -33,6 +33,7 @@ export const HOST_RECORD_TYPE = {
   ruleFault: 17,
   routes: 18,
   services: 19,
+  exitNode: 20,
   ruleNames: 24,
   host: 128,
   absent: 129,

@@ -334,7 +334,14 @@ export class PeerConnectionService {
     const { host, onIdentityChange } = this.#deps;
     return new MeshRunner({
       mesh: this.mesh,
-      tcp: new TcpTransport({ addresses: config.host, port: config.port }, env),
+      tcp: new TcpTransport(
+        {
+          addresses: config.host,
+          port: config.port,
+          beforeDial: (remote) => host.routes.handleDial(remote),
+        },
+        env,
+      ),
       ...env,
       onMembersChanged: () => members.update(),
       onNameLost: (holder) => onIdentityChange({ type: 'name-lost', holder }),

@@ -70,6 +70,8 @@ export function renderStatus(report: RouterStatusReport): string {
   if (members !== null) {
     blocks.push([row('Role', formatLocalRole(members)), row('Fingerprint', members.Fingerprint)]);
   }
+  const exitNode = report.WeaveNet?.ExitNodes?.Summary ?? null;
+  if (exitNode !== null) blocks.push([row('Route', exitNode)]);
   // Print the warnings last, where they are most visible in a terminal.
   const warnings = report.WeaveNet == null ? [] : listReportProblems(report);
   if (warnings.length > 0) blocks.push(warnings.map((warning) => row('Warning', warning)));

@@ -37,6 +37,7 @@ const FRA = {
   priority: 6,
   maxIgnoredPrefix: 14,
   table: 15,
+  markMask: 16,
   protocol: 21,
   sourcePorts: 23,
   destinationPorts: 24,
@@ -47,6 +48,7 @@ export const RT_SCOPE_UNIVERSE = 0;
 const RT_SCOPE_LINK = 253;
 const RTN_UNICAST = 1;
 const RTN_UNREACHABLE = 7;
+const RTN_THROW = 9;
 /** Size of `struct rtmsg` and of `struct fib_rule_hdr`. */
 const ROUTE_BODY_BYTES = 12;
 /** Size of `struct rtnexthop`. */
@@ -58,6 +60,8 @@ export interface KernelRouteEntry {
   readonly device: number;
   /** The next hop, or null for a directly connected route. */
   readonly gateway: Ip | null;
+  /** Whether a lookup that matches this route continues with the next rule. `device` is then 0. */
+  readonly isThrow?: boolean;
 }
 
 /** An inclusive range of port numbers. */
@@ -87,6 +91,8 @@ export interface RoutingRule {
   /** The source ports to match. If omitted, any port matches. */
   readonly sourcePorts?: PortRange;
   readonly destinationPorts?: PortRange;
+  /** Bits that must be clear in the packet mark (`fwmark 0/BITS`). Listings omit this field. */
+  readonly withoutMarkBits?: number;
   /**
    * A number that identifies who created the rule, as in `ip rule add … protocol N`. It is 0 if
    * unspecified. Values of 5 and above can be chosen freely by programs.
@@ -127,6 +133,9 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Kernel
     device,
     gateway: gateway === undefined ? null : ipFromBytes(gateway),
   });
+  // For IPv6, the kernel reports the loopback interface as the device of these two route types.
+  if (body.readUInt8(7) === RTN_UNREACHABLE) return [by(0)];
+  if (body.readUInt8(7) === RTN_THROW) return [{ ...by(0), isThrow: true }];
   let nextHops = attributes.get(RTA_MULTIPATH);
   if (nextHops === undefined) {
     return [by(attributes.get(RTA_OIF)?.readUInt32LE(0) ?? 0, attributes.get(RTA_GATEWAY))];
@@ -193,7 +202,8 @@ export function buildRouteRequest(
   const { destination, gateway, device } = route;
   const { address, prefixLength } = destination;
   const scope = gateway === null && device !== 0 ? RT_SCOPE_LINK : RT_SCOPE_UNIVERSE;
-  const kind = device === 0 ? RTN_UNREACHABLE : RTN_UNICAST;
+  const kindWithoutDevice = route.isThrow === true ? RTN_THROW : RTN_UNREACHABLE;
+  const kind = device === 0 ? kindWithoutDevice : RTN_UNICAST;
   const writer = new NetlinkWriter(type, flags)
     .u8(ADDRESS_FAMILIES[ipFamily(address)], prefixLength, 0, 0, 0, RTPROT_BOOT, scope, kind)
     // Set the `onlink` flag for a gateway route in any table other than `main`. Such tables have no
@@ -223,6 +233,7 @@ export function buildRoutingRuleRequest(
     .u32(0);
   if (destination.prefixLength > 0) writer.attribute(FRA.destination, ipBytes(destination.address));
   if (source.prefixLength > 0) writer.attribute(FRA.source, ipBytes(source.address));
+  if (rule.withoutMarkBits !== undefined) writer.attributeU32(FRA.markMask, rule.withoutMarkBits);
   if (rule.isLocalOrigin) writer.attributeText(FRA.inputName, 'lo');
   if (rule.suppressPrefixLength !== null)
     writer.attributeU32(FRA.maxIgnoredPrefix, rule.suppressPrefixLength);

@@ -3,9 +3,11 @@
  * `plain` socket allows fragmentation and receives all traffic. The `df` socket sends with
  * fragmentation disabled. Source: udp(7), ip(7), ipv6(7), socket(7).
  */
+
 import { totalmem } from 'node:os';
 import { WeaveError } from '../../core/errors.js';
 import { type Family, formatEndpoint, type Ip } from '../../core/ip.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { checkSyscall, Errno, libc, sysError } from '../libc.js';
 import { NativeMemory, SOCKADDR_BYTES } from '../memory.js';
@@ -62,10 +64,10 @@ const SEND_BUFFER_BYTES = 4 << 20;
  */
 const RECEIVE_BUFFER_BYTES = Math.max(4 << 20, Math.min(16 << 20, Math.floor(totalmem() / 256)));
 /**
- * An arbitrary port for route lookups. Connecting a UDP socket selects a route without sending
- * anything.
+ * The destination port for route lookups. Connecting a UDP socket selects a route without sending
+ * anything. With this port, the lookup finds the underlay even if the host uses an exit node.
  */
-const ANY_PORT = 9;
+const LOOKUP_PORT = DEFAULT_MESH_PORT;
 
 export const ANY_ADDRESS = { 4: '0.0.0.0' as Ip, 6: '::' as Ip } as const;
 
@@ -223,7 +225,8 @@ function withRoute<T>(
  */
 export function getPathMtu({ remote, source }: UnderlayPath): number {
   const { level, mtu } = OPTIONS[remote.family];
-  return withRoute(remote, source, (fd) => getIntSocketOption(fd, level, mtu));
+  const to = SocketAddress.of({ ip: remote.ip, port: LOOKUP_PORT });
+  return withRoute(to, source, (fd) => getIntSocketOption(fd, level, mtu));
 }
 
 /**
@@ -232,6 +235,6 @@ export function getPathMtu({ remote, source }: UnderlayPath): number {
  * @throws {SysError} `ENETUNREACH` if there is no route.
  */
 export function selectSourceAddress(remote: Ip): Ip {
-  const to = SocketAddress.of({ ip: remote, port: ANY_PORT });
+  const to = SocketAddress.of({ ip: remote, port: LOOKUP_PORT });
   return withRoute(to, null, (fd) => localAddress(fd).ip);
 }

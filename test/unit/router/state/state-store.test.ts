@@ -51,6 +51,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
       sources: [],
     },
     isExit: false,
+    exitNode: null,
     hasEnabledForwarding: false,
     routeChoices: {},
     knownGateways: {},

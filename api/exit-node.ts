@@ -1,0 +1,19 @@
+/** The endpoints behind `weave route use`. See host/exit-node/. */
+
+import { defineGetEndpoint, definePostEndpoint } from '../core/json-endpoint.js';
+import type { RouteCheckReply } from './route-check.js';
+
+/** The argument of `weave route use` that stops using an exit node. */
+export const NO_EXIT_NODE = 'none';
+
+export interface ExitNodeRequest {
+  /** The exit node's nickname or peer name, or `NO_EXIT_NODE`. */
+  readonly host: string;
+}
+
+export const ExitNodeEndpoints = {
+  /** Chooses this host's exit node. The reply says where Internet traffic now goes. */
+  use: definePostEndpoint<ExitNodeRequest, { readonly summary: string }>('/exit-node'),
+  /** Checks the kernel's routing decision, and sends a DNS query to the exit node. */
+  check: defineGetEndpoint<RouteCheckReply>('/exit-node/check'),
+};

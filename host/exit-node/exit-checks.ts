@@ -1,0 +1,33 @@
+/** Probes the path through an exit node, for `weave doctor` and `weave route`. */
+import { Resolver } from 'node:dns/promises';
+import { createFaultFinding, createOkFinding, type DiagnosticFinding } from '../../api/findings.js';
+import { errorCode } from '../../core/errors.js';
+import { type Ip, parseIp } from '../../core/ip.js';
+import type { HostDeps } from '../linux/host-deps.js';
+
+export const EXIT_SUBJECT = 'exit node';
+/** An address for looking up the route to the Internet (RFC 5737). Nothing is sent to it. */
+const PUBLIC_ADDRESS = parseIp('203.0.113.255');
+
+/** Checks that the kernel uses the exit node at `via`, and that the exit node resolves names. */
+export async function diagnoseExitNode(
+  { via, bridge, summary }: { readonly via: Ip; readonly bridge: string; readonly summary: string },
+  { ip, netns }: HostDeps,
+): Promise<DiagnosticFinding> {
+  if (ip.egressDevice(netns.host, PUBLIC_ADDRESS) !== bridge) {
+    return createFaultFinding(
+      EXIT_SUBJECT,
+      "Internet traffic is blocked, because another routing rule takes precedence over the exit node; run 'ip rule' to find it",
+    );
+  }
+  const resolver = new Resolver({ timeout: 1000, tries: 2 });
+  resolver.setServers([via]);
+  const failure = await resolver.resolveNs('.').then(() => null, errorCode);
+  if (failure === null || ['ENODATA', 'ENOTFOUND'].includes(failure)) {
+    return createOkFinding(EXIT_SUBJECT, `${summary}, which answers DNS queries`);
+  }
+  return createFaultFinding(
+    EXIT_SUBJECT,
+    `${summary}, but a DNS query to it failed (${failure}); check that it can resolve names and was not launched with --no-dns`,
+  );
+}

@@ -1,0 +1,110 @@
+/** Installs the routes and nftables rules for using an exit node, and repairs them. */
+import type { Ip } from '../../core/ip.js';
+import { RouteChangeMonitor } from '../../sys/netlink/route-events.js';
+import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
+import { renderDeleteTablesScript } from '../firewall/table-change.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import { runInsideNetns } from '../linux/inside-netns.js';
+import type { HostRouteManager } from '../routes/host-routes.js';
+import { readExitPlan } from './exit-plan.js';
+import { removeExitRoutes, syncExitRoutes } from './exit-routes.js';
+import { EXIT_TABLES, renderExitRules } from './exit-rules.js';
+
+export interface ExitInstallerConfig {
+  readonly bridge: string;
+  readonly dockerBridges: readonly string[];
+  /** The mesh port (`--port`). */
+  readonly port: number;
+}
+
+/** The parts of `HostNetwork` that this feature uses. */
+export interface ExitHost {
+  readonly filter: NftTableManager;
+  readonly routes: HostRouteManager;
+  exposures(): readonly { readonly cidr: string }[];
+}
+
+export class ExitInstaller {
+  readonly #config: ExitInstallerConfig;
+  readonly #host: ExitHost;
+  readonly #deps: HostDeps;
+  readonly #tables: ManagedNftTables<string>;
+  #script = '';
+  #changes: RouteChangeMonitor | null = null;
+  /** The inputs of the last installation, or an empty string if it failed. */
+  #installed = '';
+
+  constructor(config: ExitInstallerConfig, host: ExitHost, deps: HostDeps) {
+    this.#config = config;
+    this.#host = host;
+    this.#deps = deps;
+    this.#tables = host.filter.keep({
+      tables: EXIT_TABLES,
+      gatherMs: 0,
+      rules: {
+        start: () => this.#script,
+        compile: () => this.#script,
+        renderAll: (script) => script,
+        renderChange: (before, after) => (before === after ? null : after),
+      },
+    });
+  }
+
+  hasTables(): boolean {
+    return this.#deps.nft.fingerprint(this.#deps.netns.host, EXIT_TABLES) !== '';
+  }
+
+  /**
+   * Sends Internet traffic to `via`, or blocks it if `via` is null. The call is cheap if nothing
+   * has changed. If the kernel rejects the routes or the rules, the other is still installed.
+   */
+  async install(via: Ip | null): Promise<void> {
+    const { netns, sysctl } = this.#deps;
+    const { routes } = this.#host;
+    const { peerEndpoints } = routes;
+    this.#changes ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
+    const inputs = JSON.stringify([via, peerEndpoints]);
+    if (!this.#changes.take() && inputs === this.#installed && this.#tables.isSettled) return;
+    this.#installed = '';
+    const plan = readExitPlan(via, this.#config, this.#deps);
+    const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
+    this.#setScript(
+      renderExitRules({
+        ...plan,
+        meshPort: this.#config.port,
+        peerEndpoints,
+        routerUid: process.geteuid?.() ?? 0,
+        firstEphemeralPort: Number.parseInt(ephemeralPorts, 10),
+      }),
+    );
+    try {
+      syncExitRoutes(netns.host, plan, () => routes.check());
+    } finally {
+      await this.#tables.settle();
+    }
+    this.#installed = inputs;
+  }
+
+  /** Removes the routes and rules, so that Internet traffic uses the host's own routes again. */
+  async remove(): Promise<void> {
+    this.#installed = '';
+    removeExitRoutes(this.#deps.netns.host);
+    this.#host.routes.check();
+    const tables = EXIT_TABLES.filter(({ family }) => family === 'ip' || this.#deps.hasIpv6);
+    this.#setScript(renderDeleteTablesScript(tables));
+    await this.#tables.settle();
+  }
+
+  /** Stops repairing the routes and rules, and leaves them in place. */
+  async stop(): Promise<void> {
+    this.#changes?.close();
+    this.#changes = null;
+    await this.#tables.stop();
+  }
+
+  #setScript(script: string): void {
+    this.#script = script;
+    this.#tables.start();
+    this.#tables.handleSynced();
+  }
+}

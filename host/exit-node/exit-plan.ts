@@ -1,0 +1,58 @@
+/** Describes which traffic uses the exit node. The routes and nftables rules share this plan. */
+import { LAN_ROUTING_TABLE } from '../../api/host-resources.js';
+import { isDockerBridge } from '../../core/docker-bridges.js';
+import { type Cidr, type Family, type Ip, networkOf, parseCidr } from '../../core/ip.js';
+import { PRIVATE_NETWORKS } from '../firewall/host-ruleset.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import { withNetlink } from '../linux/with-netlink.js';
+
+/**
+ * The destinations that keep their usual routes, except for DNS queries. The list is fixed, so that
+ * a hostile DHCP server cannot extend it with a route or a netmask (CVE-2024-3661).
+ */
+export const DIRECT_NETWORKS: readonly Cidr[] = [
+  ...PRIVATE_NETWORKS,
+  ...['169.254.0.0/16', '224.0.0.0/4', '255.255.255.255/32', 'fc00::/7', 'fe80::/10', 'ff00::/8'],
+].map(parseCidr);
+
+/** The packet mark bit that exempts packets of inbound connections from the exit node's routes. */
+export const INBOUND_MARK = 0x800;
+
+export interface ExitPlan {
+  /** The exit node's overlay address, or null to block Internet traffic. */
+  readonly via: Ip | null;
+  readonly families: readonly Family[];
+  /** The overlay bridge. Its index is 0 while it is missing or down. */
+  readonly bridge: { readonly name: string; readonly index: number; readonly mac: string };
+  /** The subnets of the overlay bridge and of Docker's bridges. */
+  readonly internal: readonly Cidr[];
+  /** The subnets of all other interfaces. */
+  readonly attached: readonly Cidr[];
+  /** The networks that this host reaches through LAN gateways. */
+  readonly routed: readonly Cidr[];
+}
+
+/** Reads the host's interfaces and LAN routes, and returns the plan for a next hop. */
+export function readExitPlan(
+  via: Ip | null,
+  config: { readonly bridge: string; readonly dockerBridges: readonly string[] },
+  { ip, netns, hasIpv6 }: HostDeps,
+): ExitPlan {
+  const links = ip.links(netns.host);
+  const bridge = links.find(({ name }) => name === config.bridge);
+  const index = bridge?.up === true ? bridge.index : 0;
+  const inside = links.filter(
+    (link) => link === bridge || isDockerBridge(link.name, config.dockerBridges),
+  );
+  const subnetsOf = (some: typeof links): Cidr[] =>
+    some.flatMap(({ addresses }) => addresses.map(networkOf));
+  const lans = withNetlink(netns.host, (netlink) => netlink.routes(4, LAN_ROUTING_TABLE));
+  return {
+    via: index === 0 ? null : via,
+    families: hasIpv6 ? [4, 6] : [4],
+    bridge: { name: config.bridge, index, mac: bridge?.mac ?? '00:00:00:00:00:00' },
+    internal: subnetsOf(inside).filter(({ address }) => !address.startsWith('fe80:')),
+    attached: subnetsOf(links.filter((link) => !inside.includes(link))),
+    routed: lans.filter(({ device }) => device === index).map(({ destination }) => destination),
+  };
+}

@@ -1,0 +1,137 @@
+/**
+ * Builds the nftables tables of a host that uses an exit node. They drop whatever the routes let
+ * escape, redirect DNS queries, and masquerade workloads behind this host's overlay address.
+ */
+import { EXIT_NFT_TABLE } from '../../api/host-resources.js';
+import { formatUniqueSubnets } from '../../core/host-cidr.js';
+import { type Cidr, type Endpoint, type Family, ipFamily } from '../../core/ip.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { renderDeleteTablesScript } from '../firewall/table-change.js';
+import type { NftTableName } from '../linux/host-deps.js';
+import { listMeshSourcePorts } from '../linux/underlay-routes.js';
+import { DIRECT_NETWORKS, type ExitPlan, INBOUND_MARK } from './exit-plan.js';
+
+export interface ExitRulesInput extends ExitPlan {
+  readonly meshPort: number;
+  /** The peers that the router dials on a port other than the default. */
+  readonly peerEndpoints: readonly Endpoint[];
+  readonly routerUid: number;
+  /** The lowest source port that the kernel assigns to outbound connections. */
+  readonly firstEphemeralPort: number;
+}
+
+export const EXIT_TABLES: readonly NftTableName[] = [
+  { family: 'ip', name: EXIT_NFT_TABLE },
+  { family: 'ip6', name: EXIT_NFT_TABLE },
+];
+
+const KEYWORDS = { 4: 'ip', 6: 'ip6' } as const;
+const TCP_OR_UDP = 'meta l4proto { 6, 17 }';
+
+/** Returns a script that replaces the tables in one transaction. */
+export function renderExitRules(input: ExitRulesInput): string {
+  const tables = input.families.flatMap((family) => [
+    renderDeleteTablesScript([{ family: KEYWORDS[family], name: EXIT_NFT_TABLE }]),
+    `table ${KEYWORDS[family]} ${EXIT_NFT_TABLE} {`,
+    ...leakFilterChains(family, input),
+    ...inboundChain(family, input),
+    ...(family === 4 ? natChains(input) : []),
+    '}',
+  ]);
+  return `${tables.join('\n')}\n`;
+}
+
+const chain = (name: string, hook: string | null, rules: readonly string[]): string[] => [
+  `chain ${name} {`,
+  ...(hook === null ? [] : [`type ${hook}; policy accept;`]),
+  ...rules,
+  '}',
+];
+
+/** Returns one rule for each network of the family. An nftables set would reject overlaps. */
+const perNetwork = (
+  family: Family,
+  field: 'saddr' | 'daddr',
+  networks: readonly Cidr[],
+  action: string,
+): string[] =>
+  formatUniqueSubnets(networks.filter(({ address }) => ipFamily(address) === family)).map(
+    (network) => `${KEYWORDS[family]} ${field} ${network} ${action}`,
+  );
+
+function leakFilterChains(family: Family, input: ExitRulesInput): string[] {
+  const { bridge, internal, routerUid } = input;
+  const meshUdp = listMeshSourcePorts(input.meshPort).map(
+    ({ first, last }) => `udp sport ${first}-${last}`,
+  );
+  const meshTcp = input.peerEndpoints
+    .filter(({ ip }) => ipFamily(ip) === family)
+    .map(({ ip, port }) => `${KEYWORDS[family]} daddr ${ip} tcp dport ${port}`);
+  const mesh = [...meshUdp, `tcp dport ${DEFAULT_MESH_PORT}`, ...meshTcp];
+  return [
+    // This chain runs after source NAT. Locally generated packets have no input interface.
+    ...chain('leaks', 'filter hook postrouting priority 120', [
+      ...perNetwork(family, 'daddr', internal, 'accept'),
+      ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
+      `oifname { "lo", "${bridge.name}" } accept`,
+      `${TCP_OR_UDP} th dport { 53, 853 } counter drop`,
+      ...perNetwork(family, 'daddr', DIRECT_NETWORKS, 'accept'),
+      // Conntrack can get the direction wrong if it picks up a connection mid-stream. The first
+      // rule stops a client that it mistakes for a server. The second admits the reverse case.
+      ...perNetwork(family, 'saddr', internal, 'counter drop'),
+      `meta iif 0 tcp sport < ${input.firstEphemeralPort} tcp flags & (syn | ack) != syn accept`,
+      'ct direction reply accept',
+      // DHCP renewal and neighbour discovery can use public addresses.
+      `meta iif 0 ${family === 4 ? 'udp sport 68 udp dport 67' : 'icmpv6 type 133-136'} accept`,
+      'counter drop',
+    ]),
+    ...chain('mesh', null, [
+      // The last packets of a closed socket have no owner, and match neither of these rules.
+      `meta skuid != ${routerUid} return`,
+      `meta skuid ${routerUid} oifname "${bridge.name}" counter drop`,
+      'accept',
+    ]),
+  ];
+}
+
+/**
+ * Returns a chain that lets replies from published container ports use the uplink. It also marks
+ * IPv6 packets for this host, because firewalld drops them if their source is unreachable.
+ */
+function inboundChain(family: Family, { bridge }: ExitPlan): string[] {
+  const mark = `meta mark set meta mark | ${INBOUND_MARK}`;
+  return chain('inbound', 'filter hook prerouting priority -90', [
+    `ct direction reply ct status dnat ${mark}`,
+    ...(family === 6 ? [`iifname != "${bridge.name}" fib daddr type local ${mark}`] : []),
+  ]);
+}
+
+function natChains({ via, bridge, internal, attached, routed }: ExitPlan): string[] {
+  const isDns = `${TCP_OR_UDP} th dport 53`;
+  const nearby = [...DIRECT_NETWORKS, ...attached];
+  return [
+    // The exit node cannot reach a resolver on this host's LAN, so it answers such queries itself.
+    ...chain('redirect-dns', null, [
+      'fib daddr type local return',
+      ...perNetwork(4, 'daddr', [...internal, ...routed], 'return'),
+      ...(via === null ? [] : perNetwork(4, 'daddr', nearby, `dnat to ${via}`)),
+    ]),
+    ...chain('host-dns', 'nat hook output priority -80', [`${isDns} goto redirect-dns`]),
+    ...chain('workload-dns', 'nat hook prerouting priority -80', [
+      // With br_netfilter, bridged frames also traverse this hook.
+      `iifname "${bridge.name}" ether daddr != ${bridge.mac} return`,
+      `${isDns} goto redirect-dns`,
+    ]),
+    // This chain runs before the one with which `--no-masquerade` keeps a LAN's source addresses.
+    ...chain('postrouting', 'nat hook postrouting priority 4', [
+      `oifname != "${bridge.name}" return`,
+      ...(via === null ? [] : [`ip daddr ${via} ${isDns} ct status dnat masquerade`]),
+      ...perNetwork(4, 'daddr', [...internal, ...routed, ...DIRECT_NETWORKS], 'return'),
+      'masquerade',
+    ]),
+    // An ICMP redirect would make a workload keep using a host that is no longer the exit node.
+    ...chain('no-redirects', 'filter hook output priority 0', [
+      `icmp type redirect oifname "${bridge.name}" drop`,
+    ]),
+  ];
+}

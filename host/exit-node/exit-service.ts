@@ -1,0 +1,240 @@
+/** Implements `weave route use`, and publishes this host's own offer to be an exit node. */
+
+import { NO_EXIT_NODE } from '../../api/exit-node.js';
+import { createFaultFinding, type DiagnosticFinding } from '../../api/findings.js';
+import type { ExitNodeReport } from '../../api/report.js';
+import type { Env } from '../../core/env.js';
+import { errorText, RequestError } from '../../core/errors.js';
+import { type Cidr, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
+import { SerialQueue } from '../../core/serial-queue.js';
+import type { StoredState } from '../../core/stored-state.js';
+import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import type { Mesh } from '../../mesh/mesh.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import { diagnoseExitNode, EXIT_SUBJECT } from './exit-checks.js';
+import { type ExitHost, ExitInstaller, type ExitInstallerConfig } from './exit-installer.js';
+import { decodeExitRecord, encodeExitRecord } from './exit-record.js';
+import { readExitNextHop } from './exit-routes.js';
+import { type ExitDecision, ExitSelector } from './exit-selector.js';
+import type { ExitNodeChoice, ExitNodeState } from './state.js';
+
+export interface ExitNodeConfig extends ExitInstallerConfig {
+  readonly trustedSubnets: readonly Cidr[];
+  /** The settings of the node, or null if this host is not a Kubernetes node. */
+  readonly kubernetes: object | null;
+}
+
+export interface ExitNodeDeps {
+  readonly mesh: Mesh;
+  /** The network's certificate authority, or null if the network has no password. */
+  readonly authority: PolicyAuthority | null;
+  readonly host: ExitHost;
+  readonly hostDeps: HostDeps;
+  readonly store: StoredState<ExitNodeState>;
+  readonly env: Env;
+}
+
+const UNBLOCK = `to use this host's own Internet connection, run 'weave route use ${NO_EXIT_NODE}'`;
+
+export class ExitNodeService {
+  readonly #config: ExitNodeConfig;
+  readonly #deps: ExitNodeDeps;
+  readonly #installer: ExitInstaller;
+  readonly #queue = new SerialQueue();
+  /** The overlay addresses that each exit node has published, including this host. */
+  readonly #offers = new Map<PeerName, readonly Ip[]>();
+  readonly #endChecks: () => void;
+  #selector: ExitSelector;
+  /** The result of the last check, or null if this host uses no exit node. */
+  #decision: ExitDecision | null = null;
+  #isStopped = false;
+
+  constructor(config: ExitNodeConfig, deps: ExitNodeDeps) {
+    const { mesh, host, hostDeps, store, env } = deps;
+    this.#config = config;
+    this.#deps = deps;
+    this.#installer = new ExitInstaller(config, host, hostDeps);
+    mesh.records.subscribe(HOST_RECORD_TYPE.exitNode, {
+      decode: decodeExitRecord,
+      onRecords: (peer, [addresses]) =>
+        addresses ? this.#offers.set(peer, addresses) : this.#offers.delete(peer),
+    });
+    const isChosen = store.state.exitNode !== null;
+    const via = isChosen ? readExitNextHop(hostDeps.netns.host) : null;
+    this.#selector = new ExitSelector(via, env.clock.nowMs());
+    // A lost state file must not unblock the traffic.
+    if (!isChosen && this.#installer.hasTables()) {
+      this.#decision = { via: null, reason: 'the saved choice of exit node was lost' };
+    }
+    host.routes.onNewPeerEndpoint = () => {
+      if (this.#decision !== null && !this.#isStopped) host.routes.check();
+    };
+    this.#endChecks = env.scheduler.every(500, 'exit node check', () => this.check());
+  }
+
+  /** Updates this host's offer, routes and rules. A failure raises a health warning. */
+  check(): Promise<void> {
+    return this.#queue.run('', async () => {
+      if (this.#isStopped) return;
+      this.#publish();
+      await this.#apply();
+    });
+  }
+
+  /** Stops the checks. The routes and rules stay in place, so that no traffic leaks. */
+  stop(): Promise<void> {
+    this.#isStopped = true;
+    this.#endChecks();
+    return this.#queue.run('', () => this.#installer.stop());
+  }
+
+  /**
+   * Chooses the exit node by nickname or peer name, and returns where Internet traffic now goes.
+   * @throws {RequestError} If the host cannot be used, or the kernel rejects the configuration.
+   */
+  use(host: string): Promise<string> {
+    const { store, env } = this.#deps;
+    return this.#queue.run('', async () => {
+      if (this.#isStopped) throw refusal('the router is stopping');
+      const exitNode = host === NO_EXIT_NODE ? null : this.#choose(host);
+      if (exitNode === null) await this.#installer.remove();
+      store.update({ exitNode });
+      this.#decision = null;
+      this.#selector = new ExitSelector(null, env.clock.nowMs());
+      const [failure] = await Promise.all([this.#apply(), store.flush()]);
+      if (failure !== null) throw new RequestError('exit-node-failed', failure, 500);
+      return this.#summarise() ?? "Internet traffic uses this host's own connection";
+    });
+  }
+
+  report(): ExitNodeReport | null {
+    const offers = [...this.#offers.keys()]
+      .filter((peer) => this.#offerOf(peer)?.length)
+      .map((peer) => ({ Name: formatPeerName(peer), NickName: this.#nicknameOf(peer) ?? '' }));
+    const summary = this.#summarise();
+    return summary === null && offers.length === 0 ? null : { Summary: summary, Offers: offers };
+  }
+
+  async diagnose(): Promise<DiagnosticFinding[]> {
+    const { env, hostDeps } = this.#deps;
+    const [warning] = env.health.get(EXIT_SUBJECT);
+    if (warning !== undefined) return [createFaultFinding(EXIT_SUBJECT, warning)];
+    const [via = null, summary] = [this.#decision?.via, this.#summarise()];
+    if (via === null || summary === null) return [];
+    return [await diagnoseExitNode({ via, summary, bridge: this.#config.bridge }, hostDeps)];
+  }
+
+  #summarise(): string | null {
+    const { exitNode } = this.#deps.store.state;
+    const decision = this.#decision;
+    if (decision === null) return null;
+    const nickname =
+      exitNode && (this.#nicknameOf(parsePeerName(exitNode.peer)) ?? exitNode.nickname);
+    const name = exitNode === null ? 'the exit node' : `exit node ${nickname} (${exitNode.peer})`;
+    return decision.via === null
+      ? `Internet traffic is blocked, because ${name} cannot be used: ${decision.reason}`
+      : `Internet traffic goes through ${name}`;
+  }
+
+  /** Brings the kernel up to date. Returns an error message if that failed, or else null. */
+  async #apply(): Promise<string | null> {
+    const { store, env } = this.#deps;
+    const { exitNode } = store.state;
+    if (exitNode !== null) this.#decision = this.#decide(exitNode, this.#selector);
+    let failure: string | null = null;
+    try {
+      if (this.#decision !== null) await this.#installer.install(this.#decision.via);
+    } catch (error) {
+      failure = `failed to install the rules for the exit node, so traffic may bypass it (${errorText(error)}); ${UNBLOCK}`;
+    }
+    const blocked = this.#decision?.via === null ? `${this.#summarise()}; ${UNBLOCK}` : null;
+    env.health.set(EXIT_SUBJECT, failure ?? blocked);
+    return failure;
+  }
+
+  #decide(choice: ExitNodeChoice, selector: ExitSelector): ExitDecision {
+    const reason = this.#localProblem();
+    if (reason !== null) return { via: null, reason };
+    const peer = parsePeerName(choice.peer);
+    const observation = {
+      isSameHost: this.#keyIdOf(peer) === choice.keyId,
+      offered: this.#offerOf(peer),
+      overlay: this.#overlay(),
+    };
+    return selector.decide(observation, this.#deps.env.clock.nowMs());
+  }
+
+  /** Returns the reason why this host cannot use any exit node, or null if it can. */
+  #localProblem(): string | null {
+    const { authority, store } = this.#deps;
+    if (authority === null) return 'the network has no password, so its traffic is not encrypted';
+    if (this.#config.trustedSubnets.length > 0) {
+      return 'this host has --trusted-subnets set, so its traffic may not be encrypted';
+    }
+    if (this.#config.kubernetes !== null) return 'this host is a Kubernetes node';
+    return store.state.isExit ? 'this host is an exit node itself' : null;
+  }
+
+  #choose(host: string): ExitNodeChoice {
+    const refuse = (reason: string): RequestError =>
+      refusal(`cannot use ${truncateForErrorMessage(host)} as an exit node: ${reason}`);
+    const problem = this.#localProblem();
+    if (problem !== null) throw refuse(problem);
+    const [peer, ...others] = this.#resolve(host);
+    if (peer === undefined || others.length > 0) {
+      const count = peer === undefined ? 'no host has' : 'several hosts have';
+      throw refuse(`${count} that name; use a peer name from 'weave route'`);
+    }
+    if (!this.#offerOf(peer)?.length) {
+      throw refuse("it is unreachable, or 'weave route add default' has not been run on it");
+    }
+    const [keyId = '', nickname = ''] = [this.#keyIdOf(peer), this.#nicknameOf(peer)];
+    const choice = { peer: formatPeerName(peer), keyId, nickname };
+    const decision = this.#decide(choice, new ExitSelector(null, 0));
+    if (decision.via === null) throw refuse(decision.reason);
+    return choice;
+  }
+
+  /** Returns the members with a name. Offline members count, because nicknames can be copied. */
+  #resolve(host: string): PeerName[] {
+    if (host.includes(':') && createValidatorFromParser(parsePeerName)(host)) {
+      return [parsePeerName(host)];
+    }
+    const { authority } = this.#deps;
+    return [...(authority?.members.store.certificates.keys() ?? [])].filter(
+      (peer) => this.#keyIdOf(peer) !== undefined && authority?.nicknameOf(peer) === host,
+    );
+  }
+
+  #publish(): void {
+    const { mesh, store } = this.#deps;
+    const self = mesh.topology.self.name;
+    const addresses = store.state.isExit ? this.#overlay().map(({ address }) => address) : [];
+    if (`${addresses}` === `${this.#offers.get(self) ?? []}`) return;
+    this.#offers.set(self, addresses);
+    mesh.records.publish(HOST_RECORD_TYPE.exitNode, 0, encodeExitRecord(addresses));
+  }
+
+  #offerOf(peer: PeerName): readonly Ip[] | null {
+    return this.#deps.mesh.canReach(peer) ? (this.#offers.get(peer) ?? null) : null;
+  }
+
+  #keyIdOf(peer: PeerName): string | undefined {
+    return this.#deps.authority?.members.store.acceptedKeyOf(peer)?.keyId;
+  }
+
+  #nicknameOf(peer: PeerName): string | undefined {
+    return this.#deps.mesh.topology.peers.get(peer)?.nickname;
+  }
+
+  #overlay(): Cidr[] {
+    const all = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr));
+    return all.filter(({ address }) => !isIpv6(address));
+  }
+}
+
+const refusal = (problem: string): RequestError =>
+  new RequestError('route-refused', `${problem}; nothing was changed`, 409);

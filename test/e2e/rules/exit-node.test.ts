@@ -1,0 +1,379 @@
+/**
+ * Tests that a host that uses an exit node never sends plaintext on its uplink. The scenarios build
+ * on each other, while the client h1 and its workload keep sending. h2 listens on port 443.
+ *
+ *   web ── [h1] ── home: resolver ── [internet] ─┬─ [h2] exit node
+ *                                     servers    └─ [h3] second exit node, over IPv6
+ *
+ * @tools dig dnsmasq tcpdump
+ */
+import assert from 'node:assert/strict';
+import { readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { setTimeout } from 'node:timers/promises';
+import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
+import { Host } from '../../support/lab/host.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
+import { NamespaceSockets } from '../../support/traffic/station.js';
+import { waitFor } from '../../support/wait.js';
+
+const [SERVER, SERVER6, HTTPS] = ['203.0.113.80', '2001:db8:ff::80', 443];
+const [HOME_RESOLVER, HOME_RESOLVER6, STUB] = ['192.168.1.1', 'fd00:1::1', '127.0.0.53'];
+const EXIT_NEIGHBOUR = '198.18.2.1';
+const AZURE_METADATA = '168.63.129.16';
+/** The answers of the client's resolver and of the exit nodes' resolver. */
+const [HOME_ANSWER, EXIT_ANSWER] = ['192.0.2.1', '192.0.2.2'];
+const [SSH, PUBLISHED, MARKER] = [22, 8080, 9];
+const WAIT_MS = 20_000;
+
+function createHost(lab: Lab, internet: string, index: number): Host {
+  const [ipv4, ipv6] = [index === 1 ? '192.168.1.' : `198.18.${index}.`, `2001:db8:${index}::`];
+  const [netns, device] = [lab.addNetns(`h${index}`), `h${index}`];
+  lab.addVethPair({ netns: internet, device }, { netns, device: 'eth0' }, 1500);
+  lab.ip(
+    internet,
+    [`${ipv4}1/24`, `${ipv6}1/64`].map((one) => `addr add ${one} dev ${device}`),
+  );
+  lab.ip(
+    netns,
+    [`${ipv4}2/24`, `${ipv6}2/64`].map((one) => `addr add ${one} dev eth0`),
+  );
+  lab.ip(
+    netns,
+    [ipv4, ipv6].map((one) => `route add default via ${one}1`),
+  );
+  lab.sysctl(netns, 'net/ipv4/ip_forward', '0');
+  const host = new Host(lab, index, netns, [`${ipv4}2`, `${ipv6}2`]);
+  writeFileSync(join(host.folder, 'resolv.conf'), `nameserver ${index === 1 ? STUB : SERVER}\n`);
+  return host;
+}
+
+function startResolver(lab: Lab, netns: string, address: string, ...args: string[]): void {
+  const argv = [
+    ...['dnsmasq', '--keep-in-foreground', '--no-resolv', '--no-hosts', '--conf-file=/dev/null'],
+    ...[`--listen-address=${address}`, '--bind-interfaces', '--pid-file=', '--user=root', ...args],
+  ];
+  lab.start(netns, argv, { label: `dnsmasq-${address}` });
+}
+
+/** Captures what leaves h1's uplink. Returns a function that lists the new plaintext packets. */
+async function captureUplink(h1: Host, client: NamespaceSockets) {
+  const expected = [
+    'net 198.18.0.0/16 or dst net 2001:db8:2::/47',
+    `tcp src port ${SSH} or tcp src port ${PUBLISHED}`,
+    'arp or igmp or (ip6 and ip6[6] = 0) or (icmp6 and ip6[40] >= 133)',
+    // The router's own NAT-PMP requests and LAN discovery stay on the LAN.
+    'udp port 5351 or udp port 6785',
+  ];
+  // Between routers, allow only the mesh's ports, fragments of its MTU probes, and ICMP errors.
+  const portless = 'icmp or icmp6 or (ip and ip[6:2] & 0x1fff != 0) or (ip6 and ip6[6] = 44)';
+  expected[0] = `(${expected[0]}) and (port 443 or portrange 6783-6784 or ${portless})`;
+  const filter = expected.map((one) => `not (${one})`).join(' and ');
+  const argv = ['tcpdump', '-Z', 'root', '-qln', '--immediate-mode', '-s128', '-Q', 'out'];
+  const { logPath } = h1.lab.start(h1.netns, [...argv, '-i', 'eth0', filter], { label: 'tcpdump' });
+  let [offset, round] = [0, 0];
+  const take = async (): Promise<string[]> => {
+    // A marker packet proves that tcpdump is running and has printed all earlier packets.
+    const marker = `${HOME_RESOLVER}.${MARKER}: UDP`;
+    round += 1;
+    const text = await waitFor('the marker packet', WAIT_MS, () => {
+      client.send(HOME_RESOLVER, MARKER, 'x'.repeat(round));
+      const added = readFileSync(logPath, 'utf8').slice(offset);
+      return added.includes(`${marker}, length ${round}\n`) && added;
+    });
+    offset += text.length;
+    return text.split('\n').filter((line) => line.includes(' > ') && !line.includes(marker));
+  };
+  await take();
+  return take;
+}
+
+e2e(
+  'a client of an exit node sends no plaintext',
+  ['dig', 'dnsmasq', 'tcpdump'],
+  async (lab, t) => {
+    const internet = lab.addNetns('internet');
+    const [h1, h2, h3] = [1, 2, 3].map((at) => createHost(lab, internet, at)) as [Host, Host, Host];
+    const services = [SERVER, SERVER6, HOME_RESOLVER6, AZURE_METADATA];
+    lab.ip(
+      internet,
+      services.map((address) => `addr add ${address} dev lo`),
+    );
+    lab.sysctl(internet, 'net/ipv4/ip_forward', '1');
+    lab.sysctl(internet, 'net/ipv6/conf/all/forwarding', '1');
+    // Connections to h1 come from public addresses, and h1 must dial its peers itself.
+    lab.ip(internet, [
+      `route add ${h1.address} dev h1 src ${SERVER}`,
+      `route add ${h1.addresses[1]} dev h1 src ${SERVER6}`,
+    ]);
+    lab.nft(
+      internet,
+      `table inet home {
+    chain forward { type filter hook forward priority 0; oif h1 tcp flags == syn drop; }
+  }`,
+    );
+    startResolver(lab, internet, HOME_RESOLVER, `--address=/example/${HOME_ANSWER}`);
+    startResolver(lab, internet, SERVER, `--address=/example/${EXIT_ANSWER}`, '--local=/#/');
+    startResolver(lab, h1.netns, STUB, `--server=${HOME_RESOLVER}`, '--cache-size=0');
+
+    const optionsOf = (host: Host, ...args: string[]) => ({
+      password: PASSWORD,
+      peers: host === h2 ? [] : [h2.at(HTTPS), ...(host === h1 ? h3.addresses.slice(1) : [])],
+      args: [
+        ...[...NAMED_ARGS, '--resolv-conf', join(host.folder, 'resolv.conf'), ...args],
+        ...(host === h2 ? ['--port', `${HTTPS}`] : []),
+      ],
+    });
+    const start = (host: Host, ...args: string[]) => host.startRouter(optionsOf(host, ...args));
+    const shell = async (script: string) => (await lab.exec(h1.netns, ['sh', '-c', script])).stdout;
+    const shows = (command: string, pattern: RegExp) =>
+      waitFor(`${pattern}`, WAIT_MS, async () => {
+        assert.match((await h1.weave(command)).stdout, pattern);
+        return true;
+      });
+    const readKernel = () =>
+      shell('ip rule; ip -6 rule; ip route show table all | grep "table 2"; nft list tables');
+    const pristine = await readKernel();
+    for (const host of [h2, h3, h1]) await start(host);
+    await waitFullMesh([h1, h2, h3]);
+    for (const host of [h1, h2, h3])
+      await shows('status', new RegExp(`${host.nickname}.weave.local`));
+    h1.givesGateway = true;
+    const web = await Member.attach(h1, ['web'], [PUBLISHED]);
+    const client = Member.of(h1, [SSH]);
+    const server = new NamespaceSockets(lab, internet, [HTTPS], 'h1');
+    const takeLeaks = await captureUplink(h1, client);
+    const destinations = [
+      [SERVER, HTTPS],
+      [SERVER6, HTTPS],
+      [SERVER, 53],
+      [HOME_RESOLVER, 53],
+      [HOME_RESOLVER6, 53],
+    ] as const;
+    const timer = setInterval(() => {
+      for (const [to, port] of destinations)
+        for (const from of [client, web]) from.send(to, port, 'secret');
+    }, 10);
+    lab.onClose(() => clearInterval(timer));
+    const queries = `while :; do dig +time=1 +tries=1 @${STUB} secret.example; sleep 0.3; done`;
+    lab.start(h1.netns, ['sh', '-c', `${queries} > /dev/null`], { label: 'queries' });
+
+    const resolve = async ({ netns }: Member, resolver: string, ...args: string[]) =>
+      (
+        await lab.exec(netns, ['dig', '+short', `@${resolver}`, 'www.example', ...args])
+      ).stdout.trim();
+    const leavesThrough = async ({ address }: Host): Promise<void> => {
+      for (const from of [client, web]) {
+        server.callers.length = 0;
+        await waitFor(`a connection from ${address}`, WAIT_MS, async () => {
+          return (await from.reaches(SERVER, HTTPS)) && server.callers.includes(address);
+        });
+      }
+    };
+    const acceptsInbound = async (): Promise<void> => {
+      for (const address of h1.addresses)
+        assert.ok(await server.reaches(address, SSH, 5000), address);
+    };
+    const isBlocked = async (): Promise<void> => {
+      for (const from of [client, web]) assert.equal(await from.reaches(SERVER, HTTPS), false);
+      await acceptsInbound();
+    };
+    const scenario = async (title: string, body: () => Promise<void>): Promise<void> => {
+      let hasPassed = false;
+      await t.test(title, async () => {
+        await body();
+        assert.deepEqual((await takeLeaks()).slice(0, 10), []);
+        hasPassed = true;
+      });
+      assert.ok(hasPassed, 'the remaining scenarios depend on the one that failed');
+    };
+
+    await scenario('traffic and DNS queries use the exit node once the host opts in', async () => {
+      assert.match((await h1.weave('route', 'use', 'host2')).stderr, /weave route add default/);
+      assert.match((await h1.weave('route', 'use', 'host9')).stderr, /no host has that name/);
+      for (const host of [h2, h3]) await host.weaveOk('route', 'add', 'default');
+      await shows('route', /host2 is an exit node/);
+      assert.equal(await resolve(client, STUB), HOME_ANSWER);
+      const session = server.connect(h1.address, SSH).resume();
+      await acceptsInbound();
+      await h1.weaveOk('route', 'use', 'host2');
+      const before = (await takeLeaks()).join('\n');
+      for (const [to, port] of destinations) assert.ok(before.includes(`> ${to}.${port}:`), to);
+      session.write('x');
+      await waitFor('an echo in the existing session', WAIT_MS, () => session.bytesRead > 0);
+      await leavesThrough(h2);
+      for (const [from, local] of [
+        [client, STUB],
+        [web, client.ipv4],
+      ] as const) {
+        for (const resolver of [local, HOME_RESOLVER, SERVER]) {
+          for (const transport of ['+notcp', '+tcp']) {
+            assert.equal(await resolve(from, resolver, transport), EXIT_ANSWER, resolver);
+          }
+        }
+      }
+      assert.equal(await resolve(client, HOME_RESOLVER, '-b', h1.address), EXIT_ANSWER);
+      await shell(
+        `ping -c1 -W0.1 -I eth0 ${SERVER}; ping -c1 -W0.1 -I ${h1.addresses[1]} ${SERVER6}`,
+      );
+      await shows('status', /Route: +Internet traffic goes through exit node host2/);
+      await shows('doctor', /exit node host2 .*answers DNS queries/);
+      assert.match((await h1.weave('route', 'add', 'default')).stderr, /uses an exit node itself/);
+      assert.match((await h3.weave('route', 'use', 'host2')).stderr, /is an exit node itself/);
+    });
+
+    await scenario("the exit node's LAN and metadata service stay closed", async () => {
+      for (const address of [EXIT_NEIGHBOUR, AZURE_METADATA]) {
+        assert.ok(await Member.of(h2).reaches(address, HTTPS, 5000));
+        assert.equal(await client.reaches(address, HTTPS), false, address);
+      }
+    });
+
+    await scenario('published ports and protected workloads keep working', async () => {
+      lab.nft(
+        h1.netns,
+        `table ip published {
+      chain ports {
+        type nat hook prerouting priority -100; iif eth0 tcp dport ${PUBLISHED} dnat to ${web.ipv4}
+      }
+    }`,
+      );
+      assert.ok(await server.reaches(h1.address, PUBLISHED, 5000));
+      // All later scenarios run with strict reverse path filtering and with these rules.
+      lab.sysctl(h1.netns, 'net/ipv4/conf/all/rp_filter', '1');
+      for (const target of ['web', 'host2'])
+        await h1.weaveOk('allow', 'host3', `${target}:1`, '--yes');
+      for (const isFiltered of ['1', '0']) {
+        lab.sysctl(h1.netns, 'net/bridge/bridge-nf-call-iptables', isFiltered);
+        await leavesThrough(h2);
+        assert.equal(await resolve(web, HOME_RESOLVER), EXIT_ANSWER);
+      }
+    });
+
+    for (const [role, host] of [
+      ['exit node', h2],
+      ['client', h1],
+    ] as const) {
+      await scenario(`the router of the ${role} is stopped, killed and upgraded`, async () => {
+        for (const signal of ['SIGTERM', 'SIGKILL'] as const) {
+          await host.stopRouter(signal);
+          await isBlocked();
+          await start(host);
+          await leavesThrough(h2);
+        }
+        const socket = web.connect(SERVER, HTTPS).resume();
+        await waitFor('the connection', WAIT_MS, () => !socket.connecting);
+        const old = host.router;
+        host.spawnRouter(optionsOf(host, '--take-over'));
+        await waitFor('the exit of the old router', WAIT_MS, () => old?.running() === false);
+        socket.write('x');
+        await waitFor('an echo after the upgrade', WAIT_MS, () => socket.bytesRead > 0);
+        socket.resetAndDestroy();
+        await waitFullMesh([h1, h2, h3]);
+        assert.doesNotMatch(
+          await shell('ss -Htn dport 443 or dport 6783 | grep -v 203.0'),
+          /10\.36\./,
+        );
+      });
+    }
+
+    const FLUSH_RULES = 'for v in -4 -6; do ip $v rule flush protocol 87; done';
+    const FLUSH_ROUTES =
+      'for v in -4 -6; do for n in 22353 22354; do ip $v route flush table $n; done; done';
+    for (const script of ['nft flush ruleset', FLUSH_RULES, FLUSH_ROUTES]) {
+      await scenario(`another program runs "${script}"`, async () => {
+        const read = async () =>
+          (await readKernel())
+            .match(/.*(2235[34]|weave-exit).*/g)
+            ?.sort()
+            .join();
+        const installed = await read();
+        // Suspend the router, so that the remaining protection has to work without a repair.
+        h1.router?.kill('SIGSTOP');
+        await shell(script);
+        assert.notEqual(await read(), installed);
+        await setTimeout(500);
+        h1.router?.kill('SIGCONT');
+        await waitFor('the repair', WAIT_MS, async () => (await read()) === installed);
+        await leavesThrough(h2);
+      });
+    }
+
+    await scenario('neither a route from DHCP nor a routing rule can bypass it', async () => {
+      lab.ip(h1.netns, [`route add ${SERVER} via ${HOME_RESOLVER}`]);
+      await leavesThrough(h2);
+      lab.ip(h1.netns, ['rule add lookup main priority 10']);
+      await isBlocked();
+      await shows('route', /FAULT: .*another routing rule/);
+      lab.ip(h1.netns, ['rule del priority 10']);
+    });
+
+    await scenario('after a reboot, traffic is protected once the router is ready', async () => {
+      await h1.stopRouter('SIGKILL');
+      await shell(`nft flush ruleset; ${FLUSH_RULES}; ${FLUSH_ROUTES}`);
+      await start(h1);
+      assert.notDeepEqual(await takeLeaks(), []);
+      await leavesThrough(h2);
+    });
+
+    await scenario('traffic is blocked if encryption is turned off', async () => {
+      await h1.stopRouter();
+      await start(h1, '--trusted-subnets', '198.18.0.0/16');
+      await shows('status', /blocked.*--trusted-subnets/);
+      await isBlocked();
+      await h1.stopRouter();
+      await start(h1, '--trusted-subnets=');
+    });
+
+    await scenario('the choice follows the host when another host takes its nickname', async () => {
+      for (const [host, nickname] of [
+        [h2, 'renamed'],
+        [h3, 'host2'],
+      ] as const) {
+        await host.stopRouter();
+        await start(host, '--nickname', nickname);
+      }
+      await shows('route', /host2 is an exit node.*:03\n.*through exit node renamed/s);
+      await leavesThrough(h2);
+    });
+
+    await scenario('the exit node withdraws its offer, and is removed', async () => {
+      await h2.weaveOk('route', 'remove', 'default');
+      await shows('status', /blocked.*it is no longer an exit node/);
+      await isBlocked();
+      await h2.weaveOk('route', 'add', 'default');
+      await leavesThrough(h2);
+      await h1.weaveOk('remove', h2.name, '--yes');
+      await shows('doctor', /FAULT +exit node: .*removed from the network/);
+      await isBlocked();
+      await h1.weaveOk('route', 'use', h3.name);
+      await leavesThrough(h3);
+    });
+
+    await scenario('traffic stays blocked if the state file is lost', async () => {
+      await h1.stopRouter();
+      rmSync(join(h1.folder, 'dbstate.json'));
+      await start(h1);
+      await shows('status', /blocked.*was lost.*weave route use none/);
+      await isBlocked();
+    });
+
+    await t.test('"weave route use none" and "weave reset" remove everything', async () => {
+      await h1.weaveOk('route', 'use', 'none');
+      assert.doesNotMatch(await readKernel(), /2235[134]|weave-exit/);
+      assert.equal(await resolve(client, STUB), HOME_ANSWER);
+      await leavesThrough(h1);
+      await waitFor('the exit node', WAIT_MS, () => h1.weaveOk('route', 'use', h3.name));
+      await h1.weaveOk('reset', '--force');
+      assert.equal(await readKernel(), pristine);
+    });
+  },
+);
+
+e2e('a host in a network without a password refuses to use an exit node', [], async (lab) => {
+  const host = createHost(lab, lab.addNetns('internet'), 1);
+  await host.startRouter();
+  const { stderr } = await host.weave('route', 'use', 'host2');
+  assert.match(stderr, /the network has no password.*nothing was changed/);
+});
