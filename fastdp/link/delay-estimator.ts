@@ -13,11 +13,22 @@ const CONFIRM_SAMPLES = 8;
  * it joins. It is capped at this value, which is too low to get the link itself avoided.
  */
 const MAX_UNCONFIRMED_MS = 120;
-const RECENT_SAMPLES = 5;
+/** Number of recent samples from which a queue is detected, and from which jitter is calculated. */
+const QUEUE_SAMPLES = 5;
+const JITTER_SAMPLES = 16;
+/**
+ * A rise in RTT of up to this multiple of the jitter is not a queue. A queue that overflows delays
+ * consecutive probes by similar amounts, whereas a wireless link delays each probe differently.
+ */
+const JITTER_RATIO = 3;
 /** An RTT indicates a queue if it exceeds the idle RTT by this factor plus a margin. */
 const QUEUE_RATIO = 1.1;
 /** Weight of a new sample when the idle RTT rises. */
 const IDLE_GAIN = 1 / 8;
+
+/** Sorts the values in place and returns their median, or 0 if there are none. */
+const median = (values: number[]): number =>
+  values.sort((a, b) => a - b)[(values.length - 1) >> 1] ?? 0;
 
 export class DelayEstimator {
   #delayMs = GOOD_LINK_COST_MS;
@@ -38,13 +49,15 @@ export class DelayEstimator {
 
   /** Returns true if most of the recent probes have waited in a queue for more than `marginMs`. */
   isQueueing(marginMs: number): boolean {
-    const limitMs = (this.#idleMs ?? Infinity) * QUEUE_RATIO + marginMs;
-    return 2 * this.#recent.filter((ms) => ms > limitMs).length > this.#recent.length;
+    const recent = this.#recent;
+    const jitterMs = median(recent.slice(1).map((ms, i) => Math.abs(ms - (recent[i] as number))));
+    const queueMs = median(recent.slice(-QUEUE_SAMPLES)) - (this.#idleMs ?? Infinity) * QUEUE_RATIO;
+    return queueMs > Math.max(marginMs, JITTER_RATIO * jitterMs);
   }
 
   /** Adds an RTT sample. A sample taken under load can only lower the estimate. */
   add(roundTripMs: number, isLoaded: boolean, nowMs: number): void {
-    if (this.#recent.push(roundTripMs) > RECENT_SAMPLES) this.#recent.shift();
+    if (this.#recent.push(roundTripMs) > JITTER_SAMPLES) this.#recent.shift();
     const idleMs = Math.min(this.#idleMs ?? Infinity, roundTripMs);
     this.#idleMs = isLoaded ? idleMs : idleMs + (roundTripMs - idleMs) * IDLE_GAIN;
     // The idle RTT is usable under load, in case the link has been busy since it came up.

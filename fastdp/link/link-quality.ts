@@ -13,7 +13,7 @@
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkTraffic } from '../../mesh/overlay.js';
 import { DelayEstimator } from './delay-estimator.js';
 
-/** Interval between calls to `tick`. An odd value keeps probes out of step with periodic faults. */
+/** Interval between calls to `tick`. It is not round, so that probes drift past periodic faults. */
 export const QUALITY_TICK_MS = 270;
 /** Number of probes per tick while a decision is pending. */
 const FAST_PROBES = 4;
@@ -50,7 +50,7 @@ const MAX_HOLD_MS = 600_000;
 
 /** How long a link counts as active, loaded or saturated after the traffic that made it so. */
 const ACTIVITY_MS = 3_000;
-/** How long probing continues without sending frames after the peer has fallen silent. */
+/** How long a silent peer is still probed while this host is sending it no frames. */
 const SILENCE_MS = 600;
 /** Above this rate (0.5 Mbit/s), queues on the path are attributed to the overlay's traffic. */
 export const LOADED_BYTES_PER_MS = 60;
@@ -87,6 +87,7 @@ export class LinkQuality {
   #consecutiveReplies = 0;
   #probesSent = 0;
   #ticks = 0;
+  #wantsFastProbes = false;
   #usesLargeProbes = false;
   #isFlapping = false;
   #holdMs = 0;
@@ -108,6 +109,11 @@ export class LinkQuality {
   /** The link's cost, or null if it is good. The object is replaced only on significant changes. */
   get cost(): LinkCost | null {
     return this.#cost;
+  }
+
+  /** Whether the last tick needed probes at the fast rate. */
+  get wantsFastProbes(): boolean {
+    return this.#wantsFastProbes;
   }
 
   /** Returns true if frames were recently sent in more than one tick. */
@@ -169,8 +175,9 @@ export class LinkQuality {
   /**
    * Evaluates the replies so far, and returns the probes to send now.
    * @param stride Routine probes are sent this many times less often, to limit their total rate.
+   * @param fastStride The same factor for probes at the fast rate.
    */
-  tick(stride: number, nowMs: number): QualityProbe[] {
+  tick(stride: number, fastStride: number, nowMs: number): QualityProbe[] {
     this.#ticks += 1;
     this.#classifyTraffic(nowMs);
     for (let [probe] = this.#pending; probe !== undefined; [probe] = this.#pending) {
@@ -179,7 +186,10 @@ export class LinkQuality {
       if (!this.#isCongested(nowMs)) this.#record(!probe.isAnswered, nowMs);
     }
     this.#updateCost();
-    return Array.from({ length: this.#countProbesDue(stride, nowMs) }, () => {
+    const due = this.#countProbesDue(stride, nowMs);
+    this.#wantsFastProbes = due === FAST_PROBES;
+    if (this.#wantsFastProbes && this.#ticks % fastStride !== 0) return [];
+    return Array.from({ length: due }, () => {
       const number = ++this.#probesSent;
       this.#pending.push({ number, sentMs: nowMs, isAnswered: false, overtakenMs: Infinity });
       if (this.#pending.length > MAX_PENDING_QUALITY_PROBES) this.#pending.shift();

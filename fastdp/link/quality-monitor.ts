@@ -29,8 +29,13 @@ const LARGE_PROBE_BYTES = 1_172;
  * upwards. Periodic RTT probes use smaller sizes.
  */
 const LEGACY_PROBE_BYTES = 180;
-/** Maximum number of routine probes per tick, on all links together. */
+/** Limit on the average number of routine probes per tick, on all links together. */
 const ROUTINE_PROBES_PER_TICK = 8;
+/**
+ * Limit on the average number of links that are probed at the fast rate in one tick. A lossy uplink
+ * makes all links suspect, and their probes must not overload it.
+ */
+const FAST_LINKS_PER_TICK = 4;
 
 interface MonitoredLink {
   readonly quality: LinkQuality;
@@ -129,6 +134,8 @@ export class LinkQualityMonitor {
     this.#timer = null;
     const probed = [...this.#links.values()].filter(({ quality }) => quality.needsTicks(nowMs));
     const stride = Math.max(1, Math.ceil(probed.length / ROUTINE_PROBES_PER_TICK));
+    const fast = probed.filter(({ quality }) => quality.wantsFastProbes);
+    const fastStride = Math.max(1, Math.ceil(fast.length / FAST_LINKS_PER_TICK));
     for (const [link, monitored] of this.#links) {
       const { quality, counters } = monitored;
       const traffic = subtractTraffic(link.traffic, counters);
@@ -140,7 +147,7 @@ export class LinkQualityMonitor {
       }
       if (traffic !== null) this.noteTraffic(link, traffic, nowMs);
       if (link.traffic.datagramsReceived !== counters.datagramsReceived) quality.noteHeard(nowMs);
-      for (const probe of quality.tick(stride, nowMs)) {
+      for (const probe of quality.tick(stride, fastStride, nowMs)) {
         this.#deps.ping(link, -probe.number, chooseProbeBytes(link, probe));
       }
       this.#settle(link, monitored, nowMs);

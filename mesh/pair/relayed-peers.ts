@@ -131,7 +131,7 @@ export class RelayedPeerManager {
       candidates: () => this.#candidates(),
       hasSession: (peer) => sessions.byPeer(peer) !== undefined,
       isOverlayAddress,
-      onCost: (peer, cost) => avoidance.setCost(peer, 'probes', cost, nowMs()),
+      onCost: (peer, cost) => avoidance.setDirectCost(peer, cost, nowMs()),
       onChange: () => {
         avoidance.review(nowMs());
         this.#setForwarding();

@@ -5,12 +5,14 @@
  * therefore never enter the route calculation. Instead, this router announces a bad link as not
  * established for as long as a better path exists, which every version understands.
  *
- * A link is only avoided in favour of a path whose links all rank before it, by cost and then by
- * peer name. The links of the minimum spanning tree thus stay in use, and the mesh stays connected
- * although each host decides independently.
+ * A link is only avoided in favour of a path whose links are all cheaper, with ties broken by peer
+ * name. The links of the minimum spanning tree thus stay in use once all hosts know the same costs.
+ * Until then, two hosts may each avoid a link that the other relies on. Both restore their links
+ * when the topology update arrives.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { TokenBucket } from '../../core/rate-limit.js';
 import type { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay.js';
 import type { RecordPubSub } from '../records/record.js';
@@ -27,6 +29,8 @@ const RETURN_RATIO = 1.25;
 /** A cost that is too high to be explained by distance alone. */
 const FAULTY_COST_MS = 400;
 const DEBOUNCE_MS = 50;
+/** Rate limit for publishing costs, because every host must verify and relay each new record. */
+const PUBLISH_RATE = { capacity: 10, refillMs: 2_000 } as const;
 /** Maximum number of links that one review examines, which takes a few milliseconds. */
 const MAX_SEARCH_STEPS = 50_000;
 
@@ -47,6 +51,9 @@ export class LinkAvoidance {
   readonly #costs: LinkCostTable;
   /** Neighbours whose link carries data. The size is limited by the number of sessions. */
   readonly #working = new Set<PeerName>();
+  /** The costs of open hole-punched links. The size is limited by the number of links. */
+  readonly #directCosts = new Map<PeerName, LinkCost>();
+  readonly #publishLimit = new TokenBucket(PUBLISH_RATE, 0);
   #avoided: ReadonlyMap<PeerName, string> = new Map();
   #reviewedRoutes: Routes | null = null;
   #reviewAtMs: number | null = null;
@@ -73,10 +80,21 @@ export class LinkAvoidance {
     this.#deps.topology.linkEstablished(peer, works && !this.#avoided.has(peer), nowMs);
   }
 
-  /** Sets the cost of the link to a peer, or clears it if `cost` is null. */
+  /** Sets and publishes the cost of a link, or clears it if `cost` is null. */
   setCost(peer: PeerName, source: LinkCostSource, cost: LinkCost | null, nowMs: number): void {
     this.#costs.set(peer, source, cost);
     this.#reviewSoon(nowMs);
+  }
+
+  /**
+   * Sets the cost of a hole-punched link, or clears it if `cost` is null. Only faults are
+   * published, because the other end may have missed an outage. It measures the delay itself.
+   */
+  setDirectCost(peer: PeerName, cost: LinkCost | null, nowMs: number): void {
+    if (cost === null) this.#directCosts.delete(peer);
+    else this.#directCosts.set(peer, cost);
+    const isFaulty = cost !== null && cost.ms >= FAULTY_COST_MS;
+    this.setCost(peer, 'probes', isFaulty ? cost : null, nowMs);
   }
 
   /** Forgets a closed link. The data plane reports its cost again if the link is reopened. */
@@ -98,7 +116,10 @@ export class LinkAvoidance {
   handleTimeout(nowMs: number): void {
     if (nowMs < (this.#reviewAtMs ?? Infinity)) return;
     this.#reviewAtMs = null;
-    this.#costs.publish();
+    if (!this.#costs.isPublished) {
+      if (this.#publishLimit.tryTake(nowMs)) this.#costs.publish();
+      else this.#reviewAtMs = Math.ceil(this.#publishLimit.nextTokenMs(nowMs));
+    }
     this.review(nowMs);
   }
 
@@ -107,7 +128,7 @@ export class LinkAvoidance {
     const { topology, log, onChange } = this.#deps;
     this.#reviewedRoutes = topology.routes.routes;
     const before = this.#avoided;
-    if (this.#costs.isEmpty && before.size === 0) return;
+    if (this.#costs.isEmpty && this.#directCosts.size === 0 && before.size === 0) return;
     const now = this.#selectAvoided();
     this.#avoided = now;
     const changed = [...before.keys(), ...now.keys()].filter((p) => before.has(p) !== now.has(p));
@@ -121,13 +142,15 @@ export class LinkAvoidance {
   }
 
   #reviewSoon(nowMs: number): void {
-    this.#reviewAtMs ??= nowMs + DEBOUNCE_MS;
+    this.#reviewAtMs = Math.min(this.#reviewAtMs ?? Infinity, nowMs + DEBOUNCE_MS);
   }
 
   #selectAvoided(): Map<PeerName, string> {
     const links = [...this.#working, ...this.#deps.directPeers()]
       .map((peer) => {
-        const { ms, reason } = this.#costs.between(this.#self, peer);
+        const shared = this.#costs.between(this.#self, peer);
+        const direct = this.#directCosts.get(peer) ?? shared;
+        const { ms, reason } = direct.ms > shared.ms ? direct : shared;
         const limitMs = ms / (this.#avoided.has(peer) ? RETURN_RATIO : LEAVE_RATIO);
         return { peer, ms, reason, limitMs };
       })

@@ -47,6 +47,11 @@ export class LinkCostTable {
     return this.#local.size + this.#remote.size === 0;
   }
 
+  /** Whether the published record has the current local costs. */
+  get isPublished(): boolean {
+    return this.#isPublished;
+  }
+
   /** Returns the higher of the costs that the two ends of a link report. */
   between(a: PeerName, b: PeerName): LinkCost {
     return higher(this.#reportedBy(a, b), this.#reportedBy(b, a));
@@ -54,6 +59,7 @@ export class LinkCostTable {
 
   /** Sets the cost of a local link. A null cost means that the source considers the link good. */
   set(peer: PeerName, source: LinkCostSource, cost: LinkCost | null): void {
+    if ((this.#local.get(peer)?.[source] ?? null) === cost) return;
     const costs = { ...this.#local.get(peer), [source]: cost };
     if (costs.probes || costs.transport) {
       this.#local.set(peer, costs);
@@ -68,9 +74,8 @@ export class LinkCostTable {
     return true;
   }
 
-  /** Publishes the local costs if they have changed. */
+  /** Publishes the local costs to all hosts. */
   publish(): void {
-    if (this.#isPublished) return;
     this.#isPublished = true;
     const writer = new ByteWriter();
     for (const peer of [...this.#local.keys()].slice(0, MAX_PUBLISHED_LINKS)) {

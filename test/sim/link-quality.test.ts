@@ -10,6 +10,7 @@ import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { LAST_RESORT_COST_MS } from '../../mesh/overlay.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
 import { searchSize } from '../support/thoroughness.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
@@ -135,6 +136,13 @@ const FAULTS: Readonly<Record<string, readonly [number, (s: Scenario) => void]>>
     (s) => {
       s.intervalMs = SECOND;
       s.impair(1, 2, s.loss(30));
+    },
+  ],
+  '30% loss and jitter under a constant load': [
+    10,
+    (s) => {
+      [s.frameBytes, s.intervalMs] = [1_300, 20];
+      s.impair(1, 2, () => (s.network.random.chance(0.3) ? null : 20 * s.network.random.float()));
     },
   ],
   'bursts of loss': [12, (s) => s.impair(1, 2, s.outages(0.3, 1.7))],
@@ -274,6 +282,45 @@ scenario('a slow link stays in use when an equally distant host joins', { hosts:
   ]);
   assert.equal(s.ping(20).changes, 0);
   assert.equal(s.nextHop(2, 3), 3);
+});
+
+scenario('a cost that changes constantly is published at a limited rate', {}, (s) => {
+  const { node, path } = s.host(1);
+  const [connId] = [...node.sockets.keys()] as [number];
+  const received = () =>
+    s.host(2).node.mesh.records.recordsFrom(node.name, HOST_RECORD_TYPE.linkCosts)[0];
+  const versions = new Set<number | undefined>();
+  for (let ms = 51; ms <= 150; ms++) {
+    path.onEvent({ type: 'cost', connId, source: 'probes', cost: { ms, reason: '' } });
+    s.ping(0.1);
+    versions.add(received()?.version);
+  }
+  assert.ok(versions.size <= 16, `${versions.size} records in 10 s`);
+  s.network.run(3 * SECOND);
+  const costs = decodeLinkCosts(received()?.content ?? new Uint8Array(0));
+  assert.deepEqual([...costs.values()], [{ ms: 150, reason: '' }]);
+});
+
+scenario('the delay of a hole-punched link is not published', { isBehindNat: true }, (s) => {
+  s.impair(1, 2, () => 125);
+  s.ping(15);
+  s.assertCleanVia(3, 5);
+  const { mesh, name } = s.host(1).node;
+  assert.deepEqual(mesh.records.recordsFrom(name, HOST_RECORD_TYPE.linkCosts), []);
+});
+
+scenario('links are restored if both neighbours of a host avoid it at the same time', {}, (s) => {
+  const cost = { ms: 5_000, reason: 'test' };
+  for (const { node, path } of [s.host(1), s.host(2)]) {
+    // The oldest socket leads to host 3.
+    const connId = Math.min(...node.sockets.keys());
+    path.onEvent({ type: 'cost', connId, source: 'transport', cost });
+  }
+  s.ping(1);
+  for (let i = 0; i < 50; i++) {
+    assert.deepEqual([s.nextHop(1, 3), s.nextHop(2, 3)], [3, 3]);
+    s.ping(0.1);
+  }
 });
 
 scenario('a single outage does not keep traffic away from a link', {}, (s) => {
