@@ -9,6 +9,7 @@ import type { HostRouteManager } from '../routes/host-routes.js';
 import { readExitPlan } from './exit-plan.js';
 import { removeExitRoutes, syncExitRoutes } from './exit-routes.js';
 import { EXIT_TABLES, renderExitRules } from './exit-rules.js';
+import { readListeningPorts } from './listening-ports.js';
 
 export interface ExitInstallerConfig {
   readonly bridge: string;
@@ -30,6 +31,7 @@ export class ExitInstaller {
   readonly #deps: HostDeps;
   readonly #tables: ManagedNftTables<string>;
   #script = '';
+  #listeningPorts: readonly number[] | null = null;
   #changes: RouteChangeMonitor | null = null;
   /** The inputs of the last installation, or an empty string if it failed. */
   #installed = '';
@@ -56,21 +58,25 @@ export class ExitInstaller {
 
   /**
    * Sends Internet traffic to `via`, or blocks it if `via` is null. The call is cheap if nothing
-   * has changed. If the kernel rejects the routes or the rules, the other is still installed.
+   * has changed. The routes are installed even if the kernel rejects the rules, and vice versa.
+   * @param exitAddresses The IPv4 addresses that the exit node has published as its own.
    */
-  async install(via: Ip | null): Promise<void> {
+  async install(via: Ip | null, exitAddresses: readonly Ip[]): Promise<void> {
     const { netns, sysctl } = this.#deps;
     const { routes } = this.#host;
     const { peerEndpoints } = routes;
     this.#changes ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
-    const inputs = JSON.stringify([via, peerEndpoints]);
+    const inputs = JSON.stringify([via, exitAddresses, peerEndpoints]);
     if (!this.#changes.take() && inputs === this.#installed && this.#tables.isSettled) return;
     this.#installed = '';
     const plan = readExitPlan(via, this.#config, this.#deps);
     const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
+    this.#listeningPorts ??= readListeningPorts();
     this.#setScript(
       renderExitRules({
         ...plan,
+        exitAddresses,
+        listeningPorts: this.#listeningPorts,
         meshPort: this.#config.port,
         peerEndpoints,
         routerUid: process.geteuid?.() ?? 0,
@@ -88,6 +94,7 @@ export class ExitInstaller {
   /** Removes the routes and rules, so that Internet traffic uses the host's own routes again. */
   async remove(): Promise<void> {
     this.#installed = '';
+    this.#listeningPorts = null;
     removeExitRoutes(this.#deps.netns.host);
     this.#host.routes.check();
     const tables = EXIT_TABLES.filter(({ family }) => family === 'ip' || this.#deps.hasIpv6);

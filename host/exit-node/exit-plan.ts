@@ -15,7 +15,10 @@ export const DIRECT_NETWORKS: readonly Cidr[] = [
   ...['169.254.0.0/16', '224.0.0.0/4', '255.255.255.255/32', 'fc00::/7', 'fe80::/10', 'ff00::/8'],
 ].map(parseCidr);
 
-/** The packet mark bit that exempts packets of inbound connections from the exit node's routes. */
+/**
+ * The mark bit for inbound connections. In a packet mark, it bypasses the exit node's routes. In a
+ * conntrack mark, it records that the connection began with an inbound SYN.
+ */
 export const INBOUND_MARK = 0x800;
 
 export interface ExitPlan {

@@ -4,14 +4,14 @@ import { type Ip, ipBytes, ipFromBytes } from '../../core/ip.js';
 
 const MAX_ADDRESSES = 32;
 
-/** Encodes an exit node's IPv4 overlay addresses. An empty list withdraws the offer. */
+/** Encodes an exit node's IPv4 addresses. An empty list withdraws the offer. */
 export function encodeExitRecord(addresses: readonly Ip[]): Uint8Array {
   const listed = addresses.slice(0, MAX_ADDRESSES);
   return Uint8Array.of(listed.length, ...listed.flatMap((address) => [...ipBytes(address)]));
 }
 
 /**
- * Decodes an exit node's overlay addresses. Trailing bytes are ignored.
+ * Decodes an exit node's IPv4 addresses. Trailing bytes are ignored.
  * @throws {DecodeError} If the content is truncated or lists too many addresses.
  */
 export function decodeExitRecord(content: Uint8Array): Ip[] {

@@ -4,7 +4,7 @@
  */
 import { EXIT_NFT_TABLE } from '../../api/host-resources.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
-import { type Cidr, type Endpoint, type Family, ipFamily } from '../../core/ip.js';
+import { type Cidr, type Endpoint, type Family, type Ip, ipFamily } from '../../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { renderDeleteTablesScript } from '../firewall/table-change.js';
 import type { NftTableName } from '../linux/host-deps.js';
@@ -18,6 +18,10 @@ export interface ExitRulesInput extends ExitPlan {
   readonly routerUid: number;
   /** The lowest source port that the kernel assigns to outbound connections. */
   readonly firstEphemeralPort: number;
+  /** The ports of TCP servers that may have accepted connections before these rules existed. */
+  readonly listeningPorts: readonly number[];
+  /** The IPv4 addresses that the exit node has published as its own. */
+  readonly exitAddresses: readonly Ip[];
 }
 
 export const EXIT_TABLES: readonly NftTableName[] = [
@@ -60,7 +64,9 @@ const perNetwork = (
   );
 
 function leakFilterChains(family: Family, input: ExitRulesInput): string[] {
-  const { bridge, internal, routerUid } = input;
+  const { bridge, internal, routerUid, firstEphemeralPort } = input;
+  const highPorts = input.listeningPorts.filter((port) => port >= firstEphemeralPort);
+  const serverPorts = [`0-${firstEphemeralPort - 1}`, ...highPorts].join(', ');
   const meshUdp = listMeshSourcePorts(input.meshPort).map(
     ({ first, last }) => `udp sport ${first}-${last}`,
   );
@@ -76,10 +82,13 @@ function leakFilterChains(family: Family, input: ExitRulesInput): string[] {
       `oifname { "lo", "${bridge.name}" } accept`,
       `${TCP_OR_UDP} th dport { 53, 853 } counter drop`,
       ...perNetwork(family, 'daddr', DIRECT_NETWORKS, 'accept'),
-      // Conntrack can get the direction wrong if it picks up a connection mid-stream. The first
-      // rule stops a client that it mistakes for a server. The second admits the reverse case.
+      // Conntrack can get the direction wrong if it picks up a connection mid-stream, so the
+      // direction alone does not prove that a packet is a reply. A workload's real replies have
+      // been translated to a host address by now.
       ...perNetwork(family, 'saddr', internal, 'counter drop'),
-      `meta iif 0 tcp sport < ${input.firstEphemeralPort} tcp flags & (syn | ack) != syn accept`,
+      // The host's real TCP replies come from a server port, or follow an inbound SYN.
+      `meta iif 0 tcp sport { ${serverPorts} } tcp flags & (syn | ack) != syn accept`,
+      `meta iif 0 meta l4proto 6 ct mark & ${INBOUND_MARK} == 0 counter drop`,
       'ct direction reply accept',
       // DHCP renewal and neighbour discovery can use public addresses.
       `meta iif 0 ${family === 4 ? 'udp sport 68 udp dport 67' : 'icmpv6 type 133-136'} accept`,
@@ -95,18 +104,21 @@ function leakFilterChains(family: Family, input: ExitRulesInput): string[] {
 }
 
 /**
- * Returns a chain that lets replies from published container ports use the uplink. It also marks
- * IPv6 packets for this host, because firewalld drops them if their source is unreachable.
+ * Returns a chain that marks inbound TCP connections and replies from published container ports, so
+ * that they can use the uplink. It also marks IPv6 packets for this host, because firewalld drops
+ * them if their source is unreachable.
  */
 function inboundChain(family: Family, { bridge }: ExitPlan): string[] {
   const mark = `meta mark set meta mark | ${INBOUND_MARK}`;
   return chain('inbound', 'filter hook prerouting priority -90', [
+    `tcp flags & (syn | ack) == syn ct state new ct mark set ct mark | ${INBOUND_MARK}`,
     `ct direction reply ct status dnat ${mark}`,
     ...(family === 6 ? [`iifname != "${bridge.name}" fib daddr type local ${mark}`] : []),
   ]);
 }
 
-function natChains({ via, bridge, internal, attached, routed }: ExitPlan): string[] {
+function natChains(input: ExitRulesInput): string[] {
+  const { via, bridge, internal, attached, routed, exitAddresses } = input;
   const isDns = `${TCP_OR_UDP} th dport 53`;
   const nearby = [...DIRECT_NETWORKS, ...attached];
   return [
@@ -127,6 +139,9 @@ function natChains({ via, bridge, internal, attached, routed }: ExitPlan): strin
       `oifname != "${bridge.name}" return`,
       ...(via === null ? [] : [`ip daddr ${via} ${isDns} ct status dnat masquerade`]),
       ...perNetwork(4, 'daddr', [...internal, ...routed, ...DIRECT_NETWORKS], 'return'),
+      // Keep a workload's address when it connects to the exit node itself. Otherwise, it would gain
+      // the access to the exit node that `weave allow` grants to this host.
+      ...exitAddresses.map((to) => `ip daddr ${to} iifname "${bridge.name}" snat to ip saddr`),
       'masquerade',
     ]),
     // An ICMP redirect would make a workload keep using a host that is no longer the exit node.

@@ -5,7 +5,7 @@ import { createFaultFinding, type DiagnosticFinding } from '../../api/findings.j
 import type { ExitNodeReport } from '../../api/report.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
-import { type Cidr, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
+import { type Cidr, cidrContains, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
@@ -16,6 +16,7 @@ import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { diagnoseExitNode, EXIT_SUBJECT } from './exit-checks.js';
 import { type ExitHost, ExitInstaller, type ExitInstallerConfig } from './exit-installer.js';
+import { DIRECT_NETWORKS } from './exit-plan.js';
 import { decodeExitRecord, encodeExitRecord } from './exit-record.js';
 import { readExitNextHop } from './exit-routes.js';
 import { type ExitDecision, ExitSelector } from './exit-selector.js';
@@ -44,12 +45,14 @@ export class ExitNodeService {
   readonly #deps: ExitNodeDeps;
   readonly #installer: ExitInstaller;
   readonly #queue = new SerialQueue();
-  /** The overlay addresses that each exit node has published, including this host. */
+  /** The addresses that each exit node has published, including this host. */
   readonly #offers = new Map<PeerName, readonly Ip[]>();
   readonly #endChecks: () => void;
   #selector: ExitSelector;
   /** The result of the last check, or null if this host uses no exit node. */
   #decision: ExitDecision | null = null;
+  /** The chosen exit node's last published addresses, which are kept while it restarts. */
+  #exitAddresses: readonly Ip[] = [];
   #isStopped = false;
 
   constructor(config: ExitNodeConfig, deps: ExitNodeDeps) {
@@ -143,10 +146,15 @@ export class ExitNodeService {
   async #apply(): Promise<string | null> {
     const { store, env } = this.#deps;
     const { exitNode } = store.state;
-    if (exitNode !== null) this.#decision = this.#decide(exitNode, this.#selector);
+    if (exitNode !== null) {
+      this.#decision = this.#decide(exitNode, this.#selector);
+      this.#exitAddresses = this.#offers.get(parsePeerName(exitNode.peer)) ?? this.#exitAddresses;
+    }
     let failure: string | null = null;
     try {
-      if (this.#decision !== null) await this.#installer.install(this.#decision.via);
+      if (this.#decision !== null) {
+        await this.#installer.install(this.#decision.via, this.#exitAddresses);
+      }
     } catch (error) {
       failure = `failed to install the rules for the exit node, so traffic may bypass it (${errorText(error)}); ${UNBLOCK}`;
     }
@@ -198,7 +206,10 @@ export class ExitNodeService {
     return choice;
   }
 
-  /** Returns the members with a name. Offline members count, because nicknames can be copied. */
+  /**
+   * Returns the members that have this peer name or nickname. Offline members are included, so that
+   * a host cannot attract traffic by copying the nickname of an offline host.
+   */
   #resolve(host: string): PeerName[] {
     if (host.includes(':') && createValidatorFromParser(parsePeerName)(host)) {
       return [parsePeerName(host)];
@@ -212,10 +223,23 @@ export class ExitNodeService {
   #publish(): void {
     const { mesh, store } = this.#deps;
     const self = mesh.topology.self.name;
-    const addresses = store.state.isExit ? this.#overlay().map(({ address }) => address) : [];
+    const addresses = store.state.isExit ? this.#ownAddresses() : [];
     if (`${addresses}` === `${this.#offers.get(self) ?? []}`) return;
     this.#offers.set(self, addresses);
     mesh.records.publish(HOST_RECORD_TYPE.exitNode, 0, encodeExitRecord(addresses));
+  }
+
+  /** Returns this host's IPv4 overlay addresses, followed by its public IPv4 addresses. */
+  #ownAddresses(): Ip[] {
+    const { ip, netns } = this.#deps.hostDeps;
+    const overlay = this.#overlay();
+    if (overlay.length === 0) return [];
+    const publicAddresses = ip
+      .links(netns.host)
+      .flatMap(({ addresses }) => addresses)
+      .filter(({ address }) => !isIpv6(address) && !address.startsWith('127.'))
+      .filter(({ address }) => !DIRECT_NETWORKS.some((network) => cidrContains(network, address)));
+    return [...new Set([...overlay, ...publicAddresses].map(({ address }) => address))];
   }
 
   #offerOf(peer: PeerName): readonly Ip[] | null {

@@ -35,13 +35,15 @@ export interface RoutedLanSubnets {
   readonly isExit?: boolean;
   /** The subnets of an exit node's interfaces, which stay closed even if they are public. */
   readonly attached?: readonly Cidr[];
+  /** The uplink interfaces from which no connection may be routed into the overlay. */
+  readonly closedUplinks?: readonly string[];
   /** Whether IP forwarding was disabled until the router enabled it. */
   readonly hasEnabledForwarding?: boolean;
 }
 
 /** The private IPv4 ranges (RFC 1918 and RFC 6598). */
 export const PRIVATE_NETWORKS = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12', '192.168.0.0/16'];
-/** The IPv4 ranges that an exit host does not forward to, unless it also offers them. */
+/** The IPv4 ranges that an exit node does not forward to, unless it also offers them. */
 export const NON_PUBLIC_NETWORKS = [
   ...PRIVATE_NETWORKS,
   '169.254.0.0/16',

@@ -120,10 +120,29 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
     'counter drop',
     '}',
     ...clampMssChain(bridge),
+    ...(family === 4 && usesConntrack ? uplinkChain(bridge, lans.closedUplinks ?? []) : []),
     ...renderLanIngressChains(family, bridge, overlay, lans.unmasqueraded ?? []),
     ...(family === 4 && lans.hasEnabledForwarding === true
       ? [`chain ${ENABLED_FORWARDING_CHAIN} {`, '}']
       : []),
+  ];
+}
+
+/**
+ * Returns a chain that stops neighbours on the uplinks from using this host as a gateway into the
+ * overlay. Their traffic would be masqueraded, and would gain this host's access.
+ */
+function uplinkChain(bridge: string, uplinks: readonly string[]): string[] {
+  if (uplinks.length === 0) return [];
+  return [
+    'chain from-uplinks {',
+    'type filter hook forward priority -8; policy accept;',
+    `iifname != { "${uplinks.join('", "')}" } accept`,
+    'ct direction reply accept',
+    'ct state related accept',
+    'ct status dnat accept',
+    `oifname "${bridge}" counter drop`,
+    '}',
   ];
 }
 

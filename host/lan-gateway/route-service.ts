@@ -413,7 +413,8 @@ export class LanRouteService {
     const serviceTable = this.#services?.select() ?? null;
     if (serviceTable !== this.#serviceTable) this.#lastInputs = '';
     this.#serviceTable = serviceTable;
-    const isIdle = networks.length + routes.length === 0 && !isExit && serviceTable === null;
+    const isIdle =
+      networks.length + routes.length === 0 && !this.#closesUplinks() && serviceTable === null;
     const settings = [routes, routeChoices, isExit, store.state.exitNode];
     const inputs = JSON.stringify([[...selections], networks, settings, isSynced()]);
     if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
@@ -531,7 +532,12 @@ export class LanRouteService {
         const network = parse(offer);
         return { network, device: this.#linkTo(network)?.name ?? null, isServed: isServed(offer) };
       });
+    // An uplink that is routed without masquerading has its own filter (unmasqueraded-lans.ts).
+    const closedUplinks = (this.#closesUplinks() ? this.#uplinks() : []).filter(
+      (uplink) => !unmasqueraded.some(({ device }) => device === uplink),
+    );
     return host.setLans({
+      ...(closedUplinks.length > 0 && { closedUplinks }),
       ...(unmasqueraded.length > 0 && { unmasqueraded }),
       offered: offers.filter(isServed).map(parse),
       reached: this.#uses.filter(({ kind }) => kind === 'routed').map(parse),
@@ -579,6 +585,25 @@ export class LanRouteService {
       link.addresses.filter(({ address }) => !isIpv6(address)),
     );
     return [...this.#exposed(), ...containers].map(networkOf);
+  }
+
+  /**
+   * Returns whether connections from the uplinks into the overlay are dropped. On other hosts, the
+   * administrator may have enabled forwarding in order to route such connections.
+   */
+  #closesUplinks(): boolean {
+    const { isExit, exitNode, hasEnabledForwarding } = this.#deps.store.state;
+    return isExit || exitNode !== null || hasEnabledForwarding;
+  }
+
+  /** Returns the underlay interfaces that have a default route. */
+  #uplinks(): string[] {
+    const { ip, netns } = this.#deps.hostDeps;
+    const devices = ip
+      .routes(netns.host)
+      .filter(isDefaultRoute)
+      .map(({ device }) => device);
+    return [...new Set(devices)].filter((device) => !['', this.#options.bridge].includes(device));
   }
 
   #attachedNetworks(): Cidr[] {
@@ -653,8 +678,8 @@ export class LanRouteService {
   }
 
   /**
-   * Enables IP forwarding if this host offers or has accepted a route. The setting survives a
-   * reboot because the router applies it again. `weave reset` disables it (see leftovers.ts).
+   * Enables IP forwarding if this host offers a route, has accepted one, or uses an exit node. The
+   * router applies the setting again after a reboot. `weave reset` disables it (see leftovers.ts).
    */
   #enableForwardingIfNeeded(): void {
     const { store, hostDeps, env } = this.#deps;

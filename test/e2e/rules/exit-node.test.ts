@@ -12,7 +12,8 @@ import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout } from 'node:timers/promises';
 import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
-import { Host } from '../../support/lab/host.js';
+import type { Host } from '../../support/lab/host.js';
+import { createInternetHost } from '../../support/lab/internet-host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
@@ -28,23 +29,7 @@ const [SSH, PUBLISHED, MARKER] = [22, 8080, 9];
 const WAIT_MS = 20_000;
 
 function createHost(lab: Lab, internet: string, index: number): Host {
-  const [ipv4, ipv6] = [index === 1 ? '192.168.1.' : `198.18.${index}.`, `2001:db8:${index}::`];
-  const [netns, device] = [lab.addNetns(`h${index}`), `h${index}`];
-  lab.addVethPair({ netns: internet, device }, { netns, device: 'eth0' }, 1500);
-  lab.ip(
-    internet,
-    [`${ipv4}1/24`, `${ipv6}1/64`].map((one) => `addr add ${one} dev ${device}`),
-  );
-  lab.ip(
-    netns,
-    [`${ipv4}2/24`, `${ipv6}2/64`].map((one) => `addr add ${one} dev eth0`),
-  );
-  lab.ip(
-    netns,
-    [ipv4, ipv6].map((one) => `route add default via ${one}1`),
-  );
-  lab.sysctl(netns, 'net/ipv4/ip_forward', '0');
-  const host = new Host(lab, index, netns, [`${ipv4}2`, `${ipv6}2`]);
+  const host = createInternetHost(lab, internet, index);
   writeFileSync(join(host.folder, 'resolv.conf'), `nameserver ${index === 1 ? STUB : SERVER}\n`);
   return host;
 }

@@ -1,0 +1,148 @@
+/**
+ * Tests exit nodes with old connections, hostile neighbours and Docker's firewall. The namespace
+ * `internet` is directly connected to both hosts, so it also acts as their LAN neighbour.
+ *
+ *   web ── [h1] client ── [internet] ── [h2] exit node ── db
+ */
+import assert from 'node:assert/strict';
+import type { Socket } from 'node:net';
+import { setTimeout } from 'node:timers/promises';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
+import { createInternetHost } from '../../support/lab/internet-host.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { Member, startNamed } from '../../support/lab/named-hosts.js';
+import { NamespaceSockets } from '../../support/traffic/station.js';
+import { waitFor } from '../../support/wait.js';
+
+const SERVER = '203.0.113.80';
+const [SSH, HTTPS] = [22, 443];
+/** Server ports above the first ephemeral port. */
+const [HIGH_PORT, LATER_HIGH_PORT] = [62_022, 62_023];
+const WAIT_MS = 15_000;
+
+async function expectEcho(socket: Socket): Promise<void> {
+  socket.resume().write('x');
+  await waitFor('the echo', WAIT_MS, () => socket.bytesRead === socket.bytesWritten);
+}
+
+const expectConnection = (from: NamespaceSockets, to: string, port = HTTPS) =>
+  waitFor(`a connection to ${to}`, WAIT_MS, () => from.reaches(to, port));
+
+async function setUp(lab: Lab) {
+  const internet = lab.addNetns('internet');
+  const [h1, h2] = [createInternetHost(lab, internet, 1), createInternetHost(lab, internet, 2)];
+  lab.ip(internet, [`addr add ${SERVER} dev lo`, `route add ${h1.address} dev h1 src ${SERVER}`]);
+  lab.sysctl(internet, 'net/ipv4/ip_forward', '1');
+  const server = new NamespaceSockets(lab, internet, [HTTPS], 'h1');
+  const client = new NamespaceSockets(lab, h1.netns, [HIGH_PORT], 'eth0');
+  // These connections are older than the router, so conntrack does not see their handshakes.
+  const outbound = client.connect(SERVER, HTTPS);
+  await expectEcho(outbound);
+  const inbound = server.connect(h1.address, HIGH_PORT);
+  await expectEcho(inbound);
+  await startNamed([h1, h2], { password: PASSWORD });
+  for (const host of [h1, h2]) host.givesGateway = true;
+  const web = await Member.attach(h1, ['web'], [HTTPS]);
+  const db = await Member.attach(h2, ['db'], [HTTPS]);
+  // The server sends first, so conntrack mistakes it for the client.
+  server.accepted[0]?.write('x');
+  await waitFor("the server's message", WAIT_MS, () => outbound.bytesRead === 2);
+  await h2.weaveOk('route', 'add', 'default');
+  await waitFor('the exit node', WAIT_MS, () => h1.weaveOk('route', 'use', 'host2'));
+  await expectConnection(web, SERVER);
+  return { internet, h1, h2, server, client, web, db, outbound, inbound };
+}
+
+e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes', setUp, {
+  'an outbound connection that is older than the router stops sending': async ({
+    server,
+    outbound,
+  }) => {
+    outbound.write('secret');
+    await setTimeout(500);
+    assert.equal(server.accepted[0]?.bytesRead, 1);
+  },
+
+  'old and new inbound connections to high ports work': async ({ h1, server, inbound }) => {
+    await expectEcho(inbound);
+    Member.of(h1, [LATER_HIGH_PORT]);
+    await expectEcho(server.connect(h1.address, LATER_HIGH_PORT));
+  },
+
+  "a neighbour on the uplink cannot enter the overlay with a host's access": async (
+    { internet, h1, h2, server, web, db },
+    lab,
+  ) => {
+    await h1.weaveOk('allow', 'host1', 'db', '--yes');
+    await h1.weaveOk('allow', 'host2', 'web', '--yes');
+    const entered: string[] = [];
+    for (const [host, target] of [
+      [h1, db],
+      [h2, web],
+    ] as const) {
+      await expectConnection(Member.of(host), target.ipv4);
+      lab.ip(internet, [`route add ${target.ipv4} via ${host.address}`]);
+      if (await server.reaches(target.ipv4, HTTPS)) entered.push(host.label);
+    }
+    assert.deepEqual(entered, []);
+  },
+
+  'the uplink stays closed after "weave route use none", because forwarding stays enabled': async ({
+    h1,
+    server,
+    db,
+  }) => {
+    await h1.weaveOk('route', 'use', 'none');
+    // The wait includes a retransmitted SYN, by which time the router has updated its firewall.
+    assert.equal(await server.reaches(db.ipv4, HTTPS, 1500), false);
+    await h1.weaveOk('route', 'use', 'host2');
+  },
+
+  'an uplink that is routed with --no-masquerade can enter the overlay': async (
+    { internet, h1, server },
+    lab,
+  ) => {
+    const open = await Member.attach(h1, ['open'], [HTTPS]);
+    lab.ip(internet, [`route add ${open.ipv4} via ${h1.address} src 192.168.1.1`]);
+    await h1.weaveOk('route', 'add', '192.168.1.0/24', '--no-masquerade');
+    await expectConnection(server, open.ipv4);
+  },
+
+  "a workload does not gain its host's access to the exit node's public address": async ({
+    h1,
+    h2,
+    client,
+    web,
+  }) => {
+    const exitNode = Member.of(h2, [SSH, HTTPS]);
+    await h1.weaveOk('allow', 'host1', `host2:${SSH}`, '--yes');
+    await h1.weaveOk('allow', 'web', `host2:${HTTPS}`, '--yes');
+    await waitFor('the rules', WAIT_MS, async () => !(await web.reaches(exitNode.ipv4, SSH)));
+    await expectConnection(client, h2.address, SSH);
+    assert.equal(await web.reaches(h2.address, SSH), false);
+    await expectEcho(web.connect(h2.address, HTTPS));
+  },
+
+  "traffic flows with Docker's forward policy and strict reverse path filtering": async (
+    { h1, h2, client, web },
+    lab,
+  ) => {
+    for (const { netns } of [h1, h2]) {
+      lab.sysctl(netns, 'net/ipv4/conf/all/rp_filter', '1');
+      lab.nft(
+        netns,
+        'add table ip filter; add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }',
+      );
+    }
+    for (const from of [client, web]) await expectConnection(from, SERVER);
+  },
+
+  '"weave reset" unblocks a host whose router was killed': async ({ h1, client }, lab) => {
+    await h1.stopRouter('SIGKILL');
+    assert.equal(await client.reaches(SERVER, HTTPS), false);
+    await h1.weaveOk('reset', '--force');
+    await expectConnection(client, SERVER);
+    const { stdout } = await lab.exec(h1.netns, ['cat', '/proc/sys/net/ipv4/ip_forward']);
+    assert.equal(stdout, '0\n');
+  },
+});
