@@ -7,7 +7,7 @@
  */
 import { createHash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
-import { z } from 'zod';
+import * as z from 'zod';
 import { CONFLIST_FILE } from './cni-conflist.js';
 
 export interface ConflistSettings {

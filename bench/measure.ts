@@ -6,7 +6,7 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorText } from '../core/errors.js';
 import { measureLatency, waitReachable } from './measure/latency.js';
-import { readResidentMb } from './measure/processor.js';
+import { readMeanMemoryMb } from './measure/processor.js';
 import { trackStealTime, waitForIdleCpu } from './measure/quiet.js';
 import { measureTcp, startTcpServer } from './measure/tcp.js';
 import {
@@ -97,7 +97,8 @@ async function runTests(
       notes.push(`${name} failed: ${errorText(error)}`);
     }
   };
-  values.residentIdleMb = readResidentMb(running.pids);
+  values.residentIdleMb = readMeanMemoryMb(running.pids, 'residentMb');
+  values.privateIdleMb = readMeanMemoryMb(running.pids, 'privateMb');
   await startTcpServer(lab, running);
   // Warm up first, so that JIT compilation and TCP slow start don't affect the results.
   await step('warm-up', async () => {
@@ -158,5 +159,6 @@ async function runTests(
     );
     return { quicMbps: flood.megabits, quicCpuPerGb: paced.machineSecondsPerGb };
   });
-  values.residentLoadedMb = readResidentMb(running.pids);
+  values.residentLoadedMb = readMeanMemoryMb(running.pids, 'residentMb');
+  values.privateLoadedMb = readMeanMemoryMb(running.pids, 'privateMb');
 }

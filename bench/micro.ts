@@ -5,6 +5,7 @@
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { run } from '../test/support/shell.js';
+import type { ProcessMemory } from './measure/parse.js';
 
 const scriptDir = join(dirname(fileURLToPath(import.meta.url)), 'micro');
 const LIMIT_MS = 120_000;
@@ -25,13 +26,23 @@ export interface HandshakeCost {
   readonly wrongPasswordMs: number;
 }
 
+/** The memory usage of one router, before and after 100 peers connect to it. */
+export interface RouterMemoryReport {
+  readonly idle: ProcessMemory;
+  readonly hundredPeers: ProcessMemory;
+}
+
 export interface MicrobenchmarkReport {
   readonly stages: readonly DataPathStageCost[];
   readonly heapMbPerMillionFrames: number | null;
-  readonly residentMbHundredPeers: number | null;
+  readonly privateMbIdle: number | null;
+  readonly privateMbHundredPeers: number | null;
   /** The results as human-readable text. */
   readonly text: string;
 }
+
+const formatMemory = ({ residentMb, privateMb }: ProcessMemory): string =>
+  `${residentMb.toFixed(1)} MB resident, ${privateMb.toFixed(1)} MB private`;
 
 async function child(script: string, flags: readonly string[] = []): Promise<unknown> {
   const argv = [process.execPath, ...flags, join(scriptDir, script)];
@@ -62,7 +73,7 @@ export async function runMicrobenchmarks(
     lines.push(`  ${stage.padEnd(34)}${nanoseconds.toFixed(0).padStart(7)} ns per packet`);
   }
   const heap = await attempt<{ mbPerMillionFrames: number }>('allocation.js', ['--expose-gc']);
-  const peers = await attempt<{ residentMb: number; established: number }>('peers.js');
+  const memory = await attempt<RouterMemoryReport>('memory.js');
   const handshake = await attempt<HandshakeCost>('handshake.js');
   if (handshake !== null) {
     const [both, kem, rejection] = Object.values(handshake).map((ms: number) => ms.toFixed(2));
@@ -72,13 +83,15 @@ export async function runMicrobenchmarks(
   if (heap !== null) {
     lines.push(`  heap growth per million frames: ${heap.mbPerMillionFrames.toFixed(3)} MB`);
   }
-  if (peers !== null) {
-    lines.push(`  RSS with ${peers.established} peers: ${peers.residentMb.toFixed(1)} MB`);
+  if (memory !== null) {
+    lines.push(`  memory when idle: ${formatMemory(memory.idle)}`);
+    lines.push(`  memory with 100 peers: ${formatMemory(memory.hundredPeers)}`);
   }
   return {
     stages,
     heapMbPerMillionFrames: heap?.mbPerMillionFrames ?? null,
-    residentMbHundredPeers: peers?.residentMb ?? null,
+    privateMbIdle: memory?.idle.privateMb ?? null,
+    privateMbHundredPeers: memory?.hundredPeers.privateMb ?? null,
     text: lines.join('\n'),
   };
 }

@@ -43,7 +43,7 @@ const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /** The load average above which the benchmark warns that its results are unreliable. */
 const BUSY_LOAD = 0.5;
 /** The time reserved for the microbenchmarks at the end of a run. */
-const MICRO_MS = 45_000;
+const MICRO_MS = 60_000;
 /** The time reserved for one round on impaired links. */
 const IMPAIRED_MS = 120_000;
 
@@ -264,7 +264,8 @@ async function main(options: BenchOptions): Promise<void> {
   }
   const targets = evaluatePerformanceTargets(samples, {
     heapMbPerMillionFrames: micro?.heapMbPerMillionFrames ?? null,
-    residentMbHundredPeers: micro?.residentMbHundredPeers ?? null,
+    privateMbIdle: micro?.privateMbIdle ?? null,
+    privateMbHundredPeers: micro?.privateMbHundredPeers ?? null,
   });
   if (micro !== null) logProgress(`microbenchmarks\n${micro.text}`);
   const lines = [formatBenchmarkResults(samples, systems, targets), ''];

@@ -17,6 +17,8 @@ export const BENCH_METRICS = {
   quicCpuPerGb: { label: 'CPU, QUIC-like', unit: 's/GB', digits: 2, better: 'less' },
   residentIdleMb: { label: 'RSS idle', unit: 'MB/host', digits: 1, better: 'less' },
   residentLoadedMb: { label: 'RSS loaded', unit: 'MB/host', digits: 1, better: 'less' },
+  privateIdleMb: { label: 'private idle', unit: 'MB/host', digits: 1, better: 'less' },
+  privateLoadedMb: { label: 'private loaded', unit: 'MB/host', digits: 1, better: 'less' },
   loopDelayP99Ms: { label: 'loop delay p99', unit: 'ms', digits: 1, better: 'less' },
 } as const satisfies Record<
   string,

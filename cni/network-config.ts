@@ -4,7 +4,7 @@
  * so that they cannot prevent a node's pods from starting.
  * Source: CNI specification 1.1.0 section 1; CNI conventions; docs/reference/kubernetes.md 1.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import {
   CniError,
   CniErrorCode,

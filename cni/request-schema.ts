@@ -1,5 +1,5 @@
 /** Schema of the body of `POST /cni`. */
-import { z } from 'zod';
+import * as z from 'zod';
 import {
   CNI_CONTAINER_ID_PATTERN,
   CNI_INTERFACE_NAME_PATTERN,

@@ -3,7 +3,7 @@
  * plugins.
  * Source: CNI specification 0.2.0, 0.3.1, 1.0.0, 1.1.0, section "Result types".
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { CniError, CniErrorCode } from '../api/cni.js';
 import {
   type Cidr,

@@ -3,7 +3,7 @@
  * in a spool directory. This module executes those requests once the router is running.
  */
 
-import { z } from 'zod';
+import * as z from 'zod';
 import type { CniRequest } from '../api/cni.js';
 import {
   createSpoolDirectory,

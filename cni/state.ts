@@ -1,5 +1,5 @@
 /** The section of `workloads.json` that belongs to the CNI service. */
-import { z } from 'zod';
+import * as z from 'zod';
 import type { WorkloadStoreSectionSpec } from '../workloads/registry/workload-store.js';
 
 const schema = z.object({

@@ -1,6 +1,6 @@
 /** Types for declaring command-line options, and parsers for common option values. */
 
-import { z } from 'zod';
+import * as z from 'zod';
 import type { ConfigError } from './errors.js';
 import { errorText } from './errors.js';
 import { isUnicastNetwork } from './host-cidr.js';

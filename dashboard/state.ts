@@ -1,5 +1,5 @@
 /** The dashboard's section of `state.json`. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { HEALTH_LEVELS } from '../api/host-health.js';
 
 const networkEvent = z.object({

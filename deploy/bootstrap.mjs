@@ -107,12 +107,26 @@ function buildAegis() {
   if (status !== 0) console.error('Continuing without the AEGIS-256 cipher.');
 }
 
-function runBuilt(script, args) {
-  const result = spawnSync(process.execPath, [join(root, 'dist', script), ...args], {
+function runBuilt(script, args, node = process.execPath) {
+  const result = spawnSync(node, [join(root, 'dist', script), ...args], {
     cwd: root,
     stdio: 'inherit',
   });
   process.exit(result.status ?? 1);
+}
+
+/** Runs a benchmark or soak test, and the routers that it starts, on the packages' Node. */
+async function runOnShippedNode(script, args) {
+  const { fetchShippedNode } = await import(join(root, 'dist/bench/shipped-router.js'));
+  let node;
+  try {
+    node = fetchShippedNode();
+  } catch (error) {
+    fail(
+      `Cannot download the Node version that the packages contain: ${error.message}\nCheck that the npm registry is reachable, and try again.`,
+    );
+  }
+  runBuilt(script, args, node);
 }
 
 /**
@@ -123,6 +137,7 @@ const BENCHMARKS = {
   npc: ['bench/npc/enforcement.js', {}],
   handover: ['bench/handover.js', {}],
   lanes: ['bench/lanes.js', {}],
+  memory: ['bench/micro/memory.js', {}],
   mesh: ['bench/mesh.js', {}],
   scale: ['bench/scale.js', {}],
   members: ['bench/members/learn.js', {}],
@@ -239,17 +254,17 @@ if (asksHelp) {
   const [program, tools] = BENCHMARKS[name];
   installTools({ ...RUN_TOOLS, ...LAB_TOOLS, ...tools });
   await installAndBuild();
-  runBuilt(program, others);
+  await runOnShippedNode(program, others);
 } else if (verb === 'bench') {
   installTools({ ...RUN_TOOLS, ...LAB_TOOLS, ...PACKAGE_TOOLS, ...BENCH_PEERS });
   await installAndBuild();
   buildAegis();
-  runBuilt('bench/run.js', rest);
+  await runOnShippedNode('bench/run.js', rest);
 } else if (verb === 'soak') {
   installTools({ ...RUN_TOOLS, ...LAB_TOOLS });
   await installAndBuild();
-  if (Object.hasOwn(SOAK_TESTS, name ?? '')) runBuilt(SOAK_TESTS[name], others);
-  runBuilt('bench/soak.js', rest);
+  if (Object.hasOwn(SOAK_TESTS, name ?? '')) await runOnShippedNode(SOAK_TESTS[name], others);
+  await runOnShippedNode('bench/soak.js', rest);
 } else if (verb === 'package') {
   const target = /--architecture[= ](\S+)/.exec(rest.join(' '))?.[1];
   const isCross = target !== process.arch && ['x64', 'arm64', 'all'].includes(target);

@@ -10,7 +10,7 @@
 import { copyFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { build } from 'esbuild';
+import { build, type Plugin } from 'esbuild';
 
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
 const root = dirname(dist);
@@ -22,6 +22,23 @@ const root = dirname(dist);
 const REQUIRE =
   "import { createRequire as requireOfBundle } from 'node:module';" +
   'const require = requireOfBundle(import.meta.url);';
+
+/**
+ * Loads Node's HTTP modules with `require`, when the code that uses them first runs. An `import`
+ * statement would load them at startup and evaluate all their lazy exports, which on Node 24
+ * include the whole fetch and WebSocket client.
+ */
+const requireHttpModules: Plugin = {
+  name: 'require-http-modules',
+  setup(bundler) {
+    bundler.onResolve({ filter: /^node:http[s2]?$/ }, ({ path, kind }) =>
+      kind === 'import-statement' ? { path, namespace: 'required' } : null,
+    );
+    bundler.onLoad({ filter: /./, namespace: 'required' }, ({ path }) => ({
+      contents: `module.exports = require('${path}');`,
+    }));
+  },
+};
 
 /**
  * Entry points, keyed by output path in `dist/`. The router expects its worker script in its own
@@ -41,6 +58,11 @@ for (const [outfile, entry] of Object.entries(PROGRAMS)) {
     format: 'esm',
     target: 'node20',
     banner: { js: REQUIRE },
+    plugins: [requireHttpModules],
+    // V8 keeps the source in memory, and one non-ASCII character in a comment doubles its size.
+    // Strip comments and indentation, but keep names and short lines for readable stack traces.
+    minifyWhitespace: true,
+    lineLimit: 200,
     // Leave these packages out of the bundle, because they load native code, WebAssembly or other
     // files from their own directories.
     external: ['koffi', 'sodium-native', 'libsodium-wrappers', 'pino', 'yaml'],

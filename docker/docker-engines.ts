@@ -5,7 +5,7 @@
  */
 import { existsSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { z } from 'zod';
+import * as z from 'zod';
 import { WeaveError } from '../core/errors.js';
 import { sendContainerEngineRequest } from '../workloads/registry/engine-api.js';
 import { isContainerEngineAvailable } from '../workloads/registry/engine-presence.js';

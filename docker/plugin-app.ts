@@ -4,7 +4,7 @@
  * Source: docs/reference/docker.md 1 "Routes"; Docker Engine plugin API.
  */
 import type { RequestListener } from 'node:http';
-import { z } from 'zod';
+import * as z from 'zod';
 import { MAX_BODY_BYTES } from '../api/limits.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.js';
 import { createRequestListener, type HttpRoute, sendResponse } from '../core/io/http-routes.js';

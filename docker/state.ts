@@ -1,5 +1,5 @@
 /** Defines the Docker section of `workloads.json`. */
-import { z } from 'zod';
+import * as z from 'zod';
 import type { WorkloadStoreSectionSpec } from '../workloads/registry/workload-store.js';
 
 /** The stored form of `DockerLease` in leases.ts. */

@@ -1,5 +1,5 @@
 /** The HTTP route that tests packets against the firewall, for `weave doctor` and `weave trace`. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { MAX_PROBE_PACKETS, PacketFilterEndpoints } from '../api/packet-filter.js';
 import { createPostRoute, type Route } from '../core/io/route-helpers.js';
 import type { HostNetwork } from './host-network.js';

@@ -1,5 +1,5 @@
 /** The host network's section of `state.json`. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { parseCidr } from '../core/ip.js';
 
 export const hostStateSchema = z.object({

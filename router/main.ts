@@ -21,7 +21,6 @@ import { type Logger, SwitchableLogger, silentLogger } from '../core/log.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { type KubernetesNode, prepareKubernetes } from '../kubernetes/index.js';
 import { LogFile } from '../sys/log-file.js';
-import { limitMallocArenas } from '../sys/malloc.js';
 import { systemRandom } from '../sys/random.js';
 import { readLocalFile } from './options/local-files.js';
 import {
@@ -35,6 +34,7 @@ import { ensureNetworkPassword } from './peers/first-password.js';
 import { readSystemIds } from './peers/system-ids.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './process/conceal-secrets.js';
 import { ExitReasonRecorder } from './process/exit-reason.js';
+import { applyMemorySettings } from './process/memory-settings.js';
 import { ConfigReloader } from './process/reload.js';
 import { handleSignals } from './process/signals.js';
 import { describeStartFailure } from './process/start-failure.js';
@@ -52,11 +52,6 @@ const HANDED_OVER_EXIT_CODE = 4;
  * The shutdown timeout. The process exits after this time even if the shutdown has not finished.
  */
 const STOP_TIMEOUT_MS = 10_000;
-/**
- * The maximum number of glibc malloc arenas. It is limited to save memory: one arena serves the
- * control threads, and the other serves the data plane threads.
- */
-const MALLOC_ARENAS = 2;
 
 async function run(first: LoadedConfig): Promise<void> {
   process.umask(0o077);
@@ -79,7 +74,7 @@ async function run(first: LoadedConfig): Promise<void> {
     process.exit(1);
   }
   const exitReason = new ExitReasonRecorder(first.config.dbPrefix);
-  limitMallocArenas(MALLOC_ARENAS);
+  applyMemorySettings();
   raiseControlThreadPriority(log);
   let node: KubernetesNode | null = null;
   let router: Router | null = null;

@@ -1,14 +1,18 @@
-/** Tunes the C library's allocator, which Node and its native libraries use. Source: mallopt(3). */
+/**
+ * Tunes the C library's allocator, which Node and its native libraries use.
+ * Sources: mallopt(3), malloc_trim(3).
+ */
 import { declareCFunction } from './libc.js';
 
 const M_ARENA_MAX = -8;
 
-/** The mallopt function, or null if the C library is not glibc. */
-const mallopt = find();
+const mallopt = findGlibcFunction('int mallopt(int, int)');
+const mallocTrim = findGlibcFunction('int malloc_trim(size_t)');
 
-function find(): ((parameter: number, value: number) => number) | null {
+/** Declares a function that only glibc provides. Returns null with other C libraries. */
+function findGlibcFunction(prototype: string): ((...args: number[]) => number) | null {
   try {
-    return declareCFunction('int mallopt(int, int)');
+    return declareCFunction(prototype);
   } catch {
     return null;
   }
@@ -20,4 +24,12 @@ function find(): ((parameter: number, value: number) => number) | null {
  */
 export function limitMallocArenas(count: number): void {
   mallopt?.(M_ARENA_MAX, count);
+}
+
+/**
+ * Returns all free pages to the kernel. `free` releases only those at the end of an arena. It has
+ * no effect with musl.
+ */
+export function releaseFreeMallocPages(): void {
+  mallocTrim?.(0);
 }

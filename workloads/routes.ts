@@ -2,7 +2,7 @@
  * The HTTP routes behind `weave attach`, `detach`, `ps`, `expose` and `hide`, and the schemas of
  * their requests. The messages in the schemas are shown to users.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import type { DiagnosticFinding } from '../api/findings.js';
 import { ApiPath } from '../api/http-paths.js';
 import {

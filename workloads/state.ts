@@ -1,5 +1,5 @@
 /** The section of `state.json` that records the IPAM allocation range. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { parseCidr } from '../core/ip.js';
 
 export const storedIpamRangeSchema = z.object({

@@ -5,7 +5,7 @@
  * applies the result again at its next start.
  */
 import { rmSync } from 'node:fs';
-import { z } from 'zod';
+import * as z from 'zod';
 import { WeaveError } from '../../core/errors.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { silentLogger } from '../../core/log.js';

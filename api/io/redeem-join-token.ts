@@ -3,7 +3,7 @@
  * stopped, and a running router does it for itself. Nothing on this host is changed.
  */
 import { connect } from 'node:net';
-import { z } from 'zod';
+import * as z from 'zod';
 import { toHex } from '../../core/bytes.js';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
 import { errorText, ProtocolError, WeaveError } from '../../core/errors.js';

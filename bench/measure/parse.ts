@@ -91,9 +91,18 @@ export function parseProcessCpuSeconds(stat: string): number {
   return (Number(fields[11]) + Number(fields[12])) / TICKS_PER_SECOND;
 }
 
-/** Returns a process's RSS in bytes, given the contents of /proc/PID/status. */
-export function parseResidentBytes(status: string): number {
-  return Number(/^VmRSS:\s+(\d+) kB/m.exec(status)?.[1] ?? 0) * 1024;
+/** The memory usage of a process, in MiB. */
+export interface ProcessMemory {
+  /** The resident set size (RSS), which includes the mapped pages of executables and libraries. */
+  readonly residentMb: number;
+  /** The anonymous part of the RSS, which the kernel can neither share nor reload from a file. */
+  readonly privateMb: number;
+}
+
+/** Returns a process's memory usage, given the contents of /proc/PID/status. */
+export function parseProcessMemory(status: string): ProcessMemory {
+  const readMb = (field: RegExp): number => Number(field.exec(status)?.[1]) / 1024;
+  return { residentMb: readMb(/^VmRSS:\s+(\d+) kB/m), privateMb: readMb(/^RssAnon:\s+(\d+) kB/m) };
 }
 
 /**

@@ -3,7 +3,12 @@
  * processes.
  */
 import { readFileSync } from 'node:fs';
-import { parseCpuBusySeconds, parseProcessCpuSeconds, parseResidentBytes } from './parse.js';
+import {
+  type ProcessMemory,
+  parseCpuBusySeconds,
+  parseProcessCpuSeconds,
+  parseProcessMemory,
+} from './parse.js';
 
 export interface CpuTimeSample {
   /** The CPU time of the whole machine, including iperf3 and unrelated processes. */
@@ -21,10 +26,16 @@ export function readCpuTime(pids: readonly number[]): CpuTimeSample {
   return { machineSeconds, overlaySeconds };
 }
 
-/** Returns the mean RSS of the processes in MiB, or null if `pids` is empty. */
-export function readResidentMb(pids: readonly number[]): number | null {
+/** Returns the resident and private memory of a running process. */
+export function readProcessMemory(pid: number): ProcessMemory {
+  return parseProcessMemory(readFileSync(`/proc/${pid}/status`, 'utf8'));
+}
+
+/** Returns the mean memory usage of the processes in MiB, or null if `pids` is empty. */
+export function readMeanMemoryMb(
+  pids: readonly number[],
+  kind: keyof ProcessMemory,
+): number | null {
   if (pids.length === 0) return null;
-  let bytes = 0;
-  for (const pid of pids) bytes += parseResidentBytes(readFileSync(`/proc/${pid}/status`, 'utf8'));
-  return bytes / pids.length / 1024 / 1024;
+  return pids.reduce((sum, pid) => sum + readProcessMemory(pid)[kind], 0) / pids.length;
 }

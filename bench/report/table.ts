@@ -22,7 +22,8 @@ const COST: readonly BenchMetricKey[] = [
     'overlayCpuPerGb',
     'quicCpuPerGb',
   ] as const),
-  ...(['residentIdleMb', 'residentLoadedMb', 'loopDelayP99Ms'] as const),
+  ...(['residentIdleMb', 'privateIdleMb', 'residentLoadedMb', 'privateLoadedMb'] as const),
+  'loopDelayP99Ms',
 ];
 
 export function formatValue(value: number | null, digits: number): string {

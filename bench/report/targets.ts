@@ -22,7 +22,8 @@ export interface PerformanceTarget {
 /** The microbenchmark results that have targets. A value is null if it was not measured. */
 export interface MicrobenchmarkResults {
   readonly heapMbPerMillionFrames: number | null;
-  readonly residentMbHundredPeers: number | null;
+  readonly privateMbIdle: number | null;
+  readonly privateMbHundredPeers: number | null;
 }
 
 type Denominator = (round: readonly BenchSample[], key: BenchMetricKey) => number | null;
@@ -179,7 +180,7 @@ export function evaluatePerformanceTargets(
       1,
     ),
     below('heap growth per million frames, MB', 1, micro.heapMbPerMillionFrames, 2),
-    below('resident memory, 1 peer, MB', 110, worstWeaveResult(samples, 'residentIdleMb'), 1),
-    below('resident memory, 100 peers, MB', 140, micro.residentMbHundredPeers, 1),
+    atMost('private memory, idle, MB', 55, micro.privateMbIdle),
+    atMost('private memory, 100 peers, MB', 90, micro.privateMbHundredPeers),
   ];
 }

@@ -5,7 +5,7 @@
  */
 import { createHash } from 'node:crypto';
 import { readFileSync, statSync } from 'node:fs';
-import { z } from 'zod';
+import * as z from 'zod';
 import { errorText, WeaveError } from '../errors.js';
 import type { Logger } from '../log.js';
 import { renameToBackup } from './move-aside.js';

@@ -1,6 +1,6 @@
 /** Helpers for writing HTTP routes: declaring them, reading requests and sending responses. */
 
-import type { z } from 'zod';
+import type * as z from 'zod';
 import { RequestError } from '../errors.js';
 import type { GetEndpoint, PostEndpoint } from '../json-endpoint.js';
 import {

@@ -3,7 +3,7 @@
  * summary, and the Service ports are spread over the following records, so that a change to one
  * Service resends only a small part of the table. See docs/protocol.md.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { decodeUtf8 } from '../../core/bytes.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { DecodeError } from '../../core/errors.js';

@@ -1,5 +1,5 @@
 /** The entry point of the exit node feature, which sends Internet traffic through another host. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { ExitNodeEndpoints } from '../../api/exit-node.js';
 import type { RouterFeature } from '../../api/feature.js';
 import { createGetRoute, createPostRoute } from '../../core/io/route-helpers.js';

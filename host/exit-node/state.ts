@@ -1,5 +1,5 @@
 /** The exit node feature's section of `state.json`. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { parsePeerName } from '../../core/peer-name.js';
 import { createValidatorFromParser } from '../../core/text.js';
 

@@ -1,5 +1,5 @@
 /** Defines the record in which a host publishes its LAN routes. See docs/protocol.md. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { decodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatCidr, isIpv6, parseIp, parseIpOrNull } from '../../core/ip.js';

@@ -1,5 +1,5 @@
 /** The HTTP API endpoints that `weave route` calls. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check.js';
 import { LanRouteEndpoints } from '../../api/rules.js';
 import { createGetRoute, createPostRoute, type Route } from '../../core/io/route-helpers.js';

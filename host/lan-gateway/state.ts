@@ -1,6 +1,6 @@
 /** The LAN gateway's section of `state.json`. */
 
-import { z } from 'zod';
+import * as z from 'zod';
 import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
 import { savedServicesSchema } from '../cluster-services/service-record.js';
 import { exitNodeStateSchema } from '../exit-node/state.js';

@@ -5,7 +5,7 @@
  */
 import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } from 'node:http';
 import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
-import { z } from 'zod';
+import * as z from 'zod';
 import { errorCode, WeaveError } from '../../core/errors.js';
 import { type ApiServerConnectionConfig, loadApiServerConnectionConfig } from './access.js';
 

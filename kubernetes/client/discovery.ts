@@ -3,7 +3,7 @@
  * endpoints, so they need no RBAC rule.
  * Source: The Kubernetes API, "Discovery API".
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { KubernetesApiError, type KubernetesClient } from './client.js';
 
 type Client = Pick<KubernetesClient, 'json'>;

@@ -1,5 +1,5 @@
 /** Schemas and helpers for Kubernetes object fields that several modules read. */
-import { z } from 'zod';
+import * as z from 'zod';
 
 /**
  * The annotation that contains the UID which the kubelet assigned to a static pod. It is set on the

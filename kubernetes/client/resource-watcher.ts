@@ -6,7 +6,7 @@
 
 import type { IncomingMessage } from 'node:http';
 import { createInterface } from 'node:readline';
-import { z } from 'zod';
+import * as z from 'zod';
 import type { Clock } from '../../core/clock.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';

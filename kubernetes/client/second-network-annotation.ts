@@ -6,7 +6,7 @@
  * The addresses are deliberately not reported in an annotation. Any user who can edit a pod can
  * change its annotations, and could then claim another pod's address to bypass network policies.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 
 /**
  * The key of the annotation with which a pod requests Weave Net as an additional network. The same

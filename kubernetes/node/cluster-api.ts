@@ -3,7 +3,7 @@
  * ConfigMap, the password Secret, other Node objects and this node's own status.
  * Source: docs/reference/kubernetes.md 4, 7.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import type { PasswordSecret } from '../options.js';

@@ -5,7 +5,7 @@
  * format is the same as in Weave Net 2, so nodes of both versions can share the ConfigMap.
  * Source: docs/reference/kubernetes.md 7.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 
 const PREFIX = 'kube-peers.weave.works/';
 const PEERS = `${PREFIX}peers`;

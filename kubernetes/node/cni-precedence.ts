@@ -5,7 +5,7 @@
  * stops at the first one and then has no network.
  * Source: CNI specification 1.1.0 section 1; containerd; CRI-O.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { CNI_PLUGIN_NAMES, CONFLIST_FILE } from '../../api/cni-conflist.js';
 
 const CONFIG_NAME = /\.(conf|conflist|json)$/;

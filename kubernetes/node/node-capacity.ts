@@ -4,7 +4,7 @@
  * Source: Kubernetes documentation, "Resource Management for Pods and Containers", "Sidecar
  * Containers" and "Pod Overhead".
  */
-import { z } from 'zod';
+import * as z from 'zod';
 
 /** Maps resource names to quantities, for example `{ cpu: '50m' }`. */
 export const quantitiesSchema = z.record(z.string(), z.string()).nullish();

@@ -3,7 +3,7 @@
  * preferred to ExternalIP, and IPv4 to IPv6.
  * Source: docs/reference/kubernetes.md 6.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { FAMILIES, type Family, type Ip, ipFamily, isIpv6, parseIpOrNull } from '../../core/ip.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
 import { conditionsSchema } from '../client/object-parts.js';

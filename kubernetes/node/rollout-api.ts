@@ -1,5 +1,5 @@
 /** Wraps the API requests with which a router makes way for its successor (see rollout.ts). */
-import { z } from 'zod';
+import * as z from 'zod';
 import type { KubernetesClient } from '../client/client.js';
 import { conditionsSchema } from '../client/object-parts.js';
 import { TRIAL_VARIABLE } from '../options.js';

@@ -7,7 +7,7 @@
  */
 import { readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { z } from 'zod';
+import * as z from 'zod';
 import { CNI_PLUGIN_NAMES } from '../../api/cni-conflist.js';
 import { errorText } from '../../core/errors.js';
 import type { HostCommandRunner } from './host-commands.js';

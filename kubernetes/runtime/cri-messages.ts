@@ -4,7 +4,7 @@
  * Source: kubernetes/cri-api pkg/apis/runtime/v1/api.proto; the `info` field as containerd and
  * CRI-O populate it.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { encodeProtobuf, ProtobufMessage } from './protobuf.js';
 import type { Sandbox } from './sandbox.js';
 

@@ -1,5 +1,5 @@
 /** A cache of this node's pods, fed by a watch on the API server. */
-import { z } from 'zod';
+import * as z from 'zod';
 import {
   conditionsSchema,
   getPodRuntimeUid,

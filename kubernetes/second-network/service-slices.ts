@@ -5,7 +5,7 @@
  * Source: kubernetes/dns docs/specification.md; discovery.k8s.io/v1.
  */
 import { createHash } from 'node:crypto';
-import { z } from 'zod';
+import * as z from 'zod';
 import type { ReflectorSink } from '../client/reflector.js';
 import { POD_NETWORK_ANNOTATION } from '../client/second-network-annotation.js';
 import type { LocalPodWithInterfaces } from './pod-tasks.js';

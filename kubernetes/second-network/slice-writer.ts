@@ -1,5 +1,5 @@
 /** Keeps this node's EndpointSlices on the API server in sync with the desired state. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import { runWithConcurrencyLimit } from './in-parallel.js';
 import { MAX_CONCURRENT_API_REQUESTS } from './pod-api.js';

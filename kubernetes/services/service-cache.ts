@@ -2,7 +2,7 @@
  * Collects the cluster's Services, EndpointSlices and ServiceCIDRs, and combines them into the table
  * that hosts outside the cluster use. This file performs no I/O.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { cidrContains, formatCidr, type Ip, networkOf } from '../../core/ip.js';
 import {
   ipv4Schema,

@@ -16,7 +16,7 @@
  * An entry leaves these states when an admin signs or removes it, or when root on this host
  * discards it. An entry that a password rotation leaves out is dropped immediately.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { NetworkMembership } from './members.js';

@@ -1,5 +1,5 @@
 /** Defines the HTTP API routes for `weave allow` and for the rule check in `weave trace`. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { AllowRuleEndpoints } from '../../api/rules.js';
 import { createGetRoute, createPostRoute, type Route } from '../../core/io/route-helpers.js';
 import type { RuleService } from './rule-service.js';

@@ -9,7 +9,7 @@
  * Each host also publishes the parts that other hosts need, as `Notice`s in the record store.
  */
 import { isDeepStrictEqual } from 'node:util';
-import { z } from 'zod';
+import * as z from 'zod';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';

@@ -1,5 +1,5 @@
 /** Defines the `weave allow` section of `state.json`. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';

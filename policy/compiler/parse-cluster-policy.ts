@@ -9,7 +9,7 @@
  *
  * Source: policy.networking.k8s.io/v1beta1.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import {
   type ClusterPolicy,
   type ClusterPolicyRule,

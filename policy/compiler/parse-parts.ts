@@ -1,5 +1,5 @@
 /** Result types, errors and schemas that the Kubernetes object parsers share. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { createValidatorFromParser } from '../../core/text.js';
 import type { LabelRequirement, LabelSelector } from './objects.js';

@@ -4,7 +4,7 @@
  * namespaces are ignored. An unknown field in a policy produces a warning, and the rule, peer or
  * port that contains it allows nothing.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { getAddressBitLength, type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../kubernetes/client/bridge-address.js';

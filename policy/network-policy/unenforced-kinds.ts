@@ -4,7 +4,7 @@
  * version. The kinds come from API discovery, so future kinds and versions are found too. A scan
  * costs one request if the API group is not installed.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { KubernetesApiError, type KubernetesClient } from '../../kubernetes/client/client.js';
 import { listApiVersions, listResources } from '../../kubernetes/client/discovery.js';
 import { CLUSTER_POLICY_API } from './cluster-sources.js';

@@ -1,5 +1,5 @@
 /** The data plane's section of `state.json`. */
-import { z } from 'zod';
+import * as z from 'zod';
 
 export const dataPlaneStateSchema = z.object({
   /** The kernel self-tests that have passed and can be skipped. See kernel-tests.ts. */

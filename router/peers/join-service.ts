@@ -2,7 +2,7 @@
  * Lets new hosts join with a token. This service issues and stores tokens, and handles join
  * requests on the mesh port. The protocol is in api/join-exchange.ts.
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import { StateFileName } from '../../api/host-resources.js';
 import {
   computeNetworkTag,

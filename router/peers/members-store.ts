@@ -5,7 +5,7 @@
  */
 import { existsSync, realpathSync, renameSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
-import { z } from 'zod';
+import * as z from 'zod';
 import { StateFileName } from '../../api/host-resources.js';
 import { storeHostKey } from '../../api/io/host-key-file.js';
 import {

@@ -1,5 +1,5 @@
 /** The API routes for managing peers: connect, forget, join tokens, ping and removal. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
 import { JOIN_TOKEN_ENDPOINT, MAX_JOIN_TOKEN_TTL_SECONDS } from '../../api/join-token-request.js';
 import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';

@@ -1,5 +1,5 @@
 /** Connects the `RejoinService` to the router: its API route, its timer and the mesh. */
-import { z } from 'zod';
+import * as z from 'zod';
 import type { RouterFeature } from '../../api/feature.js';
 import { JOIN_ENDPOINT } from '../../api/join-token-request.js';
 import { createPostRoute } from '../../core/io/route-helpers.js';

@@ -1,5 +1,5 @@
 /** The section of `state.json` that holds this host's identity and its known peers. */
-import { z } from 'zod';
+import * as z from 'zod';
 import { DecodeError } from '../../core/errors.js';
 import { parseEndpoint } from '../../core/ip.js';
 import { parsePeerName } from '../../core/peer-name.js';

@@ -4,7 +4,7 @@
  * durable-file.ts.
  */
 
-import { z } from 'zod';
+import * as z from 'zod';
 import { StateFileName } from '../../api/host-resources.js';
 import { errorText } from '../../core/errors.js';
 import type { HealthTracker } from '../../core/health.js';

@@ -13,7 +13,7 @@ import { createHash } from 'node:crypto';
 import { constants } from 'node:fs';
 import { type FileHandle, open } from 'node:fs/promises';
 import { dirname } from 'node:path';
-import { z } from 'zod';
+import * as z from 'zod';
 import { errorText } from '../../core/errors.js';
 import { STATE_VERSION } from '../../core/io/durable-file.js';
 import { syncDirectory } from '../../core/io/replace-file.js';

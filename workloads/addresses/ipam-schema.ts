@@ -1,5 +1,5 @@
 /** Schemas of the allocator's stored state. Source: `IpamSnapshot` in ipam/interfaces.ts. */
-import { z } from 'zod';
+import * as z from 'zod';
 import type { IpamSnapshot } from '../../ipam/interfaces.js';
 
 const u32 = z.number().int().min(0).max(0xffff_ffff);

@@ -2,7 +2,7 @@
  * Queries container engines for the properties from which a container's DNS name is derived.
  * Source: Docker Engine API, "Inspect a container".
  */
-import { z } from 'zod';
+import * as z from 'zod';
 import type { ContainerInfo } from '../../core/containers.js';
 import { getContainerEngineJson } from './engine-api.js';
 import { isContainerEngineAvailable } from './engine-presence.js';

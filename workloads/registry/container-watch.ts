@@ -4,7 +4,7 @@
  * Source: docs/reference/docker.md, docs/reference/ipam.md 13.
  */
 import { existsSync } from 'node:fs';
-import { z } from 'zod';
+import * as z from 'zod';
 import type { ContainerState } from '../../core/containers.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';

@@ -4,7 +4,7 @@
  * router. The allocator stores its own state separately (workloads/addresses/ipam-store.ts).
  */
 
-import { z } from 'zod';
+import * as z from 'zod';
 import { StateFileName } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
 import { DebouncedSaver } from '../../core/io/delayed-save.js';

@@ -25,7 +25,7 @@ const sample = (
   values: { ...emptyMetricValues(), ...values },
 });
 
-const NO_MICRO = { heapMbPerMillionFrames: null, residentMbHundredPeers: null };
+const NO_MICRO = { heapMbPerMillionFrames: null, privateMbIdle: null, privateMbHundredPeers: null };
 
 test('benchmark medians exclude failed measurements', () => {
   const samples = [
@@ -57,7 +57,6 @@ const drifting: BenchSample[] = [1, 2].flatMap((round) => [
     smallFps: 150_000,
     floodMeanMs: 0.0899,
     loopDelayP99Ms: 12,
-    residentIdleMb: 95,
   }),
   sample('ours-plain', round, { tcp1Mbps: 9000 * round, loopDelayP99Ms: 25 }),
   sample('ours-nacl', round, { tcp1Mbps: 2600 * round }),
@@ -76,13 +75,13 @@ test('benchmark ratios compare results from the same round', () => {
 test('each performance target is reported as reached, missed or not measured', () => {
   const verdicts = evaluatePerformanceTargets(drifting, NO_MICRO).map(({ reached }) => reached);
   // 6500/15000, 6500/1300, 3000/2000, 9000/15000, kernel 14/15 and 0.04/0.02, 2600/1000,
-  // over IPv6 - and 13.5/14, 150/80, 0.0899/0.09, 25 ms, -, 95 MB, -
+  // over IPv6 - and 13.5/14, 150/80, 0.0899/0.09, 25 ms, -, -, -
   assert.deepEqual(verdicts, [
     ...[true, true, false, false, true, false, true, null, true],
-    ...[false, true, false, null, true, null],
+    ...[false, true, false, null, null, null],
   ]);
-  const micro = { heapMbPerMillionFrames: 0.2, residentMbHundredPeers: 150 };
+  const micro = { heapMbPerMillionFrames: 0.2, privateMbIdle: 55, privateMbHundredPeers: 91 };
   const withMicro = evaluatePerformanceTargets(drifting, micro).map(({ reached }) => reached);
-  assert.deepEqual([withMicro[12], withMicro[14]], [true, false]);
+  assert.deepEqual(withMicro.slice(12), [true, true, false]);
   assert.ok(evaluatePerformanceTargets([], NO_MICRO).every(({ reached }) => reached === null));
 });

@@ -1,13 +1,17 @@
 #!/usr/bin/env node
 /**
- * Measures the RSS of a real router with 100 idle peers. The peers all run in one process in a
- * separate network namespace; see peers-child.ts.
+ * Implements `npm run bench -- memory`, which prints the memory usage of a real router as JSON,
+ * without peers and with 100 idle peers. The peers all run in one process in a separate network
+ * namespace; see peers-child.ts.
  */
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { Host } from '../../test/support/lab/host.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { holdFor, waitFor } from '../../test/support/wait.js';
+import { readProcessMemory } from '../measure/processor.js';
+import type { RouterMemoryReport } from '../micro.js';
+import { shippedRouter } from '../shipped-router.js';
 
 const CHILD = join(dirname(fileURLToPath(import.meta.url)), 'peers-child.js');
 const PEERS = 100;
@@ -17,7 +21,7 @@ const PASSWORD = 'a-password-of-the-benchmark';
 const ESTABLISH_LIMIT_MS = 90_000;
 /**
  * How long to wait for path MTU discovery to finish, and for the garbage collector to free the
- * memory used by handshakes.
+ * memory used by startup and handshakes.
  */
 const SETTLE_MS = 10_000;
 
@@ -31,8 +35,11 @@ try {
     right,
     addresses.map((address) => `addr add ${address}/24 dev eth0`),
   );
-  const host = new Host(lab, 254, left, [ROUTER_IP]);
+  const host = new Host(lab, 254, left, [ROUTER_IP], shippedRouter);
   await host.startRouter({ password: PASSWORD });
+  const pid = host.router?.pid ?? -1;
+  await holdFor(SETTLE_MS);
+  const idle = readProcessMemory(pid);
   const child = lab.start(right, [process.execPath, CHILD, ROUTER_IP, NETWORK, `${PEERS}`], {
     label: 'peers',
     env: { WEAVE_PASSWORD: PASSWORD },
@@ -47,8 +54,8 @@ try {
   const count = await established();
   if (count !== PEERS)
     throw new Error(`only ${count} of ${PEERS} peer connections were established`);
-  const residentMb = host.residentBytes() / 1024 / 1024;
-  console.log(JSON.stringify({ residentMb, established: count }));
+  const report: RouterMemoryReport = { idle, hundredPeers: readProcessMemory(pid) };
+  console.log(JSON.stringify(report));
 } finally {
   lab.close();
 }

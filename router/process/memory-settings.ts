@@ -1,0 +1,41 @@
+/**
+ * Tunes V8 and malloc for a small memory footprint. The router applies these settings to its own
+ * process, so they do not depend on how it was started. `npm run bench -- memory` measures them.
+ */
+import { setFlagsFromString } from 'node:v8';
+import { limitMallocArenas, releaseFreeMallocPages } from '../../sys/malloc.js';
+
+/**
+ * The V8 flags, which apply to all threads. V8 reads these flags during each garbage collection.
+ * Size limits such as `--max-semi-space-size` would have no effect here, because V8 reads them only
+ * when it creates a heap.
+ */
+const V8_FLAGS = [
+  // Stop the young generation from growing. On Node 24, a burst of handshakes would otherwise
+  // expand it to more than 100 MB.
+  '--semi-space-growth-factor=1',
+  // Collect the old generation when it has grown by half. By default, it may quadruple first.
+  '--heap-growing-percent=50',
+];
+
+/** One malloc arena serves the control threads, and the other serves the data plane threads. */
+const MALLOC_ARENAS = 2;
+
+/**
+ * How often free malloc pages are returned to the kernel. V8's parser and compilers leave several
+ * megabytes of them behind whenever new code runs.
+ */
+const RELEASE_INTERVAL_MS = 5_000;
+
+function setV8Flags(): void {
+  for (const flag of V8_FLAGS) setFlagsFromString(flag);
+}
+
+/** Applies the memory settings to this process. Call it once, before starting any worker thread. */
+export function applyMemorySettings(): void {
+  setV8Flags();
+  // On Node 20, V8 resets the semi-space growth factor whenever it creates a worker's heap.
+  process.on('worker', (worker) => worker.once('online', setV8Flags));
+  limitMallocArenas(MALLOC_ARENAS);
+  setInterval(releaseFreeMallocPages, RELEASE_INTERVAL_MS).unref();
+}
