@@ -140,7 +140,7 @@ const BENCHMARKS = {
   memory: ['bench/micro/memory.js', {}],
   mesh: ['bench/mesh.js', {}],
   scale: ['bench/scale.js', {}],
-  members: ['bench/members/learn.js', {}],
+  members: ['bench/members/run.js', {}],
   messages: ['bench/messages.js', {}],
   ipam: ['bench/ipam/hosts.js', {}],
 };

@@ -7,6 +7,7 @@ import type { Cidr, Ip } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
+import type { Gossip, GossipDeps } from './gossip/gossip.js';
 import type { MemberKeyring, SignatureVerifier } from './members/keyring.js';
 import type { NetworkMembership } from './members/members.js';
 import type { OverlayTransport } from './overlay.js';
@@ -66,6 +67,8 @@ export interface MeshDeps {
    * though the simulated network has no password.
    */
   readonly keys?: MemberKeyring;
+  /** Replaces the gossip layer, so that a benchmark can answer on behalf of many hosts. */
+  readonly createGossip?: ((deps: GossipDeps) => Gossip) | undefined;
   readonly isSigned?: SignatureVerifier;
   /**
    * The clock for measuring how long expensive work takes (see RouteScheduler). Protocol timers use

@@ -261,16 +261,14 @@ export class Mesh {
       canReach: (peer) => this.canReach(peer),
       onTargets: (action) => this.#actions.push(action),
     });
-    const gossip = new Gossip(
-      { localPeer: options.name },
-      {
-        routes: () => routes.forGossip(this.#nowMs),
-        fewLinked: () => listPoorlyConnectedNeighbours(table.self, table.peers),
-        connectionTo: (peer) => sessions.table.byPeer(peer)?.connId,
-        onError: (connId, message, error, nowMs) =>
-          this.#messages.handleInvalid(connId, message, error, nowMs),
-      },
-    );
+    const { createGossip = (gossipDeps) => new Gossip({ localPeer: name }, gossipDeps) } = deps;
+    const gossip = createGossip({
+      routes: () => routes.forGossip(this.#nowMs),
+      fewLinked: () => listPoorlyConnectedNeighbours(table.self, table.peers),
+      connectionTo: (peer) => sessions.table.byPeer(peer)?.connId,
+      onError: (connId, message, error, nowMs) =>
+        this.#messages.handleInvalid(connId, message, error, nowMs),
+    });
     this.#gossip = gossip;
     this.#messages = new SessionGossipAdapter({
       self: name,

@@ -7,6 +7,7 @@ import { MeshRunner } from '../../mesh/io/runner.js';
 import { TcpTransport } from '../../mesh/io/tcp.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import { Mesh } from '../../mesh/mesh.js';
+import type { MeshDeps, MeshOptions } from '../../mesh/mesh-types.js';
 import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { systemRandom } from '../../sys/random.js';
@@ -25,18 +26,16 @@ export interface BenchmarkPeerOptions {
   readonly members: NetworkMembership;
 }
 
-/** Starts a peer that connects to one router and runs until the process exits. */
-export async function startBenchmarkPeer(options: BenchmarkPeerOptions): Promise<void> {
-  const { index, host, router, members } = options;
-  const { name } = members;
-  const mesh = new Mesh(
+/** Creates a mesh whose data plane listens on the IP address `host`. */
+export function createBenchmarkMesh(
+  host: string,
+  options: Pick<MeshOptions, 'name' | 'nickname' | 'uid' | 'shortId' | 'members' | 'extraFeatures'>,
+  createGossip?: MeshDeps['createGossip'],
+): Mesh {
+  return new Mesh(
     {
-      name,
-      nickname: `peer${index}`,
-      uid: systemRandom.uint64() | 1n,
-      shortId: index,
+      ...options,
       port: PORT,
-      members,
       minVersion: 1,
       maxVersion: 3,
       // Disable discovery so that each peer connects only to the router.
@@ -44,14 +43,28 @@ export async function startBenchmarkPeer(options: BenchmarkPeerOptions): Promise
       connLimit: 10,
       trustedSubnets: [],
       ciphers: ['aes-256-gcm', 'nacl'],
-      extraFeatures: {},
     },
     {
       random: systemRandom,
-      overlays: [new DgramOverlay({ localPeer: name, host, port: PORT }, ciphers)],
+      overlays: [new DgramOverlay({ localPeer: options.name, host, port: PORT }, ciphers)],
       log: silentLogger,
+      createGossip,
     },
   );
+}
+
+/** Starts a peer that connects to one router and runs until the process exits. */
+export async function startBenchmarkPeer(options: BenchmarkPeerOptions): Promise<void> {
+  const { index, host, router, members } = options;
+  const { name } = members;
+  const mesh = createBenchmarkMesh(host, {
+    name,
+    nickname: `peer${index}`,
+    uid: systemRandom.uint64() | 1n,
+    shortId: index,
+    members,
+    extraFeatures: {},
+  });
   const tcp = new TcpTransport({ addresses: [parseIp(host)], port: PORT }, { log: silentLogger });
   const runner = new MeshRunner({
     mesh,

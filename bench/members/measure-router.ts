@@ -1,0 +1,244 @@
+/** Runs one real router in a simulated network, and measures what each event costs that router. */
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { fileURLToPath } from 'node:url';
+import { PASSWORD } from '../../test/support/e2e.js';
+import { type Host, ownRouter, type RouterKind, WEAVER } from '../../test/support/lab/host.js';
+import { Lab } from '../../test/support/lab/lab.js';
+import { switchedHosts } from '../../test/support/lab/topologies.js';
+import { summariseProfile } from './profile-summary.js';
+import { ALLOCATION_CIDR, MEMBER_UNDERLAY, REMOVED_MEMBER } from './simulated-member.js';
+import { listDifferences } from './verify.js';
+
+const NETWORK_PROCESS = fileURLToPath(new URL('network-process.js', import.meta.url));
+const PROBE = new URL('router-probe.js', import.meta.url).href;
+/** An event is over once the router stalls for less than QUIET_CPU_MS in total in QUIET_MS. */
+const QUIET_MS = 2_000;
+const QUIET_CPU_MS = 100;
+
+export type ScaleEvent = 'cold start' | 'join' | 'removal' | 'full report' | 'idle minute';
+
+interface Period {
+  readonly startMs: number;
+  readonly endMs: number;
+}
+
+export interface EventCost extends Period {
+  readonly event: ScaleEvent;
+  /** The CPU time of all the router's threads. */
+  readonly cpuSeconds: number;
+  readonly receivedBytes: number;
+  readonly sentBytes: number;
+  readonly residentBytes: number;
+  readonly privateBytes: number;
+  /** The longest stall in wall-clock time, which includes waiting for a CPU or the disk. */
+  readonly stallMs: number;
+  /** The stall during which the main thread used the most CPU time. */
+  readonly cpuStall: Period & { readonly cpuMs: number };
+  /** What the router had failed to learn at the timeout. */
+  readonly differences: readonly string[];
+}
+
+export interface RouterMeasurementOptions {
+  readonly size: number;
+  readonly skipsIdle: boolean;
+  /** How long to wait for the router after each event. */
+  readonly timeoutMs: number;
+  /** The directory for the CPU profile, its summary, the log and the last report, or null. */
+  readonly profileDirectory: string | null;
+}
+
+const nowMs = (): number => Number(process.hrtime.bigint()) / 1e6;
+
+/** A router with the probe, which gives its host an overlay address as it does by default. */
+const probedRouter: RouterKind = {
+  ...ownRouter,
+  argv: (host, options) => {
+    const argv = ownRouter.argv(host, options).filter((word) => word !== '--no-expose');
+    return [process.execPath, `--import=${PROBE}`, ...argv.slice(argv.indexOf(WEAVER))];
+  },
+};
+
+class RouterMeter {
+  readonly costs: EventCost[] = [];
+  /** Stalls before this time are ignored. They come from loading the program. */
+  connectedMs = Number.POSITIVE_INFINITY;
+  readonly #host: Host;
+  readonly #timeoutMs: number;
+
+  constructor(host: Host, timeoutMs: number) {
+    this.#host = host;
+    this.#timeoutMs = timeoutMs;
+  }
+
+  /**
+   * Measures `act`. If `members` is given, the measurement continues until the router is quiet and
+   * knows exactly those members. The reports that this check needs are not counted.
+   */
+  async measure(
+    event: ScaleEvent,
+    act: () => Promise<unknown>,
+    members?: readonly number[],
+  ): Promise<void> {
+    const host = this.#host;
+    const startMs = nowMs();
+    const isLate = (): boolean => nowMs() - startMs > this.#timeoutMs;
+    const before =
+      host.router === null ? { cpuSeconds: 0, receivedBytes: 0, sentBytes: 0 } : this.#sample();
+    const checks: Period[] = [];
+    await act();
+    for (;;) {
+      if (members) {
+        do await sleep(QUIET_MS);
+        while (!this.#isQuiet() && !isLate());
+      }
+      const [after, endMs] = [this.#sample(), nowMs()];
+      const differences = members ? await this.#check(members) : [];
+      if (differences.length === 0 || isLate()) {
+        this.costs.push({
+          ...after,
+          ...this.#longestStalls({ startMs, endMs }, checks),
+          event,
+          startMs,
+          endMs,
+          differences,
+          cpuSeconds: after.cpuSeconds - before.cpuSeconds,
+          receivedBytes: after.receivedBytes - before.receivedBytes,
+          sentBytes: after.sentBytes - before.sentBytes,
+        });
+        return;
+      }
+      before.cpuSeconds += host.cpuSeconds() - after.cpuSeconds;
+      checks.push({ startMs: endMs, endMs: nowMs() });
+    }
+  }
+
+  async #check(members: readonly number[]): Promise<string[]> {
+    const host = this.#host;
+    const report = await host.report();
+    const { stdout } = await host.lab.exec(host.netns, ['nft', 'list', 'ruleset']);
+    return listDifferences(report, stdout, members);
+  }
+
+  #sample() {
+    const host = this.#host;
+    const read = (file: string): string =>
+      readFileSync(`/proc/${host.router?.pid}/${file}`, 'utf8');
+    const counters = /eth0:\s*(.*)/.exec(read('net/dev'))?.[1]?.split(/\s+/) ?? [];
+    return {
+      cpuSeconds: host.cpuSeconds(),
+      receivedBytes: Number(counters[0]),
+      sentBytes: Number(counters[8]),
+      residentBytes: host.residentBytes(),
+      privateBytes: Number(/RssAnon:\s+(\d+)/.exec(read('status'))?.[1]) * 1024,
+    };
+  }
+
+  #readStalls() {
+    const lines = readFileSync(join(this.#host.folder, 'stalls'), 'utf8').split('\n');
+    return lines.map((line) => {
+      const [startMs = 0, endMs = 0, busyMs = 0, cpuMs = 0] = line.split(' ').map(Number);
+      return { startMs, endMs, busyMs, cpuMs };
+    });
+  }
+
+  #isQuiet(): boolean {
+    const recent = this.#readStalls().filter(({ endMs }) => endMs > nowMs() - QUIET_MS);
+    return recent.reduce((sum, { cpuMs }) => sum + cpuMs, 0) < QUIET_CPU_MS;
+  }
+
+  #longestStalls(
+    period: Period,
+    excluded: readonly Period[],
+  ): Pick<EventCost, 'stallMs' | 'cpuStall'> {
+    let stallMs = 0;
+    let cpuStall = { startMs: 0, endMs: 0, cpuMs: 0 };
+    for (const { startMs, endMs, busyMs, cpuMs } of this.#readStalls()) {
+      const isCounted =
+        startMs >= this.connectedMs && endMs > period.startMs && endMs <= period.endMs;
+      if (!isCounted || excluded.some((one) => endMs > one.startMs && startMs < one.endMs))
+        continue;
+      stallMs = Math.max(stallMs, busyMs);
+      if (cpuMs > cpuStall.cpuMs) cpuStall = { startMs, endMs, cpuMs };
+    }
+    return { stallMs, cpuStall };
+  }
+}
+
+/** Returns the cost of each event, and the time to the first address (Infinity on timeout). */
+export async function measureRouter(
+  options: RouterMeasurementOptions,
+): Promise<{ costs: EventCost[]; firstAddressMs: number }> {
+  const { size, timeoutMs, profileDirectory } = options;
+  const lab = new Lab();
+  const [host, others] = switchedHosts(lab, 2, { kinds: [probedRouter] }).hosts as [Host, Host];
+  lab.ip(others.netns, [`route add local ${MEMBER_UNDERLAY} dev lo`]);
+  lab.ip(host.netns, [`route add ${MEMBER_UNDERLAY} via ${others.address}`]);
+  const argv = [process.execPath, NETWORK_PROCESS, `${size}`, host.name, host.address];
+  const network = spawn('ip', ['netns', 'exec', others.netns, ...argv], {
+    env: { ...process.env, WEAVE_PASSWORD: PASSWORD },
+    stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
+  });
+  network.on('exit', () => {
+    if (!network.killed) throw new Error('the simulated network has exited');
+  });
+  const command = (name: string) => () => {
+    network.send(name);
+    return once(network, 'message');
+  };
+  try {
+    const [seedAddress] = await once(network, 'message');
+    const meter = new RouterMeter(host, timeoutMs);
+    network.once('message', () => {
+      meter.connectedMs = nowMs();
+    });
+    if (profileDirectory !== null) mkdirSync(profileDirectory, { recursive: true });
+    const prefix = profileDirectory && join(profileDirectory, `${size}`);
+    let firstAddressMs = Number.POSITIVE_INFINITY;
+    const start = async (): Promise<void> => {
+      const startMs = nowMs();
+      await host.startRouter({
+        password: PASSWORD,
+        peers: [seedAddress],
+        args: ['--ipalloc-range', ALLOCATION_CIDR],
+        env: {
+          BENCH_STALL_LOG: join(host.folder, 'stalls'),
+          BENCH_PROFILE: prefix ? `${prefix}.cpuprofile` : '',
+        },
+      });
+      const reply = await host.api('POST', '/ip/first', '', {}, timeoutMs).catch(() => null);
+      if (reply?.status === 200) firstAddressMs = nowMs() - startMs;
+    };
+    const members = Array.from({ length: size + 1 }, (_, index) => index);
+    await meter.measure('cold start', start, members.slice(0, size));
+    if (meter.costs[0]?.differences.length === 0) {
+      await meter.measure('join', command('join'), members);
+      await meter.measure('removal', command('remove'), members.toSpliced(REMOVED_MEMBER, 1));
+      await meter.measure('full report', () => host.report().then(() => sleep(100)));
+      host.router?.kill('SIGWINCH');
+      if (!options.skipsIdle) await meter.measure('idle minute', () => sleep(60_000));
+    }
+    if (prefix) await saveProfile(host, meter.costs, prefix);
+    return { costs: meter.costs, firstAddressMs };
+  } finally {
+    network.kill('SIGKILL');
+    lab.close();
+  }
+}
+
+async function saveProfile(host: Host, costs: readonly EventCost[], prefix: string): Promise<void> {
+  copyFileSync(host.router?.logPath ?? '', `${prefix}.log`);
+  writeFileSync(`${prefix}.report.json`, JSON.stringify(await host.report()));
+  await host.stopRouter();
+  const profile = JSON.parse(readFileSync(`${prefix}.cpuprofile`, 'utf8'));
+  const section = (title: string, { startMs, endMs }: Period): string =>
+    `## ${title}\n${summariseProfile(profile, startMs, endMs)}\n`;
+  const sections = costs.flatMap((cost) => [
+    section(cost.event, cost),
+    section(`${cost.event}: longest stall`, cost.cpuStall),
+  ]);
+  writeFileSync(`${prefix}.txt`, sections.join('\n'));
+}

@@ -1,0 +1,28 @@
+/**
+ * Runs the simulated members in a process of their own. The parent sends `join` or `remove` over
+ * IPC. This process sends a message when it is ready (the address to dial), when the router first
+ * connects, and when a command is complete.
+ *
+ *   network-process SIZE ROUTER_NAME ROUTER_IP
+ */
+import { createServer } from 'node:net';
+import { parseNetworkPassword } from '../../core/crypto/network-password.js';
+import { parsePeerName } from '../../core/peer-name.js';
+import { MEMBER_PORT } from './simulated-member.js';
+import { SimulatedNetwork } from './simulated-network.js';
+
+const [size, router = '', routerIp = ''] = process.argv.slice(2);
+const network = new SimulatedNetwork({
+  size: Number(size),
+  router: parsePeerName(router),
+  routerIp,
+  password: parseNetworkPassword(Buffer.from(process.env['WEAVE_PASSWORD'] ?? '')),
+});
+createServer({ noDelay: true }, (socket) => network.accept(socket))
+  .once('connection', () => process.send?.('connected'))
+  .listen(MEMBER_PORT, '0.0.0.0', () => process.send?.(network.seedAddress));
+process.on('message', async (command: 'join' | 'remove') => {
+  await network[command]();
+  process.send?.('done');
+});
+process.on('disconnect', () => process.exit());

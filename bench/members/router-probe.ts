@@ -1,0 +1,57 @@
+/**
+ * Logs the stalls of the router's event loop, and optionally records a CPU profile. The benchmark
+ * loads this module with `--import`, because the router's own metric samples too rarely.
+ *
+ * Each line describes the interval between two timer ticks: its start and end on the monotonic
+ * clock, the time for which the event loop was busy, and the main thread's CPU time, all in
+ * milliseconds. The last two are upper bounds for the longest stall in that interval.
+ */
+import { appendFileSync, openSync, readSync, writeFileSync } from 'node:fs';
+import { isMainThread } from 'node:worker_threads';
+
+const INTERVAL_MS = 10;
+/** SIGWINCH selects this interval, so that the ticks do not dominate an idle router's CPU time. */
+const IDLE_INTERVAL_MS = 500;
+const MIN_LOGGED_MS = 5;
+const { BENCH_STALL_LOG: logPath, BENCH_PROFILE: profilePath } = process.env;
+
+if (isMainThread && logPath) {
+  const schedstat = openSync('/proc/thread-self/schedstat', 'r');
+  const buffer = Buffer.alloc(64);
+  const readCpuMs = (): number =>
+    Number.parseInt(
+      buffer.toString('latin1', 0, readSync(schedstat, buffer, 0, buffer.length, 0)),
+      10,
+    ) / 1e6;
+  const sample = () => ({
+    atMs: Number(process.hrtime.bigint()) / 1e6,
+    idleMs: performance.nodeTiming.idleTime,
+    cpuMs: readCpuMs(),
+  });
+  let last = sample();
+  const tick = (): void => {
+    const now = sample();
+    const busyMs = now.atMs - last.atMs - (now.idleMs - last.idleMs);
+    if (busyMs >= MIN_LOGGED_MS) {
+      appendFileSync(logPath, `${last.atMs} ${now.atMs} ${busyMs} ${now.cpuMs - last.cpuMs}\n`);
+    }
+    last = now;
+  };
+  const timer = setInterval(tick, INTERVAL_MS).unref();
+  process.once('SIGWINCH', () => {
+    clearInterval(timer);
+    setInterval(tick, IDLE_INTERVAL_MS).unref();
+  });
+}
+
+if (isMainThread && profilePath) {
+  const session = new (await import('node:inspector')).Session();
+  session.connect();
+  session.post('Profiler.enable');
+  session.post('Profiler.start');
+  process.prependOnceListener('SIGTERM', () =>
+    session.post('Profiler.stop', (_error, { profile }) =>
+      writeFileSync(profilePath, JSON.stringify(profile)),
+    ),
+  );
+}

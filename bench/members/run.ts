@@ -1,0 +1,77 @@
+#!/usr/bin/env node
+/**
+ * Implements `npm run bench -- members`, which measures one real router in networks of simulated
+ * members. It exits with status 1 if the router misses a target or fails to learn the network.
+ *
+ *   run.js [--members 100,1000,5000] [--skip-idle] [--profile DIRECTORY] [--timeout SECONDS]
+ */
+import { resolve } from 'node:path';
+import { parseProgramOptions } from '../../core/io/program-options.js';
+import { alignColumns } from '../report/table.js';
+import { type EventCost, measureRouter, type ScaleEvent } from './measure-router.js';
+
+/** The targets apply up to this many members, and grow in proportion in larger networks. */
+const TARGET_MEMBERS = 1_000;
+const TARGET_FIRST_ADDRESS_SECONDS = 5;
+const TARGET_STALL_MS = 50;
+const TARGET_CPU_SECONDS: Partial<Record<ScaleEvent, number>> = {
+  'cold start': 3,
+  join: 0.2,
+  removal: 0.2,
+};
+const COLUMNS: Readonly<Record<string, (cost: EventCost) => string>> = {
+  event: ({ event }) => event,
+  'measured, s': ({ startMs, endMs }) => ((endMs - startMs) / 1000).toFixed(1),
+  'CPU, s': ({ cpuSeconds }) => cpuSeconds.toFixed(2),
+  'in, KB': ({ receivedBytes }) => (receivedBytes / 1000).toFixed(0),
+  'out, KB': ({ sentBytes }) => (sentBytes / 1000).toFixed(0),
+  'resident, MB': ({ residentBytes }) => (residentBytes / 2 ** 20).toFixed(0),
+  'private, MB': ({ privateBytes }) => (privateBytes / 2 ** 20).toFixed(0),
+  'stall, ms': ({ stallMs }) => stallMs.toFixed(0),
+  'stall, CPU ms': ({ cpuStall }) => cpuStall.cpuMs.toFixed(0),
+};
+
+const { values: options } = parseProgramOptions({
+  options: {
+    members: { type: 'string', default: '100,1000,5000' },
+    'skip-idle': { type: 'boolean', default: false },
+    profile: { type: 'string', default: '' },
+    timeout: { type: 'string', default: '60' },
+  },
+});
+const sizes = options.members.split(',').map(Number);
+const timeoutMs = Number(options.timeout) * 1000;
+if (
+  !sizes.every((size) => Number.isInteger(size) && size >= 100 && size <= 9_000) ||
+  !(timeoutMs > 0)
+) {
+  console.error('--members must list integers from 100 to 9000, and --timeout must be positive');
+  process.exit(2);
+}
+
+for (const size of sizes) {
+  const { costs, firstAddressMs } = await measureRouter({
+    size,
+    timeoutMs,
+    skipsIdle: options['skip-idle'],
+    profileDirectory: options.profile === '' ? null : resolve(options.profile),
+  });
+  console.log(`\n${size} members: first address after ${(firstAddressMs / 1000).toFixed(1)} s`);
+  const rows = costs.map((cost) => Object.values(COLUMNS).map((format) => format(cost)));
+  console.log(alignColumns([Object.keys(COLUMNS), ...rows]));
+  const failures: string[] = [];
+  const check = (what: string, value: number, target: number, unit: string): void => {
+    const limit = target * Math.max(1, size / TARGET_MEMBERS);
+    if (value > limit) failures.push(`MISSED: ${what} exceeds ${limit} ${unit}`);
+  };
+  check('the time to the first address', firstAddressMs / 1000, TARGET_FIRST_ADDRESS_SECONDS, 's');
+  for (const { event, cpuSeconds, cpuStall, differences } of costs) {
+    check(`the CPU time of the ${event}`, cpuSeconds, TARGET_CPU_SECONDS[event] ?? Infinity, 's');
+    check(`the longest stall of the ${event}`, cpuStall.cpuMs, TARGET_STALL_MS, 'ms of CPU time');
+    failures.push(
+      ...differences.map((text) => `WRONG: after the ${event}, the router has ${text}`),
+    );
+  }
+  console.log(failures.join('\n') || 'The router learnt the whole network and met all targets.');
+  if (failures.length > 0) process.exitCode = 1;
+}

@@ -1,0 +1,96 @@
+/** Defines the identity, addresses, names and signed records of each simulated member. */
+import { createHash } from 'node:crypto';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
+import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
+import { HostKey } from '../../core/crypto/host-key.js';
+import { readPackageVersion } from '../../core/io/package-file.js';
+import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { encodeDnsNameEntries } from '../../dns/name-records.js';
+import { HOST_RECORD_TYPE, type SignedRecord, signRecord } from '../../mesh/records/record.js';
+
+export const MEMBER_UNDERLAY = '198.18.0.0/16';
+export const MEMBER_PORT = 6783;
+export const ALLOCATION_CIDR = '10.32.0.0/12';
+export const ALLOCATION_RANGE = { start: 0x0a20_0000 as Ipv4, end: 0x0a30_0000 } as const;
+export const ADDRESSES_PER_MEMBER = 100;
+export const NAMES_PER_MEMBER = 5;
+/** The first rule lets every `web` workload reach the real router's host. */
+export const RULES = [
+  'web [host1]:22/TCP',
+  ...Array.from({ length: 49 }, (_, index) => `app-${index} [db-${index}]:5432/TCP`),
+];
+/** The index of the member that the benchmark removes. It has a `web` workload. */
+export const REMOVED_MEMBER = 10;
+
+export interface SimulatedMember {
+  readonly index: number;
+  readonly name: PeerName;
+  readonly nickname: string;
+  readonly uid: bigint;
+  readonly shortId: number;
+  readonly underlayIp: string;
+  readonly hostKey: HostKey;
+}
+
+const VERSION = readPackageVersion(import.meta.url);
+
+const hash = (text: string): Buffer => createHash('sha256').update(text).digest();
+
+export function createMember(index: number): SimulatedMember {
+  const seed = hash(`member ${index}`);
+  return {
+    index,
+    // The real router has a lower name, so it is the one that dials.
+    name: (0x8200_0000_0000 + seed.readUIntBE(0, 5)) as PeerName,
+    nickname: `member${index}`,
+    uid: seed.readBigUInt64BE(8) | 1n,
+    shortId: index % 4096,
+    underlayIp: `198.18.${Math.floor(index / 250)}.${1 + (index % 250)}`,
+    hostKey: new HostKey(seed),
+  };
+}
+
+/** Returns the first address of the range that a member owns. */
+export const firstAddressOf = (index: number): Ipv4 =>
+  (ALLOCATION_RANGE.start + index * ADDRESSES_PER_MEMBER) as Ipv4;
+
+/** Returns the names of a member's host and workloads. Every tenth member runs `web`. */
+export function listNamesOf(index: number): { hostname: string; address: string }[] {
+  const workloads = ['app', 'db', 'cache'].map((kind) => `${kind}-${index}`);
+  const labels = [`member${index}`, ...workloads, index % 10 === 0 ? 'web' : `job-${index}`];
+  return labels.map((label, offset) => ({
+    hostname: `${label}.weave.local.`,
+    address: formatIpv4((firstAddressOf(index) + 1 + offset) as Ipv4),
+  }));
+}
+
+/** Signs the records that every running router publishes. */
+export function signRecordsOf(
+  member: SimulatedMember,
+  neighbours: Iterable<PeerName>,
+): SignedRecord[] {
+  const { name: origin, index, uid, hostKey } = member;
+  const names = listNamesOf(index).map(({ hostname, address }, offset) => ({
+    hostname,
+    origin,
+    containerId: offset === 0 ? HOST_DNS_PSEUDO_CONTAINER_ID : hash(address).toString('hex'),
+    type: 'A' as const,
+    data: address,
+    version: 1,
+    tombstone: 0,
+  }));
+  const roundTrips = new ByteWriter();
+  for (const neighbour of neighbours) roundTrips.u48be(neighbour).u8(10);
+  const facts = new ByteWriter().u48be(Math.floor(Date.now() / 1000)).bytes(encodeUtf8(VERSION));
+  const contents = [
+    [HOST_RECORD_TYPE.host, new ByteWriter().u64be(uid).u8(0).finish()],
+    [HOST_RECORD_TYPE.facts, facts.finish()],
+    [HOST_RECORD_TYPE.names, encodeDnsNameEntries(names)],
+    [HOST_RECORD_TYPE.roundTrips, roundTrips.finish()],
+  ] as const;
+  return contents.map(([recordType, content]) => {
+    const record = { origin, recordType, number: 0, version: Date.now(), content };
+    return { ...record, signature: signRecord(hostKey, record) };
+  });
+}

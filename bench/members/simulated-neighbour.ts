@@ -1,0 +1,160 @@
+/**
+ * Terminates the router's connection to one simulated member. A real mesh performs the handshake,
+ * the membership exchange and the heartbeats, but its gossip channels are replaced with channels
+ * that all simulated members share.
+ */
+import type { Socket } from 'node:net';
+import { systemClock } from '../../core/clock.js';
+import { DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { GossipMessage } from '../../mesh/control-message.js';
+import { Gossip, type GossipDeps } from '../../mesh/gossip/gossip.js';
+import {
+  NOOP_GOSSIP_SENDER,
+  type PartialGossipChannel,
+  type TopologyGossipSender,
+} from '../../mesh/gossip-channel.js';
+import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { Mesh } from '../../mesh/mesh.js';
+import { IPV4_RANGE_FEATURE_KEY } from '../../mesh/peer/features.js';
+import { FULL_MESH_LIMIT_FEATURE_KEY } from '../../mesh/topology/chosen-links.js';
+import { createBenchmarkMesh } from '../micro/start-peer.js';
+import { ALLOCATION_CIDR, MEMBER_PORT, type SimulatedMember } from './simulated-member.js';
+
+export interface SimulatedNeighbourDeps {
+  readonly router: PeerName;
+  readonly membership: NetworkMembership;
+  readonly channels: readonly PartialGossipChannel[];
+  /** Called for each unicast from the router, whichever member it is addressed to. */
+  readonly onUnicast: (message: GossipMessage & { readonly kind: 'unicast' }) => void;
+  readonly onLinkChanged: (isUp: boolean) => void;
+}
+
+/** A gossip layer that serves the shared channels, and sends messages on behalf of any member. */
+class SharedGossip extends Gossip {
+  readonly senders = new Map<string, TopologyGossipSender>();
+  readonly outbox: GossipMessage[] = [];
+  readonly #deps: SimulatedNeighbourDeps;
+  readonly #connections = new Set<number>();
+
+  constructor(localPeer: PeerName, gossipDeps: GossipDeps, deps: SimulatedNeighbourDeps) {
+    const routes = {
+      unicastHop: () => deps.router,
+      broadcastHops: () => [],
+      // A real host compares digests periodically with four of its eight neighbours.
+      randomNeighbours: () => (Math.random() < 0.5 ? [deps.router] : []),
+    };
+    super({ localPeer }, { ...gossipDeps, routes: () => routes, fewLinked: () => [] });
+    this.#deps = deps;
+    for (const channel of deps.channels) this.senders.set(channel.name, super.register(channel));
+  }
+
+  /** Ignores the mesh's own channels. */
+  override register(): TopologyGossipSender {
+    const ignore = (): void => {};
+    return {
+      ...NOOP_GOSSIP_SENDER,
+      neighbour: ignore,
+      spreadLimited: ignore,
+      compare: ignore,
+      fetch: ignore,
+    };
+  }
+
+  override addConnection(connId: number, comparesDigests: boolean, nowMs: number): void {
+    super.addConnection(connId, comparesDigests, nowMs);
+    this.#connections.add(connId);
+    this.#deps.onLinkChanged(true);
+  }
+
+  override removeConnection(connId: number): void {
+    super.removeConnection(connId);
+    this.#connections.delete(connId);
+    if (this.#connections.size === 0) this.#deps.onLinkChanged(false);
+  }
+
+  override handleMessage(connId: number, message: GossipMessage, nowMs: number): void {
+    if (message.kind === 'unicast') this.#deps.onUnicast(message);
+    else super.handleMessage(connId, message, nowMs);
+  }
+
+  override pendingConnections(): IterableIterator<number> {
+    return this.#connections.values();
+  }
+
+  override next(connId: number): GossipMessage | null {
+    return this.outbox.shift() ?? super.next(connId);
+  }
+}
+
+export class SimulatedNeighbour {
+  readonly member: SimulatedMember;
+  readonly #mesh: Mesh;
+  readonly #sockets: Socket[] = [];
+  #gossip: SharedGossip | undefined;
+  #timer: NodeJS.Timeout | undefined;
+  #isScheduled = false;
+
+  constructor(member: SimulatedMember, deps: SimulatedNeighbourDeps) {
+    this.member = member;
+    const { name, nickname, uid, shortId, underlayIp } = member;
+    const extraFeatures = {
+      [FULL_MESH_LIMIT_FEATURE_KEY]: `${DEFAULT_FULL_MESH_LIMIT}`,
+      [IPV4_RANGE_FEATURE_KEY]: ALLOCATION_CIDR,
+    };
+    this.#mesh = createBenchmarkMesh(
+      underlayIp,
+      { name, nickname, uid, shortId, extraFeatures, members: deps.membership },
+      (gossipDeps) => {
+        this.#gossip = new SharedGossip(name, gossipDeps, deps);
+        return this.#gossip;
+      },
+    );
+    this.#mesh.onPending = () => this.#schedule();
+    this.#mesh.start(systemClock.nowMs());
+  }
+
+  accept(socket: Socket): void {
+    const connId = this.#sockets.push(socket) - 1;
+    const remoteAddr = `${socket.remoteAddress}:${socket.remotePort}`;
+    const localAddr = `${this.member.underlayIp}:${MEMBER_PORT}`;
+    this.#mesh.handleAccepted({ connId, remoteAddr, localAddr }, systemClock.nowMs());
+    socket.on('data', (chunk: Buffer) =>
+      this.#mesh.handleBytes(connId, chunk, systemClock.nowMs()),
+    );
+    socket.on('close', () => this.#mesh.handleSocketClosed(connId, null, systemClock.nowMs()));
+    for (const event of ['data', 'close', 'error']) socket.on(event, () => this.#schedule());
+    this.#schedule();
+  }
+
+  /** Sends a message to the router, as if this member were relaying it. */
+  send(message: GossipMessage): void {
+    this.#gossip?.outbox.push(message);
+    this.#schedule();
+  }
+
+  /** Starts a digest comparison with the router. */
+  compare(channel: string): void {
+    this.#gossip?.senders.get(channel)?.compare(null);
+    this.#schedule();
+  }
+
+  #schedule(): void {
+    if (this.#isScheduled) return;
+    this.#isScheduled = true;
+    setImmediate(() => this.#run());
+  }
+
+  #run(): void {
+    const mesh = this.#mesh;
+    this.#isScheduled = false;
+    mesh.handleTimeout(systemClock.nowMs());
+    for (let action = mesh.pollAction(); action !== null; action = mesh.pollAction()) {
+      if (action.type === 'write') this.#sockets[action.connId]?.write(action.bytes);
+      else if (action.type === 'close') this.#sockets[action.connId]?.end();
+    }
+    clearTimeout(this.#timer);
+    const delayMs = (mesh.nextTimeout()?.atMs ?? 0) - systemClock.nowMs();
+    this.#timer = setTimeout(() => this.#schedule(), Math.max(1, delayMs));
+  }
+}

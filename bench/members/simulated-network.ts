@@ -1,0 +1,302 @@
+/**
+ * Simulates a converged network as one router sees it. The members share one copy of the replicated
+ * state, so the cost of the simulation is linear. A member gets a session only if the router dials
+ * it.
+ */
+import type { Socket } from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { systemClock } from '../../core/clock.js';
+import type { NetworkPassword } from '../../core/crypto/network-password.js';
+import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
+import { IPAM_CHANNEL } from '../../ipam/interfaces.js';
+import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
+import { NetworkMembership } from '../../mesh/members/members.js';
+import { TrustRecordChannel } from '../../mesh/members/members-channel.js';
+import type { JoinGrant } from '../../mesh/members/membership-types.js';
+import { encodeTrustRecordList } from '../../mesh/members/trust-record.js';
+import { encodeSignedRecords, type SignedRecord } from '../../mesh/records/record.js';
+import { RecordStore } from '../../mesh/records/record-store.js';
+import { encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
+import { HashRings } from '../../mesh/topology/chosen-links.js';
+import { type PeerLink, PeerTable } from '../../mesh/topology/peer-table.js';
+import { TOPOLOGY_CHANNEL, TopologyChannel } from '../../mesh/topology/topology-channel.js';
+import { systemRandom } from '../../sys/random.js';
+import { SimulatedAllocators } from './simulated-allocators.js';
+import {
+  createMember,
+  MEMBER_PORT,
+  REMOVED_MEMBER,
+  RULES,
+  type SimulatedMember,
+  signRecordsOf,
+} from './simulated-member.js';
+import { SimulatedNeighbour } from './simulated-neighbour.js';
+
+/** Simulated members sign their messages, but save the time that verification takes. */
+const DEPS = { random: systemRandom, wallMs: Date.now, isSigned: () => true };
+/** How long hosts wait before they announce links, or compare digests after a change. */
+const ANNOUNCE_MS = 1_000;
+/** The time that a topology update takes for one hop. */
+const HOP_MS = 400;
+const HOPS = 4;
+const EPHEMERAL_PORT = 40_000;
+
+export interface SimulatedNetworkOptions {
+  readonly size: number;
+  readonly router: PeerName;
+  readonly routerIp: string;
+  readonly password: NetworkPassword;
+}
+
+export class SimulatedNetwork {
+  readonly #options: SimulatedNetworkOptions;
+  readonly #members = new Map<PeerName, SimulatedMember>();
+  readonly #admin = createMember(0);
+  readonly #grants = new Map<PeerName, JoinGrant>();
+  readonly #trust: NetworkMembership;
+  readonly #trustChannel: TrustRecordChannel;
+  readonly #records: RecordStore;
+  readonly #allocators: SimulatedAllocators;
+  /** The shared topology. Its own entry is a placeholder, which is never sent. */
+  readonly #table = new PeerTable(
+    { self: { name: UNKNOWN_PEER, nickname: '', uid: 0n, shortId: null } },
+    DEPS,
+  );
+  /** The members that the router has ever dialled, by underlay address. */
+  readonly #dialled = new Map<string, SimulatedNeighbour>();
+  readonly #connected = new Set<SimulatedNeighbour>();
+
+  constructor(options: SimulatedNetworkOptions) {
+    this.#options = options;
+    const { size, router, password } = options;
+    this.#trust = new NetworkMembership({ ...this.#admin, password }, DEPS);
+    this.#trustChannel = new TrustRecordChannel(this.#trust, () => []);
+    this.#records = new RecordStore({
+      ...DEPS,
+      self: UNKNOWN_PEER,
+      keys: this.#trust,
+      isPresent: (name) => this.#isPresent(name),
+      nowMs: () => systemClock.nowMs(),
+      count: () => {},
+    });
+    setInterval(() => this.#records.handleTimeout(systemClock.nowMs()), 100);
+    this.#allocators = new SimulatedAllocators({
+      router,
+      members: this.#members,
+      unicast: ({ name: source }, payload) =>
+        this.#relayFor(source)?.send({
+          kind: 'unicast',
+          channel: IPAM_CHANNEL,
+          source,
+          destination: router,
+          payload,
+        }),
+      broadcast: (source, encode) => {
+        const relay = this.#relayFor(source);
+        relay?.send({
+          kind: 'broadcast',
+          channel: IPAM_CHANNEL,
+          source,
+          payload: encode(relay.member),
+        });
+      },
+    });
+    for (let index = 0; index < size; index++) this.#allocators.add(this.#admit(index));
+    for (const text of RULES) this.#trust.setPolicies([{ type: 'rule', text, isActive: true }]);
+    const rings = new HashRings(this.#members.keys());
+    for (const member of this.#members.values()) {
+      this.#setLinks(member.name, rings.neighboursOf(member.name));
+      this.#publishRecords(member);
+    }
+  }
+
+  /** The address of a member that the router will keep as a neighbour. */
+  get seedAddress(): string {
+    const [name] = new HashRings(this.#members.keys()).neighboursOf(this.#options.router);
+    return this.#member(name as PeerName).underlayIp;
+  }
+
+  /** Passes a connection to the member whose address the router has dialled. */
+  accept(socket: Socket): void {
+    const member = [...this.#members.values()].find(
+      (one) => one.underlayIp === socket.localAddress,
+    );
+    if (member === undefined) socket.destroy();
+    else (this.#dialled.get(member.underlayIp) ?? this.#createNeighbour(member)).accept(socket);
+  }
+
+  /** Adds a worker, which connects to its neighbours, publishes its names and obtains a range. */
+  async join(): Promise<void> {
+    const member = this.#admit(this.#options.size);
+    const { name } = member;
+    this.#gossipLastTrustRecord();
+    await sleep(ANNOUNCE_MS);
+    this.#compare(this.#trustChannel.name);
+    const neighbours = new HashRings(this.#members.keys()).neighboursOf(name);
+    this.#setLinks(name, neighbours);
+    for (const neighbour of neighbours) this.#setLink(neighbour, name, true);
+    await this.#announceOverTime([...neighbours].toSpliced(1, 0, name));
+    for (const record of this.#publishRecords(member)) {
+      for (const payload of encodeSignedRecords([record])) {
+        this.#relayFor(name)?.send({
+          kind: 'broadcast',
+          channel: this.#records.name,
+          source: name,
+          payload,
+        });
+      }
+    }
+    this.#allocators.add(member);
+    this.#allocators.announceJoin(member, createMember(member.index - 1));
+  }
+
+  /** Does what `weave remove` on the admin does to a running worker. */
+  async remove(): Promise<void> {
+    const member = createMember(REMOVED_MEMBER);
+    this.#trust.removeWorkers([member.name]);
+    this.#gossipLastTrustRecord();
+    this.#members.delete(member.name);
+    this.#records.reviewSoon();
+    await sleep(ANNOUNCE_MS);
+    this.#compare(this.#trustChannel.name);
+    // Every host republishes its topology entry. Such large updates spread by digest comparison.
+    for (let hop = 0; hop < HOPS; hop++) {
+      for (const { name, index } of this.#members.values()) {
+        if (index % HOPS === hop) this.#setLink(name, member.name, false);
+      }
+      [...this.#connected][hop]?.compare(TOPOLOGY_CHANNEL);
+      await sleep(HOP_MS);
+    }
+    this.#compare(TOPOLOGY_CHANNEL);
+    await sleep(ANNOUNCE_MS);
+    this.#allocators.startTakeover(this.#admin, member);
+  }
+
+  #member(name: PeerName): SimulatedMember {
+    return this.#members.get(name) as SimulatedMember;
+  }
+
+  #isPresent(name: PeerName): boolean {
+    return name === this.#options.router || this.#members.has(name);
+  }
+
+  #admit(index: number): SimulatedMember {
+    const member = createMember(index);
+    const { name, hostKey } = member;
+    const role = { isAdmin: name === this.#admin.name, tokenId: null };
+    this.#members.set(name, member);
+    this.#grants.set(name, this.#trust.admit({ name, publicKey: hostKey.publicKey }, role));
+    return member;
+  }
+
+  #publishRecords(member: SimulatedMember): SignedRecord[] {
+    const records = signRecordsOf(member, this.#linksOf(member.name));
+    for (const payload of encodeSignedRecords(records)) {
+      this.#records.onGossip(payload, member.name, systemClock.nowMs());
+    }
+    return records;
+  }
+
+  #linksOf(name: PeerName): PeerName[] {
+    return [...(this.#table.peers.get(name)?.connections.keys() ?? [])];
+  }
+
+  #setLink(name: PeerName, remote: PeerName, isUp: boolean): void {
+    const others = this.#linksOf(name).filter((one) => one !== remote);
+    this.#setLinks(name, isUp ? [...others, remote] : others);
+  }
+
+  #setLinks(name: PeerName, remotes: Iterable<PeerName>): void {
+    const connections = new Map<PeerName, PeerLink>();
+    for (const remotePeer of remotes) {
+      if (!this.#isPresent(remotePeer)) continue;
+      const outbound = name < remotePeer;
+      const ip = this.#members.get(remotePeer)?.underlayIp ?? this.#options.routerIp;
+      const remoteTcpAddr = `${ip}:${outbound ? MEMBER_PORT : EPHEMERAL_PORT + (name % 20_000)}`;
+      connections.set(remotePeer, { remotePeer, remoteTcpAddr, outbound, established: true });
+    }
+    const version = (this.#table.peers.get(name)?.version ?? 0n) + 1n;
+    const entry = { ...this.#member(name), version, connections };
+    this.#table.applyUpdate(encodeCompactTopology([{ kind: 'complete', entry }]));
+  }
+
+  /** Returns the neighbour through which a member's messages reach the router. */
+  #relayFor(source: PeerName): SimulatedNeighbour | undefined {
+    const all = [...this.#connected];
+    return all.find(({ member }) => member.name === source) ?? all[source % all.length];
+  }
+
+  #gossip(
+    channel: string,
+    payload: Uint8Array,
+    from: Iterable<SimulatedNeighbour> = this.#connected,
+  ): void {
+    for (const one of from) one.send({ kind: 'gossip', channel, source: one.member.name, payload });
+  }
+
+  #gossipLastTrustRecord(): void {
+    const last = [...this.#trust.store.records.values()].slice(-1);
+    this.#gossip(this.#trustChannel.name, encodeTrustRecordList(last));
+  }
+
+  /** Announces topology entries in batches, as they arrive from hosts at different distances. */
+  async #announceOverTime(names: PeerName[]): Promise<void> {
+    const batchSize = Math.ceil(names.length / HOPS);
+    while (names.length > 0) {
+      this.#gossip(TOPOLOGY_CHANNEL, this.#table.encodeCompact(names.splice(0, batchSize), true));
+      await sleep(HOP_MS);
+    }
+  }
+
+  #compare(channel: string): void {
+    for (const neighbour of this.#connected) neighbour.compare(channel);
+  }
+
+  /** Returns a channel for the shared topology that omits removed members. */
+  #createTopologyChannel(): PartialGossipChannel {
+    const channel = new TopologyChannel({ topology: this.#table, onUpdate: () => {} });
+    const isPresent = (name: number): boolean => this.#isPresent(name as PeerName);
+    return {
+      name: channel.name,
+      startsOwnComparison: true,
+      onGossip: (...message) => channel.onGossip(...message),
+      parts: {
+        digests: () => new Map([...channel.parts.digests()].filter(([name]) => isPresent(name))),
+        stateOf: (names) => channel.parts.stateOf(new Set([...names].filter(isPresent))),
+      },
+    };
+  }
+
+  #createNeighbour(member: SimulatedMember): SimulatedNeighbour {
+    const { name } = member;
+    const { router } = this.#options;
+    const grant = this.#grants.get(name) ?? null;
+    const membership = new NetworkMembership({ ...member, password: null, grant }, DEPS);
+    membership.subscribe(({ records }) => this.#trust.receive(records, 'gossip'));
+    const neighbour: SimulatedNeighbour = new SimulatedNeighbour(member, {
+      router,
+      membership,
+      channels: [
+        this.#createTopologyChannel(),
+        this.#records,
+        this.#trustChannel,
+        this.#allocators.channelOf(member),
+      ],
+      onUnicast: ({ channel, destination, payload }) => {
+        const to = this.#members.get(destination);
+        if (to !== undefined && channel === IPAM_CHANNEL)
+          this.#allocators.handleUnicast(to, payload);
+      },
+      onLinkChanged: (isUp) => {
+        if (isUp) this.#connected.add(neighbour);
+        else this.#connected.delete(neighbour);
+        if (!this.#members.has(name)) return;
+        this.#setLink(name, router, isUp);
+        const entry = this.#table.encodeCompact([name], true);
+        this.#gossip(TOPOLOGY_CHANNEL, entry, isUp ? [neighbour] : this.#connected);
+      },
+    });
+    this.#dialled.set(member.underlayIp, neighbour);
+    return neighbour;
+  }
+}

@@ -1,0 +1,46 @@
+/** Checks that the real router has learnt the state of the simulated network. */
+import type { RouterStatusReport } from '../../api/report.js';
+import { listNamesOf, RULES } from './simulated-member.js';
+
+/**
+ * Returns a description of each difference between the router's state and the network's.
+ * @param ruleset The output of `nft list ruleset` on the router's host.
+ * @param members The indexes of the current members.
+ */
+export function listDifferences(
+  report: RouterStatusReport,
+  ruleset: string,
+  members: readonly number[],
+): string[] {
+  const { Router, DNS, IPAM, WeaveNet } = report;
+  const names = members.flatMap(listNamesOf);
+  const remoteNames = (DNS?.Entries ?? []).filter(
+    (one) => one.Tombstone === 0 && one.Origin !== Router.Name,
+  );
+  const learnt = new Set(remoteNames.map(({ Hostname, Address }) => `${Hostname} ${Address}`));
+  const sources = names.filter(({ hostname }) => hostname.startsWith('web.'));
+  const inKernel = new Set(ruleset.match(/\d+\.\d+\.\d+\.\d+/g));
+  const hosts = members.length + 1;
+  const counts = [
+    ['members', WeaveNet?.Members?.Hosts.length, hosts],
+    ['peers', Router.Peers?.length, hosts],
+    ['routes', Router.UnicastRoutes?.length, hosts],
+    ['router versions', WeaveNet?.Routers?.length, hosts],
+    ['range owners', new Set(IPAM?.Entries?.map(({ Peer }) => Peer)).size, hosts],
+    ['names', learnt.size, names.length],
+    [
+      'correct names',
+      names.filter((one) => learnt.has(`${one.hostname} ${one.address}`)).length,
+      names.length,
+    ],
+    ['rules', WeaveNet?.Rules?.Rules.length, RULES.length],
+    [
+      'allowed sources in nftables',
+      sources.filter(({ address }) => inKernel.has(address)).length,
+      sources.length,
+    ],
+  ] as const;
+  return counts
+    .filter(([, actual, expected]) => actual !== expected)
+    .map(([what, actual, expected]) => `${actual ?? 0} ${what} instead of ${expected}`);
+}
