@@ -112,7 +112,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     // link was set up by NAT traversal.
     if (routes.get(name) === name) return { ...host, ...ok('connected') };
     // Traffic is relayed. A missing direct connection is normal behind NAT, so it is not a fault.
-    if (routes.has(name)) return { ...host, ...ok('relayed') };
+    if (routes.has(name)) return Object.assign(host, ok('relayed'));
     return { ...host, ...assessUnreachable(direct, absentSeconds) };
   };
   const peers = router.Peers ?? [];

@@ -51,11 +51,20 @@ function quote(text: string): string {
  * @param indent Spaces per nesting level, or 0 for compact single-line output.
  */
 export function stringifyReportJson(value: unknown, indent = 0): string {
+  return [...splitReportJson(value, indent)].join('');
+}
+
+/**
+ * Returns the output of `stringifyReportJson` in pieces. Long lists are serialised only as their
+ * pieces are requested, so the caller can yield to the event loop in between.
+ */
+export function splitReportJson(value: unknown, indent: number): Iterable<string> {
   const writer = new ReportWriter(indent);
   writer.write(value, 0);
   return writer.finish();
 }
 
+const LIST_ITEMS_PER_PIECE = 32;
 /** Number of string fragments to buffer before joining them. */
 const MAX_FRAGMENTS = 1024;
 
@@ -72,16 +81,17 @@ class ReportWriter {
    * MAX_FRAGMENTS.
    */
   readonly #fragments: string[] = [];
-  #text = '';
+  /** The output so far. Each element yields one or more pieces. */
+  readonly #output: Iterable<string>[] = [];
 
   constructor(indent: number) {
     this.#indent = indent;
     this.#colon = indent === 0 ? ':' : ': ';
   }
 
-  finish(): string {
+  *finish(): Iterable<string> {
     this.#join();
-    return this.#text;
+    for (const pieces of this.#output) yield* pieces;
   }
 
   write(value: unknown, depth: number): void {
@@ -103,13 +113,30 @@ class ReportWriter {
       this.#fragments.push(listsKeptWhenEmpty.has(list) ? '[]' : 'null');
       return;
     }
-    const separator = `,${this.#lineBreak(depth + 1)}`;
     this.#fragments.push('[', this.#lineBreak(depth + 1));
-    for (let index = 0; index < list.length; index++) {
-      if (index > 0) this.#fragments.push(separator);
-      this.write(list[index], depth + 1);
+    if (list.length <= LIST_ITEMS_PER_PIECE) this.#writeItems(list, 0, depth + 1);
+    else {
+      this.#join();
+      this.#output.push(this.#splitItems(list, depth + 1));
     }
     this.#fragments.push(this.#lineBreak(depth), ']');
+  }
+
+  *#splitItems(list: readonly unknown[], depth: number): Iterable<string> {
+    for (let start = 0; start < list.length; start += LIST_ITEMS_PER_PIECE) {
+      const writer = new ReportWriter(this.#indent);
+      writer.#writeItems(list, start, depth);
+      yield* writer.finish();
+    }
+  }
+
+  #writeItems(list: readonly unknown[], start: number, depth: number): void {
+    const separator = `,${this.#lineBreak(depth)}`;
+    const end = Math.min(list.length, start + LIST_ITEMS_PER_PIECE);
+    for (let index = start; index < end; index++) {
+      if (index > 0) this.#fragments.push(separator);
+      this.write(list[index], depth);
+    }
   }
 
   #writeObject(value: object, depth: number): void {
@@ -129,7 +156,7 @@ class ReportWriter {
   }
 
   #join(): void {
-    this.#text += this.#fragments.join('');
+    this.#output.push([this.#fragments.join('')]);
     this.#fragments.length = 0;
   }
 

@@ -51,8 +51,14 @@ export function peerNameToBytes(name: PeerName): Uint8Array {
 
 /** Formats a peer name as six groups of two lower-case hex digits. */
 export function formatPeerName(name: PeerName): string {
-  const hex = name.toString(16).padStart(12, '0');
-  return `${hex.slice(0, 2)}:${hex.slice(2, 4)}:${hex.slice(4, 6)}:${hex.slice(6, 8)}:${hex.slice(8, 10)}:${hex.slice(10, 12)}`;
+  // Reports format thousands of names, and `toString(16)` is slow for numbers of more than 32 bits.
+  return `${formatThreeBytes(name / 0x100_0000)}:${formatThreeBytes(name)}`;
+}
+
+const HEX_BYTES = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, '0'));
+
+function formatThreeBytes(bits: number): string {
+  return `${HEX_BYTES[(bits >> 16) & 255]}:${HEX_BYTES[(bits >> 8) & 255]}:${HEX_BYTES[bits & 255]}`;
 }
 
 const GROUP = /^ *[0-9a-fA-F]{1,2}$/;

@@ -2,6 +2,7 @@
  * Polls the state of the network every ten seconds to record the dashboard's history and events.
  */
 
+import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { NetworkEvent, NetworkHistory } from '../api/overview.js';
 import { formatEventSuffix } from '../api/overview-format.js';
@@ -17,6 +18,12 @@ import type { RttMeasurementExchange } from './round-trips.js';
 import type { DashboardState } from './state.js';
 
 const INTERVAL_MS = 10_000;
+/**
+ * A sample needs a status report, whose cost grows with the network. One interval is therefore
+ * skipped for every HOSTS_PER_SKIP hosts, but every minute still gets a sample.
+ */
+const HOSTS_PER_SKIP = 250;
+const MAX_SKIPS = 4;
 const EVENT_INTERVAL_MS = 1_000;
 
 export interface HistoryRecorderDeps {
@@ -60,8 +67,14 @@ export class HistoryRecorder {
       this.#events.append(events);
       this.#logAndSave(events);
     });
+    let skips = 0;
     scheduler.every(INTERVAL_MS, 'the network', async () => {
-      const snapshot = buildNetworkSnapshot(await report());
+      if (skips-- > 0) return;
+      const status = await report();
+      await nextTurn();
+      const snapshot = buildNetworkSnapshot(status);
+      skips = Math.min(MAX_SKIPS, Math.floor(snapshot.hosts.length / HOSTS_PER_SKIP));
+      await nextTurn();
       this.#history.addSample(snapshot, clock.nowMs());
       const measured = snapshot.hosts.flatMap(({ name, path }): [string, number | null][] =>
         name === null || path === null ? [] : [[name, path.milliseconds]],

@@ -4,6 +4,8 @@ import type { HostConnectionHistory, PeerConnectionSummary } from '../api/overvi
 import type { NetworkSnapshot } from './build-overview.js';
 
 const MINUTES = 60;
+/** In a larger network, a host's history starts only once it has a direct link or a problem. */
+const MAX_HOSTS_WITH_FULL_HISTORY = 250;
 /** The statistics kept for each minute, in storage order. NaN means that there is no data. */
 const STATISTICS = ['level', 'milliseconds', 'lossPercent', 'bytes'] as const;
 type Statistic = (typeof STATISTICS)[number];
@@ -29,7 +31,10 @@ export class LinkHistory {
     const present = new Set(hosts.map(({ name }) => name));
     for (const name of this.#hosts.keys()) if (!present.has(name)) this.#hosts.delete(name);
     for (const { name, level, path } of hosts.slice(1)) {
-      if (name !== null) this.#addSample(this.#hourOf(name, path), level, path);
+      if (name === null) continue;
+      const isUneventful = path === null && level === 'ok' && !this.#hosts.has(name);
+      if (isUneventful && hosts.length > MAX_HOSTS_WITH_FULL_HISTORY) continue;
+      this.#addSample(this.#hourOf(name, path), level, path);
     }
   }
 

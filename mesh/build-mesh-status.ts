@@ -21,6 +21,7 @@ import type {
   RouteStatus,
 } from './status.js';
 import { formatLinkAddress } from './topology/link-address.js';
+import type { PeerEntry, PeerTable } from './topology/peer-table.js';
 import type { Topology } from './topology/topology.js';
 
 /**
@@ -70,7 +71,9 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
     protocolMaxVersion: versions.max,
     encryption: options.members !== null,
     discovery: options.discovery,
-    peers: peerStatuses(topology),
+    peers: [...topology.table.peers.values()].map(
+      (entry) => new LazyPeerStatus(entry, topology.table),
+    ),
     connections: connectionStatuses(source),
     routes: routeStatus(options, source),
     avoidedLinks: [...source.avoided].map(([peer, reason]) => ({ peer, reason })),
@@ -86,30 +89,35 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
 }
 
 /**
- * Returns the status of every peer, starting with this router. Each peer's list of connections is
- * computed on first access, because a large mesh can have a million connections.
+ * The status of one peer. Its connections are listed only on access, because a large mesh can have
+ * a million of them. This is a class because object literals with getters are slow to create.
  */
-function peerStatuses({ table }: Topology): PeerStatus[] {
-  return [...table.peers.values()].map((entry) => {
-    const { name, nickname, uid, version, shortId, connections: links } = entry;
-    let connections: readonly PeerConnectionStatus[] | null = null;
-    return {
-      name,
-      nickname,
-      uid,
-      version,
-      shortId,
-      get connections() {
-        connections ??= [...links.values()].map((link) => ({
-          peer: link.remotePeer,
-          nickname: table.peers.get(link.remotePeer)?.nickname ?? '',
-          ...formatLinkAddress(link),
-          established: link.established,
-        }));
-        return connections;
-      },
-    };
-  });
+class LazyPeerStatus implements PeerStatus {
+  readonly name: PeerName;
+  readonly nickname: string;
+  readonly uid: bigint;
+  readonly version: bigint;
+  readonly shortId: number | null;
+  readonly #links: PeerEntry['connections'];
+  readonly #table: PeerTable;
+
+  constructor(entry: PeerEntry, table: PeerTable) {
+    this.name = entry.name;
+    this.nickname = entry.nickname;
+    this.uid = entry.uid;
+    this.version = entry.version;
+    this.shortId = entry.shortId;
+    this.#links = entry.connections;
+    this.#table = table;
+  }
+
+  get connections(): readonly PeerConnectionStatus[] {
+    return [...this.#links.values()].map((link) => {
+      const { address, outbound } = formatLinkAddress(link);
+      const nickname = this.#table.peers.get(link.remotePeer)?.nickname ?? '';
+      return { peer: link.remotePeer, nickname, address, outbound, established: link.established };
+    });
+  }
 }
 
 /**
@@ -219,15 +227,20 @@ function routeStatus(
   options: MeshOptions,
   { topology: { routes }, direct, avoided }: MeshStatusSources,
 ): RouteStatus {
-  const { broadcast } = routes.routes;
-  const unicast = new Map(routes.routes.unicast);
-  for (const { peer, isOpen } of direct) if (isOpen && !avoided.has(peer)) unicast.set(peer, peer);
+  const { unicast, broadcast } = routes.routes;
+  // The tables grow with the network and few callers need them, so they are listed only on access.
   return {
-    unicast: [
-      { dest: options.name, via: UNKNOWN_PEER },
-      ...[...unicast].map(([dest, via]) => ({ dest, via })),
-    ],
-    broadcast: [...broadcast].map(([source, via]) => ({ source, via })),
+    get unicast() {
+      const hops = new Map(unicast);
+      for (const { peer, isOpen } of direct) if (isOpen && !avoided.has(peer)) hops.set(peer, peer);
+      return [
+        { dest: options.name, via: UNKNOWN_PEER },
+        ...[...hops].map(([dest, via]) => ({ dest, via })),
+      ];
+    },
+    get broadcast() {
+      return [...broadcast].map(([source, via]) => ({ source, via }));
+    },
   };
 }
 

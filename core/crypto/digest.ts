@@ -19,12 +19,25 @@ export const sha512 = (content: Uint8Array): Uint8Array =>
  * than SHA-256, but is safe only where an attacker gains nothing from a collision.
  */
 export function hashNumbers(...numbers: readonly number[]): bigint {
-  let [a, b] = [0x9e3779b9, 0x85ebca6b];
-  for (const number of numbers) {
+  const halves = new Uint32Array(2);
+  xorHashInto(halves, 0, numbers);
+  return (BigInt(halves[0] as number) << 32n) | BigInt(halves[1] as number);
+}
+
+/**
+ * XORs the result of `hashNumbers` into `sums[at]` (high half) and `sums[at + 1]` (low half). It
+ * allocates nothing, which matters when thousands of hashes are combined.
+ */
+export function xorHashInto(sums: Uint32Array, at: number, numbers: ArrayLike<number>): void {
+  let a = 0x9e3779b9 | 0;
+  let b = 0x85ebca6b | 0;
+  for (let index = 0; index < numbers.length; index++) {
+    const number = numbers[index] as number;
     a = mix(a ^ number);
     b = mix((b + Math.imul(number, 0x27d4eb2f)) ^ a);
   }
-  return (BigInt(a >>> 0) << 32n) | BigInt(b >>> 0);
+  (sums[at] as number) ^= a;
+  (sums[at + 1] as number) ^= b;
 }
 
 function mix(bits: number): number {

@@ -103,7 +103,7 @@ const TEXT = 'text/plain; charset=utf-8';
 export const sendText = (reply: HttpResponse, status: number, text: string): void =>
   sendResponse(reply, status, TEXT, text === '' ? null : text);
 
-export const sendJsonText = (reply: HttpResponse, text: string, status = 200): void =>
+export const sendJsonText = (reply: HttpResponse, text: string | Buffer, status = 200): void =>
   sendResponse(reply, status, 'application/json', text);
 
 export const sendJson = (reply: HttpResponse, value: unknown, status = 200): void =>

@@ -327,7 +327,10 @@ async function refresh(): Promise<void> {
     const next = await fetchJson(OverviewEndpoints.overview);
     const nowMs = performance.now();
     const [, ...others] = next.hosts;
-    const isNew = others.some(({ name }) => name !== null && !(name in history.hosts));
+    // In a large network, hosts without a direct link may have no history.
+    const isNew = others.some(
+      ({ name, path }) => name !== null && path !== null && !(name in history.hosts),
+    );
     // The history can be large, so it is normally fetched only once a minute. If any host is
     // missing from the history, it is fetched every ten seconds instead.
     if (overview === null || nowMs - historyMs > HISTORY_INTERVAL_MS / (isNew ? 6 : 1)) {

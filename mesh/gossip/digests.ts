@@ -34,7 +34,7 @@
  *   others    rest: length u8 ‖ channel each
  */
 import { ByteReader, ByteWriter, concatBytes, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
-import { hashNumbers } from '../../core/crypto/digest.js';
+import { xorHashInto } from '../../core/crypto/digest.js';
 import { DecodeError } from '../../core/errors.js';
 import type { DigestSyncState, GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
@@ -238,7 +238,7 @@ function respondToStep(
   while (reader.remaining > 0) remoteDigests.set(reader.u48be(), reader.u64be());
   const lacking = new Set<number>();
   for (const [key, digest] of localDigests) {
-    if (chosen.has(key % count) && remoteDigests.get(key) !== digest) lacking.add(key);
+    if (chosen.has(bucketOf(key, count)) && remoteDigests.get(key) !== digest) lacking.add(key);
   }
   const wanted = new Set<number>();
   for (const [key, digest] of remoteDigests) {
@@ -300,7 +300,7 @@ function encodeMessage(message: Message): Uint8Array {
   writer.u16be(chosen.size);
   for (const bucket of chosen) writer.u16be(bucket);
   for (const [key, digest] of digests) {
-    if (chosen.has(key % count)) writer.u48be(key).u64be(digest);
+    if (chosen.has(bucketOf(key, count))) writer.u48be(key).u64be(digest);
   }
   return writer.finish();
 }
@@ -311,15 +311,26 @@ function encodeMessage(message: Message): Uint8Array {
  * out.
  */
 function bucketSums(digests: ReadonlyMap<number, bigint>, count: number): BigUint64Array {
-  const sums = new BigUint64Array(count);
-  for (const [key, digest] of digests) {
-    const bucket = key % count;
-    const [high, low] = [Number(digest >> 32n), Number(digest & 0xffff_ffffn)];
-    const sum = hashNumbers(key, Math.floor(key / 0x1_0000_0000), high, low);
-    sums[bucket] = (sums[bucket] as bigint) ^ sum;
-  }
-  return sums;
+  const halves = new Uint32Array(2 * count);
+  const words = new Int32Array(4);
+  const bytes = new DataView(new ArrayBuffer(8));
+  digests.forEach((digest, key) => {
+    bytes.setBigUint64(0, digest);
+    words[0] = key;
+    words[1] = key / 0x1_0000_0000;
+    words[2] = bytes.getInt32(0);
+    words[3] = bytes.getInt32(4);
+    xorHashInto(halves, 2 * bucketOf(key, count), words);
+  });
+  return new BigUint64Array(count).map((_, bucket) => {
+    bytes.setUint32(0, halves[2 * bucket] as number);
+    bytes.setUint32(4, halves[2 * bucket + 1] as number);
+    return bytes.getBigUint64(0);
+  });
 }
+
+/** Returns `key % count`. That operator is many times slower for numbers of more than 32 bits. */
+const bucketOf = (key: number, count: number): number => key - Math.floor(key / count) * count;
 
 const invalid = (what: string): DecodeError =>
   new DecodeError('digests-invalid', `invalid digest message: ${what}`);

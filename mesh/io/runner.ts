@@ -17,6 +17,8 @@ import type { TcpTransport } from './tcp.js';
 
 /** Maximum timer delay. A cap is needed because setTimeout overflows at 2^31 ms. */
 const MAX_SLEEP_MS = 60_000;
+/** How long to keep sending gossip before yielding to the event loop. */
+const SEND_SLICE_MS = 10;
 /** How long a clean shutdown waits for sockets to close. */
 const STOP_GRACE_MS = 2_000;
 
@@ -77,6 +79,7 @@ export class MeshRunner {
   readonly #moreCounters: (() => Readonly<Record<string, number>>)[] = [];
   #timer: NodeJS.Timeout | null = null;
   #pumping = false;
+  #yieldAtMs = 0;
   #scheduled = false;
   #stopped = false;
   /** The socket actions that `suspend` has held back, or null if they are performed immediately. */
@@ -300,6 +303,7 @@ export class MeshRunner {
     // call is then already performing actions, and will pick up the new ones.
     if (this.#pumping) return;
     this.#pumping = true;
+    this.#yieldAtMs = performance.now() + SEND_SLICE_MS;
     try {
       for (let action = this.#poll(); action !== null; action = this.#poll()) this.#perform(action);
     } finally {
@@ -321,6 +325,7 @@ export class MeshRunner {
     switch (action.type) {
       case 'write':
         if (!tcp.write(action.connId, action.bytes)) mesh.handleBlocked(action.connId);
+        else if (performance.now() >= this.#yieldAtMs) this.#pauseSending(action.connId);
         break;
       case 'close':
         if (!this.#joinClients.has(action.connId)) tcp.close(action.connId, action.graceful);
@@ -351,6 +356,16 @@ export class MeshRunner {
           log.warn('failed to save the list of configured peers', fields);
         }
     }
+  }
+
+  /**
+   * Treats a socket as blocked until the next turn of the event loop. The kernel accepts megabytes,
+   * so a new neighbour would otherwise be sent the state of a large network in a single turn.
+   */
+  #pauseSending(connId: number): void {
+    const { mesh, clock } = this.#deps;
+    mesh.handleBlocked(connId);
+    setImmediate(() => this.#run(() => mesh.handleWritable(connId, clock.nowMs())));
   }
 
   #setTimer(): void {

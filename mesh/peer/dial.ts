@@ -112,6 +112,8 @@ export interface DialerMeshState {
     {
       readonly name: PeerName;
       readonly nickname: string;
+      /** The peer's UID, which is 0 until the peer's own topology entry has arrived. */
+      readonly uid?: bigint;
       readonly connections: ReadonlyMap<PeerName, PeerLink>;
     }
   >;
@@ -591,6 +593,9 @@ export class Dialer {
     for (const [address, peer] of discovered) if (address.startsWith('[')) withIpv6.add(peer);
     for (const [address, peer] of discovered) {
       if (connected.has(address) || wanted.has(address)) continue;
+      // A new host first learns only its neighbour's links, which makes any network look small. Wait
+      // for the peer's own entry, because each needless connection transfers the whole state again.
+      if (view.peers.size <= FEW_PEERS && view.peers.get(peer)?.uid === 0n) continue;
       const isSecond = withIpv6.has(peer) && !address.startsWith('[');
       const waitMs = firstWaitMs(peer, view) + (isSecond ? IPV4_WAIT_MS : 0);
       if (!isFull || chosen.ring.has(peer)) wanted.set(address, waitMs);

@@ -23,7 +23,6 @@
  */
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
-import { formatEndpoint, ipBytes, ipFromBytes, isIpv6, parseEndpoint } from '../../core/ip.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
@@ -271,9 +270,11 @@ class ChangesReader {
       }
       const connections = new Map<PeerName, PeerLink>();
       this.#readLinks((link) => connections.set(link.remotePeer, link));
-      const known = { name, uid, version, shortId, connections };
       const text = truncateText(decodeUtf8(nickname), MAX_NICKNAME_LENGTH);
-      return { kind: 'complete', entry: { ...known, nickname: text } };
+      return {
+        kind: 'complete',
+        entry: { name, uid, version, shortId, connections, nickname: text },
+      };
     }
     const head = { kind: 'changes', name, version, uidMark: bytes.u16be() } as const;
     const since = version - readLeb128(bytes);
@@ -374,48 +375,33 @@ interface Address {
   readonly port: number;
 }
 
-/**
- * Caches that convert addresses between their string and binary forms, because the same addresses
- * occur repeatedly. Each cache is cleared when it reaches MAX_TEXTS entries.
- */
-const addressByText = new Map<string, Address>();
-const textByPacked = new Map<number, string>();
-const MAX_TEXTS = 65_536;
+const IPV4_AND_PORT = /^(\d+)\.(\d+)\.(\d+)\.(\d+):(\d+)$/;
 const HOST_AND_PORT = /^(.*):([1-9]\d{0,4})$/s;
-
-function remember<K, V>(map: Map<K, V>, key: K, value: V): V {
-  if (map.size >= MAX_TEXTS) map.clear();
-  map.set(key, value);
-  return value;
-}
 
 /**
  * Splits an address into a host and a port. The split is lossless for any string: `joinAddress`
  * restores the input.
  */
 function splitAddress(text: string): Address {
-  const known = addressByText.get(text);
-  if (known !== undefined) return known;
-  const address = parseEndpoint(text);
-  if (address !== null && !isIpv6(address.ip) && formatEndpoint(address) === text) {
-    const host = new DataView(ipBytes(address.ip).buffer).getUint32(0);
-    return remember(addressByText, text, { host, port: address.port });
+  const match = IPV4_AND_PORT.exec(text);
+  if (match !== null) {
+    let host = 0;
+    for (let group = 1; group <= 4; group++) host = host * 256 + (Number(match[group]) & 255);
+    const port = Number(match[5]) & 0xffff;
+    if (port !== 0 && joinAddress(host, port) === text) return { host, port };
   }
   const [, host = '', digits] = HOST_AND_PORT.exec(text) ?? [];
   const port = Number(digits);
   const isPort = port <= 65_535;
-  return remember(addressByText, text, isPort ? { host, port } : { host: text, port: 0 });
+  return isPort ? { host, port } : { host: text, port: 0 };
 }
 
 function joinAddress(host: Host, port: number): string {
   if (typeof host === 'string') {
     return truncateText(port === 0 ? host : `${host}:${port}`, MAX_REMOTE_ADDRESS_LENGTH);
   }
-  const packed = host * 0x1_0000 + port;
-  const known = textByPacked.get(packed);
-  if (known !== undefined) return known;
-  const ip = ipFromBytes(new ByteWriter(4).u32be(host).finish());
-  return remember(textByPacked, packed, formatEndpoint({ ip, port }));
+  // `join` creates a flat string, which needs less memory than the result of a concatenation.
+  return [host >>> 24, (host >> 16) & 255, (host >> 8) & 255, `${host & 255}:${port}`].join('.');
 }
 
 /** Reads a link count and validates it before anything is allocated. */

@@ -400,7 +400,7 @@ export class HashRings {
  * value.
  */
 function ringPosition(name: PeerName, ring: number): number {
-  const low = name % 0x1_0000_0000;
+  const low = name >>> 0;
   const high = (name - low) / 0x1_0000_0000;
   let hash = low ^ Math.imul(high + 1, 0x9e3779b1) ^ Math.imul(ring + 1, 0x27d4eb2f);
   for (const factor of [0x85ebca6b, 0xc2b2ae35]) {

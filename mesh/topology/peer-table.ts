@@ -736,8 +736,16 @@ export class PeerTable {
 }
 
 function emptyEntry(name: PeerName): MutableEntry {
-  const nothing = { nickname: '', uid: 0n, version: 0n, shortId: null, connections: new Map() };
-  return { name, ...nothing, history: new TopologyEntryHistory(0n) };
+  const history = new TopologyEntryHistory(0n);
+  return {
+    name,
+    nickname: '',
+    uid: 0n,
+    version: 0n,
+    shortId: null,
+    connections: new Map(),
+    history,
+  };
 }
 
 /**

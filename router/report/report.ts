@@ -124,7 +124,6 @@ function buildRouter(input: ReportInput): MeshRouterReport {
  * accessed, because most callers don't need it.
  */
 function buildPeer(peer: PeerStatus): PeerStatusReport {
-  let connections: PeerStatusReport['Connections'] | undefined;
   return {
     Name: formatPeerName(peer.name),
     NickName: escapeUnprintable(peer.nickname),
@@ -132,14 +131,13 @@ function buildPeer(peer: PeerStatus): PeerStatusReport {
     ShortID: peer.shortId ?? 0,
     Version: peer.version,
     get Connections() {
-      connections ??= peer.connections.map((connection) => ({
+      return peer.connections.map((connection) => ({
         Name: formatPeerName(connection.peer),
         NickName: escapeUnprintable(connection.nickname),
         Address: escapeUnprintable(connection.address),
         Outbound: connection.outbound,
         Established: connection.established,
       }));
-      return connections;
     },
   };
 }

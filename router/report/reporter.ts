@@ -2,12 +2,14 @@
  * Collects the state of all of the router's features for the status report, the metrics and the
  * health probes.
  */
+
 import type { RouterFeature } from '../../api/feature.js';
 import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { singleFlight } from '../../core/io/single-flight.js';
+import { mapInTimeSlices } from '../../core/io/time-slices.js';
 import type { NetworkPolicyFeature } from '../../policy/network-policy/index.js';
 import type { WorkloadsFeature } from '../../workloads/index.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
@@ -94,7 +96,7 @@ export class Reporter {
     // the two requests are merged into one.
     const [{ status, mesh }, sections] = await Promise.all([
       this.#review(),
-      Promise.all(features.map(async (feature) => feature.report?.() ?? {})),
+      mapInTimeSlices(features, (feature) => feature.report?.() ?? {}),
     ]);
     return buildReport({
       ...dataPlane.reportInput(status),

@@ -13,7 +13,7 @@ import { ApiPath, fillPathPlaceholders } from '../../api/http-paths.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { RequestError } from '../../core/errors.js';
-import { stringifyReportJson } from '../../core/exact-json.js';
+import { splitReportJson } from '../../core/exact-json.js';
 import { type HttpRequest, type HttpResponse, sendResponse } from '../../core/io/http-routes.js';
 import {
   createGetRoute,
@@ -23,6 +23,7 @@ import {
   sendJsonText,
   sendText,
 } from '../../core/io/route-helpers.js';
+import { mapInTimeSlices } from '../../core/io/time-slices.js';
 import type { HealthProbeHandler, HealthProbeResult } from './readiness.js';
 import type { Reporter } from './reporter.js';
 import { renderStatus, statusViewRenderers } from './status-views.js';
@@ -112,7 +113,9 @@ function memoisePerReport<Text>(
   };
 }
 
-const jsonOf = memoisePerReport((report) => stringifyReportJson(report, 4));
+const jsonOf = memoisePerReport(async (report) =>
+  Buffer.concat(await mapInTimeSlices(splitReportJson(report, 4), (text) => Buffer.from(text))),
+);
 const mainView = memoisePerReport(renderStatus);
 const views = [...statusViewRenderers].map(
   ([name, render]) => [name, memoisePerReport(render)] as const,
@@ -125,7 +128,7 @@ const views = [...statusViewRenderers].map(
  */
 async function report(reporter: ReportProvider, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept === 'application/json') {
-    return sendJsonText(reply, jsonOf(await reporter.report()));
+    return sendJsonText(reply, await jsonOf(await reporter.report()));
   }
   const formats = getParameterValues(request, 'format');
   if (formats.length !== 1) {

@@ -164,3 +164,15 @@ test('the event log does not record that a removed host has left', () => {
   const removedPeers = new Set(Object.keys(events.record.hosts).slice(-1));
   assert.deepEqual(see(1, {}, 14, { removedPeers }), [`${one} has left`]);
 });
+
+test('a large network keeps history only for hosts with a direct link or a problem', () => {
+  const history = new LinkHistory();
+  const snapshot = buildNetworkSnapshot(syntheticReport(300));
+  const hosts = snapshot.hosts.map((host, index) => ({
+    ...host,
+    path: index === 1 ? host.path : null,
+    level: index === 2 ? ('fault' as const) : ('ok' as const),
+  }));
+  history.addSample({ ...snapshot, hosts }, 0);
+  assert.deepEqual(Object.keys(history.hosts), [hosts[1]?.name, hosts[2]?.name]);
+});

@@ -542,3 +542,20 @@ test('refreshing the dial targets repeatedly does not rescan a large topology ea
   dialer.handleTimeout(dueMs);
   assert.ok(scans > 2);
 });
+
+test('a new host does not dial a peer until that peer’s own topology entry has arrived', () => {
+  const { world, dialer } = setup();
+  const toThird = {
+    remotePeer: 3 as PeerName,
+    remoteTcpAddr: '10.0.0.3:6783',
+    outbound: true,
+    established: true,
+  };
+  const neighbour = { ...entry(2), connections: new Map([[toThird.remotePeer, toThird]]) };
+  world.peers = [neighbour, { ...entry(3), uid: 0n }];
+  dialer.refresh(0);
+  assert.deepEqual(dials(dialer), []);
+  world.peers = [neighbour, { ...entry(3), uid: 7n }];
+  dialer.refresh(100);
+  assert.deepEqual(dials(dialer), ['10.0.0.3:6783']);
+});
