@@ -18,6 +18,8 @@ const PROBE = new URL('router-probe.js', import.meta.url).href;
 /** An event is over once the router stalls for less than QUIET_CPU_MS in total in QUIET_MS. */
 const QUIET_MS = 2_000;
 const QUIET_CPU_MS = 100;
+/** The time to allow for garbage collection after a report. */
+const REPORT_AFTERMATH_MS = 500;
 
 export type ScaleEvent = 'cold start' | 'join' | 'removal' | 'full report' | 'idle minute';
 
@@ -30,6 +32,7 @@ export interface EventCost extends Period {
   readonly event: ScaleEvent;
   /** The CPU time of all the router's threads. */
   readonly cpuSeconds: number;
+  readonly mainCpuSeconds: number;
   readonly receivedBytes: number;
   readonly sentBytes: number;
   readonly residentBytes: number;
@@ -87,7 +90,9 @@ class RouterMeter {
     const startMs = nowMs();
     const isLate = (): boolean => nowMs() - startMs > this.#timeoutMs;
     const before =
-      host.router === null ? { cpuSeconds: 0, receivedBytes: 0, sentBytes: 0 } : this.#sample();
+      host.router === null
+        ? { cpuSeconds: 0, mainCpuSeconds: 0, receivedBytes: 0, sentBytes: 0 }
+        : this.#sample();
     const checks: Period[] = [];
     await act();
     for (;;) {
@@ -106,12 +111,14 @@ class RouterMeter {
           endMs,
           differences,
           cpuSeconds: after.cpuSeconds - before.cpuSeconds,
+          mainCpuSeconds: after.mainCpuSeconds - before.mainCpuSeconds,
           receivedBytes: after.receivedBytes - before.receivedBytes,
           sentBytes: after.sentBytes - before.sentBytes,
         });
         return;
       }
       before.cpuSeconds += host.cpuSeconds() - after.cpuSeconds;
+      before.mainCpuSeconds += this.#sample().mainCpuSeconds - after.mainCpuSeconds;
       checks.push({ startMs: endMs, endMs: nowMs() });
     }
   }
@@ -120,6 +127,7 @@ class RouterMeter {
     const host = this.#host;
     const report = await host.report();
     const { stdout } = await host.lab.exec(host.netns, ['nft', 'list', 'ruleset']);
+    await sleep(REPORT_AFTERMATH_MS);
     return listDifferences(report, stdout, members);
   }
 
@@ -130,6 +138,7 @@ class RouterMeter {
     const counters = /eth0:\s*(.*)/.exec(read('net/dev'))?.[1]?.split(/\s+/) ?? [];
     return {
       cpuSeconds: host.cpuSeconds(),
+      mainCpuSeconds: Number.parseInt(read('schedstat'), 10) / 1e9,
       receivedBytes: Number(counters[0]),
       sentBytes: Number(counters[8]),
       residentBytes: host.residentBytes(),
@@ -217,8 +226,9 @@ export async function measureRouter(
     if (meter.costs[0]?.differences.length === 0) {
       await meter.measure('join', command('join'), members);
       await meter.measure('removal', command('remove'), members.toSpliced(REMOVED_MEMBER, 1));
-      await meter.measure('full report', () => host.report().then(() => sleep(100)));
-      host.router?.kill('SIGWINCH');
+      await meter.measure('full report', () =>
+        host.report().then(() => sleep(REPORT_AFTERMATH_MS)),
+      );
       if (!options.skipsIdle) await meter.measure('idle minute', () => sleep(60_000));
     }
     if (prefix) await saveProfile(host, meter.costs, prefix);

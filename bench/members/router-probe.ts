@@ -2,17 +2,14 @@
  * Logs the stalls of the router's event loop, and optionally records a CPU profile. The benchmark
  * loads this module with `--import`, because the router's own metric samples too rarely.
  *
- * Each line describes the interval between two timer ticks: its start and end on the monotonic
+ * Each line describes one iteration of the event loop: its start and end on the monotonic
  * clock, the time for which the event loop was busy, and the main thread's CPU time, all in
- * milliseconds. The last two are upper bounds for the longest stall in that interval.
+ * milliseconds. The last two are upper bounds for the longest stall in that iteration.
  */
 import { appendFileSync, openSync, readSync, writeFileSync } from 'node:fs';
 import { isMainThread } from 'node:worker_threads';
 
-const INTERVAL_MS = 10;
-/** SIGWINCH selects this interval, so that the ticks do not dominate an idle router's CPU time. */
-const IDLE_INTERVAL_MS = 500;
-const MIN_LOGGED_MS = 5;
+const MIN_LOGGED_MS = 2;
 const { BENCH_STALL_LOG: logPath, BENCH_PROFILE: profilePath } = process.env;
 
 if (isMainThread && logPath) {
@@ -36,12 +33,10 @@ if (isMainThread && logPath) {
       appendFileSync(logPath, `${last.atMs} ${now.atMs} ${busyMs} ${now.cpuMs - last.cpuMs}\n`);
     }
     last = now;
+    setImmediate(tick).unref();
   };
-  const timer = setInterval(tick, INTERVAL_MS).unref();
-  process.once('SIGWINCH', () => {
-    clearInterval(timer);
-    setInterval(tick, IDLE_INTERVAL_MS).unref();
-  });
+  // An unreferenced immediate runs in every iteration, but never wakes the event loop.
+  setImmediate(tick).unref();
 }
 
 if (isMainThread && profilePath) {

@@ -23,6 +23,7 @@ const COLUMNS: Readonly<Record<string, (cost: EventCost) => string>> = {
   event: ({ event }) => event,
   'measured, s': ({ startMs, endMs }) => ((endMs - startMs) / 1000).toFixed(1),
   'CPU, s': ({ cpuSeconds }) => cpuSeconds.toFixed(2),
+  'main thread, s': ({ mainCpuSeconds }) => mainCpuSeconds.toFixed(2),
   'in, KB': ({ receivedBytes }) => (receivedBytes / 1000).toFixed(0),
   'out, KB': ({ sentBytes }) => (sentBytes / 1000).toFixed(0),
   'resident, MB': ({ residentBytes }) => (residentBytes / 2 ** 20).toFixed(0),
