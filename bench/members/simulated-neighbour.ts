@@ -21,6 +21,8 @@ import { FULL_MESH_LIMIT_FEATURE_KEY } from '../../mesh/topology/chosen-links.js
 import { createBenchmarkMesh } from '../micro/start-peer.js';
 import { ALLOCATION_CIDR, MEMBER_PORT, type SimulatedMember } from './simulated-member.js';
 
+const READ_BYTES = 8192;
+
 export interface SimulatedNeighbourDeps {
   readonly router: PeerName;
   readonly membership: NetworkMembership;
@@ -119,9 +121,13 @@ export class SimulatedNeighbour {
     const remoteAddr = `${socket.remoteAddress}:${socket.remotePort}`;
     const localAddr = `${this.member.underlayIp}:${MEMBER_PORT}`;
     this.#mesh.handleAccepted({ connId, remoteAddr, localAddr }, systemClock.nowMs());
-    socket.on('data', (chunk: Buffer) =>
-      this.#mesh.handleBytes(connId, chunk, systemClock.nowMs()),
-    );
+    socket.on('data', (chunk: Buffer) => {
+      // Read little at a time, so that one busy connection does not delay all other members.
+      socket.pause();
+      if (chunk.length > READ_BYTES) socket.unshift(chunk.subarray(READ_BYTES));
+      setImmediate(() => socket.resume());
+      this.#mesh.handleBytes(connId, chunk.subarray(0, READ_BYTES), systemClock.nowMs());
+    });
     socket.on('close', () => this.#mesh.handleSocketClosed(connId, null, systemClock.nowMs()));
     for (const event of ['data', 'close', 'error']) socket.on(event, () => this.#schedule());
     this.#schedule();
