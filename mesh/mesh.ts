@@ -494,12 +494,7 @@ export class Mesh {
     next = earliestTimeout(next, this.records.nextTimeout());
     next = earliestTimeout(next, this.#avoidance.nextTimeout());
     next = earliestTimeout(next, this.#trustRecords?.nextTimeout() ?? null);
-    if (this.#gossip.hasMore) {
-      next = earliestTimeout(next, {
-        atMs: this.#nowMs,
-        reason: 'next chunk of a large gossip message',
-      });
-    }
+    next = earliestTimeout(next, this.#gossip.nextTimeout(this.#nowMs));
     if (this.#gossipAtMs === null) return next;
     return earliestTimeout(next, { atMs: this.#gossipAtMs, reason: 'periodic gossip' });
   }

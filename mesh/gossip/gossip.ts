@@ -3,6 +3,7 @@
  * outgoing messages (docs/reference/wire-protocol.md 5). It does no I/O. The owner calls
  * `next(connId)` to get the next message when a connection is writable.
  */
+import type { TimerDeadline } from '../../core/clock.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
@@ -17,6 +18,7 @@ import {
   respondToDigests,
 } from './digests.js';
 import { GossipSendQueue } from './gossip-slots.js';
+import { InitialSyncTracker } from './initial-sync.js';
 import { LARGE_GOSSIP_THRESHOLD_BYTES, LargeMessageQueue } from './large-messages.js';
 import { RELAY_DEDUP_WINDOW_MS, RelayOnlyGossipChannel } from './surrogate-channel.js';
 
@@ -110,6 +112,9 @@ export class Gossip {
    */
   readonly #pending = new Set<number>();
   readonly #large = new LargeMessageQueue();
+  readonly #initialSync = new InitialSyncTracker();
+  /** The time of the latest message or timeout. */
+  #nowMs = 0;
   readonly #counters = {
     'gossip-received': 0,
     'gossip-broadcasts-received': 0,
@@ -169,6 +174,7 @@ export class Gossip {
    */
   addConnection(connId: number, comparesDigests: boolean, nowMs: number): void {
     const options = { localPeer: this.#localPeer, isShort: comparesDigests };
+    if (this.#slots.size === 0) this.#initialSync.start(nowMs);
     this.#slots.set(connId, new GossipSendQueue(options));
     if (comparesDigests) this.#comparing.set(connId, new TokenBucket(DIGEST_REPLY_RATE, nowMs));
   }
@@ -227,6 +233,7 @@ export class Gossip {
 
   /** Processes a received message. Takes ownership of the payload, which may be queued. */
   handleMessage(connId: number, message: GossipMessage, nowMs: number): void {
+    this.#nowMs = nowMs;
     const { kind, channel, payload } = message;
     const isLarge = payload.length >= LARGE_GOSSIP_THRESHOLD_BYTES && kind !== 'unicast';
     const cut = isLarge ? this.#channels.get(channel)?.cut : undefined;
@@ -239,8 +246,19 @@ export class Gossip {
     return !this.#large.isEmpty;
   }
 
-  /** Processes the next chunk of a large message. */
+  nextTimeout(nowMs: number): TimerDeadline | null {
+    if (this.hasMore) return { atMs: nowMs, reason: 'next chunk of a large gossip message' };
+    const atMs = this.#initialSync.dueMs;
+    return atMs === Infinity ? null : { atMs, reason: 'end of the initial synchronisation' };
+  }
+
+  /** Starts the comparisons that are due, and processes the next chunk of a large message. */
   handleTimeout(nowMs: number): void {
+    this.#nowMs = nowMs;
+    for (const name of this.#initialSync.takeFinished(nowMs)) {
+      const channel = this.#channels.get(name) as PartialGossipChannel;
+      for (const connId of this.#comparing.keys()) this.#compare(connId, channel);
+    }
     const next = this.#large.next();
     if (next !== null) this.#process(next.connId, next.message, next.read, nowMs);
   }
@@ -329,7 +347,7 @@ export class Gossip {
   #compare(connId: number, channel: PartialGossipChannel): void {
     if (channel.parts === undefined) {
       this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
-    } else if (hasStateToCompare(channel)) {
+    } else if (!this.#initialSync.isDownloading(channel.name) && hasStateToCompare(channel)) {
       this.#offerState(connId, DIGEST_CHANNEL_NAME, createDigestSyncRequest(channel));
     }
   }
@@ -398,7 +416,10 @@ export class Gossip {
     const chosen = new Set(this.#deps.fewLinked());
     for (const peer of this.#deps.routes().randomNeighbours(exclude)) chosen.add(peer);
     if (exclude !== null) chosen.delete(exclude);
-    const channel = data.isBulk === true ? this.#channels.get(name) : undefined;
+    if (this.#channels.get(name)?.parts !== undefined)
+      this.#initialSync.noteUpdate(name, this.#nowMs);
+    const isBulk = data.isBulk === true || this.#initialSync.isDownloading(name);
+    const channel = isBulk ? this.#channels.get(name) : undefined;
     let compared = 0;
     for (const peer of chosen) {
       const connId = this.#deps.connectionTo(peer);

@@ -1,0 +1,63 @@
+/** Tests that a router neither relays nor requests again the state that it is still downloading. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { Gossip } from '../../../../mesh/gossip/gossip.js';
+import type { GossipData } from '../../../../mesh/gossip-channel.js';
+
+const [SOURCE, OTHER, LEGACY] = [2, 3, 4] as [PeerName, PeerName, PeerName];
+const payload = Uint8Array.of(1);
+const update: GossipData = { encode: () => [payload], merge: () => update };
+
+function startDownload() {
+  const routes = {
+    unicastHop: () => undefined,
+    broadcastHops: () => [],
+    randomNeighbours: () => [OTHER, LEGACY],
+  };
+  const gossip = new Gossip(
+    { localPeer: 1 as PeerName },
+    {
+      routes: () => routes,
+      fewLinked: () => [],
+      connectionTo: (peer) => peer,
+      onError: () => assert.fail(),
+    },
+  );
+  const parts = { digests: () => new Map([[1, 1n]]), stateOf: () => update };
+  const sender = gossip.register({ name: 'state', parts, onGossip: () => update });
+  const receive = (nowMs: number): void => {
+    gossip.handleTimeout(nowMs);
+    gossip.handleMessage(
+      SOURCE,
+      { kind: 'gossip', channel: 'state', source: SOURCE, payload },
+      nowMs,
+    );
+  };
+  gossip.addConnection(SOURCE, true, 0);
+  for (let count = 0; count < 100; count++) receive(0);
+  gossip.addConnection(OTHER, true, 0);
+  gossip.addConnection(LEGACY, false, 0);
+  return { gossip, sender, receive };
+}
+
+test('during a download, only legacy peers get updates, and digests are compared afterwards', () => {
+  const { gossip, sender, receive } = startDownload();
+  receive(100);
+  sender.compare(null);
+  assert.equal(gossip.next(OTHER), null);
+  assert.equal(gossip.next(LEGACY)?.channel, 'state');
+  assert.equal(gossip.nextTimeout(100)?.atMs, 600);
+  gossip.handleTimeout(600);
+  assert.equal(gossip.next(OTHER)?.channel, 'digests');
+  assert.equal(gossip.nextTimeout(600), null);
+});
+
+test('an endless flood suspends relaying for only half a minute', () => {
+  const { gossip, receive } = startDownload();
+  for (let nowMs = 0; nowMs < 31_000; nowMs += 10) receive(nowMs);
+  assert.deepEqual(
+    [gossip.next(OTHER)?.channel, gossip.next(OTHER)?.channel],
+    ['digests', 'state'],
+  );
+});
