@@ -111,6 +111,10 @@ class LazyPeerStatus implements PeerStatus {
     this.#table = table;
   }
 
+  toJSON(): PeerStatus {
+    return { ...this, connections: this.connections };
+  }
+
   get connections(): readonly PeerConnectionStatus[] {
     return [...this.#links.values()].map((link) => {
       const { address, outbound } = formatLinkAddress(link);

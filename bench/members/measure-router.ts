@@ -9,6 +9,7 @@ import { PASSWORD } from '../../test/support/e2e.js';
 import { type Host, ownRouter, type RouterKind, WEAVER } from '../../test/support/lab/host.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { switchedHosts } from '../../test/support/lab/topologies.js';
+import { fetchShippedNode } from '../shipped-router.js';
 import { summariseProfile } from './profile-summary.js';
 import { ALLOCATION_CIDR, MEMBER_UNDERLAY, REMOVED_MEMBER } from './simulated-member.js';
 import { listDifferences } from './verify.js';
@@ -61,7 +62,7 @@ const probedRouter: RouterKind = {
   ...ownRouter,
   argv: (host, options) => {
     const argv = ownRouter.argv(host, options).filter((word) => word !== '--no-expose');
-    return [process.execPath, `--import=${PROBE}`, ...argv.slice(argv.indexOf(WEAVER))];
+    return [fetchShippedNode(), `--import=${PROBE}`, ...argv.slice(argv.indexOf(WEAVER))];
   },
 };
 

@@ -589,13 +589,12 @@ export class Dialer {
       wanted.set(address, spreadMs === 0 ? 0 : spreadMs * this.#random.float());
     }
     if (!discovery) return wanted;
+    const isTopologyPending = mayBeLargeNetwork(view);
     const withIpv6 = new Set<PeerName>();
     for (const [address, peer] of discovered) if (address.startsWith('[')) withIpv6.add(peer);
     for (const [address, peer] of discovered) {
       if (connected.has(address) || wanted.has(address)) continue;
-      // A new host first learns only its neighbour's links, which makes any network look small. Wait
-      // for the peer's own entry, because each needless connection transfers the whole state again.
-      if (view.peers.size <= FEW_PEERS && view.peers.get(peer)?.uid === 0n) continue;
+      if (isTopologyPending && view.peers.get(peer)?.uid === 0n) continue;
       const isSecond = withIpv6.has(peer) && !address.startsWith('[');
       const waitMs = firstWaitMs(peer, view) + (isSecond ? IPV4_WAIT_MS : 0);
       if (!isFull || chosen.ring.has(peer)) wanted.set(address, waitMs);
@@ -647,6 +646,15 @@ export class Dialer {
   #peerAt(address: string): PeerName | null {
     return this.#targets.get(address)?.peer ?? null;
   }
+}
+
+/**
+ * Returns whether the topology may be small only because most of it has yet to arrive. A new host
+ * first learns its neighbour's links. In a large network, it needs no connection to those peers.
+ */
+function mayBeLargeNetwork({ peers }: DialerMeshState): boolean {
+  if (peers.size > FEW_PEERS) return false;
+  return [...peers.values()].filter(({ uid }) => uid === 0n).length > FEW_PEERS / 2;
 }
 
 function firstWaitMs(peer: PeerName, view: DialerMeshState): number {

@@ -543,7 +543,7 @@ test('refreshing the dial targets repeatedly does not rescan a large topology ea
   assert.ok(scans > 2);
 });
 
-test('a new host does not dial a peer until that peer’s own topology entry has arrived', () => {
+test('the peers of a well-connected neighbour are not dialled until their topology entries arrive', () => {
   const { world, dialer } = setup();
   const toThird = {
     remotePeer: 3 as PeerName,
@@ -552,7 +552,7 @@ test('a new host does not dial a peer until that peer’s own topology entry has
     established: true,
   };
   const neighbour = { ...entry(2), connections: new Map([[toThird.remotePeer, toThird]]) };
-  world.peers = [neighbour, { ...entry(3), uid: 0n }];
+  world.peers = [neighbour, ...[3, 4, 5, 6, 7, 8].map((name) => entry(name, { uid: 0n }))];
   dialer.refresh(0);
   assert.deepEqual(dials(dialer), []);
   world.peers = [neighbour, { ...entry(3), uid: 7n }];
