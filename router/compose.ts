@@ -21,6 +21,7 @@ import { resolve } from 'node:path';
 import type { RouterFeature } from '../api/feature.js';
 import { createCniFeature } from '../cni/index.js';
 import { cniStoreSection } from '../cni/state.js';
+import { setEd25519Backend } from '../core/crypto/host-key.js';
 import { type Cidr, FAMILIES } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { createDashboard, subscribeToPeerRtts } from '../dashboard/index.js';
@@ -39,6 +40,7 @@ import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import { createMulticastFeature } from '../multicast/index.js';
 import { createAllowRulesFeature } from '../policy/allow/index.js';
 import { createNetworkPolicyFeature } from '../policy/network-policy/index.js';
+import { loadEd25519Backend } from '../sys/crypto/ed25519.js';
 import {
   preloadWorkloadModules,
   resolveAllocationRange,
@@ -168,6 +170,7 @@ export class RouterInstance {
     const { name, host, hostDeps } = found;
     const shared = { env, store, shutdown, name, host, hostDeps };
 
+    setEd25519Backend(await loadEd25519Backend());
     const peers = createPeerManagementFeature(this.context, {
       ...shared,
       dataPlane,

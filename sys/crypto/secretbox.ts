@@ -13,7 +13,7 @@ import {
 import { BufferAddressCache } from '../memory.js';
 
 /** Sonames of libsodium 1.0.18 and later. */
-const SYSTEM_LIBRARIES = ['libsodium.so.23', 'libsodium.so.26'];
+export const LIBSODIUM_SONAMES = ['libsodium.so.23', 'libsodium.so.26'];
 const TAG = SECRETBOX_OVERHEAD_BYTES;
 
 /** Returns the fastest available backend. The WebAssembly fallback is always available. */
@@ -36,7 +36,7 @@ const DETACHED_ARGUMENTS = '(uintptr_t, uintptr_t, uintptr_t, uint64_t, uintptr_
 
 /** Loads the system's libsodium, or returns null if no supported version is installed. */
 export function loadSystemSecretbox(): Secretbox | null {
-  for (const soname of SYSTEM_LIBRARIES) {
+  for (const soname of LIBSODIUM_SONAMES) {
     try {
       const library = koffi.load(soname);
       const declareDetached = (name: string): Detached =>
