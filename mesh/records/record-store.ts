@@ -32,7 +32,6 @@ import {
   isRecordSignedBy,
   MAX_RECORD_CONTENT_BYTES,
   MAX_RECORD_VERSION,
-  MAX_RECORDS_PER_MESSAGE,
   type RecordPubSub,
   type RecordSubscriber,
   type SignedRecord,
@@ -54,13 +53,23 @@ const WAITING_MS = 30_000;
  * age. With host keys, they are kept for as long as the host is a member.
  */
 const KEEP_MS = 7 * 24 * 3600_000;
-const REVIEW_MS = 500;
-/** Pause between two batches of signature checks. */
+/** Interval between two passes over the queued records. */
+const RETRY_MS = 500;
+/**
+ * Maximum number of queued records to verify, or of departed hosts to expire, in one step. It keeps
+ * the event loop responsive when thousands of hosts appear or disappear together.
+ */
+const BATCH_SIZE = 32;
+/** Pause between two batches. */
 const PAUSE_MS = 5;
 /** Debounce delay for topology and membership changes, which arrive in bursts. */
 const DEBOUNCE_MS = 50;
 const REPEAT_MS = 1_000;
-/** Per-neighbour limit on signature checks: a burst of 1,000, then 1,000 per second. */
+/**
+ * Per-neighbour limit on signature checks: a burst of 1,000, then 1,000 per second. A host's first
+ * valid record of each type (number 0) is not counted, because a starting router needs all of these
+ * records, and a member can have only 256 of them.
+ */
 const SIGNATURE_CHECK_RATE = { capacity: 1_000, refillMs: 1 } as const;
 const MAX_NEIGHBOURS = 1_024;
 const MAX_WAITING_BYTES = 16 * 1024 * 1024;
@@ -115,7 +124,6 @@ interface Origin {
   key: Uint8Array | null;
   /** Record slots, keyed by record type and number. At most MAX_ORIGIN_BYTES bytes are stored. */
   readonly slots: Map<number, Slot>;
-  digest: bigint;
   bytes: number;
   /** Whether this host's records are being rejected because they exceeded a storage limit. */
   isRefused: boolean;
@@ -128,6 +136,13 @@ interface Waiting {
   readonly sinceMs: number;
 }
 
+/** A pass over the queued records, which is carried out in batches. */
+interface RetryPass {
+  readonly cursor: Iterator<[string, Waiting]>;
+  readonly accepted: Set<Slot>;
+  resumeAtMs: number;
+}
+
 export class RecordStore implements GossipChannel, RecordPubSub {
   readonly name = 'records';
   /**
@@ -135,8 +150,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * records of each publishing host.
    */
   readonly parts: DigestSyncState = {
-    digests: () =>
-      new Map([...this.#origins].flatMap(([name, { digest }]) => (digest ? [[name, digest]] : []))),
+    digests: () => this.#digests,
     stateOf: (origins) => toUpdate([...origins].flatMap((name) => this.#slotsOf(name as PeerName))),
   };
   /** The gossip sender, which the mesh sets when it registers this channel. */
@@ -149,6 +163,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * the number of peers and members.
    */
   readonly #origins = new Map<PeerName, Origin>();
+  /** The XOR of the record digests of each host that has records. */
+  readonly #digests = new Map<PeerName, bigint>();
   #bytes = 0;
   /** The version of the most recently published local record. */
   #version: number;
@@ -159,6 +175,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    */
   readonly #waiting = new Map<string, Waiting>();
   #waitingBytes = 0;
+  #retryPass: RetryPass | null = null;
+  /** The time at which the next pass over `#waiting` starts. */
+  #retryAtMs: number | null = null;
   /** Signature check rate limiters, by neighbour. The map holds at most MAX_NEIGHBOURS entries. */
   readonly #checks = new Map<PeerName, TokenBucket>();
   #reviewAtMs: number | null = null;
@@ -191,7 +210,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   /** Schedules a re-check of stored and queued records after a topology or membership change. */
   reviewSoon(): void {
-    this.#reviewBy(this.#deps.nowMs() + DEBOUNCE_MS);
+    const atMs = this.#deps.nowMs() + DEBOUNCE_MS;
+    this.#reviewBy(atMs);
+    this.#retryBy(atMs);
   }
 
   handleTimeout(nowMs: number): void {
@@ -200,16 +221,18 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       // Trigger a digest comparison, which is cheap if the neighbours already have every record.
       this.sender.neighbours(new RecordUpdate([], true));
     }
-    if (nowMs < (this.#reviewAtMs ?? Infinity)) return;
-    this.#reviewAtMs = null;
-    for (const [name, origin] of this.#origins) this.#review(name, origin, nowMs);
+    if (nowMs >= (this.#reviewAtMs ?? Infinity)) this.#reviewOrigins(nowMs);
+    if (nowMs < this.#nextRetryMs) return;
     const updates = this.#retry(nowMs);
     if (updates !== null) this.sender.neighbours(updates);
-    if (this.#waiting.size > 0) this.#reviewBy(nowMs + REVIEW_MS);
   }
 
   nextTimeout(): TimerDeadline | null {
-    const atMs = Math.min(this.#repeatAtMs ?? Infinity, this.#reviewAtMs ?? Infinity);
+    const atMs = Math.min(
+      this.#repeatAtMs ?? Infinity,
+      this.#reviewAtMs ?? Infinity,
+      this.#nextRetryMs,
+    );
     return atMs === Infinity ? null : { atMs, reason: 'record store maintenance' };
   }
 
@@ -245,6 +268,14 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     this.#reviewAtMs = Math.min(this.#reviewAtMs ?? Infinity, atMs);
   }
 
+  #retryBy(atMs: number): void {
+    this.#retryAtMs = Math.min(this.#retryAtMs ?? Infinity, atMs);
+  }
+
+  get #nextRetryMs(): number {
+    return this.#retryPass?.resumeAtMs ?? this.#retryAtMs ?? Infinity;
+  }
+
   #write(recordType: number, number: number, content: Uint8Array): Slot {
     const { self: origin, keys } = this.#deps;
     assert(content.length <= MAX_RECORD_CONTENT_BYTES, 'record content exceeds the size limit');
@@ -277,7 +308,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (republished.length > 0) this.sender.broadcast(new RecordUpdate(republished));
     for (const { origin, recordType } of changed.values())
       this.#notifySubscriber(origin, recordType);
-    this.#enforceLimits();
+    this.#enforceLimits(updates);
     return updates;
   }
 
@@ -330,7 +361,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const key = this.#keyOf(record.origin);
     const isWaiting = key === undefined || !this.#isRetainable(record);
     if (key === null && !isWaiting) return true;
-    if (isWaiting || !this.#rateLimiterFor(sender, nowMs).tryTake(nowMs)) {
+    if (isWaiting || this.#isRateLimited(sender, nowMs)) {
       this.#enqueue({ record, sender, sinceMs: nowMs });
       return false;
     }
@@ -339,6 +370,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       record,
       this.#deps.isSigned ?? isSignedBy,
     );
+    const isFirst = isValid && record.number === 0 && this.#find(record) === undefined;
+    if (!isFirst) this.#rateLimiterFor(sender, nowMs).tryTake(nowMs);
     if (!isValid) this.#deps.count('records-forged');
     return isValid;
   }
@@ -348,24 +381,28 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const at = slotKey(record.recordType, record.number);
     const slot = origin.slots.get(at) ?? { record, digest: 0n, value: null };
     const before = origin.slots.has(at) ? sizeOf(slot.record) : 0;
-    origin.digest ^= slot.digest;
-    Object.assign(slot, {
-      record,
-      digest: computeRecordDigest(record),
-      value: this.#decode(record),
-    });
-    origin.digest ^= slot.digest;
+    const digest = computeRecordDigest(record);
+    this.#toggleDigest(record.origin, slot.digest ^ digest);
+    slot.record = record;
+    slot.digest = digest;
+    slot.value = this.#decode(record);
     origin.slots.set(at, slot);
     origin.bytes += sizeOf(record) - before;
     this.#bytes += sizeOf(record) - before;
     return slot;
   }
 
+  #toggleDigest(name: PeerName, change: bigint): void {
+    const digest = (this.#digests.get(name) ?? 0n) ^ change;
+    if (digest === 0n) this.#digests.delete(name);
+    else this.#digests.set(name, digest);
+  }
+
   #getOrCreateOrigin(name: PeerName): Origin {
     let origin = this.#origins.get(name);
     if (origin === undefined) {
       const key = this.#keyOf(name) ?? null;
-      origin = { key, slots: new Map(), digest: 0n, bytes: 0, isRefused: false, goneMs: null };
+      origin = { key, slots: new Map(), bytes: 0, isRefused: false, goneMs: null };
       this.#origins.set(name, origin);
     }
     return origin;
@@ -400,22 +437,38 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   /**
-   * Drops a host's records that are no longer valid. If the host's key has changed, all its records
-   * are dropped. If the host has left the topology, only its persistent records are kept.
+   * Drops the records that are no longer valid. If a host's key has changed, all its records are
+   * dropped immediately. If it has left the topology, only its persistent records are kept.
    */
-  #review(name: PeerName, origin: Origin, nowMs: number): void {
+  #reviewOrigins(nowMs: number): void {
     const { self, isPresent } = this.#deps;
-    if (name === self) return;
-    origin.goneMs = isPresent(name) ? null : (origin.goneMs ?? nowMs);
-    const leftMs = (origin.goneMs ?? Number.NEGATIVE_INFINITY) + GRACE_MS - nowMs;
-    if (leftMs > 0) this.#reviewBy(nowMs + leftMs);
-    const hasKeyChanged = !equalBytes(
-      this.#keyOf(name) ?? ALL_ZERO_HOST_KEY,
-      origin.key ?? ALL_ZERO_HOST_KEY,
-    );
-    const gone = this.#slotsOf(name).filter(
-      ({ record }) => hasKeyChanged || (leftMs <= 0 && !this.#isRetainable(record)),
-    );
+    this.#reviewAtMs = null;
+    let expiredHosts = 0;
+    for (const [name, origin] of this.#origins) {
+      if (name === self) continue;
+      origin.goneMs = isPresent(name) ? null : (origin.goneMs ?? nowMs);
+      if (this.#hasKeyChanged(name, origin) || origin.slots.size === 0) {
+        this.#expire(name, origin, this.#slotsOf(name), nowMs);
+        continue;
+      }
+      if (origin.goneMs === null) continue;
+      const expiryMs = origin.goneMs + GRACE_MS;
+      if (nowMs < expiryMs) this.#reviewBy(expiryMs);
+      else if (expiredHosts >= BATCH_SIZE) this.#reviewBy(nowMs + PAUSE_MS);
+      else {
+        const gone = this.#slotsOf(name).filter(({ record }) => !this.#isRetainable(record));
+        if (gone.length > 0) expiredHosts++;
+        this.#expire(name, origin, gone, nowMs);
+      }
+    }
+  }
+
+  #hasKeyChanged(name: PeerName, origin: Origin): boolean {
+    const key = this.#keyOf(name) ?? ALL_ZERO_HOST_KEY;
+    return key !== origin.key && !equalBytes(key, origin.key ?? ALL_ZERO_HOST_KEY);
+  }
+
+  #expire(name: PeerName, origin: Origin, gone: readonly Slot[], nowMs: number): void {
     this.#remove(name, origin, gone);
     if (origin.slots.size === 0 && (origin.goneMs !== null || !origin.isRefused)) {
       this.#origins.delete(name);
@@ -429,14 +482,14 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (slots.length === 0) return;
     for (const { record, digest } of slots) {
       origin.slots.delete(slotKey(record.recordType, record.number));
-      origin.digest ^= digest;
+      this.#toggleDigest(name, digest);
       origin.bytes -= sizeOf(record);
       this.#bytes -= sizeOf(record);
     }
     for (const recordType of this.#subscribers.keys()) this.#notifySubscriber(name, recordType);
   }
 
-  #enforceLimits(): void {
+  #enforceLimits(updates: readonly Slot[]): void {
     const others = (): [PeerName, Origin][] =>
       [...this.#origins].filter(([name]) => name !== this.#deps.self);
     const refuse = ([name, origin]: [PeerName, Origin]): void => {
@@ -447,9 +500,14 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     while (this.#bytes > MAX_BYTES) {
       refuse(others().reduce((most, one) => (one[1].bytes > most[1].bytes ? one : most)));
     }
-    if (this.#bytes > MAX_ORIGIN_BYTES) {
-      for (const one of others()) if (one[1].bytes > MAX_ORIGIN_BYTES) refuse(one);
+    for (const { record } of updates) {
+      const origin = this.#getOrCreateOrigin(record.origin);
+      if (origin.bytes > MAX_ORIGIN_BYTES) refuse([record.origin, origin]);
     }
+  }
+
+  #isRateLimited(sender: PeerName, nowMs: number): boolean {
+    return (this.#checks.get(sender)?.nextTokenMs(nowMs) ?? nowMs) > nowMs;
   }
 
   #rateLimiterFor(sender: PeerName, nowMs: number): TokenBucket {
@@ -468,7 +526,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (this.#waiting.has(id)) return;
     this.#waiting.set(id, waiting);
     this.#waitingBytes += sizeOf(record);
-    this.#reviewBy(waiting.sinceMs + REVIEW_MS);
+    this.#retryBy(waiting.sinceMs + RETRY_MS);
     for (const oldest of this.#waiting.keys()) {
       if (this.#waitingBytes <= MAX_WAITING_BYTES) break;
       this.#forget(oldest);
@@ -481,21 +539,35 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     this.#waiting.delete(id);
   }
 
-  /** Retries one batch of queued records, and returns the records that were accepted. */
+  /**
+   * Retries one batch of queued records. The accepted records are returned only at the end of the
+   * pass, because an earlier digest comparison would fetch the rest of the queue a second time.
+   */
   #retry(nowMs: number): GossipData | null {
-    const ready: Waiting[] = [];
-    for (const [id, one] of this.#waiting) {
-      const isReady =
-        this.#keyOf(one.record.origin) !== undefined && this.#isRetainable(one.record);
-      if (isReady && ready.length >= MAX_RECORDS_PER_MESSAGE) {
-        this.#reviewBy(nowMs + PAUSE_MS);
-        break;
-      }
-      if (!isReady && nowMs - one.sinceMs <= WAITING_MS) continue;
-      this.#forget(id);
-      if (isReady) ready.push(one);
+    if (this.#retryPass === null) {
+      this.#retryPass = { cursor: this.#waiting.entries(), accepted: new Set(), resumeAtMs: nowMs };
+      this.#retryAtMs = null;
     }
-    return toUpdate(ready.flatMap(({ record, sender }) => this.#merge([record], sender, nowMs)));
+    const { cursor, accepted } = this.#retryPass;
+    this.#retryPass.resumeAtMs = nowMs + PAUSE_MS;
+    for (let merged = 0; merged < BATCH_SIZE; ) {
+      const next = cursor.next();
+      if (next.done) {
+        this.#retryPass = null;
+        if (this.#waiting.size > 0) this.#retryBy(nowMs + RETRY_MS);
+        // A record may have been dropped again since it was accepted.
+        return toUpdate([...accepted].filter((slot) => this.#find(slot.record) === slot));
+      }
+      const [id, { record, sender, sinceMs }] = next.value;
+      if (this.#keyOf(record.origin) === undefined || !this.#isRetainable(record)) {
+        if (nowMs - sinceMs > WAITING_MS) this.#forget(id);
+      } else if (!this.#isRateLimited(sender, nowMs)) {
+        this.#forget(id);
+        for (const slot of this.#merge([record], sender, nowMs)) accepted.add(slot);
+        merged++;
+      }
+    }
+    return null;
   }
 }
 

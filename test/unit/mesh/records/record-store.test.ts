@@ -319,3 +319,48 @@ test('the record store drops all records of a host that exceeds its storage quot
     /too many records, or a record is too large/,
   );
 });
+
+/** Adds hosts that share Alice's key to the network, and returns one record from each. */
+function addHosts(world: SharedState, count: number): SignedRecord[] {
+  const key = keyFor(ALICE);
+  return Array.from({ length: count }, (_, index) => {
+    const origin = (100 + index) as PeerName;
+    world.keys.set(origin, key);
+    world.present.add(origin);
+    const record = { origin, recordType: WORDS, number: 0, version: 1, content: encodeUtf8('a') };
+    return { ...record, signature: signRecord(key, record) };
+  });
+}
+
+test("only a host's first valid record of a type is exempt from the limit on signature checks", () => {
+  const [alice, bob, world] = hosts();
+  bob.receive(...encodeSignedRecords(addHosts(world, 1_100)));
+  assert.equal(bob.pages().length, 1_100);
+  for (let i = 1; i <= 500; i++) alice.write('more', i);
+  for (let i = 0; i <= 510; i++) alice.write(`${i}`);
+  bob.receive(...alice.sent);
+  assert.match(bob.of(ALICE), / 500$/);
+  bob.pass(1_000);
+  assert.match(bob.of(ALICE), / 510$/);
+});
+
+test('the records of many hosts are accepted and expired in batches, but revoked in one step', () => {
+  const [, bob, world] = hosts();
+  const records = addHosts(world, 100);
+  const countsOver = (...steps: readonly number[]): number[] =>
+    steps.map((ms) => {
+      bob.pass(ms);
+      return bob.book.parts.digests().size;
+    });
+  world.present.clear();
+  bob.receive(...encodeSignedRecords(records));
+  for (const { origin } of records) world.present.add(origin);
+  assert.deepEqual(countsOver(50, 5, 100), [32, 64, 100]);
+  assert.equal(bob.sent.flatMap(decodeSignedRecords).length, 100);
+  world.present.clear();
+  assert.deepEqual(countsOver(5_050, 5, 100), [68, 36, 0]);
+  for (const { origin } of records) world.present.add(origin);
+  assert.deepEqual(countsOver(200), [100]);
+  world.keys.clear();
+  assert.deepEqual(countsOver(50), [0]);
+});
