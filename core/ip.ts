@@ -178,7 +178,14 @@ function mask(prefixLength: number, index: number): number {
 }
 
 function ipv4Bytes(text: string): Uint8Array | null {
-  return IPV4.test(text) ? Uint8Array.from(text.split('.'), Number) : null;
+  if (!IPV4.test(text)) return null;
+  // This loop is several times faster than splitting the string.
+  const bytes = new Uint8Array(IPV4_BYTES);
+  for (let at = 0, index = 0; at < text.length; at++) {
+    if (text[at] === '.') index++;
+    else bytes[index] = 10 * (bytes[index] as number) + Number(text[at]);
+  }
+  return bytes;
 }
 
 /**

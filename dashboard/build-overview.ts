@@ -54,7 +54,7 @@ export function buildDashboardOverview(
     version: report.Version,
     summary: summarizeHealth(classified, links, notReadyReason, warnings.length, policyProblems),
     problems: findNetworkProblems(classified, links, warnings, notReadyReason, policyProblems),
-    hosts: hostsOf(report, classified, counts, attachments),
+    hosts: hostsOf(report, classified, counts, attachments, namedHosts(report)),
     links,
     removed: removedHosts(report),
     events,
@@ -74,8 +74,8 @@ export function buildDashboardOverview(
 }
 
 /**
- * The part of the network overview that is needed to record events and history. It omits the list
- * of links between hosts, which is expensive to compute in a large network.
+ * The part of the network overview that is needed to record events and history. It omits the links
+ * between hosts and their overlay names and addresses, which are expensive in a large network.
  */
 export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'hosts'> {
   /** The local host's active health warnings. */
@@ -97,7 +97,7 @@ export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapsho
   const behindNat = (report.WeaveNet?.RelayedPeers ?? []).map(({ Peer }) => Peer);
   return {
     version: report.Version,
-    hosts: hostsOf(report, classified, [], []),
+    hosts: hostsOf(report, classified, [], [], new Map()),
     removedPeers: new Set(listRemovals(report).map(({ Peer }) => Peer)),
     warnings: warningsOf(report),
     relayedPeers: new Set([...failed.map(({ name }) => name), ...behindNat]),
@@ -114,9 +114,9 @@ function hostsOf(
   classified: readonly HostHealth[],
   linkCounts: readonly number[],
   attachments: readonly WorkloadAttachmentInfo[],
+  named: ReturnType<typeof namedHosts>,
 ): HostStatusSummary[] {
   const { IPAM: ipam, WeaveNet: extras } = report;
-  const named = namedHosts(report);
   const [cidr] =
     attachments.find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)?.cidrs ?? [];
   const holders = extras?.Members?.Hosts.filter(({ Status }) => Status !== 'shadowed');

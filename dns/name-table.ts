@@ -54,8 +54,11 @@ export interface NameMergeResult {
 }
 
 export class DnsNameTable {
-  /** Called synchronously for every changed entry, possibly in the middle of a larger update. */
-  onChange: () => void = () => {};
+  /**
+   * Called synchronously for every changed entry, possibly in the middle of a larger update.
+   * @param added The entry if it is now live, or null if it was deleted.
+   */
+  onChange: (added: DnsNameEntry | null) => void = () => {};
   /**
    * All DNS entries, keyed first by the peer that registered them and then by
    * `computeNameEntryKey`. The table holds at most MAX_DNS_ENTRIES_PER_PEER entries for each peer,
@@ -264,7 +267,7 @@ export class DnsNameTable {
     if (isLiveNameEntry(entry)) this.#index(identity, entry);
     else this.#countTombstones(entry.origin, 1);
     this.#revisions.set(entry.origin, ++this.#revision);
-    this.onChange();
+    this.onChange(isLiveNameEntry(entry) ? entry : null);
   }
 
   #drop(identity: string, entry: DnsNameEntry): void {
@@ -272,7 +275,7 @@ export class DnsNameTable {
     const entries = this.#byOrigin.get(entry.origin);
     entries?.delete(identity);
     this.#revisions.set(entry.origin, ++this.#revision);
-    this.onChange();
+    this.onChange(null);
     if (entries?.size !== 0) return;
     this.#byOrigin.delete(entry.origin);
     this.#revisions.delete(entry.origin);

@@ -89,6 +89,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** The credentials of the current CA key, or null on a worker. */
   #ca: CaCredentials | null = null;
   #tokenEpoch: string;
+  /** The cached result of `list`, or null after a change. */
+  #summaries: readonly MemberSummary[] | null = null;
 
   /**
    * Restores the saved state, and then applies the join grant or the configured password.
@@ -228,10 +230,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /** Returns every key that has a certificate and no revocation, including this host's key. */
-  list(): MemberSummary[] {
-    return [...this.#store.certificates.keys()].flatMap((name) =>
+  list(): readonly MemberSummary[] {
+    this.#summaries ??= [...this.#store.certificates.keys()].flatMap((name) =>
       this.#store.unrevokedKeysOf(name).map((key, rank) => this.#summarise(key, rank)),
     );
+    return this.#summaries;
   }
 
   /** Returns the revocations that the current CA key has signed, oldest first. */
@@ -581,6 +584,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   #handleChange(change: MembershipChange): void {
+    this.#summaries = null;
     if (change.caKeyChange !== null) this.#ca = null;
     const entries = change.records.flatMap((record) => record.entries);
     const hasRemoval = entries.some((one) => one.type === 'revocation' && one.reason === 'removed');

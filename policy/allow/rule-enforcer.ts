@@ -9,6 +9,7 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { cidrContains, type Ip, networkOf, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
+import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
 import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
 import { type NftTableSpec, renderTableDiffScript } from '../../host/firewall/table-change.js';
@@ -33,6 +34,7 @@ import type { AllowRule } from './rule.js';
 import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
 import type { RuleNames } from './rule-names.js';
 import { ALLOW_RULE_NFT_TABLE_REFS, type BridgePort, compileAllowTables } from './rule-tables.js';
+import { isStaticEntry } from './target-names.js';
 
 /**
  * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,
@@ -44,6 +46,11 @@ const DEBOUNCE_MS = 10;
  * appears to have changed.
  */
 const MAX_IDLE_CHECKS = 10;
+/**
+ * If more names of remote hosts and workloads appear between two calls to `check`, the rest wait
+ * for the next call. A router that joins a large network would otherwise rebuild its rules nonstop.
+ */
+const MAX_PROMPT_REMOTE_NAMES = 100;
 
 export interface EnforcerOptions {
   readonly bridge: string;
@@ -90,6 +97,7 @@ export class AllowRuleEnforcer {
   #lastPorts: readonly BridgePort[] = [];
   #lastSnapshot = '';
   #idleChecks = 0;
+  #remoteNamesSinceCheck = 0;
   #hasLabels = true;
 
   constructor(
@@ -164,6 +172,18 @@ export class AllowRuleEnforcer {
   }
 
   /**
+   * Schedules a rebuild after a change to the name table. Deletions, local names and names from
+   * `weave dns-add` can restrict access on this host, so they are never postponed.
+   * @param added The new entry, or null if an entry was deleted.
+   */
+  handleNameChange(added: DnsNameEntry | null): void {
+    const localPeer = this.#identities?.names.table.localPeer;
+    const canWait = added !== null && added.origin !== localPeer && !isStaticEntry(added);
+    if (canWait && ++this.#remoteNamesSinceCheck > MAX_PROMPT_REMOTE_NAMES) return;
+    this.#managedTables.handleChange();
+  }
+
+  /**
    * Resolves when the kernel has accepted or rejected the current rules. A rejection is reported
    * through `fault`.
    */
@@ -183,6 +203,8 @@ export class AllowRuleEnforcer {
 
   /** Polls for changes to the ports, routes and the host's identity. Call this twice a second. */
   check(): void {
+    if (this.#remoteNamesSinceCheck > MAX_PROMPT_REMOTE_NAMES) this.#managedTables.handleChange();
+    this.#remoteNamesSinceCheck = 0;
     this.#drops.poll();
     this.#netfilter.check();
     const snapshot = JSON.stringify([

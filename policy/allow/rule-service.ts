@@ -194,7 +194,7 @@ export class RuleService {
     this.#identities = identities;
     const update = (): void => this.#enforcer?.update(this.#rules, identities);
     if (identities !== null) {
-      identities.names.table.onChange = update;
+      identities.names.table.onChange = (added) => this.#enforcer?.handleNameChange(added);
       identities.names.onNamed = (id) => this.admit(id);
       identities.names.onRemove = (filter) => this.#ruleNames.handleRemove(filter);
       identities.names.pinnedVmLabel = (id) => this.#ruleNames.local.pinnedVmLabel(id);
@@ -433,14 +433,28 @@ export class RuleService {
   }
 
   #knownTargets(identities: LocalIdentitySources): KnownTargets {
-    const { mesh, range, listOffers } = this.#network as Network;
-    const { host, hostDeps } = this.#deps;
+    let names: ReadonlySet<string> | undefined;
+    let networks: readonly Cidr[] | undefined;
+    return {
+      names: () => (names ??= this.#listKnownNames(identities)),
+      networks: () => (networks ??= this.#listKnownNetworks(identities)),
+    };
+  }
+
+  #listKnownNames(identities: LocalIdentitySources): Set<string> {
+    const { mesh } = this.#network as Network;
     const hosts = [...mesh.topology.peers.values()].map(({ nickname }) => toDnsLabel(nickname));
     const local = this.#enforcer?.describePorts();
     const self = getLocalHostIdentityForRules(this.#deps, identities);
     const selected = [self, ...(local?.ports ?? [])].flatMap(
       (one) => local?.evaluator.targetsOf(one) ?? [],
     );
+    return new Set([...hosts.filter((name) => name !== null), ...selected]);
+  }
+
+  #listKnownNetworks(identities: LocalIdentitySources): Cidr[] {
+    const { range, listOffers } = this.#network as Network;
+    const { host, hostDeps } = this.#deps;
     const named = [...identities.names.table.all()]
       .filter(isLiveNameEntry)
       .flatMap(({ data }) => parseIpOrNull(data) ?? [])
@@ -450,10 +464,7 @@ export class RuleService {
       ...[...listOffers().values()].flat(),
     ];
     const networks = [range ?? [], subnets.map(parseCidr)].flat();
-    return {
-      names: new Set([...hosts.filter((name) => name !== null), ...selected]),
-      networks: [...networks.flatMap((one) => hostDeps.ipv6Mapping.withDerived([one])), ...named],
-    };
+    return [...networks.flatMap((one) => hostDeps.ipv6Mapping.withDerived([one])), ...named];
   }
 
   /**

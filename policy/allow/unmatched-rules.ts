@@ -9,20 +9,23 @@ import { type AllowRule, formatAllowRule, formatRuleArguments, isNamedEndpoint }
 import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import { isDottedName } from './rule-file.js';
 
-/** What a rule's target can match, apart from the DNS names that the evaluator resolves. */
+/**
+ * What a rule's target can match, apart from the DNS names that the evaluator resolves. The lists
+ * grow with the network, so they are built only if a rule needs them.
+ */
 export interface KnownTargets {
   /** The names of the hosts, and the targets that select a local workload or VM. */
-  readonly names: ReadonlySet<string>;
+  readonly names: () => ReadonlySet<string>;
   /** The overlay's subnets, the offered LANs and the addresses that have a DNS name. */
-  readonly networks: readonly Cidr[];
+  readonly networks: () => readonly Cidr[];
 }
 
 export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: KnownTargets) {
-  if (known.names.has(to)) return true;
-  if (isNamedEndpoint(to)) return evaluator.targetEntriesOf(to).length > 0;
+  if (isNamedEndpoint(to) && evaluator.targetEntriesOf(to).length > 0) return true;
+  if (known.names().has(to)) return true;
   return evaluator
     .networksOf(to)
-    .some((target) => known.networks.some((network) => cidrsOverlap(network, target)));
+    .some((target) => known.networks().some((network) => cidrsOverlap(network, target)));
 }
 
 export function findUnmatchedRules(evaluator: RuleEvaluator, known: KnownTargets): UnmatchedRule[] {

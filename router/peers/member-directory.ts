@@ -2,8 +2,7 @@
  * Combines the trust store with the mesh topology, to describe hosts in the report, in events and
  * in the output of commands.
  */
-import { isDeepStrictEqual } from 'node:util';
-import { createHostLabeler } from '../../api/host-labels.js';
+import { createHostLabeler, type HostLabeler } from '../../api/host-labels.js';
 import { computeHostId, formatFingerprint } from '../../core/crypto/host-key.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
@@ -62,21 +61,30 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
   );
   const seen = new Map([...owners, ...neighbours, ...peers].map((one) => [one.name, one.nickname]));
   const saved = store.state.memberNicknames;
-  const nicknames = new Map<string, string>();
-  for (const name of [...certified, ...revoked, ...legacyPeers]) {
+  const nicknames = new Map<PeerName, string>();
+  const entries: [peer: string, nickname: string][] = [];
+  let hasChanged = false;
+  for (const name of new Set([...certified, ...revoked, ...legacyPeers])) {
     const peer = formatPeerName(name);
     const nickname = seen.get(name) || saved[peer];
-    if (nickname) nicknames.set(peer, nickname);
+    if (!nickname) continue;
+    nicknames.set(name, nickname);
+    entries.push([peer, nickname]);
+    hasChanged ||= nickname !== saved[peer];
   }
-  const memberNicknames = Object.fromEntries(nicknames);
-  if (!isDeepStrictEqual(saved, memberNicknames)) store.update({ memberNicknames });
+  if (hasChanged || entries.length !== Object.keys(saved).length) {
+    store.update({ memberNicknames: Object.fromEntries(entries) });
+  }
 
-  const label = createHostLabeler(nicknames);
+  let label: HostLabeler | undefined;
   return {
     keys,
     legacyPeers,
-    nicknameOf: (name) => nicknames.get(formatPeerName(name)) ?? '',
-    labelOf: (name) => label(formatPeerName(name)),
+    nicknameOf: (name) => nicknames.get(name) ?? '',
+    labelOf: (name) => {
+      label ??= createHostLabeler(new Map(entries));
+      return label(formatPeerName(name));
+    },
   };
 }
 

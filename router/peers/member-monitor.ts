@@ -77,16 +77,19 @@ export class MembershipMonitor {
   /** Processes the changes since the last call. Call this about once a second. */
   poll(): void {
     const isPaused = this.#deps.env.clock.nowMs() < this.#pausedUntilMs;
-    if (this.#hasUnreportedChanges && !isPaused) this.#createEvents();
-    if (this.#areWarningsStale) this.updateWarnings();
+    const hasEvents = this.#hasUnreportedChanges && !isPaused;
+    if (!hasEvents && !this.#areWarningsStale) return;
+    const directory = readMemberDirectory(this.#deps);
+    if (hasEvents) this.#createEvents(directory);
+    if (this.#areWarningsStale) this.updateWarnings(directory);
   }
 
   /** Updates the health warnings, and saves the nicknames of the hosts that are online. */
-  updateWarnings(): void {
+  updateWarnings(directory = readMemberDirectory(this.#deps)): void {
     const { members, env } = this.#deps;
     this.#areWarningsStale = false;
     this.#saveAdminCaKey();
-    env.health.set('membership', listMembershipWarnings(members, readMemberDirectory(this.#deps)));
+    env.health.set('membership', listMembershipWarnings(members, directory));
   }
 
   /** Returns the events since the last call, oldest first. */
@@ -100,9 +103,8 @@ export class MembershipMonitor {
     if (isAdmin && store.state.adminCaKey !== caKey) store.update({ adminCaKey: caKey });
   }
 
-  #createEvents(): void {
+  #createEvents(directory: MemberDirectory): void {
     const { members, env } = this.#deps;
-    const directory = readMemberDirectory(this.#deps);
     const before = this.#reported;
     const wallMs = env.clock.wallMs();
     const awaitsNickname = (key: MemberSummary): boolean =>

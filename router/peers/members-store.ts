@@ -17,7 +17,7 @@ import {
   reusableTokenSchema,
   savePendingJoin,
 } from '../../api/io/pending-join.js';
-import { decodeUtf8, encodeUtf8, equalBytes, fromHex } from '../../core/bytes.js';
+import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../core/bytes.js';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
 import { type NetworkPassword, parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { Env } from '../../core/env.js';
@@ -138,7 +138,7 @@ export class MembersStore {
     const state = this.members === null ? this.#loadState(options) : this.#content(this.members);
     const members = this.#restore(options, state);
     this.members = members;
-    this.reusableToken = members.state().psk === state?.psk ? state.reusableToken : null;
+    this.reusableToken = toHex(members.psk) === state?.psk ? state.reusableToken : null;
     if (join !== null && join.grant?.caKey === members.caKey) this.#finishJoin(join);
     this.update();
     return members;

@@ -119,6 +119,9 @@ export class NameService implements DnsNameOperations {
   #stopHostsTimer: () => void = () => {};
   readonly #startedMs: number;
   #networks: readonly Cidr[] = [];
+  /** The cached lines for /etc/hosts, and the hosts and exposed networks that they came from. */
+  #hostsLines: { hosts: readonly HostDnsNameEntry[]; networks: string; lines: string[] } | null =
+    null;
 
   constructor(options: NameServiceOptions, deps: NameServiceDeps) {
     const { config, localPeer, bridge, dockerBridges, engineSockets } = options;
@@ -299,18 +302,21 @@ export class NameService implements DnsNameOperations {
 
   #checkHosts(): void {
     this.#hosts?.check();
+    if (this.#hostsFile === null) return;
     const exposed = this.#deps.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
     const hosts = this.hosts;
     const isNamed = hosts.some(({ peer }) => peer === this.#options.localPeer);
     // Do not rewrite /etc/hosts until this host has registered its own DNS name. Shortly after a
     // restart, the list of hosts is still incomplete.
     if (exposed.length > 0 && !isNamed) return;
-    const reached = hosts.filter(({ address }) =>
-      exposed.some((network) => cidrContains(network, parseIp(address))),
-    );
-    this.#hostsFile?.write(
-      reached.map(({ address, hostname }) => formatHostsLine(address, hostname)),
-    );
+    const networks = exposed.map(formatCidr).join();
+    if (this.#hostsLines?.hosts !== hosts || this.#hostsLines.networks !== networks) {
+      const lines = hosts
+        .filter(({ address }) => exposed.some((network) => cidrContains(network, parseIp(address))))
+        .map(({ address, hostname }) => formatHostsLine(address, hostname));
+      this.#hostsLines = { hosts, networks, lines };
+    }
+    this.#hostsFile.write(this.#hostsLines.lines);
   }
 
   async stop(): Promise<void> {

@@ -41,19 +41,24 @@ export interface DnsReportInput {
 }
 
 export function buildDnsReport(input: DnsReportInput): DnsStatusReport {
+  let entries: DnsStatusReport['Entries'] | undefined;
   return {
     Domain: input.domain,
     Upstream: [...input.server.upstreams],
     Address: input.address,
     TTL: input.ttlSeconds,
-    Entries: [...input.entries].sort(compareNameEntriesForDisplay).map((entry) => ({
-      Hostname: escapeUnprintable(entry.hostname),
-      Origin: formatPeerName(entry.origin),
-      ContainerID: escapeUnprintable(entry.containerId),
-      Address: dataText(entry),
-      Version: entry.version,
-      Tombstone: entry.tombstone,
-    })),
+    // The list is built on demand, because the periodic report for the event log omits it.
+    get Entries() {
+      entries ??= [...input.entries].sort(compareNameEntriesForDisplay).map((entry) => ({
+        Hostname: escapeUnprintable(entry.hostname),
+        Origin: formatPeerName(entry.origin),
+        ContainerID: escapeUnprintable(entry.containerId),
+        Address: dataText(entry),
+        Version: entry.version,
+        Tombstone: entry.tombstone,
+      }));
+      return entries;
+    },
   };
 }
 

@@ -64,4 +64,5 @@ test('a host ID is derived from both the public key and the peer name', () => {
   assert.notEqual(toHex(id), toHex(computeHostId(other as never, publicKey)));
   assert.match(formatFingerprint(id), /^[a-z2-7]{5}(-[a-z2-7]{5}){3}$/);
   assert.equal(formatFingerprint(new Uint8Array(16)), 'aaaaa-aaaaa-aaaaa-aaaaa');
+  assert.equal(formatFingerprint(fromHex(PUBLIC.slice(0, 32))), 'hvabp-q7iio-evvev-xbktu');
 });
