@@ -1,13 +1,14 @@
 /**
  * Hash functions: 64-bit digests for comparing state between hosts, and SHA-512 for key derivation.
  */
-import { createHash } from 'node:crypto';
+import { createHash, hash } from 'node:crypto';
 
 /**
  * Returns the first 64 bits of the SHA-256 hash. Use this when an attacker may choose the content.
  */
 export function sha256TruncatedTo64Bits(content: string | Uint8Array): bigint {
-  return createHash('sha256').update(content).digest().readBigUInt64BE(0);
+  // Unlike `createHash`, this creates no native objects, which slow down garbage collection.
+  return BigInt(`0x${hash('sha256', content).slice(0, 16)}`);
 }
 
 /** Returns the 64-byte SHA-512 hash. */

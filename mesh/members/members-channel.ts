@@ -123,6 +123,10 @@ export class TrustRecordChannel implements PartialGossipChannel {
         );
       }
     }
+    // Relaying a large batch starts a digest comparison. During a state transfer, leave that to the
+    // pending repair, unless the batch has urgent entries such as revocations.
+    const isTransfer = added.length > MAX_PUSHED_RECORDS && this.#repairAtMs !== null;
+    if (isTransfer && added.every(hasOnlyCertificates)) return null;
     return toUpdate(added.filter(({ isSnapshot }) => !isSnapshot));
   }
 
@@ -165,6 +169,9 @@ class TrustRecordUpdate implements GossipData {
     return new TrustRecordUpdate([...this.#records, ...(other as TrustRecordUpdate).#records]);
   }
 }
+
+const hasOnlyCertificates = ({ entries }: TrustRecord): boolean =>
+  entries.every(({ type }) => type === 'certificate');
 
 const toUpdate = (records: readonly TrustRecord[]): GossipData | null =>
   records.length === 0 ? null : new TrustRecordUpdate(records);

@@ -15,7 +15,7 @@
  *
  * Source: docs/protocol.md 5.1.
  */
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import {
   ByteReader,
   ByteWriter,
@@ -174,7 +174,7 @@ export function decodeTrustRecord(input: Uint8Array): TrustRecord {
     const entry = decodeEntry(type, new ByteReader(reader.bytes(reader.u16be())));
     if (entry !== null) entries.push(entry);
   }
-  const id = toHex(createHash('sha256').update(bytes).digest().subarray(0, RECORD_ID_BYTES));
+  const id = hash('sha256', bytes).slice(0, 2 * RECORD_ID_BYTES);
   return { id, caKey, isSnapshot, author, entries, unknownEntries: count - entries.length, bytes };
 }
 

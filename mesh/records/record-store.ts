@@ -32,6 +32,7 @@ import {
   isRecordSignedBy,
   MAX_RECORD_CONTENT_BYTES,
   MAX_RECORD_VERSION,
+  MAX_RECORDS_PER_MESSAGE,
   type RecordPubSub,
   type RecordSubscriber,
   type SignedRecord,
@@ -89,6 +90,13 @@ const MAX_BYTES = 128 * 1024 * 1024;
  * from other peers.
  */
 const MAX_PUSHED_RECORDS = 8;
+/**
+ * Limit on relaying full messages. A longer run is a state transfer, whose records the other
+ * neighbours usually have. Digests are compared instead, REPEAT_MS after the transfer has ended.
+ */
+const FULL_MESSAGE_RELAY_RATE = { capacity: 16, refillMs: 1_000 } as const;
+/** Maximum time for which a continuing state transfer postpones that comparison. */
+const MAX_TRANSFER_MS = 10_000;
 /** Approximate memory overhead of a record, excluding its content. */
 const RECORD_OVERHEAD_BYTES = 400;
 
@@ -182,6 +190,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   readonly #checks = new Map<PeerName, TokenBucket>();
   #reviewAtMs: number | null = null;
   #repeatAtMs: number | null = null;
+  #fullMessageRelays: TokenBucket | null = null;
+  /** The state transfer whose records have not been announced to the other neighbours yet. */
+  #transfer: { readonly startMs: number; readonly compareAtMs: number } | null = null;
 
   constructor(deps: RecordStoreDeps) {
     this.#deps = deps;
@@ -216,7 +227,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   handleTimeout(nowMs: number): void {
-    if (nowMs >= (this.#repeatAtMs ?? Infinity)) {
+    if (nowMs >= this.#nextComparisonMs) {
+      this.#transfer = null;
       this.#repeatAtMs = null;
       // Trigger a digest comparison, which is cheap if the neighbours already have every record.
       this.sender.neighbours(new RecordUpdate([], true));
@@ -228,11 +240,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   nextTimeout(): TimerDeadline | null {
-    const atMs = Math.min(
-      this.#repeatAtMs ?? Infinity,
-      this.#reviewAtMs ?? Infinity,
-      this.#nextRetryMs,
-    );
+    const atMs = Math.min(this.#nextComparisonMs, this.#reviewAtMs ?? Infinity, this.#nextRetryMs);
     return atMs === Infinity ? null : { atMs, reason: 'record store maintenance' };
   }
 
@@ -241,7 +249,17 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * @throws {DecodeError} If the payload is malformed.
    */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
-    return toUpdate(this.#merge(decodeSignedRecords(payload), sender, nowMs));
+    const records = decodeSignedRecords(payload);
+    const update = toUpdate(this.#merge(records, sender, nowMs));
+    if (update === null || records.length < MAX_RECORDS_PER_MESSAGE) return update;
+    this.#fullMessageRelays ??= new TokenBucket(FULL_MESSAGE_RELAY_RATE, nowMs);
+    if (this.#fullMessageRelays.tryTake(nowMs)) return update;
+    const startMs = this.#transfer?.startMs ?? nowMs;
+    this.#transfer = {
+      startMs,
+      compareAtMs: Math.min(nowMs + REPEAT_MS, startMs + MAX_TRANSFER_MS),
+    };
+    return null;
   }
 
   /**
@@ -270,6 +288,10 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   #retryBy(atMs: number): void {
     this.#retryAtMs = Math.min(this.#retryAtMs ?? Infinity, atMs);
+  }
+
+  get #nextComparisonMs(): number {
+    return Math.min(this.#repeatAtMs ?? Infinity, this.#transfer?.compareAtMs ?? Infinity);
   }
 
   get #nextRetryMs(): number {
@@ -331,6 +353,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (known === undefined || record.version !== known.record.version) {
       return record.version > (known?.record.version ?? -1);
     }
+    if (equalBytes(record.content, known.record.content)) return false;
     return computeRecordDigest(record) > known.digest;
   }
 

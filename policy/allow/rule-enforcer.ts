@@ -30,11 +30,11 @@ import { ConntrackFlusher } from '../flush-conntrack.js';
 import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
 import { BlockedFlowHistory } from './blocked-flows.js';
 import { BridgePortTracker, workloadId } from './bridge-ports.js';
+import { NameChangeBatcher } from './name-change-batcher.js';
 import type { AllowRule } from './rule.js';
 import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
 import type { RuleNames } from './rule-names.js';
 import { ALLOW_RULE_NFT_TABLE_REFS, type BridgePort, compileAllowTables } from './rule-tables.js';
-import { isStaticEntry } from './target-names.js';
 
 /**
  * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,
@@ -46,11 +46,6 @@ const DEBOUNCE_MS = 10;
  * appears to have changed.
  */
 const MAX_IDLE_CHECKS = 10;
-/**
- * If more names of remote hosts and workloads appear between two calls to `check`, the rest wait
- * for the next call. A router that joins a large network would otherwise rebuild its rules nonstop.
- */
-const MAX_PROMPT_REMOTE_NAMES = 100;
 
 export interface EnforcerOptions {
   readonly bridge: string;
@@ -97,7 +92,7 @@ export class AllowRuleEnforcer {
   #lastPorts: readonly BridgePort[] = [];
   #lastSnapshot = '';
   #idleChecks = 0;
-  #remoteNamesSinceCheck = 0;
+  readonly #nameChanges = new NameChangeBatcher();
   #hasLabels = true;
 
   constructor(
@@ -172,15 +167,12 @@ export class AllowRuleEnforcer {
   }
 
   /**
-   * Schedules a rebuild after a change to the name table. Deletions, local names and names from
-   * `weave dns-add` can restrict access on this host, so they are never postponed.
+   * Schedules a rebuild after a change to the name table.
    * @param added The new entry, or null if an entry was deleted.
    */
   handleNameChange(added: DnsNameEntry | null): void {
-    const localPeer = this.#identities?.names.table.localPeer;
-    const canWait = added !== null && added.origin !== localPeer && !isStaticEntry(added);
-    if (canWait && ++this.#remoteNamesSinceCheck > MAX_PROMPT_REMOTE_NAMES) return;
-    this.#managedTables.handleChange();
+    const localPeer = this.#identities?.names.table.localPeer ?? null;
+    if (!this.#nameChanges.postpone(added, localPeer)) this.#managedTables.handleChange();
   }
 
   /**
@@ -203,8 +195,7 @@ export class AllowRuleEnforcer {
 
   /** Polls for changes to the ports, routes and the host's identity. Call this twice a second. */
   check(): void {
-    if (this.#remoteNamesSinceCheck > MAX_PROMPT_REMOTE_NAMES) this.#managedTables.handleChange();
-    this.#remoteNamesSinceCheck = 0;
+    if (this.#nameChanges.endInterval()) this.#managedTables.handleChange();
     this.#drops.poll();
     this.#netfilter.check();
     const snapshot = JSON.stringify([

@@ -31,7 +31,7 @@ const SELF_TEST = {
 
 /**
  * Returns the first backend that is installed and passes the self-test, or else node:crypto. RFC
- * 8032 lets libraries differ on crafted signatures, which a member could use to make hosts disagree.
+ * 8032 lets libraries differ on crafted signatures, which could make hosts disagree.
  */
 export async function loadEd25519Backend(
   loaders: readonly (() => Promise<Ed25519Backend | null> | Ed25519Backend | null)[] = [

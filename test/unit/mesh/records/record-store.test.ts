@@ -364,3 +364,16 @@ test('the records of many hosts are accepted and expired in batches, but revoked
   world.keys.clear();
   assert.deepEqual(countsOver(50), [0]);
 });
+
+test('a long state transfer is announced by one digest comparison instead of being relayed', () => {
+  const [alice, bob, world] = hosts();
+  const isRelayed = (payload: Uint8Array) =>
+    bob.book.onGossip(payload, ALICE, world.nowMs) !== null;
+  const announced: unknown[] = [];
+  bob.book.sender = { ...bob.book.sender, neighbours: ({ isBulk }) => void announced.push(isBulk) };
+  assert.equal([...encodeSignedRecords(addHosts(world, 160))].filter(isRelayed).length, 16);
+  alice.write('single');
+  assert.deepEqual(alice.sent.map(isRelayed), [true]);
+  bob.pass(5_000);
+  assert.deepEqual(announced, [true]);
+});

@@ -1,0 +1,43 @@
+/** Tests which changes to the name table may wait before the allow rules are rebuilt. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { PeerName } from '../../../../core/peer-name.js';
+import type { DnsNameEntry } from '../../../../dns/name-entry.js';
+import { DnsNameTable } from '../../../../dns/name-table.js';
+import { NameChangeBatcher } from '../../../../policy/allow/name-change-batcher.js';
+import { EXTERNAL_ADDRESS_ID } from '../../../../policy/allow/target-names.js';
+
+const [LOCAL, REMOTE] = [1, 2] as [PeerName, PeerName];
+const WEB: DnsNameEntry = {
+  hostname: 'web.weave.local.',
+  origin: REMOTE,
+  containerId: 'web',
+  type: 'A',
+  data: '10.32.0.1',
+  version: 0,
+  tombstone: 0,
+};
+
+test('a flood of names postpones new remote workloads, but no change that restricts access', () => {
+  const [table, batcher] = [new DnsNameTable(LOCAL), new NameChangeBatcher()];
+  let isPostponed = false;
+  table.onChange = (added) => {
+    isPostponed = batcher.postpone(added, LOCAL);
+  };
+  const waits = (change: Partial<DnsNameEntry>): boolean => {
+    table.merge([{ ...WEB, ...change }]);
+    return isPostponed;
+  };
+  for (let i = 0; i < 100; i++) assert.ok(!waits({ containerId: `${i}` }));
+  assert.ok(waits({}));
+  assert.ok(!waits({ version: 1, tombstone: 1 }));
+  assert.ok(!waits({ origin: LOCAL }));
+  assert.ok(!waits({ containerId: EXTERNAL_ADDRESS_ID }));
+  assert.ok(batcher.endInterval());
+  assert.ok(waits({ version: 2 }));
+  table.dropPeer(REMOTE);
+  assert.ok(!isPostponed);
+  assert.ok(batcher.endInterval());
+  assert.ok(!waits({}));
+  assert.ok(!batcher.endInterval());
+});
