@@ -3,7 +3,7 @@
  * Implements `npm run bench -- scale`, which measures how per-host cost grows with the network
  * size. It runs the real state machines in simulated networks; scale/grow.ts defines the metrics.
  *
- *   node dist/bench/scale.js [--hosts 10,30,100,300] [--addresses] [--seed 1] [--out FOLDER]
+ *   node dist/bench/scale.js [--hosts 10,30,100,300] [--skip-ipam] [--seed 1] [--out FOLDER]
  *   node dist/bench/scale.js --routes 10000
  */
 import { spawnSync } from 'node:child_process';
@@ -22,7 +22,7 @@ const { values: options } = parseProgramOptions({
     hosts: { type: 'string', default: '10,30,100,300' },
     seed: { type: 'string', default: '1' },
     out: { type: 'string', default: '' },
-    addresses: { type: 'boolean', default: false },
+    'skip-ipam': { type: 'boolean', default: false },
     routes: { type: 'string', default: '' },
   },
 });
@@ -76,7 +76,7 @@ const rows: ScaleSimulationResult[] = [];
 for (const size of sizes) {
   console.error(`${size} hosts …`);
   const seed = Number(options.seed);
-  rows.push(runScaleSimulation({ hosts: size, seed, allocates: options.addresses }, deps));
+  rows.push(runScaleSimulation({ hosts: size, seed, allocates: !options['skip-ipam'] }, deps));
 }
 const table = formatScaleTable(rows);
 console.log(`\n${table}`);

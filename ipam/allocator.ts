@@ -43,7 +43,7 @@ import {
 } from './interfaces.js';
 import { AllocationPauseTracker } from './may-allocate.js';
 import { IpamActionQueue } from './outbox.js';
-import { encodeIpamUnicast } from './peers/codec.js';
+import { encodeIpamUnicast, MAX_RING_ENTRIES } from './peers/codec.js';
 import { InitialRingConsensus } from './peers/election.js';
 import { IpamPeerTable } from './peers/peers.js';
 import { RangeHandshakeManager } from './peers/range-handshake.js';
@@ -57,7 +57,7 @@ import {
   snapshotWithoutAllocations,
   takeIpamSnapshot,
 } from './snapshot.js';
-import { cidrToHostRange, cidrToRange, rangeContains } from './space/range.js';
+import { type AddressRange, cidrToHostRange, cidrToRange, rangeContains } from './space/range.js';
 import { subtractRanges } from './space/space.js';
 import { UnmanagedAddresses } from './space/unmanaged-addresses.js';
 import {
@@ -105,6 +105,8 @@ export class Allocator implements IpamStateMachine {
    * has been released since the last attempt.
    */
   #hasUpdates = false;
+  /** The last results of #exemptRange and #asksWhileHeld. */
+  #whileHeld: { range: AddressRange | null; asks: boolean } = { range: null, asks: false };
   /** The address conflict that was last logged, or null if there is none. */
   #conflict: string | null = null;
   /**
@@ -154,7 +156,7 @@ export class Allocator implements IpamStateMachine {
         outbox,
         random: deps.random,
         isMember: (peer) => this.#signatures.hasKey(peer),
-        send: (to, ballot) => this.#ringGossip.sendRing(to, this.#nowMs, ballot),
+        send: (to, ballot) => this.#ringGossip.sendBallot(to, ballot, this.#nowMs),
         onTaken: () => this.#ringChanged(this.#nowMs, true),
         onLeft: () => this.#handshakes.sendToAll(this.#nowMs),
       },
@@ -172,6 +174,8 @@ export class Allocator implements IpamStateMachine {
       random: deps.random,
       onRingNeeded: () => this.#election.start(),
       isHeld,
+      exemptRange: () => this.#exemptRange(),
+      asksWhileHeld: () => this.#asksWhileHeld(),
       hasEnded: deps.hasEnded ?? (() => false),
       count,
     });
@@ -374,9 +378,9 @@ export class Allocator implements IpamStateMachine {
 
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
     this.#nowMs = nowMs;
-    this.#ringGossip.handleBroadcast(payload, source, nowMs);
+    const relayed = this.#ringGossip.handleBroadcast(payload, source, nowMs);
     this.#finishInput(nowMs);
-    return this.#gossipData;
+    return relayed ?? this.#gossipData;
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
@@ -527,6 +531,8 @@ export class Allocator implements IpamStateMachine {
     if (isDisputed) this.#handshakes.renew(nowMs);
     else this.#handshakes.retry(nowMs);
     this.#updateGate(nowMs);
+    // The owners of stranded addresses must hear of them before the conflict check times out.
+    if (isDisputed && this.#handshakes.isLargeNetwork) this.#requests.claimStranded(nowMs);
     this.#requests.retry(nowMs);
   }
 
@@ -543,7 +549,7 @@ export class Allocator implements IpamStateMachine {
         reclaimAfterMs: peers.reclaimAfterMs,
         awaited: this.#handshakes.awaited,
         hasConfirmed: (peer) => this.#handshakes.hasConfirmed(peer),
-        isKnown: (peer) => peers.known.has(peer),
+        known: peers.known,
         goneSinceMs: (peer) => peers.goneSinceMs(peer),
         electorate: (lostAtMs) => peers.electorate(lostAtMs),
       },
@@ -564,7 +570,37 @@ export class Allocator implements IpamStateMachine {
       this.#ringGossip.answerRequests(nowMs);
       this.#requests.retry(nowMs);
     }
+    this.#serveWhileHeld(nowMs);
     if (!this.#arrival.isOver || this.#peers.known.size === 1) this.#updateArrival(nowMs);
+  }
+
+  /** Retries pending requests when a way to serve them during the handshakes has opened. */
+  #serveWhileHeld(nowMs: number): void {
+    const before = this.#whileHeld;
+    const [range, asks] = [this.#exemptRange(), this.#asksWhileHeld()];
+    this.#whileHeld = { range, asks };
+    if (this.#requests.size === 0) return;
+    this.#handshakes.expedite(nowMs);
+    if (range !== before.range || asks !== before.asks) this.#requests.retry(nowMs);
+  }
+
+  /** Returns the donated range that is usable while other peers are awaited, or null. */
+  #exemptRange(): AddressRange | null {
+    return this.#gate.reason === 'checking' ? this.#handshakes.confirmedDonation : null;
+  }
+
+  /**
+   * Returns whether a restarted host should ask for new space, which it can use immediately, rather
+   * than keep waiting for all peers to confirm its stored ranges. Donations permanently add entries
+   * to the IPAM ring, so a host takes only one, and only while the ring has plenty of room.
+   */
+  #asksWhileHeld(): boolean {
+    return (
+      this.#handshakes.isLargeNetwork &&
+      this.#nowMs >= this.#gate.firstCheckSinceMs + this.#tuning.askInsteadAfterMs &&
+      !this.#requests.hasReceivedSpace &&
+      this.#allocationState.ring.entries.length < MAX_RING_ENTRIES / 4
+    );
   }
 
   #updateArrival(nowMs: number): void {
@@ -576,7 +612,7 @@ export class Allocator implements IpamStateMachine {
     const isOver = this.#arrival.update(
       {
         contacts: this.#peers.known.size - 1,
-        isAgreed: this.#handshakes.claims.isRingAgreed(nowMs),
+        isAgreed: () => !this.#handshakes.isVoteOpen && this.#handshakes.claims.isRingAgreed(nowMs),
         isConfirmed: this.#handshakes.awaited.size === 0,
         undecided: undecided.length,
       },
@@ -615,7 +651,7 @@ export class Allocator implements IpamStateMachine {
 
   #makeHandshakes({ random, mesh }: IpamDeps): RangeHandshakeManager {
     const { ring, owned, space, conflicts } = this.#allocationState;
-    return new RangeHandshakeManager(this.#options.localPeer, this.#tuning.handshakeEnabled, {
+    return new RangeHandshakeManager(this.#options.localPeer, this.#tuning, {
       random,
       uidOf: (peer) => mesh.uidOf(peer),
       owners: () => ring.owners(),
@@ -643,6 +679,8 @@ export class Allocator implements IpamStateMachine {
       admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
       mayConfirm: (peer) => this.#departures.mayConfirm(peer),
       send: (to, handshake) => {
+        // Don't sign thousands of messages that the mesh would drop. They are retransmitted later.
+        if (this.#handshakes.isLargeNetwork && !mesh.isReachable(to)) return;
         const payload = encodeIpamUnicast({ type: 'handshake', handshake });
         this.#signatures.signHandshake(to, payload);
         this.#outbox.unicast(to, payload);

@@ -36,10 +36,10 @@ export interface AddressConflictCheckInputs {
   /** Number of other peers in the topology. */
   readonly contacts: number;
   /**
-   * Whether the choice of IPAM ring is final. This is true if all connected peers use the same
-   * ring, or if the other peers will adopt this host's ring.
+   * Returns whether the choice of IPAM ring is final. This is true if all connected peers use the
+   * same ring, or if the other peers will adopt this host's ring.
    */
-  readonly isAgreed: boolean;
+  readonly isAgreed: () => boolean;
   readonly isConfirmed: boolean;
   /**
    * Number of addresses in use on this host that are waiting for their owning peer to transfer
@@ -83,18 +83,20 @@ export class AddressConflictCheck {
       this.#sinceMs = nowMs;
       this.#settledMs = null;
     }
-    const passedMs = nowMs - this.#sinceMs;
-    const isSettled =
-      (isAgreed && (isConfirmed || passedMs >= CONFIRM_TIMEOUT_MS)) || passedMs >= AGREE_TIMEOUT_MS;
+    // Compare the clock with the very deadlines that the timer is set to. With fractional times,
+    // `(since + timeout) - since` can be less than `timeout`, and the timer would fire forever.
+    const confirmByMs = this.#sinceMs + CONFIRM_TIMEOUT_MS;
+    const agreeByMs = this.#sinceMs + AGREE_TIMEOUT_MS;
+    const isSettled = ((isConfirmed || nowMs >= confirmByMs) && isAgreed()) || nowMs >= agreeByMs;
     if (!isSettled) {
       this.#settledMs = null;
-      this.#nextMs =
-        this.#sinceMs + (passedMs < CONFIRM_TIMEOUT_MS ? CONFIRM_TIMEOUT_MS : AGREE_TIMEOUT_MS);
+      this.#nextMs = nowMs < confirmByMs ? confirmByMs : agreeByMs;
       return false;
     }
     this.#settledMs ??= nowMs;
-    if (undecided > 0 && nowMs - this.#settledMs < TRANSFER_TIMEOUT_MS) {
-      this.#nextMs = this.#settledMs + TRANSFER_TIMEOUT_MS;
+    const transferByMs = this.#settledMs + TRANSFER_TIMEOUT_MS;
+    if (undecided > 0 && nowMs < transferByMs) {
+      this.#nextMs = transferByMs;
       return false;
     }
     this.#phase = 'joined';

@@ -74,10 +74,12 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatu
         ),
       ];
     case 'checking': {
-      const names = [...inputs.handshakes.awaited].map((peer) => inputs.peers.describe(peer));
+      const names = [...inputs.handshakes.awaited]
+        .slice(0, 8)
+        .map((peer) => inputs.peers.describe(peer));
       return [
         finding(
-          `allocation is paused until these peers confirm the IP ranges of this host: ${names.slice(0, 8).join(', ')}. This normally takes milliseconds, or up to a minute if a peer is unresponsive`,
+          `allocation is paused until these peers confirm the IP ranges of this host: ${names.join(', ')}. This normally takes milliseconds, or up to a minute if a peer is unresponsive`,
         ),
       ];
     }

@@ -26,8 +26,8 @@ export interface AllocationPauseInputs {
   /** Connected peers that have not yet confirmed that this peer owns its address ranges. */
   readonly awaited: ReadonlySet<PeerName>;
   hasConfirmed(peer: PeerName): boolean;
-  /** Returns whether the peer is in the topology. */
-  isKnown(peer: PeerName): boolean;
+  /** The peers in the topology. The set is replaced, not modified, when they change. */
+  readonly known: ReadonlySet<PeerName>;
   /**
    * Returns the time at which a peer that owns address ranges became unreachable, or null if that
    * peer is still connected to the mesh.
@@ -51,6 +51,11 @@ export class AllocationPauseTracker {
   #confirmDeadlineMs: number | null = null;
   #lastMajorityMs = 0;
   #wasCloned = false;
+  /** The last result of #isCutOff, which is too expensive to compute for every message. */
+  #cutOff: { readonly view: AllocationPauseInputs; readonly result: boolean } | null = null;
+  /** The time at which the first handshakes for the local ranges began. */
+  #firstCheckMs: number | null = null;
+  #wasConfirmed = false;
 
   constructor(localPeer: PeerName) {
     this.#localPeer = localPeer;
@@ -59,6 +64,15 @@ export class AllocationPauseTracker {
   /** The reason why allocation is paused, or null if it is not. */
   get reason(): AllocationPauseReason | null {
     return this.#reason;
+  }
+
+  /**
+   * The time since which this peer has been waiting for the first confirmation of its ranges after
+   * the router started. It is Infinity if the peer is not waiting for that confirmation.
+   */
+  get firstCheckSinceMs(): number {
+    const isWaiting = this.#reason === 'checking' && !this.#wasConfirmed;
+    return (isWaiting ? this.#firstCheckMs : null) ?? Number.POSITIVE_INFINITY;
   }
 
   start(nowMs: number): void {
@@ -77,6 +91,8 @@ export class AllocationPauseTracker {
   update(view: AllocationPauseInputs, nowMs: number): boolean {
     const before = this.#reason;
     this.#reason = this.#next(view, nowMs);
+    if (this.#reason === 'checking') this.#firstCheckMs ??= nowMs;
+    if (this.#reason === null && this.#firstCheckMs !== null) this.#wasConfirmed = true;
     return this.#reason !== before;
   }
 
@@ -120,10 +136,15 @@ export class AllocationPauseTracker {
    */
   #isCutOff(view: AllocationPauseInputs): boolean {
     if (view.reclaimAfterMs === null) return false;
-    const isLost = (peer: PeerName): boolean => peer !== this.#localPeer && !view.isKnown(peer);
-    return [...view.owners].filter(isLost).some((peer) => {
-      const voters = view.electorate(view.goneSinceMs(peer) ?? Number.POSITIVE_INFINITY);
+    const last = this.#cutOff;
+    if (last?.view.known === view.known && last.view.owners === view.owners) return last.result;
+    const isLost = (peer: PeerName): boolean => peer !== this.#localPeer && !view.known.has(peer);
+    const lossTimes = new Set([...view.owners].filter(isLost).map(view.goneSinceMs));
+    const result = [...lossTimes].some((lostAtMs) => {
+      const voters = view.electorate(lostAtMs ?? Number.POSITIVE_INFINITY);
       return 2 * voters.filter(isLost).length > voters.length;
     });
+    this.#cutOff = { view, result };
+    return result;
   }
 }

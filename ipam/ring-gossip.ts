@@ -2,6 +2,7 @@
  * Sends the local IPAM state to peers, and handles the states and space requests that they send.
  * Source: docs/reference/ipam.md 8.
  */
+import { ByteWriter } from '../core/bytes.js';
 import { sha256TruncatedTo64Bits } from '../core/crypto/digest.js';
 import { ProtocolError } from '../core/errors.js';
 import type { Ipv4 } from '../core/ipv4.js';
@@ -23,7 +24,7 @@ import type { IpamPeerTable } from './peers/peers.js';
 import type { RangeHandshakeManager } from './peers/range-handshake.js';
 import type { IpamSignatures } from './peers/signatures.js';
 import type { PaxosNodeEntry } from './ring/paxos.js';
-import { computeRingId, findOwnerInRing, validateIpamRing } from './ring/ring.js';
+import { findOwnerInRing, validateIpamRing } from './ring/ring.js';
 import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/range.js';
 
 export interface RingGossipDeps {
@@ -63,8 +64,19 @@ export class IpamGossipUpdate implements GossipData {
     return [this.#encode()];
   }
 
-  merge(): GossipData {
-    return this;
+  merge(newer: GossipData): GossipData {
+    return newer;
+  }
+}
+
+/** Another peer's broadcast, relayed unchanged. A later broadcast from that peer replaces it. */
+export class RelayedIpamBroadcast extends IpamGossipUpdate {
+  readonly heldBytes: number;
+
+  constructor(payload: Uint8Array) {
+    const copy = new Uint8Array(payload);
+    super(() => copy);
+    this.heldBytes = copy.length;
   }
 }
 
@@ -81,6 +93,9 @@ export class RingGossip {
   readonly #localPeer: PeerName;
   readonly #deps: RingGossipDeps;
   #ringDigest = { revision: -1, digest: 0n };
+  #peersDigest = { revision: -1, digest: 0n };
+  /** The last `ring-update` unicast, and a key that identifies the state that it encodes. */
+  #ringUpdate: { readonly key: string; readonly payload: Uint8Array } | null = null;
   /**
    * The most recently encoded ping message, with the time at which it was encoded. It is reused
    * when several peers are pinged at the same time.
@@ -93,7 +108,19 @@ export class RingGossip {
   }
 
   encodeState(nowMs: number): Uint8Array {
-    return encodeIpamState(this.#state(nowMs, null));
+    // Gossip has the same format as the unicast, without the type byte.
+    return this.#encodeRingUpdate(nowMs).subarray(1);
+  }
+
+  /** Encodes the local state. The result is cached, because it usually goes to several peers. */
+  #encodeRingUpdate(nowMs: number): Uint8Array {
+    const { peers, allocationState } = this.#deps;
+    const state = this.#state(nowMs, null);
+    const key = `${allocationState.ring.revision} ${peers.revision} ${state.v3?.claim?.version} ${state.nowSeconds}`;
+    if (state.ring === null || this.#ringUpdate?.key !== key) {
+      this.#ringUpdate = { key, payload: encodeIpamUnicast({ type: 'ring-update', state }) };
+    }
+    return this.#ringUpdate.payload;
   }
 
   /**
@@ -115,19 +142,48 @@ export class RingGossip {
       const digest = sha256TruncatedTo64Bits(encodeIpamState({ ...nothing, ring: all, v3: null }));
       this.#ringDigest = { revision: ring.revision, digest };
     }
-    const v3Fields = {
-      v3Peers: new Set([...peers.v3Peers].sort((a, b) => a - b)),
-      reclaimAfterMs: peers.reclaimAfterMs,
-      ballot: null,
-      claim: null,
-    };
-    const others = encodeIpamState({ ...nothing, paxos: [...votes].sort(order), v3: v3Fields });
-    return this.#ringDigest.digest ^ sha256TruncatedTo64Bits(others);
+    if (ring.isEmpty || this.#peersDigest.revision !== peers.revision) {
+      const v3Fields = {
+        v3Peers: new Set([...peers.v3Peers].sort((a, b) => a - b)),
+        reclaimAfterMs: peers.reclaimAfterMs,
+        ballot: null,
+        claim: null,
+      };
+      const others = encodeIpamState({ ...nothing, paxos: [...votes].sort(order), v3: v3Fields });
+      // The revision does not cover Paxos votes, so a digest that may include them is not reused.
+      const revision = ring.isEmpty ? -1 : peers.revision;
+      this.#peersDigest = { revision, digest: sha256TruncatedTo64Bits(others) };
+    }
+    return this.#ringDigest.digest ^ this.#peersDigest.digest;
   }
 
-  sendRing(to: PeerName, nowMs: number, ballot: TakeoverMessage | null = null): void {
-    const state = this.#state(nowMs, ballot);
-    this.#deps.outbox.unicast(to, encodeIpamUnicast({ type: 'ring-update', state }));
+  sendRing(to: PeerName, nowMs: number): void {
+    this.#deps.outbox.unicast(to, this.#encodeRingUpdate(nowMs));
+  }
+
+  /**
+   * Sends a takeover request or vote. The candidate must learn of every range that the target gave
+   * away, so these messages carry the IPAM ring. In a large network, a request carries a hash of
+   * the target's ranges instead, and only a voter with a different hash sends its ring.
+   */
+  sendBallot(to: readonly PeerName[], ballot: TakeoverMessage, nowMs: number): void {
+    const { allocationState, handshakes, outbox } = this.#deps;
+    const ranges = new ByteWriter();
+    for (const { start, end, peer, version } of allocationState.ring.ranges()) {
+      if (peer === ballot.target)
+        ranges
+          .u32be(start)
+          .u32be(end - 1)
+          .u32be(version);
+    }
+    const rangesDigest = sha256TruncatedTo64Bits(ranges.finish());
+    const isRequest = ballot.step === 'ask' || ballot.step === 'ask-if-gone';
+    const omitsRing = isRequest ? handshakes.isLargeNetwork : ballot.rangesDigest === rangesDigest;
+    const state = omitsRing
+      ? this.#stateWithoutRing(nowMs, { ...ballot, rangesDigest })
+      : this.#state(nowMs, ballot);
+    const payload = encodeIpamUnicast({ type: 'ring-update', state });
+    for (const peer of to) outbox.unicast(peer, payload);
   }
 
   /**
@@ -140,12 +196,20 @@ export class RingGossip {
   }
 
   /**
-   * Handles IPAM state that another peer has broadcast.
+   * Handles IPAM state that another peer has broadcast. Returns the data to relay, or null if the
+   * local state is to be relayed in its place, as Weave Net 2 does.
    * @throws {DecodeError} If the payload is malformed. No state is changed in that case.
    */
-  handleBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): void {
+  handleBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
     const state = this.#decode(() => decodeIpamState(payload));
     this.#handleState(state, source, 'broadcast', nowMs);
+    // Peers only accept a donation together with the donor's signed range claim, so the original
+    // message must reach them. A legacy peer would disconnect from a relay over a conflicting ring.
+    const { peers, handshakes } = this.#deps;
+    if (!handshakes.isLargeNetwork || state.ring?.peer !== source) return null;
+    const isV3 = (peer: PeerName): boolean =>
+      peers.v3Peers.has(peer) || this.#deps.signatures.hasKey(peer);
+    return [...peers.known].every(isV3) ? new RelayedIpamBroadcast(payload) : null;
   }
 
   /**
@@ -168,8 +232,9 @@ export class RingGossip {
         requests.handleDenied(message.range, source, nowMs);
         return;
       case 'ring-update': {
-        this.#handleState(message.state, source, 'unicast', nowMs);
         const ballot = message.state.v3?.ballot ?? null;
+        const isBallotOnly = ballot?.rangesDigest !== undefined && message.state.ring === null;
+        if (!isBallotOnly) this.#handleState(message.state, source, 'unicast', nowMs);
         if (ballot !== null) this.#deps.onBallot(source, ballot, nowMs);
         return;
       }
@@ -190,19 +255,22 @@ export class RingGossip {
    */
   ping(to: PeerName, nowMs: number): void {
     if (this.#ping?.atMs !== nowMs) {
-      const { peers } = this.#deps;
-      const nicknames = new Map([[this.#localPeer, peers.nicknameOf(this.#localPeer)]]);
-      const { reclaimAfterMs } = peers;
-      const v3Fields = {
-        v3Peers: new Set([this.#localPeer]),
-        reclaimAfterMs,
-        ballot: null,
-        claim: null,
-      };
-      const state = { ...this.#state(nowMs, null), nicknames, paxos: [], ring: null, v3: v3Fields };
+      const state = this.#stateWithoutRing(nowMs, null);
       this.#ping = { atMs: nowMs, payload: encodeIpamUnicast({ type: 'ring-update', state }) };
     }
     this.#deps.outbox.unicast(to, this.#ping.payload);
+  }
+
+  #stateWithoutRing(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
+    const { peers } = this.#deps;
+    const { reclaimAfterMs } = peers;
+    return {
+      nowSeconds: BigInt(Math.floor(nowMs / 1000)),
+      nicknames: new Map([[this.#localPeer, peers.nicknameOf(this.#localPeer)]]),
+      paxos: [],
+      ring: null,
+      v3: { v3Peers: new Set([this.#localPeer]), reclaimAfterMs, ballot, claim: null },
+    };
   }
 
   #decode<T>(decode: () => T): T {
@@ -283,7 +351,7 @@ export class RingGossip {
   ): void {
     const { allocationState, onRingChanged, handshakes, signatures } = this.#deps;
     const writer = ring.peer === 0 ? sender : ring.peer;
-    const id = computeRingId(ring);
+    const id = allocationState.ring.idOf(ring);
     const isLegacy = v3Fields === null && !signatures.hasKey(writer);
     if (isLegacy || writer === sender) handshakes.handleState(writer, id, ring, nowMs);
     handshakes.noteOwner(writer, (address) => findOwnerInRing(ring, address));
@@ -401,7 +469,7 @@ export class RingGossip {
     const { allocationState, outbox, count, isHeld, handshakes } = this.#deps;
     if (allocationState.ring.isEmpty || source === this.#localPeer) return;
     if (isHeld()) {
-      handshakes.defer(source, range);
+      handshakes.defer(source, range, nowMs);
       return;
     }
     if (!handshakes.mayGive(source, range, nowMs)) return;
@@ -410,7 +478,7 @@ export class RingGossip {
       outbox.unicast(source, encodeIpamUnicast({ type: 'denied', range }));
     } else {
       allocationState.ring.grant(given, source);
-      handshakes.noteGiven(source, given);
+      handshakes.noteGiven(source, given, nowMs);
       allocationState.syncWithRing();
       count('ipam-ranges-granted');
       outbox.save();

@@ -32,6 +32,18 @@ export interface IpamTuning {
    */
   readonly handshakeEnabled: boolean;
   /**
+   * Maximum number of handshakes to start together. A network with more remote peers than this
+   * counts as large. See "Large networks" in README.md.
+   */
+  readonly handshakeBatchSize: number;
+  /** Interval between two batches of handshakes. */
+  readonly handshakeBatchMs: number;
+  /**
+   * In a large network, how long a starting host waits for its ranges to be confirmed before it
+   * asks another peer for space instead.
+   */
+  readonly askInsteadAfterMs: number;
+  /**
    * Number of recently freed addresses that are only reused as a last resort. ARP caches, DNS
    * records and network policies on other hosts may still associate them with their previous owner.
    */
@@ -55,6 +67,9 @@ export const DEFAULT_IPAM_TUNING: IpamTuning = {
   startHoldMs: 5_000,
   stallHoldMs: 10 * 60_000,
   handshakeEnabled: true,
+  handshakeBatchSize: 16,
+  handshakeBatchMs: 25,
+  askInsteadAfterMs: 1_500,
   restingAddresses: 1024,
   claimBlockSize: 16,
   takeOverIncrement: TAKEOVER_VERSION_INCREMENT,
@@ -62,6 +77,7 @@ export const DEFAULT_IPAM_TUNING: IpamTuning = {
 };
 
 export const LEGACY_IPAM_TUNING: IpamTuning = {
+  ...DEFAULT_IPAM_TUNING,
   freeReportMs: 0,
   startHoldMs: 0,
   stallHoldMs: 0,

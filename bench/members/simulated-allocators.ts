@@ -19,6 +19,7 @@ import {
 import { IpamSignatures } from '../../ipam/peers/signatures.js';
 import { computeRingId, TAKEOVER_VERSION_INCREMENT } from '../../ipam/ring/ring.js';
 import { IpamGossipUpdate } from '../../ipam/ring-gossip.js';
+import type { AddressRange } from '../../ipam/space/range.js';
 import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import {
   ADDRESSES_PER_MEMBER,
@@ -32,8 +33,8 @@ export interface SimulatedAllocatorsDeps {
   readonly router: PeerName;
   readonly members: ReadonlyMap<PeerName, SimulatedMember>;
   readonly unicast: (from: SimulatedMember, payload: Uint8Array) => void;
-  /** Delivers a broadcast. The last relay replaces the payload with its own state. */
-  readonly broadcast: (from: PeerName, encode: (relay: SimulatedMember) => Uint8Array) => void;
+  /** Delivers a broadcast, which relays in a large network leave unchanged. */
+  readonly broadcast: (from: PeerName, encode: () => Uint8Array) => void;
 }
 
 export class SimulatedAllocators {
@@ -97,6 +98,7 @@ export class SimulatedAllocators {
       // The last member keeps the addresses after the donated ones.
       const end = start + ADDRESSES_PER_MEMBER;
       if (!this.#entries.has(end)) this.#assign(end, member.name);
+      this.#sendHandshake(member, { start: start + ADDRESSES_PER_MEMBER / 2, end });
       this.#broadcastRing(member);
       this.#sendRing(member);
     } else if (message?.type === 'ring-update') {
@@ -185,8 +187,8 @@ export class SimulatedAllocators {
     };
   }
 
-  #broadcastRing({ name }: SimulatedMember): void {
-    this.#deps.broadcast(name, (relay) => encodeIpamState(this.#stateOf(relay)));
+  #broadcastRing(member: SimulatedMember): void {
+    this.#deps.broadcast(member.name, () => encodeIpamState(this.#stateOf(member)));
   }
 
   #sendRing(member: SimulatedMember, ballot: TakeoverMessage | null = null): void {
@@ -194,7 +196,7 @@ export class SimulatedAllocators {
     this.#deps.unicast(member, encodeIpamUnicast({ type: 'ring-update', state }));
   }
 
-  #sendHandshake(member: SimulatedMember): void {
+  #sendHandshake(member: SimulatedMember, donated: AddressRange | null = null): void {
     const received = this.#received.get(member.name);
     const handshake = {
       epoch: member.uid,
@@ -209,7 +211,8 @@ export class SimulatedAllocators {
       uses: [],
       wanted: [],
       shared: [],
-      transfer: null,
+      transfer: donated,
+      confirmedBy: donated === null ? [] : [...this.#deps.members.keys()],
       accepted: null,
     };
     const payload = encodeIpamUnicast({ type: 'handshake', handshake });

@@ -97,7 +97,7 @@ export class SimulatedNetwork {
           kind: 'broadcast',
           channel: IPAM_CHANNEL,
           source,
-          payload: encode(relay.member),
+          payload: encode(),
         });
       },
     });

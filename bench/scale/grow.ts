@@ -3,6 +3,7 @@
  * joins, failures and a partition. The routers run the real state machines; the clock and the
  * network are simulated.
  */
+import assert from 'node:assert/strict';
 import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameRegistry } from '../../dns/names.js';
@@ -86,10 +87,7 @@ export interface ScaleSimulationDeps {
 export interface ScaleSimulationOptions {
   readonly hosts: number;
   readonly seed: number;
-  /**
-   * Whether the hosts also run IPAM. This makes the simulation much slower, because every pair of
-   * allocators performs a handshake at startup.
-   */
+  /** Whether the hosts also run IPAM. */
   readonly allocates: boolean;
 }
 
@@ -202,6 +200,14 @@ export function runScaleSimulation(
     host.allocator?.allocate('workload');
   }
   network.run(SETTLING_MS);
+  if (options.allocates) {
+    const addresses = new Set(hosts.flatMap(({ allocator }) => allocator?.addresses ?? []));
+    assert.equal(
+      addresses.size,
+      Math.min(count, WORKLOADS),
+      'every workload needs its own address',
+    );
+  }
 
   const [bytesBefore, idleCpuBefore] = [simulation.bytes(), cpuMs()];
   network.run(MINUTE_MS);

@@ -3,3 +3,4 @@ export { GobDecoder, GobMessageDecoder } from './decoder.js';
 export { GobEncoder } from './encoder.js';
 export type { Schema, ValueOf } from './schema.js';
 export * as gob from './schema.js';
+export { createGobValueDecoder } from './value-decoder.js';

@@ -170,11 +170,11 @@ export class AllocationState {
    * been lost.
    */
   #inheritsFromLeavingPeer(entries: readonly RingEntry[]): boolean {
-    const before = new Map(this.ring.entries.map((entry) => [entry.token, entry]));
     const { localPeer } = this.#options;
     return entries.some(({ token, peer, version }) => {
-      const old = before.get(token);
-      if (peer !== localPeer || old?.peer === localPeer) return false;
+      if (peer !== localPeer) return false;
+      const old = this.ring.entryAt(token);
+      if (old?.peer === localPeer) return false;
       return version >= (old?.version ?? 0) + PEER_LEAVE_VERSION_INCREMENT;
     });
   }

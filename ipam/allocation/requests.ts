@@ -72,6 +72,10 @@ export interface PendingAddressRequestsDeps {
   readonly onRingNeeded: () => void;
   /** Returns whether allocation is paused. */
   readonly isHeld: () => boolean;
+  /** Returns the range that may be allocated from although allocation is paused, or null. */
+  readonly exemptRange: () => AddressRange | null;
+  /** Returns whether to ask another peer for space although allocation is paused. */
+  readonly asksWhileHeld: () => boolean;
   /** Returns whether the workload has exited and its addresses are about to be released. */
   readonly hasEnded: (ident: string) => boolean;
   readonly count: (event: string) => void;
@@ -95,6 +99,7 @@ export class PendingAddressRequests {
    * another peer has donated addresses.
    */
   #ownedCount = 0;
+  #hasReceivedSpace = false;
 
   constructor(deps: PendingAddressRequestsDeps) {
     this.#deps = deps;
@@ -102,6 +107,11 @@ export class PendingAddressRequests {
 
   get size(): number {
     return this.primes.size + this.claims.size + this.allocates.size;
+  }
+
+  /** Whether this peer has gained addresses while one of its space requests was outstanding. */
+  get hasReceivedSpace(): boolean {
+    return this.#hasReceivedSpace;
   }
 
   get isFull(): boolean {
@@ -164,7 +174,10 @@ export class PendingAddressRequests {
     // If this peer owns more addresses than before, another peer has granted its request for
     // address space. Forget the outstanding space requests, so that a new one can be sent without
     // delay.
-    if (usedCount + freeCount > this.#ownedCount) this.#searches.clear();
+    if (usedCount + freeCount > this.#ownedCount) {
+      this.#hasReceivedSpace ||= Number.isFinite(this.#searches.nextRepeatMs());
+      this.#searches.clear();
+    }
     this.#ownedCount = usedCount + freeCount;
     for (const id of this.primes) this.#tryPrime(id);
     for (const [id, claim] of this.claims) this.#tryClaim(id, claim, nowMs);
@@ -242,7 +255,7 @@ export class PendingAddressRequests {
       }
       if (this.#deps.isHeld() || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
       allocationState.owned.noteAsked(address, nowMs);
-      this.#ask(owner, { start: address, end: address + 1 });
+      this.#ask(owner, { start: address, end: address + 1 }, nowMs);
       asked++;
     }
     for (const owner of v3Owners) handshakes.remind(owner, nowMs);
@@ -278,17 +291,28 @@ export class PendingAddressRequests {
     if (allocationState.ring.isEmpty) this.#deps.onRingNeeded();
     // `onRingNeeded` may have reached consensus synchronously and completed this request.
     if (!this.allocates.has(id)) return true;
-    if (allocationState.ring.isEmpty || this.#deps.isHeld()) return false;
-    const address = allocationState.takeAddress(cidrToHostRange(subnet));
+    if (allocationState.ring.isEmpty) return false;
+    const isHeld = this.#deps.isHeld();
+    const usable = this.#usablePart(cidrToHostRange(subnet));
+    const address = usable === null ? null : allocationState.takeAddress(usable);
     if (address === null) {
-      this.#search(cidrToRange(subnet), nowMs);
+      if (!isHeld || this.#deps.asksWhileHeld()) this.#search(cidrToRange(subnet), nowMs);
       return false;
     }
+    if (isHeld) this.#deps.count('ipam-allocations-confirmed-by-donor');
     const cidr = { address, prefixLength };
     allocationState.hold(ident, cidr, watched);
     outbox.save();
     this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: true });
     return true;
+  }
+
+  /** Returns the part of a range in which allocation is not paused, or null if there is none. */
+  #usablePart(range: AddressRange): AddressRange | null {
+    if (!this.#deps.isHeld()) return range;
+    const exempt = this.#deps.exemptRange();
+    if (exempt === null || !rangesOverlap(exempt, range)) return null;
+    return { start: Math.max(range.start, exempt.start), end: Math.min(range.end, exempt.end) };
   }
 
   /**
@@ -301,10 +325,11 @@ export class PendingAddressRequests {
       rank: () => allocationState.ring.peersToAsk(range, random),
     };
     const peer = this.#searches.choose(range, candidates, nowMs);
-    if (peer !== null) this.#ask(peer, range);
+    if (peer !== null) this.#ask(peer, range, nowMs);
   }
 
-  #ask(peer: PeerName, range: AddressRange): void {
+  #ask(peer: PeerName, range: AddressRange, nowMs: number): void {
+    this.#deps.handshakes.prepareSpaceRequest(peer, nowMs);
     this.#deps.count('ipam-space-requests-sent');
     this.#deps.outbox.unicast(peer, encodeIpamUnicast({ type: 'space-request', range }));
   }
@@ -331,7 +356,7 @@ export class PendingAddressRequests {
       if (optimistic) this.#grantOptimistically(id, claim);
     } else if (!allocationState.space.owns(address)) {
       this.#askForClaim(id, claim, owner, nowMs);
-    } else if (this.#deps.isHeld()) {
+    } else if (this.#usablePart({ start: address, end: address + 1 }) === null) {
       return;
     } else if (allocationState.space.claim(address)) {
       this.#grantClaim(id, claim);
@@ -409,7 +434,7 @@ export class PendingAddressRequests {
     }
     if (nowMs - claim.askedAtMs < IPAM_TICK_INTERVAL_MS) return;
     claim.askedAtMs = nowMs;
-    this.#ask(owner, { start: address, end: address + 1 });
+    this.#ask(owner, { start: address, end: address + 1 }, nowMs);
   }
 
   #failClaim(id: IpamRequestId, cidr: NumericIpv4Cidr, owner: PeerName, reason: string): void {

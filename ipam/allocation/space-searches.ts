@@ -54,7 +54,7 @@ export class FreeSpaceRequestTracker {
     this.#searches.set(key, search);
     const { asked } = search;
     const isThere = asked?.peer != null && peers.isReachable(asked.peer);
-    if (isThere && nowMs - asked.atMs < asked.pauseMs) return null;
+    if (isThere && nowMs < asked.atMs + asked.pauseMs) return null;
     const candidates = peers.rank().filter((p) => !search.denied.has(p));
     if (candidates.length === 0) return null;
     const left = candidates.filter((p) => peers.isReachable(p));
@@ -63,7 +63,7 @@ export class FreeSpaceRequestTracker {
     const again =
       isThere && asked.pauseMs < IPAM_TICK_INTERVAL_MS && left.includes(asked.peer as PeerName);
     const peer = again ? asked.peer : (left[0] ?? null);
-    const isWaiting = asked !== null && nowMs - asked.atMs < asked.pauseMs;
+    const isWaiting = asked !== null && nowMs < asked.atMs + asked.pauseMs;
     if (peer === null && asked?.peer === null && isWaiting) return null;
     const pauseMs =
       peer === asked?.peer ? Math.min(2 * asked.pauseMs, IPAM_TICK_INTERVAL_MS) : FIRST_REPEAT_MS;

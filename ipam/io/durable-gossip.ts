@@ -5,6 +5,7 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { DigestSyncState, GossipChannel, GossipData } from '../../mesh/gossip-channel.js';
+import { RelayedIpamBroadcast } from '../ring-gossip.js';
 
 export class PersistedStateGossipChannel implements GossipChannel {
   readonly parts: DigestSyncState | undefined;
@@ -74,6 +75,8 @@ export class PersistedStateGossipChannel implements GossipChannel {
    * the last saved state instead, so that peers never see unsaved changes.
    */
   payloadsOf(data: GossipData): Iterable<Uint8Array> {
+    // A relayed broadcast contains no local state, and its source has already persisted it.
+    if (data instanceof RelayedIpamBroadcast) return data.encode();
     return this.#isAhead ? this.#durable : data.encode();
   }
 }

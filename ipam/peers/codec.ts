@@ -11,7 +11,13 @@
 import { concatBytes } from '../../core/bytes.js';
 import { SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
-import { GobDecoder, GobEncoder, gob, type ValueOf } from '../../core/gob/index.js';
+import {
+  createGobValueDecoder,
+  GobDecoder,
+  GobEncoder,
+  gob,
+  type ValueOf,
+} from '../../core/gob/index.js';
 import type { Ipv4 } from '../../core/ipv4.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
@@ -71,6 +77,7 @@ const wireTakeover = gob.struct('Takeover', {
   Target: gob.uint48,
   Round: gob.uint64,
   Reason: gob.string,
+  RangesDigest: gob.uint64,
 });
 const ranges = gob.slice(range, '[]Range');
 const wireClaim = gob.struct('RangeClaim', {
@@ -96,6 +103,7 @@ const handshake = gob.struct('Handshake', {
   Shared: gob.slice(sharedAddress, '[]SharedAddress'),
   Transfer: gob.optional(range),
   Accepted: gob.optional(range),
+  ConfirmedBy: gob.slice(gob.uint48, '[]mesh.PeerName', MAX_PEERS),
 });
 const stateFields = {
   Now: gob.int64,
@@ -111,6 +119,8 @@ const fullState = gob.struct('gossipState', {
   Takeover: gob.optional(wireTakeover),
   Claim: gob.optional(wireClaim),
 });
+const decodeFullState = createGobValueDecoder(fullState);
+const decodeWireHandshake = createGobValueDecoder(handshake);
 
 /**
  * The types of message that peers exchange to agree on taking over a dead peer's address ranges.
@@ -131,6 +141,11 @@ export interface TakeoverMessage {
   readonly round: bigint;
   /** The reason for refusing the takeover, as free text. Empty unless `step` is `refuse`. */
   readonly reason: string;
+  /**
+   * A hash of the target's ranges in the candidate's IPAM ring. In a large network, a request
+   * carries it in place of the ring, and a vote echoes it.
+   */
+  readonly rangesDigest?: bigint | undefined;
 }
 
 /** A peer's announcement of the address ranges that it owns. */
@@ -255,6 +270,11 @@ export interface RangeHandshakeMessage {
    * acknowledgement. Null if there is nothing to acknowledge.
    */
   readonly accepted: AddressRange | null;
+  /**
+   * The peers with which the sender had checked `transfer` when it donated that range. Only the
+   * message that announces a donation in a large network has this list. See confirmed-donation.ts.
+   */
+  readonly confirmedBy?: readonly PeerName[] | undefined;
 }
 
 export type IpamUnicastMessage =
@@ -301,6 +321,7 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
             Target: vote.target as number,
             Round: vote.round,
             Reason: vote.reason,
+            RangesDigest: vote.rangesDigest ?? 0n,
           },
     Claim: claim === null ? null : toWireClaim(claim),
   };
@@ -313,7 +334,7 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
  */
 export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
   checkLength(bytes);
-  const value = new GobDecoder(bytes).next(fullState);
+  const value = decodeFullState(bytes);
   const limits = [
     [value.Nicknames.size, MAX_PEERS, 'nicknames'],
     [value.Ring?.Entries.length ?? 0, MAX_RING_ENTRIES, 'ring entries'],
@@ -424,6 +445,7 @@ function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
       Shared: message.shared.map(({ address, ident }) => ({ Address: address, Ident: ident })),
       Transfer: transfer === null ? null : toRange(transfer),
       Accepted: accepted === null ? null : toRange(accepted),
+      ConfirmedBy: message.confirmedBy ?? [],
     })
     .finish();
 }
@@ -434,7 +456,7 @@ function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
  */
 function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
   checkLength(bytes);
-  const value = new GobDecoder(bytes).next(handshake);
+  const value = decodeWireHandshake(bytes);
   const { Claim, Uses, Wanted, Shared } = value;
   const count = Math.max(Claim.Owns.length, Uses.length, Wanted.length, Shared.length);
   if (count > MAX_IPAM_HANDSHAKE_LIST_LENGTH) {
@@ -459,6 +481,7 @@ function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
     })),
     transfer: value.Transfer === null ? null : fromRange(value.Transfer),
     accepted: value.Accepted === null ? null : fromRange(value.Accepted),
+    ...(value.ConfirmedBy.length > 0 && { confirmedBy: value.ConfirmedBy.map(peerNameFromNumber) }),
   };
 }
 
@@ -607,6 +630,9 @@ function fromV3Fields(value: ValueOf<typeof fullState>): V3GossipFields | null {
             target: peerNameFromNumber(value.Takeover.Target),
             round: value.Takeover.Round,
             reason: truncateText(value.Takeover.Reason, MAX_REASON_LENGTH),
+            ...(value.Takeover.RangesDigest !== 0n && {
+              rangesDigest: value.Takeover.RangesDigest,
+            }),
           },
     claim: value.Claim === null ? null : fromWireClaim(value.Claim),
   };

@@ -70,6 +70,8 @@ export class IpamPeerTable {
    * started. Null if it has no ring yet.
    */
   #firstRingMs: number | null = null;
+  #revision = 0;
+  #byNickname = { revision: -1, peers: new Map<string, PeerName[]>() };
 
   constructor(options: IpamPeerTableOptions, mesh: IpamMeshView) {
     this.#options = options;
@@ -78,6 +80,11 @@ export class IpamPeerTable {
     this.#reclaimAfterMs = options.reclaimAfterMs;
     this.#nicknames.set(options.localPeer, options.nickname);
     this.#v3Peers.add(options.localPeer);
+  }
+
+  /** A counter that is incremented whenever `nicknames`, `v3Peers` or `reclaimAfterMs` changes. */
+  get revision(): number {
+    return this.#revision;
   }
 
   get nicknames(): ReadonlyMap<PeerName, string> {
@@ -179,16 +186,31 @@ export class IpamPeerTable {
   }
 
   /** Returns all peers with this nickname. */
-  byNickname(nickname: string): PeerName[] {
-    return [...this.#nicknames].filter(([, name]) => name === nickname).map(([peer]) => peer);
+  byNickname(nickname: string): readonly PeerName[] {
+    if (this.#byNickname.revision !== this.#revision) {
+      const peers = new Map<string, PeerName[]>();
+      for (const [peer, name] of this.#nicknames) {
+        const named = peers.get(name);
+        if (named === undefined) peers.set(name, [peer]);
+        else named.push(peer);
+      }
+      this.#byNickname = { revision: this.#revision, peers };
+    }
+    return this.#byNickname.peers.get(nickname) ?? [];
   }
 
   learnNicknames(nicknames: ReadonlyMap<PeerName, string>): void {
     for (const [peer, nickname] of nicknames) {
       if (peer === this.#options.localPeer) continue;
       if (this.#nicknames.size >= MAX_PEERS && !this.#nicknames.has(peer)) continue;
-      this.#nicknames.set(peer, nickname);
+      this.#setNickname(peer, nickname);
     }
+  }
+
+  #setNickname(peer: PeerName, nickname: string): void {
+    if (this.#nicknames.get(peer) === nickname) return;
+    this.#nicknames.set(peer, nickname);
+    this.#revision++;
   }
 
   /**
@@ -202,7 +224,9 @@ export class IpamPeerTable {
     for (const peer of v3Peers) {
       if (this.#v3Peers.size < MAX_PEERS && !this.#restarted.has(peer)) this.#v3Peers.add(peer);
     }
-    return this.#v3Peers.size > before;
+    const isChanged = this.#v3Peers.size > before;
+    if (isChanged) this.#revision++;
+    return isChanged;
   }
 
   /** Returns whether the peer is currently known to understand v3 IPAM messages. */
@@ -213,7 +237,7 @@ export class IpamPeerTable {
 
   /** Marks a peer as a legacy peer after it has sent a message in the legacy format. */
   markLegacy(peer: PeerName): void {
-    if (peer !== this.#options.localPeer) this.#v3Peers.delete(peer);
+    if (peer !== this.#options.localPeer && this.#v3Peers.delete(peer)) this.#revision++;
   }
 
   /**
@@ -225,20 +249,20 @@ export class IpamPeerTable {
     const credible = Math.max(afterMs, MIN_AUTO_TAKEOVER_DELAY_MS);
     if (credible >= (this.#reclaimAfterMs ?? Number.POSITIVE_INFINITY)) return false;
     this.#reclaimAfterMs = credible;
+    this.#revision++;
     return true;
   }
 
-  /** Rereads the topology. Returns the peers that have joined since the last refresh. */
-  refresh(owners: ReadonlySet<PeerName>, nowMs: number): PeerName[] {
+  /** Rereads the topology. */
+  refresh(owners: ReadonlySet<PeerName>, nowMs: number): void {
     const known = new Set<PeerName>([this.#options.localPeer]);
     for (const { name, nickname } of this.#mesh.peers()) {
       known.add(name);
       this.#checkForRestart(name);
       // The topology has an empty nickname for a peer whose details have not arrived yet. Don't let
       // that overwrite a nickname that was learnt from IPAM gossip.
-      if (nickname !== '' && this.#nicknames.size < MAX_PEERS) this.#nicknames.set(name, nickname);
+      if (nickname !== '' && this.#nicknames.size < MAX_PEERS) this.#setNickname(name, nickname);
     }
-    const fresh = [...known].filter((peer) => !this.#known.has(peer));
     this.#known = known;
     if (owners.size > 0) this.#firstRingMs ??= nowMs;
     for (const owner of owners) {
@@ -256,7 +280,6 @@ export class IpamPeerTable {
       if (isRoom) this.#formerOwners.set(peer, { sinceMs, untilMs: nowMs });
     }
     if (this.#goneSinceMs.size === 0) this.#formerOwners.clear();
-    return fresh;
   }
 
   #checkForRestart(peer: PeerName): void {
@@ -268,13 +291,16 @@ export class IpamPeerTable {
     if (before === undefined) return;
     this.#v3Peers.delete(peer);
     this.#restarted.add(peer);
+    this.#revision++;
   }
 
   /** Forgets peers that are in neither the IPAM ring nor the topology. */
   prune(owners: ReadonlySet<PeerName>): void {
     const isUnknown = (peer: PeerName): boolean => !owners.has(peer) && !this.#known.has(peer);
-    for (const peer of this.#nicknames.keys()) if (isUnknown(peer)) this.#nicknames.delete(peer);
-    for (const peer of this.#v3Peers) if (isUnknown(peer)) this.#v3Peers.delete(peer);
+    for (const peer of this.#nicknames.keys())
+      if (isUnknown(peer) && this.#nicknames.delete(peer)) this.#revision++;
+    for (const peer of this.#v3Peers)
+      if (isUnknown(peer) && this.#v3Peers.delete(peer)) this.#revision++;
     for (const peer of this.#uids.keys()) {
       if (!isUnknown(peer)) continue;
       this.#uids.delete(peer);

@@ -137,7 +137,10 @@ interface HandshakeProgress {
 }
 
 interface HandshakeTimers {
-  /** The time at which the local peer began waiting for the remote peer's confirmation. */
+  /**
+   * The time at which the local peer began waiting for the remote peer's confirmation. It is
+   * Infinity while the request is still queued, so that a peer cannot time out before it is asked.
+   */
   sinceMs: number;
   heardMs: number;
   saidMs: number;
@@ -155,11 +158,6 @@ interface RangeTransfers {
   transfer: AddressRange | null;
   /** The last range received from the peer, to be acknowledged in the next message. */
   accepted: AddressRange | null;
-  /**
-   * The range in which the peer has asked for free addresses, if that request could not be served
-   * yet. Null if no request is waiting.
-   */
-  request: AddressRange | null;
 }
 
 export interface PeerHandshakeState
@@ -185,6 +183,9 @@ export class PeerRangeClaims {
    * MAX_PEERS other peers that sent a message recently.
    */
   readonly #all = new Map<PeerName, PeerHandshakeState>();
+  readonly #withForeignAddresses = new Map<PeerName, PeerHandshakeState>();
+  /** The number of peers in #all that use each IPAM ring. */
+  readonly #ringUsers = new Map<bigint, number>();
   /**
    * Total number of ranges and addresses stored for all peers. It never exceeds MAX_STORED_RANGES.
    */
@@ -230,6 +231,19 @@ export class PeerRangeClaims {
 
   get all(): ReadonlyMap<PeerName, PeerHandshakeState> {
     return this.#all;
+  }
+
+  /**
+   * The peers that report addresses outside their own ranges, duplicates, or a different allocation
+   * range. They are kept separately so that handling a message does not need a scan of all peers.
+   */
+  get withForeignAddresses(): ReadonlyMap<PeerName, PeerHandshakeState> {
+    return this.#withForeignAddresses;
+  }
+
+  /** Whether any peer has reported an IPAM ring other than the local one. */
+  get hasOtherRings(): boolean {
+    return this.#ringUsers.size > (this.#ringUsers.has(this.#deps.localState().ring) ? 1 : 0);
   }
 
   get known(): ReadonlySet<PeerName> {
@@ -291,7 +305,6 @@ export class PeerRangeClaims {
       isSilent: false,
       transfer: null,
       accepted: null,
-      request: null,
     };
     this.#all.set(peer, peerState);
     this.#lastConnectMs = nowMs;
@@ -299,9 +312,35 @@ export class PeerRangeClaims {
   }
 
   forget(peer: PeerName): void {
-    this.#storedCount -= this.#all.get(peer)?.told ?? 0;
+    const peerState = this.#all.get(peer);
+    if (peerState === undefined) return;
+    this.#storedCount -= peerState.told;
+    this.#setRing(peerState, null);
     this.#all.delete(peer);
-    this.revision++;
+    if (this.#withForeignAddresses.delete(peer)) this.revision++;
+  }
+
+  #setRing(peerState: PeerHandshakeState, ring: bigint | null): void {
+    this.#countRingUsers(peerState.ring, -1);
+    this.#countRingUsers(ring, 1);
+    peerState.ring = ring;
+  }
+
+  #countRingUsers(ring: bigint | null, change: number): void {
+    if (ring === null || ring === 0n) return;
+    const users = (this.#ringUsers.get(ring) ?? 0) + change;
+    if (users === 0) this.#ringUsers.delete(ring);
+    else this.#ringUsers.set(ring, users);
+  }
+
+  #indexForeignAddresses(peer: PeerName, peerState: PeerHandshakeState): void {
+    const { uses, shared, universe } = peerState;
+    const isOtherRange =
+      universe !== null && !isSameRange(universe, this.#deps.localState().universe);
+    if (uses.size > 0 || shared.length > 0 || isOtherRange) {
+      this.#withForeignAddresses.set(peer, peerState);
+      this.revision++;
+    } else if (this.#withForeignAddresses.delete(peer)) this.revision++;
   }
 
   /**
@@ -360,7 +399,8 @@ export class PeerRangeClaims {
     const told = ranges.ranges.length + others;
     if (this.#storedCount - peerState.told + told > MAX_STORED_RANGES) return false;
     this.#storedCount += told - peerState.told;
-    Object.assign(peerState, { told, version, ring, owns: ranges });
+    Object.assign(peerState, { told, version, owns: ranges });
+    this.#setRing(peerState, ring);
     if (!this.isConsistent(peerState)) peerState.vote = false;
     return true;
   }
@@ -369,13 +409,13 @@ export class PeerRangeClaims {
    * Stores the following fields of a peer's handshake message: the addresses that the peer uses or
    * wants, its allocation range, and its willingness to switch to another IPAM ring.
    */
-  learnUse(peerState: PeerHandshakeState, message: RangeHandshakeMessage): void {
+  learnUse(peer: PeerName, peerState: PeerHandshakeState, message: RangeHandshakeMessage): void {
     peerState.readiness = message.readiness;
     peerState.universe = message.universe;
-    peerState.uses = RangeSet.of(message.uses);
+    peerState.uses = message.uses.length === 0 ? NOTHING : RangeSet.of(message.uses);
     peerState.wanted = message.wanted;
     peerState.shared = message.shared;
-    this.revision++;
+    this.#indexForeignAddresses(peer, peerState);
   }
 
   /**
@@ -384,12 +424,12 @@ export class PeerRangeClaims {
    */
   storeLegacyState(from: PeerName, ring: bigint, universe: AddressRange | null): void {
     const peerState = this.#all.get(from) as PeerHandshakeState;
-    peerState.ring = ring;
+    this.#setRing(peerState, ring);
     peerState.universe = universe;
     const isNew =
       ring !== 0n && this.#countsForRingChoice(from) && this.#legacyRings.size < MAX_RINGS;
     if (isNew) this.#legacyRings.add(ring);
-    this.revision++;
+    this.#indexForeignAddresses(from, peerState);
   }
 
   /**

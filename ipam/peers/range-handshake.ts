@@ -14,6 +14,9 @@
  * If peers have created several rings independently, range-claims.ts chooses the one to keep, and
  * the other peers request and adopt it.
  *
+ * In a large network, the messages are paced (handshake-queue.ts), and a donated range can be used
+ * while they are still being sent (confirmed-donation.ts).
+ *
  * Legacy peers do not support the handshake. Any gossip state from a legacy peer counts as its
  * confirmation.
  *
@@ -23,11 +26,14 @@
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { type AddressRange, isSameRange } from '../space/range.js';
+import type { IpamTuning } from '../tuning.js';
 import {
   MAX_IPAM_HANDSHAKE_LIST_LENGTH,
   type RangeClaim,
   type RangeHandshakeMessage,
 } from './codec.js';
+import { ConfirmedDonation } from './confirmed-donation.js';
+import { HandshakeQueue } from './handshake-queue.js';
 import {
   FIRST_IPAM_MESSAGE_TIMEOUT_MS,
   type PeerHandshakeState,
@@ -112,6 +118,13 @@ export class RangeHandshakeManager {
    * the set is empty. The size is limited by the number of peers in `claims`.
    */
   readonly #awaited = new Set<PeerName>();
+  /** The awaited peers whose retransmission timer is running, because they are not in #queue. */
+  readonly #inFlight = new Set<PeerName>();
+  readonly #queue: HandshakeQueue;
+  readonly #batchSize: number;
+  readonly #donation = new ConfirmedDonation();
+  /** The space requests that could not be served yet. Holds at most one per peer in `claims`. */
+  readonly #spaceRequests = new Map<PeerName, AddressRange>();
   /**
    * The times of the first (`sinceMs`) and latest (`lastMs`) message in the current burst of
    * handshake messages from peers that are not in the topology. They are used to limit how long
@@ -127,9 +140,11 @@ export class RangeHandshakeManager {
   #renewal = { atMs: Number.NEGATIVE_INFINITY, pauseMs: 0, isDue: false };
   #ringAskedMs = Number.NEGATIVE_INFINITY;
 
-  constructor(localPeer: PeerName, isOn: boolean, deps: RangeHandshakeManagerDeps) {
+  constructor(localPeer: PeerName, tuning: IpamTuning, deps: RangeHandshakeManagerDeps) {
     this.#localPeer = localPeer;
-    this.isEnabled = isOn;
+    this.isEnabled = tuning.handshakeEnabled;
+    this.#queue = new HandshakeQueue(tuning);
+    this.#batchSize = tuning.handshakeBatchSize;
     this.#deps = deps;
     this.#epoch = newEpoch(deps.random);
     this.claims = new PeerRangeClaims(localPeer, deps);
@@ -141,6 +156,28 @@ export class RangeHandshakeManager {
   /** The connected peers that have not yet confirmed that this peer owns its address ranges. */
   get awaited(): ReadonlySet<PeerName> {
     return this.#awaited;
+  }
+
+  /** Whether there are more remote peers than one batch of handshakes reaches. */
+  get isLargeNetwork(): boolean {
+    return this.claims.known.size - 1 > this.#batchSize;
+  }
+
+  /** The donated range that may be allocated from although peers are awaited, or null. */
+  get confirmedDonation(): AddressRange | null {
+    return this.#donation.usableRange;
+  }
+
+  /** Whether a peer has rejected the local ranges while other peers have yet to be asked. */
+  get isVoteOpen(): boolean {
+    if (this.#queue.size === 0) return false;
+    let [isRejected, isIncomplete] = [false, false];
+    for (const { vote, asked } of this.claims.all.values()) {
+      isRejected ||= vote === false;
+      isIncomplete ||= asked === null;
+      if (isRejected && isIncomplete) return true;
+    }
+    return false;
   }
 
   hasConfirmed(peer: PeerName): boolean {
@@ -157,22 +194,30 @@ export class RangeHandshakeManager {
     if (!this.isEnabled) return;
     const { claims } = this;
     const before = claims.known;
+    const wasIdle = this.#queue.size === 0;
+    this.#donation.forgetUnknown(before, nowMs - UNKNOWN_PEER_GRACE_MS);
     claims.updateTopology(known, nowMs);
     for (const [peer, { heardMs }] of claims.all) {
       if (known.has(peer) || nowMs - heardMs < UNKNOWN_PEER_GRACE_MS) continue;
       claims.forget(peer);
-      this.#awaited.delete(peer);
+      this.#queue.remove(peer);
+      this.#spaceRequests.delete(peer);
+      this.#stopAwaiting(peer);
     }
     for (const peer of known) {
       if (peer === this.#localPeer) continue;
       const peerState = claims.get(peer);
-      if (peerState === undefined) this.#send(peer, this.#add(peer, nowMs), nowMs);
+      if (peerState === undefined) this.#begin(peer, this.#add(peer, nowMs), nowMs);
       else if (!before.has(peer) && !peerState.confirmed) {
         // The peer sent a message before it appeared in the topology. Make sure that allocation now
         // waits for its confirmation.
-        peerState.sinceMs = nowMs;
-        this.#awaited.add(peer);
+        peerState.sinceMs = Math.max(peerState.sinceMs, nowMs);
+        this.#startAwaiting(peer);
       }
+    }
+    // All hosts notice a new peer at the same time. A random delay spreads their messages out.
+    if (wasIdle && this.#queue.size > 0) {
+      this.#queue.postpone(this.#deps.random.float() * known.size, nowMs);
     }
   }
 
@@ -182,6 +227,7 @@ export class RangeHandshakeManager {
    */
   renew(nowMs: number): void {
     if (!this.isEnabled) return;
+    this.#donation.clear();
     for (const [peer, peerState] of this.claims.all) {
       peerState.sinceMs = nowMs;
       peerState.confirmed = false;
@@ -206,7 +252,7 @@ export class RangeHandshakeManager {
     for (const [peer, peerState] of this.claims.all) {
       peerState.asked = null;
       this.#resetBackoff(peerState);
-      this.#send(peer, peerState, nowMs);
+      this.#begin(peer, peerState, nowMs);
     }
   }
 
@@ -222,8 +268,9 @@ export class RangeHandshakeManager {
       if (isOther && !claims.isConsistent(peerState)) this.#await(peer, peerState, nowMs);
     }
     for (const [peer, peerState] of claims.all) {
-      if (peerState.isRefused || this.#awaited.has(peer))
-        this.#sendIfChanged(peer, peerState, nowMs);
+      if (!peerState.isRefused && !this.#awaited.has(peer)) continue;
+      if (this.isLargeNetwork) this.#sendPaced(peer, peerState, nowMs);
+      else this.#sendIfChanged(peer, peerState, nowMs);
     }
   }
 
@@ -256,7 +303,7 @@ export class RangeHandshakeManager {
     if (answers > peerState.answered) peerState.answered = answers;
     if (message.confirms === this.#epoch) peerState.vote = claims.isConsistent(peerState);
     else if (peerState.asked !== null && answers >= peerState.asked) peerState.vote = false;
-    claims.learnUse(peerState, message);
+    claims.learnUse(from, peerState, message);
     peerState.isSilent = false;
     if (!isSameRange(message.universe, this.#deps.localState().universe)) {
       this.#deps.onOtherRange(from, message.universe);
@@ -266,8 +313,9 @@ export class RangeHandshakeManager {
       message.confirms === this.#epoch && !this.#renewal.isDue && claims.isConsistent(peerState);
     if (isConfirmed && !peerState.confirmed) this.#resetBackoff(peerState);
     peerState.confirmed = isConfirmed;
-    if (isConfirmed) this.#awaited.delete(from);
+    if (isConfirmed) this.#stopAwaiting(from);
     else this.#await(from, peerState, nowMs);
+    if (isConfirmed) this.#acceptDonation(from, message, nowMs);
     // Send the local IPAM ring if the peer asked for it. Also send it if the peer claims ranges
     // that the ring assigns to other peers, because the peer's own copy may be stale.
     if (message.wantsRing || !claims.agrees(from, peerState)) this.#deps.sendRing(from);
@@ -325,7 +373,7 @@ export class RangeHandshakeManager {
     }
     this.claims.storeLegacyState(from, ring, universe);
     peerState.confirmed = true;
-    this.#awaited.delete(from);
+    this.#stopAwaiting(from);
     this.#deps.onUpdate();
   }
 
@@ -333,13 +381,24 @@ export class RangeHandshakeManager {
     if (this.#renewal.isDue && nowMs >= this.#renewal.atMs + this.#renewal.pauseMs) {
       this.renew(nowMs);
     }
-    for (const peer of this.#awaited) {
+    for (const peer of this.#inFlight) {
       const peerState = this.claims.get(peer) as PeerHandshakeState;
       if (this.#hasTimedOut(peer, peerState, nowMs)) {
         peerState.isSilent = peerState.vote === null && this.#isAnswerable(peer);
-        this.#awaited.delete(peer);
+        this.#stopAwaiting(peer);
         this.#deps.onUpdate();
-      } else if (nowMs >= peerState.repeatAtMs) this.#send(peer, peerState, nowMs);
+      } else if (nowMs >= peerState.repeatAtMs) this.#sendPaced(peer, peerState, nowMs);
+    }
+    for (const peer of this.#queue.nextBatch(this.#donation.missing, nowMs)) {
+      const peerState = this.claims.get(peer) as PeerHandshakeState;
+      // A reply may have arrived while a retransmission was queued.
+      const isSettled =
+        peerState.confirmed &&
+        !peerState.isRefused &&
+        peerState.sentVersion === this.claims.localClaim.version;
+      const isRefresh = this.#queue.remove(peer);
+      if (isRefresh || !isSettled || this.#awaited.has(peer))
+        this.#send(peer, peerState, nowMs, isRefresh);
     }
   }
 
@@ -352,11 +411,11 @@ export class RangeHandshakeManager {
     const { version } = this.claims.localClaim;
     for (const [peer, peerState] of this.claims.all) {
       if (!this.#deps.isV3Peer(peer)) continue;
-      if (peerState.sentVersion !== version) this.#send(peer, peerState, nowMs);
+      if (peerState.sentVersion !== version) this.#sendPaced(peer, peerState, nowMs);
       const isStale = nowMs - peerState.saidMs >= REFRESH_MS;
       const matters = peerState.uses.size + peerState.shared.length > 0 || !peerState.confirmed;
-      if (isStale && (matters || peerState.request !== null))
-        this.#send(peer, peerState, nowMs, true);
+      if (isStale && (matters || this.#spaceRequests.has(peer)))
+        this.#sendPaced(peer, peerState, nowMs, true);
     }
     this.#askForRing(nowMs);
   }
@@ -368,13 +427,29 @@ export class RangeHandshakeManager {
   nextTimeoutMs(): number {
     const { isDue, atMs, pauseMs } = this.#renewal;
     let next = isDue ? atMs + pauseMs : Number.POSITIVE_INFINITY;
-    for (const peer of this.#awaited) {
+    for (const peer of this.#inFlight) {
       next = Math.min(next, (this.claims.get(peer) as PeerHandshakeState).repeatAtMs);
     }
-    return next;
+    return Math.min(next, this.#queue.dueMs);
   }
 
   // The following methods send handshake messages in response to local events.
+
+  /** Cancels the random delay before a handshake with a new peer, because a request is waiting. */
+  expedite(nowMs: number): void {
+    this.#queue.resume(nowMs);
+  }
+
+  /**
+   * Prepares for a space request to a peer. The peer only donates after a handshake with this host,
+   * so that handshake skips the queue.
+   */
+  prepareSpaceRequest(donor: PeerName, nowMs: number): void {
+    this.#donation.noteRequest(donor, this.#deps.localState().owns);
+    const peerState = this.claims.get(donor);
+    const isDue = this.isLargeNetwork && this.#awaited.has(donor);
+    if (peerState !== undefined && isDue) this.#send(donor, peerState, nowMs);
+  }
 
   /** Immediately sends the locally owned and used ranges to all peers. */
   sendToAll(nowMs: number): void {
@@ -386,7 +461,7 @@ export class RangeHandshakeManager {
    * addresses are notified.
    */
   notifyDuplicateOwners(nowMs: number): void {
-    for (const [peer, peerState] of this.claims.all) {
+    for (const [peer, peerState] of this.claims.withForeignAddresses) {
       if (peerState.shared.length > 0) this.#sendIfChanged(peer, peerState, nowMs);
     }
   }
@@ -410,7 +485,7 @@ export class RangeHandshakeManager {
       if (peerState === undefined || !this.#isAnswerable(peer)) continue;
       const isOpen = !this.claims.hasVoted(peerState);
       if (isOpen && nowMs - peerState.saidMs >= FIRST_PAUSE_MS)
-        this.#send(peer, peerState, nowMs, true);
+        this.#sendPaced(peer, peerState, nowMs, true);
     }
   }
 
@@ -427,7 +502,7 @@ export class RangeHandshakeManager {
   /** Requests another peer's IPAM ring if that ring has been chosen to replace the local ring. */
   #askForRing(nowMs: number): void {
     const { ring } = this.#deps.localState();
-    if (nowMs - this.#ringAskedMs < FIRST_PAUSE_MS) return;
+    if (nowMs - this.#ringAskedMs < FIRST_PAUSE_MS || !this.claims.hasOtherRings) return;
     const preferred = this.claims.preferredRing(nowMs);
     if (preferred === null || preferred === ring) return;
     const owner = [...this.claims.all].find(([, peerState]) => peerState.ring === preferred);
@@ -447,7 +522,7 @@ export class RangeHandshakeManager {
     const peerState = this.claims.get(to) ?? this.#add(to, nowMs);
     const { ring } = this.#deps.localState();
     if (peerState.ring === ring && peerState.transfer === null) return true;
-    peerState.request = range;
+    this.#spaceRequests.set(to, range);
     if (peerState.transfer !== null) this.#deps.sendRing(to);
     this.#send(to, peerState, nowMs);
     return false;
@@ -457,27 +532,46 @@ export class RangeHandshakeManager {
    * Stores a peer's request for free addresses that cannot be served yet. `takeRequests` returns
    * the request later.
    */
-  defer(from: PeerName, range: AddressRange): void {
-    const peerState = this.claims.get(from);
-    if (peerState !== undefined) peerState.request = range;
+  defer(from: PeerName, range: AddressRange, nowMs: number): void {
+    if (this.claims.all.has(from)) this.#spaceRequests.set(from, range);
+    this.expedite(nowMs);
   }
 
   /** Removes and returns the deferred space requests that can now be served. */
   takeRequests(): { readonly peer: PeerName; readonly range: AddressRange }[] {
     const { ring } = this.#deps.localState();
     const ready: { peer: PeerName; range: AddressRange }[] = [];
-    for (const [peer, peerState] of this.claims.all) {
-      if (peerState.request === null || peerState.transfer !== null || peerState.ring !== ring)
-        continue;
-      ready.push({ peer, range: peerState.request });
-      peerState.request = null;
+    for (const [peer, range] of this.#spaceRequests) {
+      const peerState = this.claims.get(peer) as PeerHandshakeState;
+      if (peerState.transfer !== null || peerState.ring !== ring) continue;
+      ready.push({ peer, range });
+      this.#spaceRequests.delete(peer);
     }
     return ready;
   }
 
-  noteGiven(to: PeerName, range: AddressRange): void {
+  /**
+   * Records a donation. In a large network, it also tells the recipient which peers the range has
+   * been checked with. Call this only while allocation is not paused.
+   */
+  noteGiven(to: PeerName, range: AddressRange, nowMs: number): void {
     const peerState = this.claims.get(to);
-    if (peerState !== undefined) peerState.transfer = range;
+    if (peerState === undefined) return;
+    peerState.transfer = range;
+    if (!this.isLargeNetwork || !this.#deps.isV3Peer(to)) return;
+    const confirmedBy = [...this.claims.known].filter((peer) => !this.#awaited.has(peer));
+    this.#send(to, peerState, nowMs, false, confirmedBy);
+  }
+
+  #acceptDonation(donor: PeerName, message: RangeHandshakeMessage, nowMs: number): void {
+    const { transfer: range, claim } = message;
+    if (range === null || message.confirmedBy === undefined) return;
+    if (claim.ring !== this.#deps.localState().ring) return;
+    // A peer's own answer takes precedence over the donor's statement about it.
+    const confirmedBy = message.confirmedBy.filter(
+      (peer) => (this.claims.get(peer)?.vote ?? null) === null,
+    );
+    this.#donation.accept({ donor, range, confirmedBy }, this.#awaited, nowMs);
   }
 
   /**
@@ -540,7 +634,20 @@ export class RangeHandshakeManager {
       this.#unknownPeerBurst = { sinceMs: isFirst ? nowMs : sinceMs, lastMs: nowMs };
       if (nowMs - this.#unknownPeerBurst.sinceMs >= UNKNOWN_PEER_GRACE_MS) return;
     }
+    if (peerState.vote === false) this.#donation.forget(peer);
+    this.#startAwaiting(peer);
+  }
+
+  #startAwaiting(peer: PeerName): void {
     this.#awaited.add(peer);
+    if (!this.#queue.has(peer)) this.#inFlight.add(peer);
+    this.#donation.noteAwaited(peer);
+  }
+
+  #stopAwaiting(peer: PeerName): void {
+    this.#awaited.delete(peer);
+    this.#inFlight.delete(peer);
+    this.#donation.forget(peer);
   }
 
   /**
@@ -569,6 +676,25 @@ export class RangeHandshakeManager {
     peerState.summary = '';
   }
 
+  /** Asks a peer for a new confirmation. Its timeout starts when the message is sent. */
+  #begin(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): void {
+    peerState.sinceMs = Number.POSITIVE_INFINITY;
+    this.#sendPaced(peer, peerState, nowMs, true);
+  }
+
+  /** Sends a handshake immediately in a small network, and queues it in a large one. */
+  #sendPaced(
+    peer: PeerName,
+    peerState: PeerHandshakeState,
+    nowMs: number,
+    isRefresh = false,
+  ): void {
+    if (this.isLargeNetwork) {
+      this.#queue.add(peer, isRefresh, nowMs);
+      this.#inFlight.delete(peer);
+    } else this.#send(peer, peerState, nowMs, isRefresh);
+  }
+
   /** Sends a handshake, unless an identical one was sent recently. */
   #sendIfChanged(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): void {
     const isRecent = nowMs - peerState.saidMs < peerState.pauseMs / 2;
@@ -578,10 +704,12 @@ export class RangeHandshakeManager {
   }
 
   #reply(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): Reply {
+    // A large ring is expensive to decode, so it is not requested from many peers together.
+    const mayAskForRing = !this.isLargeNetwork || nowMs - this.#ringAskedMs >= FIRST_PAUSE_MS;
     return {
       shared: this.shared.with(peer, peerState),
       confirms: this.claims.confirms(peer, peerState),
-      wantsRing: this.claims.wantsRing(peer, peerState, nowMs),
+      wantsRing: mayAskForRing && this.claims.wantsRing(peer, peerState, nowMs),
     };
   }
 
@@ -600,8 +728,17 @@ export class RangeHandshakeManager {
     return this.shared.with(peer, peerState).some(({ address }) => !known.has(address));
   }
 
-  #send(peer: PeerName, peerState: PeerHandshakeState, nowMs: number, isRefresh = false): void {
+  #send(
+    peer: PeerName,
+    peerState: PeerHandshakeState,
+    nowMs: number,
+    isRefresh = false,
+    confirmedBy?: readonly PeerName[],
+  ): void {
     const { isV3Peer, ping, send, localState, used } = this.#deps;
+    const needsReply = this.#queue.remove(peer) || isRefresh;
+    if (this.#awaited.has(peer)) this.#inFlight.add(peer);
+    peerState.sinceMs = Math.min(peerState.sinceMs, nowMs);
     peerState.repeatAtMs = nowMs + peerState.pauseMs;
     peerState.pauseMs = Math.min(2 * peerState.pauseMs, MAX_PAUSE_MS);
     peerState.saidMs = nowMs;
@@ -620,18 +757,21 @@ export class RangeHandshakeManager {
     const { ring, universe, strays, readiness } = localState();
     const isKnown = peerState.ring === null || peerState.ring === ring;
     send(peer, {
-      ...reply,
+      confirms: reply.confirms,
+      wantsRing: reply.wantsRing,
+      shared: reply.shared,
       epoch: this.#epoch,
       number: peerState.sent,
       answers: peerState.received,
       claim: localClaim,
       universe,
       readiness,
-      wantsClaim: isRefresh || !peerState.confirmed || peerState.request !== null,
+      wantsClaim: needsReply || !peerState.confirmed || this.#spaceRequests.has(peer),
       uses: (isKnown ? strays : used()).slice(0, MAX_IPAM_HANDSHAKE_LIST_LENGTH),
       wanted: this.shared.wanted,
       transfer: peerState.transfer,
       accepted: peerState.accepted,
+      confirmedBy,
     });
   }
 }

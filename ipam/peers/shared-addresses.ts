@@ -75,7 +75,7 @@ export class RemoteAddressUsageTracker {
   #computeBlocked(): readonly AddressRange[] {
     const { universe } = this.#deps.localState();
     const blocked: AddressRange[] = [];
-    for (const peerState of this.#claims.all.values()) {
+    for (const peerState of this.#claims.withForeignAddresses.values()) {
       for (const range of peerState.uses.within(universe)) blocked.push(range);
       const theirs = peerState.universe;
       // If two allocation ranges overlap, only the peers that are configured with the smaller range
@@ -93,7 +93,7 @@ export class RemoteAddressUsageTracker {
    */
   *strays(): Iterable<{ readonly peer: PeerName; readonly ranges: readonly AddressRange[] }> {
     const { ring } = this.#deps.localState();
-    for (const [peer, peerState] of this.#claims.all) {
+    for (const [peer, peerState] of this.#claims.withForeignAddresses) {
       const { ranges } = peerState.uses;
       if (peerState.ring === ring && ranges.length > 0) yield { peer, ranges };
     }
@@ -101,7 +101,7 @@ export class RemoteAddressUsageTracker {
 
   /** Returns the addresses that are in use both on this host and on another peer. */
   list(): AddressUsedByPeer[] {
-    return [...this.#claims.all].flatMap(([peer, peerState]) => {
+    return [...this.#claims.withForeignAddresses].flatMap(([peer, peerState]) => {
       const names = new Map(peerState.shared.map(({ address, ident }) => [address, ident]));
       const found = this.with(peer, peerState, []);
       return found.map(({ address }) => ({ address, peer, ident: names.get(address) ?? '' }));

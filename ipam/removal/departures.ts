@@ -37,7 +37,7 @@ export interface PeerDepartureHandlerDeps {
   readonly random: Random;
   /** Returns whether the peer has a host key and has not been removed from the network. */
   readonly isMember: (peer: PeerName) => boolean;
-  readonly send: (to: PeerName, ballot: TakeoverMessage) => void;
+  readonly send: (to: readonly PeerName[], ballot: TakeoverMessage) => void;
   /** Called after this peer has taken over another peer's ranges. */
   readonly onTaken: () => void;
   /**

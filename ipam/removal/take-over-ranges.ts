@@ -58,7 +58,7 @@ export interface RangeTakeoverDeps {
   readonly isMember: (peer: PeerName) => boolean;
   readonly owners: () => ReadonlySet<PeerName>;
   readonly rangesOf: (peer: PeerName) => readonly AddressRange[];
-  readonly send: (to: PeerName, ballot: TakeoverMessage) => void;
+  readonly send: (to: readonly PeerName[], ballot: TakeoverMessage) => void;
   /** Called when the takeover is approved and the target's ranges may be transferred. */
   readonly onAgreed: (target: PeerName, request: IpamRequestId | null) => void;
   /** Called when the takeover fails, with a one-sentence reason. */
@@ -110,7 +110,7 @@ export class RangeTakeover {
       untilMs: nowMs + ANSWER_MS,
     });
     const step = request === null ? 'ask-if-gone' : 'ask';
-    for (const peer of others) send(peer, { step, target, round, reason: '' });
+    send(others, { step, target, round, reason: '' });
     this.#decide(target);
   }
 
@@ -135,14 +135,11 @@ export class RangeTakeover {
   handleTick(nowMs: number): void {
     for (const [target, attempt] of this.#attempts) {
       if (nowMs < attempt.untilMs) continue;
-      const silent = [...attempt.waitingFor].map((peer) => this.#deps.peers.describe(peer));
+      const silent = [...attempt.waitingFor]
+        .slice(0, 8)
+        .map((peer) => this.#deps.peers.describe(peer));
       if (attempt.force) this.#pass(target, attempt);
-      else
-        this.#fail(
-          target,
-          `no reply to the takeover request from ${silent.slice(0, 8).join(', ')}`,
-          nowMs,
-        );
+      else this.#fail(target, `no reply to the takeover request from ${silent.join(', ')}`, nowMs);
     }
     for (const [target, { atMs }] of this.#promises) {
       if (nowMs - atMs > SPREAD_MS) this.#promises.delete(target);
@@ -187,14 +184,15 @@ export class RangeTakeover {
     }
   }
 
-  #vote(from: PeerName, { step, target, round }: TakeoverMessage, nowMs: number): void {
+  #vote(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
+    const { step, target } = ballot;
     const reason = this.#refusal(from, target, step === 'ask-if-gone', nowMs);
     if (reason === null) {
       const ranges = this.#deps.rangesOf(target);
       this.#promises.set(target, { candidate: from, atMs: nowMs, ranges });
     }
     const answer = reason === null ? 'agree' : 'refuse';
-    this.#deps.send(from, { step: answer, target, round, reason: reason ?? '' });
+    this.#deps.send([from], { ...ballot, step: answer, reason: reason ?? '' });
   }
 
   /**

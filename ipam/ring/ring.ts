@@ -15,6 +15,7 @@ import type { Random } from '../../core/random.js';
 import type { RingEntry, RingState } from '../interfaces.js';
 import {
   type AddressRange,
+  isSameRange,
   mergeAdjacentRanges,
   rangeSize,
   rangesOverlap,
@@ -132,12 +133,13 @@ export class Ring {
    */
   #entries: RingEntry[] = [];
   /**
-   * This field and the next two cache values that are computed from #entries. They are reset to
+   * This field and the next three cache values that are computed from #entries. They are reset to
    * null whenever the entries change.
    */
   #ranges: readonly OwnedRange[] | null = null;
   #owners: ReadonlySet<PeerName> | null = null;
   #local: readonly AddressRange[] | null = null;
+  #indexesByOwner: Map<PeerName, number[]> | null = null;
   #seeds: readonly PeerName[] = [];
   #id = 0n;
   #revision = 0;
@@ -180,9 +182,20 @@ export class Ring {
    */
   install(entries: readonly RingEntry[], seeds: readonly PeerName[]): void {
     validateIpamRing({ ...this.state, entries, seeds });
+    this.#id = this.idOf({ ...this.state, entries, seeds });
     this.#seeds = seeds;
     this.#replace([...entries]);
-    this.#id = computeRingId(this.state);
+  }
+
+  /** Returns the ID of any IPAM ring. The hash is skipped for a copy of the local ring. */
+  idOf(other: RingState): bigint {
+    const isCopy =
+      !this.isEmpty &&
+      other.entries.length > 0 &&
+      isSameRange(other, this.range) &&
+      other.seeds.length === this.#seeds.length &&
+      other.seeds.every((seed, i) => seed === this.#seeds[i]);
+    return isCopy ? this.#id : computeRingId(other);
   }
 
   /**
@@ -276,8 +289,8 @@ export class Ring {
     shouldReport: (before: number, ranges: readonly AddressRange[]) => boolean = () => true,
   ): boolean {
     let changed = false;
-    for (const [i, entry] of this.#entries.entries()) {
-      if (entry.peer !== this.#localPeer) continue;
+    for (const i of this.#indexesOf(this.#localPeer)) {
+      const entry = this.#entries[i] as RingEntry;
       const parts = this.#partsOf(i);
       if (!shouldReport(entry.free, parts)) continue;
       const free = parts.reduce((sum, part) => sum + countFree(part), 0);
@@ -287,6 +300,12 @@ export class Ring {
     }
     if (changed) this.#replace(this.#entries);
     return changed;
+  }
+
+  /** Returns the entry whose range starts at exactly this address, if there is one. */
+  entryAt(token: number): RingEntry | undefined {
+    const entry = this.#entries[indexBefore(this.#entries, token)];
+    return entry?.token === token ? entry : undefined;
   }
 
   ownerOf(address: number): PeerName {
@@ -319,9 +338,26 @@ export class Ring {
   }
 
   rangesOf(peer: PeerName): AddressRange[] {
-    return this.ranges()
-      .filter((range) => range.peer === peer)
-      .map(({ start, end }) => ({ start, end }));
+    const ranges: AddressRange[] = [];
+    for (const i of this.#indexesOf(peer)) {
+      const [head, wrapped] = this.#partsOf(i);
+      ranges.push(head as AddressRange);
+      if (wrapped !== undefined) ranges.unshift(wrapped);
+    }
+    return ranges;
+  }
+
+  #indexesOf(owner: PeerName): readonly number[] {
+    if (this.#indexesByOwner === null) {
+      const byOwner = new Map<PeerName, number[]>();
+      this.#entries.forEach(({ peer }, i) => {
+        const indexes = byOwner.get(peer);
+        if (indexes === undefined) byOwner.set(peer, [i]);
+        else indexes.push(i);
+      });
+      this.#indexesByOwner = byOwner;
+    }
+    return this.#indexesByOwner.get(owner) ?? [];
   }
 
   /**
@@ -354,6 +390,7 @@ export class Ring {
     this.#ranges = null;
     this.#owners = null;
     this.#local = null;
+    this.#indexesByOwner = null;
     this.#revision++;
   }
 

@@ -11,8 +11,9 @@ import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';
 import { expectIpamConverged } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';
+import { forSeedsOfBothSizes, ipamTuningFor } from './world/ipam-sizes.js';
 import { IpamWorld } from './world/ipam-world.js';
-import { forSeeds, SeededRandom } from './world/seeded-random.js';
+import { SeededRandom } from './world/seeded-random.js';
 
 const SECOND = 1_000;
 const SEEDS = searchSize(6, 200);
@@ -70,6 +71,7 @@ function start(
       targets: (host) => targets.get(host) ?? 0,
       init: () => ({ mode: 'consensus', peers: 1 }),
       reclaimAfterMs: null,
+      tuning: ipamTuningFor(random),
       loss: random.pick([0, 0, 0.1]),
       maxDelayMs: random.pick([5, 50, 200]),
     },
@@ -103,7 +105,7 @@ function watch({ world, workloads }: Fixture, durationMs: number, areLinked: () 
 }
 
 test('when two standalone hosts connect, the initiating host assigns new addresses to its workloads', () => {
-  forSeeds(310_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(310_000, SEEDS, (random) => {
     const dialer = random.pick([1, 2]) as PeerName;
     const fixture = start(random, 2, (host) => (host === dialer ? 1 : 0));
     const { world, workloads } = fixture;
@@ -140,7 +142,7 @@ test('two hosts exchange no workload traffic until they agree on an IPAM ring, e
 });
 
 test('three standalone hosts that connect almost simultaneously never use duplicate addresses', () => {
-  forSeeds(312_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(312_000, SEEDS, (random) => {
     const fixture = start(random, 3, () => random.pick([0, 1]));
     const { world } = fixture;
     const { loss } = world;
@@ -156,7 +158,7 @@ test('three standalone hosts that connect almost simultaneously never use duplic
 });
 
 test("a host keeps its workloads' addresses when it connects to a host that has no workloads", () => {
-  forSeeds(315_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(315_000, SEEDS, (random) => {
     const [busy, dialer] = [random.pick([1, 2]), random.pick([1, 2])];
     const fixture = start(random, 2, (host) => (host === dialer ? 1 : 0));
     const { world, workloads } = fixture;
@@ -173,7 +175,7 @@ test("a host keeps its workloads' addresses when it connects to a host that has 
 });
 
 test('an existing network keeps its addresses when a standalone host joins it', () => {
-  forSeeds(320_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(320_000, SEEDS, (random) => {
     const fixture = start(random, 5, () => random.pick([0, 1]));
     const { world, workloads } = fixture;
     for (const name of [2, 3, 4]) {
@@ -195,7 +197,7 @@ test('an existing network keeps its addresses when a standalone host joins it', 
 });
 
 test('when a host returns after its IP ranges were reclaimed, only workloads whose addresses were reused get new ones', () => {
-  forSeeds(330_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(330_000, SEEDS, (random) => {
     const fixture = start(random, 4, () => 0);
     const { world, workloads } = fixture;
     for (const name of [2, 3, 4]) {
@@ -237,7 +239,7 @@ test('when a host returns after its IP ranges were reclaimed, only workloads who
 });
 
 test('after a power cut, hosts keep their addresses and can allocate new ones, even if one host never returns', () => {
-  forSeeds(340_000, Math.ceil(SEEDS / 3), (random) => {
+  forSeedsOfBothSizes(340_000, Math.ceil(SEEDS / 3), (random) => {
     const fixture = start(random, 7, () => 0);
     const { world, workloads } = fixture;
     for (const name of [2, 3, 4, 5, 6, 7]) {

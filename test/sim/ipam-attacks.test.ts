@@ -17,8 +17,9 @@ import { type AddressRange, mergeAdjacentRanges, rangeContains } from '../../ipa
 import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';
 import type { IpamHost } from './world/ipam-host.js';
+import { forSeedsOfBothSizes, ipamTuningFor } from './world/ipam-sizes.js';
 import { IpamWorld, type IpamWorldOptions } from './world/ipam-world.js';
-import { forSeeds, type SeededRandom } from './world/seeded-random.js';
+import type { SeededRandom } from './world/seeded-random.js';
 
 const SECOND = 1_000;
 const SEEDS = Number(process.env['IPAM_SIM_SEEDS'] ?? searchSize(10, 500));
@@ -99,6 +100,7 @@ function makeWorld(
         peers.includes(host) ? { mode: 'seed', peers } : { mode: 'observer' },
       keys: new HostKeys(),
       reclaimAfterMs: null,
+      tuning: ipamTuningFor(random),
       loss: 0,
       maxDelayMs: random.pick([1, 20, 100]),
       ...options,
@@ -147,7 +149,7 @@ const showRanges = (host: IpamHost): string =>
     .join();
 
 test('a malicious member cannot steal the address ranges of a running host', () => {
-  forSeeds(400_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(400_000, SEEDS, (random) => {
     const { world, absent } = makeWorld(random);
     const [attacker, victim, ...others] = [...world.up].sort(() => random.float() - 0.5);
     assert.ok(attacker !== undefined && victim !== undefined);
@@ -194,7 +196,7 @@ test('a malicious member cannot steal the address ranges of a running host', () 
 });
 
 test('a new host converges on the real IPAM ring even if it receives a forged ring first', () => {
-  forSeeds(410_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(410_000, SEEDS, (random) => {
     const { world } = makeWorld(random);
     const [attacker, victim] = [...world.up].sort(() => random.float() - 0.5);
     assert.ok(attacker !== undefined && victim !== undefined);
@@ -231,7 +233,7 @@ function announceForgedRing(
   invented: readonly PeerName[],
   options: Partial<IpamWorldOptions> = {},
 ): void {
-  forSeeds(420_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(420_000, SEEDS, (random) => {
     const { world } = makeWorld(random, options);
     const attacker = random.pick(world.up);
     const before = new Map(world.up.map((host) => [host, showRanges(host)]));

@@ -12,6 +12,7 @@ import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';
 import { expectNoLeakedAddresses } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';
+import { forSeedsOfBothSizes, ipamTuningFor } from './world/ipam-sizes.js';
 import { IpamWorld } from './world/ipam-world.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
 
@@ -31,7 +32,7 @@ function makeWorld(
   random: SeededRandom,
   hosts: number,
   reclaimAfterMs: number | null,
-  tuning: IpamTuning = DEFAULT_IPAM_TUNING,
+  tuning: IpamTuning = ipamTuningFor(random),
 ): IpamWorld {
   const universe = parseIpv4Cidr(random.pick(['10.32.0.0/27', '10.32.0.0/26', '10.32.0.0/25']));
   const seeded = random.chance(0.5);
@@ -87,7 +88,7 @@ function runRandomSteps(world: IpamWorld, random: SeededRandom, steps: number): 
 }
 
 test('IPAM stays consistent through crashes, restarts, partitions, loss and delay', () => {
-  forSeeds(40_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(40_000, SEEDS, (random) => {
     const world = makeWorld(random, random.pick([3, 3, 3, 4, 4, 5, 8]), null);
     runRandomSteps(world, random, 40);
     expectNoLeakedAddresses(world);
@@ -103,7 +104,7 @@ test('IPAM stays consistent under random faults with thirty hosts', () => {
 });
 
 test("IPAM stays consistent when several hosts take over a dead host's ranges concurrently", () => {
-  forSeeds(60_000, SEEDS, (random) => {
+  forSeedsOfBothSizes(60_000, SEEDS, (random) => {
     const world = makeWorld(random, random.pick([3, 4, 5, 6]), null);
     runRandomSteps(world, random, 25);
     world.heal();
@@ -151,7 +152,7 @@ function restoreOlderDisks(random: SeededRandom, tuning: IpamTuning): void {
 }
 
 test('IPAM stays consistent when hosts are restored from an old disk image', () => {
-  forSeeds(70_000, SEEDS, (random) => restoreOlderDisks(random, DEFAULT_IPAM_TUNING));
+  forSeedsOfBothSizes(70_000, SEEDS, (random) => restoreOlderDisks(random, ipamTuningFor(random)));
 });
 
 /** Takes over the ranges of a stopped host that has addresses in use, then restarts the host. */
@@ -182,7 +183,7 @@ test('the IPAM simulation fails when a bug is deliberately added to ring merging
 });
 
 test('IP allocation is paused while a host and its clone are both running', () => {
-  forSeeds(77_000, Math.ceil(SEEDS / 2), (random) => {
+  forSeedsOfBothSizes(77_000, Math.ceil(SEEDS / 2), (random) => {
     const world = makeWorld(random, random.pick([3, 4, 5]), random.pick([null, 5 * MINUTE]));
     runRandomSteps(world, random, 25);
     world.heal();
@@ -210,7 +211,7 @@ test('IP allocation is paused while a host and its clone are both running', () =
 });
 
 test('IPAM stays consistent when a partition lasts longer than the automatic reclaim timeout', () => {
-  forSeeds(80_000, Math.ceil(SEEDS / 2), (random) => {
+  forSeedsOfBothSizes(80_000, Math.ceil(SEEDS / 2), (random) => {
     const world = makeWorld(random, random.pick([3, 4, 5, 7]), 5 * MINUTE);
     for (let round = 0; round < 6; round++) {
       runRandomSteps(world, random, 10);

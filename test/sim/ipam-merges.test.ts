@@ -14,6 +14,7 @@ import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
 import { searchSize } from '../support/thoroughness.js';
 import { expectIpamConverged, expectNoLeakedAddresses } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';
+import { forSeedsOfBothSizes, ipamTuningFor } from './world/ipam-sizes.js';
 import { IpamWorld, type IpamWorldOptions } from './world/ipam-world.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 
@@ -34,6 +35,7 @@ function makeWorld(random: SeededRandom, options: Partial<IpamWorldOptions>): Ip
       universe: parseIpv4Cidr('10.32.0.0/25'),
       init: CONSENSUS,
       reclaimAfterMs: null,
+      tuning: ipamTuningFor(random),
       loss: random.pick([0, 0, 0.02, 0.2]),
       maxDelayMs: random.pick([1, 10, 200]),
       apart: true,
@@ -90,7 +92,7 @@ function finish(world: IpamWorld, random: SeededRandom): void {
 }
 
 function simulate(name: string, first: number, run: (random: SeededRandom) => void): void {
-  test(name, () => forSeeds(first, SEEDS, run));
+  test(name, () => forSeedsOfBothSizes(first, SEEDS, run));
 }
 
 const chain = (count: number): [number, number][] =>

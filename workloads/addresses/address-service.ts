@@ -181,7 +181,16 @@ export class AddressService implements IpamOperations {
     const watched = this.runner.list().filter((holder) => holder.watched);
     await workloads.begin(new Map(watched.map(({ ident }) => [ident, ports.get(ident) ?? null])));
     // Defer the call, because the mesh invokes this callback while it is still updating its state.
-    mesh.onPeersChanged(() => setImmediate(() => this.runner.handlePeersChanged()));
+    // One call covers a burst of changes, because the allocator rereads the whole topology.
+    let isScheduled = false;
+    mesh.onPeersChanged(() => {
+      if (isScheduled) return;
+      isScheduled = true;
+      setImmediate(() => {
+        isScheduled = false;
+        this.runner.handlePeersChanged();
+      });
+    });
     this.#endChecks = scheduler.every(5000, 'address check', () => this.#check());
   }
 

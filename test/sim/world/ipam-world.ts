@@ -46,6 +46,8 @@ export interface IpamWorldOptions {
   /** Fraction of messages lost. */
   readonly loss: number;
   readonly maxDelayMs: number;
+  /** Whether messages between two hosts arrive in order, as they do while routes are stable. */
+  readonly ordersMessages?: boolean;
   readonly tuning?: IpamTuning;
   /** Host keys, to simulate a network with a password. */
   readonly keys?: HostKeys;
@@ -374,7 +376,8 @@ export class IpamWorld {
     if (host === undefined || !this.#connected(from, to)) return;
     if (!reliable && this.#random.chance(this.loss)) return;
     const instance = host.allocator;
-    this.#queue.after(this.#random.float() * this.options.maxDelayMs, () => {
+    const share = this.options.ordersMessages === true ? 1 : this.#random.float();
+    this.#queue.after(share * this.options.maxDelayMs, () => {
       // Messages in flight are lost when the connection breaks.
       if (host.allocator !== instance || !host.isUp || !this.#connected(from, to)) return;
       if (host.isSuspended) return;
@@ -424,6 +427,7 @@ export class IpamWorld {
     const instance = host.allocator;
     // Re-arm the timer after every input, as the real IPAM runner does.
     let armedMs = Number.POSITIVE_INFINITY;
+    let overdueCount = 0;
     const arm = (): void => {
       const atMs = Math.max(this.nowMs, instance?.nextTimeout()?.atMs ?? armedMs);
       if (host.allocator !== instance || atMs >= armedMs) return;
@@ -441,6 +445,9 @@ export class IpamWorld {
         return;
       }
       instance.handleTimeout(this.nowMs);
+      const next = instance.nextTimeout();
+      overdueCount = next !== null && next.atMs <= this.nowMs ? overdueCount + 1 : 0;
+      assert.ok(overdueCount < 10, `the ${next?.reason} timer of host${host.name} is stuck`);
       host.drain();
       arm();
     };

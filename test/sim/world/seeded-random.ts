@@ -9,8 +9,10 @@ export class SeededRandom implements Random {
   #b = 0x9e3779b9;
   #c = 0x243f6a88;
   #counter = 1;
+  readonly seed: number;
 
   constructor(seed: number) {
+    this.seed = seed;
     this.#a = seed >>> 0;
     for (let i = 0; i < 16; i++) this.uint32();
   }

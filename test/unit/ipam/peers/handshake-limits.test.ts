@@ -60,6 +60,8 @@ test('IPAM messages stay small when the topology contains thousands of fake peer
   for (let name = 1_000; name < 4_000; name++) rig.invented.add(name as PeerName);
   rig.introduce();
   rig.pass(1_000, false);
+  assert.ok(rig.sent.length < 700, `${rig.sent.length} messages in one second are not paced`);
+  rig.pass(4_000, false);
   const largest = Math.max(...rig.sent.map(({ payload }) => payload.length));
   assert.ok(rig.sent.length >= 3_000 && largest < 1_500, `${rig.sent.length} of ${largest} bytes`);
 });

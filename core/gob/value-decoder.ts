@@ -1,0 +1,32 @@
+/**
+ * Decodes gob streams that hold a single struct. Every stream repeats its type definitions, and
+ * parsing them costs more than decoding a small value. They are therefore parsed only once for
+ * streams that start with the definitions that our own encoder writes.
+ */
+import { GobDecoder, GobMessageDecoder } from './decoder.js';
+import { GobEncoder } from './encoder.js';
+import { GobReader } from './primitives.js';
+import { createZeroValueStruct, type Schema, type StructNode } from './schema.js';
+
+/**
+ * Returns a function that is equivalent to `new GobDecoder(bytes).next(schema)`, and throws the
+ * same errors. `schema` must describe a struct.
+ */
+export function createGobValueDecoder<T>(schema: Schema<T>): (bytes: Uint8Array) => T {
+  const zero = createZeroValueStruct(schema.node as StructNode) as T;
+  const sample = new GobEncoder().encode(schema, zero).finish();
+  const primed = new GobMessageDecoder();
+  const reader = new GobReader(sample);
+  let length = 0;
+  while (primed.decode(reader.bytes(), schema) === undefined) length = reader.offset;
+  const definitions = sample.subarray(0, length);
+  return (bytes) => {
+    if (bytes.length > length && Buffer.compare(bytes.subarray(0, length), definitions) === 0) {
+      const message = new GobReader(bytes.subarray(length)).bytes();
+      // A further type definition must not reach the decoder that all streams share.
+      const isValue = message.length > 0 && new GobReader(message).smallInt() >= 0;
+      if (isValue) return primed.decode(message, schema) as T;
+    }
+    return new GobDecoder(bytes).next(schema);
+  };
+}

@@ -1,0 +1,140 @@
+/**
+ * Tests that a host in a large network allocates from a donated range before it has heard from
+ * every peer, and that this never causes a duplicate address. Set `SIM_SEED` to repeat a run.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseIpv4Cidr } from '../../core/ipv4.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { rangeContains } from '../../ipam/space/range.js';
+import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
+import { searchSize } from '../support/thoroughness.js';
+import { HostKeys } from './world/host-keys.js';
+import { expectNoLeakedAddresses } from './world/ipam-final.js';
+import type { IpamHost } from './world/ipam-host.js';
+import { IpamWorld, type IpamWorldOptions } from './world/ipam-world.js';
+import { forSeeds, SeededRandom } from './world/seeded-random.js';
+
+const SECOND = 1_000;
+const SEEDS = searchSize(8, 200);
+/** Makes the handshakes of a few hosts take as long as those of thousands. */
+const SLOW_HANDSHAKES = {
+  ...DEFAULT_IPAM_TUNING,
+  handshakeBatchSize: 1,
+  handshakeBatchMs: 400,
+  askInsteadAfterMs: 0,
+};
+
+/** Creates a settled network in which every host except the first owns a range. */
+function makeWorld(random: SeededRandom, options: Partial<IpamWorldOptions> = {}): IpamWorld {
+  const world = new IpamWorld(
+    {
+      hosts: 24,
+      universe: parseIpv4Cidr('10.32.0.0/22'),
+      init: (peers, host) =>
+        peers.includes(host) ? { mode: 'seed', peers: peers.slice(1) } : { mode: 'observer' },
+      keys: new HostKeys(),
+      reclaimAfterMs: null,
+      loss: 0,
+      maxDelayMs: 1,
+      ordersMessages: true,
+      ...options,
+    },
+    random,
+  );
+  world.run(10 * SECOND);
+  return world;
+}
+
+const earlyAllocations = ({ allocator }: IpamHost): number =>
+  allocator?.counters['ipam-allocations-confirmed-by-donor'] ?? 0;
+
+test('a new host gets its first address although a peer does not answer', () => {
+  const world = makeWorld(new SeededRandom(1));
+  (world.hosts[0] as IpamHost).isMute = true;
+  const newcomer = world.join(100 as PeerName);
+  newcomer.allocate();
+  world.run(100);
+  assert.equal(newcomer.workloads.size, 1);
+  assert.equal(newcomer.status().pauseReason, 'checking');
+});
+
+test('a restarted host uses one donation, and not its stored ranges, while a peer does not answer', () => {
+  const world = makeWorld(new SeededRandom(2));
+  const [silent, host] = world.hosts as [IpamHost, IpamHost];
+  const stored = host.ownRanges(host.status());
+  silent.isMute = true;
+  world.restart(host);
+  for (let i = 0; i < 60; i++) host.allocate();
+  world.run(4 * SECOND);
+  assert.ok(host.workloads.size > 0);
+  for (const address of host.workloads.keys()) {
+    assert.ok(!stored.some((range) => rangeContains(range, address)));
+  }
+  assert.equal(host.allocator?.counters['ipam-space-requests-sent'], 1);
+});
+
+test('a donated range is not used while a peer that the donor did not list is unchecked', () => {
+  const world = makeWorld(new SeededRandom(3));
+  const [silent, late] = world.hosts as [IpamHost, IpamHost];
+  silent.isMute = true;
+  world.cutOff(late);
+  const newcomer = world.join(100 as PeerName);
+  newcomer.allocate();
+  world.run(100);
+  late.isMute = true;
+  world.heal();
+  newcomer.allocate();
+  world.run(SECOND);
+  assert.equal(newcomer.workloads.size, 1);
+  late.isMute = false;
+  world.run(3 * SECOND);
+  assert.equal(earlyAllocations(newcomer), 2);
+});
+
+test('early allocation stays consistent through joins, stale disks and forced takeovers', () => {
+  let early = 0;
+  forSeeds(500_000, SEEDS, (random) => {
+    const world = makeWorld(random, {
+      hosts: 7,
+      universe: parseIpv4Cidr('10.32.0.0/24'),
+      tuning: SLOW_HANDSHAKES,
+      loss: random.pick([0, 0, 0.05]),
+      maxDelayMs: random.pick([1, 20]),
+      ordersMessages: random.chance(0.7),
+    });
+    const allocateForAWhile = (host: IpamHost): void => {
+      for (let i = 0; i < 5; i++) {
+        host.allocate();
+        random.pick(world.up).allocate();
+        world.run(random.pick([5, 50, 300]));
+      }
+    };
+    for (let round = 0; round < 5; round++) {
+      const [old, away, remover] = [...world.up].sort(() => random.float() - 0.5);
+      assert.ok(old !== undefined && away !== undefined && remover !== undefined);
+      const isJoin = random.chance(0.5);
+      if (isJoin && random.chance(0.6)) {
+        // The isolated host keeps using ranges that the new host may be given.
+        world.cutOff(away);
+        world.run(35 * SECOND);
+        remover.takeOver(away.name, true);
+        for (let i = 0; i < 20; i++) away.allocate();
+        world.run(20 * SECOND);
+      }
+      const host = isJoin ? world.join((100 + round) as PeerName) : old;
+      if (!isJoin) {
+        host.disk = random.pick([...host.oldDisks, host.disk, null]);
+        world.restart(host);
+      }
+      allocateForAWhile(host);
+      world.heal();
+      allocateForAWhile(host);
+      world.run(15 * SECOND);
+      early += earlyAllocations(host);
+    }
+    expectNoLeakedAddresses(world);
+  });
+  const isRepeat = process.env['SIM_SEED'] !== undefined;
+  assert.ok(isRepeat || early >= 3 * SEEDS, `only ${early} addresses were allocated early`);
+});
