@@ -24,6 +24,8 @@ const ESTABLISH_LIMIT_MS = 90_000;
  * memory used by startup and handshakes.
  */
 const SETTLE_MS = 10_000;
+/** Polling is infrequent, because each status report adds to the memory that is being measured. */
+const POLL_INTERVAL_MS = 1_000;
 
 const lab = new Lab();
 try {
@@ -46,10 +48,15 @@ try {
   });
   const established = async (): Promise<number> =>
     (await host.connections()).filter(({ State }) => State === 'established').length;
-  await waitFor(`${PEERS} established peers`, ESTABLISH_LIMIT_MS, async () => {
-    if (!child.running()) return true;
-    return (await established()) === PEERS;
-  });
+  await waitFor(
+    `${PEERS} established peers`,
+    ESTABLISH_LIMIT_MS,
+    async () => {
+      if (!child.running()) return true;
+      return (await established()) === PEERS;
+    },
+    POLL_INTERVAL_MS,
+  );
   await holdFor(SETTLE_MS);
   const count = await established();
   if (count !== PEERS)

@@ -14,8 +14,8 @@ const V8_FLAGS = [
   // Stop the young generation from growing. On Node 24, a burst of handshakes would otherwise
   // expand it to more than 100 MB.
   '--semi-space-growth-factor=1',
-  // Collect the old generation when it has grown by half. By default, it may quadruple first.
-  '--heap-growing-percent=50',
+  // Collect the old generation when it has grown by a fifth. By default, it may quadruple first.
+  '--heap-growing-percent=20',
 ];
 
 /** One malloc arena serves the control threads, and the other serves the data plane threads. */
