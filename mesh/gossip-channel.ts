@@ -57,6 +57,8 @@ export interface DigestSyncState {
    * Returns the parts of the state that have the given keys, or null if there is nothing to send.
    */
   stateOf(keys: ReadonlySet<number>): GossipData | null;
+  /** Returns the number of parts. Steady growth indicates a download (gossip/initial-sync.ts). */
+  count?(): number;
   /** Called when a neighbour's digests show that it has the same state as this router. */
   onMatch?(): void;
 }

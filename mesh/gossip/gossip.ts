@@ -113,8 +113,6 @@ export class Gossip {
   readonly #pending = new Set<number>();
   readonly #large = new LargeMessageQueue();
   readonly #initialSync = new InitialSyncTracker();
-  /** The time of the latest message or timeout. */
-  #nowMs = 0;
   readonly #counters = {
     'gossip-received': 0,
     'gossip-broadcasts-received': 0,
@@ -233,7 +231,6 @@ export class Gossip {
 
   /** Processes a received message. Takes ownership of the payload, which may be queued. */
   handleMessage(connId: number, message: GossipMessage, nowMs: number): void {
-    this.#nowMs = nowMs;
     const { kind, channel, payload } = message;
     const isLarge = payload.length >= LARGE_GOSSIP_THRESHOLD_BYTES && kind !== 'unicast';
     const cut = isLarge ? this.#channels.get(channel)?.cut : undefined;
@@ -254,7 +251,6 @@ export class Gossip {
 
   /** Starts the comparisons that are due, and processes the next chunk of a large message. */
   handleTimeout(nowMs: number): void {
-    this.#nowMs = nowMs;
     for (const name of this.#initialSync.takeFinished(nowMs)) {
       const channel = this.#channels.get(name) as PartialGossipChannel;
       for (const connId of this.#comparing.keys()) this.#compare(connId, channel);
@@ -372,7 +368,10 @@ export class Gossip {
 
   #handleGossip(name: string, sender: PeerName, payload: Uint8Array, nowMs: number): void {
     this.#counters['gossip-received']++;
-    const update = this.#channel(name, nowMs)?.onGossip?.(payload, sender, nowMs) ?? null;
+    const channel = this.#channel(name, nowMs);
+    const partCount = channel?.parts?.count?.();
+    const update = channel?.onGossip?.(payload, sender, nowMs) ?? null;
+    if (channel?.parts?.count?.() !== partCount) this.#initialSync.noteUpdate(name, nowMs);
     if (update !== null) this.#spreadGossip(name, sender, update);
   }
 
@@ -416,8 +415,6 @@ export class Gossip {
     const chosen = new Set(this.#deps.fewLinked());
     for (const peer of this.#deps.routes().randomNeighbours(exclude)) chosen.add(peer);
     if (exclude !== null) chosen.delete(exclude);
-    if (this.#channels.get(name)?.parts !== undefined)
-      this.#initialSync.noteUpdate(name, this.#nowMs);
     const isBulk = data.isBulk === true || this.#initialSync.isDownloading(name);
     const channel = isBulk ? this.#channels.get(name) : undefined;
     let compared = 0;

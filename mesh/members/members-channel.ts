@@ -37,6 +37,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
   readonly name = 'members';
   readonly parts: DigestSyncState = {
     digests: () => this.#digests,
+    count: () => this.#digests.size,
     stateOf: (keys) => toUpdate(this.#records().filter(({ id }) => keys.has(partKeyOf(id)))),
     onMatch: () => {
       this.#isSynced = true;

@@ -159,6 +159,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    */
   readonly parts: DigestSyncState = {
     digests: () => this.#digests,
+    count: () => this.#digests.size,
     stateOf: (origins) => toUpdate([...origins].flatMap((name) => this.#slotsOf(name as PeerName))),
   };
   /** The gossip sender, which the mesh sets when it registers this channel. */

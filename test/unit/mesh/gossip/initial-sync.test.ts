@@ -24,8 +24,16 @@ function startDownload() {
       onError: () => assert.fail(),
     },
   );
-  const parts = { digests: () => new Map([[1, 1n]]), stateOf: () => update };
-  const sender = gossip.register({ name: 'state', parts, onGossip: () => update });
+  let size = 0;
+  const parts = { count: () => size, digests: () => new Map([[1, 1n]]), stateOf: () => update };
+  const sender = gossip.register({
+    name: 'state',
+    parts,
+    onGossip: () => {
+      size++;
+      return update;
+    },
+  });
   const receive = (nowMs: number): void => {
     gossip.handleTimeout(nowMs);
     gossip.handleMessage(
