@@ -11,9 +11,8 @@ export const CONFLIST_FILE = '10-weave.conflist';
 export const LEGACY_CNI_CONFIG_FILE = '10-weave.conf';
 export const CNI_PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
 /**
- * The file name prefix of the CNI plugin binary. The prefix is followed by a hash of the binary
- * (Weave Net 2 used its version number instead). The names in `CNI_PLUGIN_NAMES` are links to this
- * binary.
+ * The file name prefix of the CNI plugin, to which the names in `CNI_PLUGIN_NAMES` are links, and
+ * of the Node binary that runs it. Weave Net 2 used the same prefix.
  */
 export const CNI_PLUGIN_FILE_PREFIX = 'weave-plugin-';
 /** File name prefix of the bundled CNI reference plugins, such as portmap. */

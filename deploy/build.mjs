@@ -31,7 +31,7 @@ const SETTINGS = ['tsconfig.json', 'package-lock.json', 'deploy/build.mjs'];
 const PROGRAMS = {
   weave: 'cli/weave.js',
   weaver: 'router/main.js',
-  'weave-net': 'cni/plugin/weave-net.js',
+  'weave-net': 'cni/plugin/weave-net.cjs',
 };
 
 /** The dashboard's directory. It is compiled separately, against the browser's type definitions. */

@@ -70,6 +70,18 @@ for (const [outfile, entry] of Object.entries(PROGRAMS)) {
   });
 }
 
+// Bundle the CNI plugin, which is copied to Kubernetes nodes as one file. Node starts a CommonJS
+// program faster than an ES module.
+await build({
+  entryPoints: [join(root, 'cni/plugin/weave-net.ts')],
+  outfile: join(dist, 'cni/plugin/weave-net.cjs'),
+  bundle: true,
+  platform: 'node',
+  format: 'cjs',
+  target: 'node20',
+  logLevel: 'warning',
+});
+
 // Bundle the dashboard; see dashboard/README.md.
 await build({
   entryPoints: [join(root, 'dashboard/browser/app.ts')],

@@ -3,11 +3,10 @@
  * Compares the ADD and DEL latency of the Weave Net CNI plugin with the reference `bridge` and
  * `host-local` plugins, both sequentially and with many pods concurrently.
  *
- *    node dist/bench/cni/attach.js [--rounds 3] [--pods 50] [--only reference,package]
+ *    node dist/bench/cni/attach.js [--rounds 3] [--pods 50] [--only reference,weave-net]
  *      [--json FILE]
  */
 import { existsSync, statSync, writeFileSync } from 'node:fs';
-import { arch } from 'node:os';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseProgramOptions } from '../../core/io/program-options.js';
@@ -21,7 +20,6 @@ import { median, percentile } from '../report/statistics.js';
 import type { CniCallTiming, CniDriverInput, CniPluginUnderTest } from './driver.js';
 
 const here = dirname(fileURLToPath(import.meta.url));
-const PACKAGED = join(here, `../../../dist-packages/weave-net-linux-${arch()}`);
 const REFERENCE = '/usr/lib/cni';
 const DRIVER_TIMEOUT_MS = 600_000;
 const STARTS = 15;
@@ -32,7 +30,7 @@ const { values: options } = parseProgramOptions({
   options: {
     rounds: { type: 'string', default: '3' },
     pods: { type: 'string', default: '50' },
-    only: { type: 'string', default: 'reference,package,node' },
+    only: { type: 'string', default: 'reference,weave-net' },
     json: { type: 'string', default: '' },
   },
 });
@@ -55,11 +53,9 @@ function listPlugins({ socketPath, folder }: Host): CniPluginUnderTest[] {
     hairpinMode: true,
     ipam,
   };
-  const packaged = { label: 'package', argv: [PACKAGED], env, config };
   return [
     { label: 'reference', argv: [join(REFERENCE, 'bridge')], env: {}, config: reference },
-    ...(existsSync(PACKAGED) ? [packaged] : []),
-    { label: 'node', argv: [process.execPath, WEAVE_NET], env, config },
+    { label: 'weave-net', argv: [process.execPath, WEAVE_NET], env, config },
   ];
 }
 
@@ -105,8 +101,6 @@ function printTable(samples: readonly CniCallTiming[], labels: readonly string[]
 
 async function main(): Promise<void> {
   console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
-  if (!existsSync(PACKAGED))
-    console.log(`${PACKAGED} is missing; run "npm run package" to build it`);
   const lab = new Lab();
   try {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
@@ -115,7 +109,7 @@ async function main(): Promise<void> {
     const contenders = listPlugins(host).filter(({ label }) => chosen.includes(label));
     const labels = contenders.map(({ label }) => label);
     for (const contender of contenders) {
-      const size = statSync(contender.argv.at(-1) as string).size / 1e6;
+      const size = statSync(contender.argv[0] as string).size / 1e6;
       const start = (await startTime(contender)).toFixed(0);
       console.log(`${contender.label.padEnd(10)} starts in ${start} ms, ${size.toFixed(1)} MB`);
     }

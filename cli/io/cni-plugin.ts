@@ -21,8 +21,8 @@ import {
   updateConflist,
 } from '../../api/cni-conflist-update.js';
 
-/** Path of the compiled plugin, dist/cni/plugin/weave-net.js. */
-const PLUGIN = fileURLToPath(new URL('../../cni/plugin/weave-net.js', import.meta.url));
+/** Path of the compiled plugin, dist/cni/plugin/weave-net.cjs. */
+const PLUGIN = fileURLToPath(new URL('../../cni/plugin/weave-net.cjs', import.meta.url));
 
 /**
  * The shell script that is installed as the CNI plugin and starts Node.js. It uses absolute paths,

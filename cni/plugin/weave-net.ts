@@ -3,13 +3,14 @@
  * Entry point for the CNI plugins `weave-net` and `weave-ipam`. The plugin is selected by the first
  * argument, or else by the name of the binary. WEAVE_SOCKET overrides the router's socket path, and
  * WEAVE_CNI_STATE overrides the spool directory.
+ *
+ * The plugin starts once per request, so it imports rarely used code on demand. It is bundled as
+ * CommonJS, which does not allow top-level `await`.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_CNI_SPOOL_DIR, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
-import { spoolRequest } from '../../api/io/cni-spool.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { sendCniRequestToRouter } from './ask-router.js';
-import { runDelegatedPlugin } from './delegate.js';
 import { pluginFromBinaryName, runCniPlugin } from './plugin.js';
 
 const { env } = process;
@@ -24,17 +25,21 @@ async function readInput(): Promise<string> {
   return text;
 }
 
-const { stdout, exitCode } = await runCniPlugin(
-  pluginFromBinaryName(process.argv[2] ?? process.argv[1] ?? ''),
-  {
-    env,
-    stdin: readInput,
-    ask: (request) => sendCniRequestToRouter(router, request),
-    spool: async (key, request) => spoolRequest(spoolDirectory, key, request),
-    delegate: (type, command, stdin) => runDelegatedPlugin(type, command, stdin, env),
-    nowMs: () => performance.now(),
-    sleep,
+void runCniPlugin(pluginFromBinaryName(process.argv[2] ?? process.argv[1] ?? ''), {
+  env,
+  stdin: readInput,
+  ask: (request) => sendCniRequestToRouter(router, request),
+  spool: async (key, request) => {
+    const { spoolRequest } = await import('../../api/io/cni-spool.js');
+    spoolRequest(spoolDirectory, key, request);
   },
-);
-process.exitCode = exitCode;
-process.stdout.write(stdout);
+  delegate: async (type, command, stdin) => {
+    const { runDelegatedPlugin } = await import('./delegate.js');
+    return await runDelegatedPlugin(type, command, stdin, env);
+  },
+  nowMs: () => process.uptime() * 1000,
+  sleep,
+}).then(({ stdout, exitCode }) => {
+  process.exitCode = exitCode;
+  process.stdout.write(stdout);
+});

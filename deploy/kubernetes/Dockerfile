@@ -1,5 +1,5 @@
 # docker build -f deploy/kubernetes/Dockerfile -t weave-net:3.0.0 .
-FROM node:24-bookworm-slim AS compiled
+FROM node:24-bookworm-slim AS build
 WORKDIR /src
 COPY package.json package-lock.json .npmrc tsconfig.json ./
 RUN npm ci
@@ -8,14 +8,7 @@ RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-de
 COPY deploy/package/libaegis.sh ./
 RUN mkdir dist && sh libaegis.sh dist
 COPY . .
-RUN npm run build
-
-# The CNI plugin runs on the host, which has no Node, so it is built as a self-contained executable
-# that works on every CPU of the architecture.
-FROM compiled AS plugin
-RUN node dist/deploy/package/build.js --only bun --architecture $(node -p process.arch) --out /out \
- && mkdir /plugin && mv /out/weave-net-linux-* /plugin/weave-net \
- && cd /plugin && sha256sum weave-net > weave-net.sha256
+RUN npm run build && node dist/deploy/package/image-files.js --out /image
 
 # Build the standard loopback and portmap CNI plugins, for nodes that do not have them.
 FROM golang:1.26 AS reference
@@ -23,22 +16,22 @@ RUN CGO_ENABLED=0 GOBIN=/reference go install -ldflags '-s -w' \
       github.com/containernetworking/plugins/plugins/main/loopback@v1.10.0 \
       github.com/containernetworking/plugins/plugins/meta/portmap@v1.10.0
 
-FROM compiled AS build
-RUN npm prune --omit=dev && rm -rf dist/test dist/bench
-
-FROM node:24-bookworm-slim
+# The Node base image is not used here, because its layers also contain npm, Yarn, C headers and
+# debug symbols.
+FROM debian:bookworm-slim
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends iproute2 libssl3 nftables tini \
- && rm -rf /var/lib/apt/lists/* /usr/local/lib/node_modules /opt/yarn*
-COPY --from=build /src/package.json /opt/weave-net/package.json
-COPY --from=build /src/node_modules /opt/weave-net/node_modules
-COPY --from=build /src/dist /opt/weave-net/dist
-COPY --from=plugin /plugin /usr/local/lib/weave-net
+ && apt-get install --yes --no-install-recommends iproute2 libssl3 libstdc++6 nftables tini \
+ && rm -rf /var/lib/apt/lists/*
+COPY --from=build /image /opt/weave-net
+COPY --from=build /src/dist/deploy/docker-plugin /opt/weave-net/dist/deploy/docker-plugin
+# The router copies the CNI plugin to the host, together with Node.
+COPY --from=build /src/dist/cni/plugin/weave-net.cjs /usr/local/lib/weave-net/weave-net
 COPY --from=reference /reference /usr/local/lib/weave-net/reference
 # Weave Net 2 images have the CLI at /home/weave/weave. launch.sh, init.sh and weave-npc only report
 # that the manifests are out of date.
 COPY deploy/kubernetes/home /home/weave
 RUN ln -s /home/weave/launch.sh /home/weave/init.sh \
+ && ln -s /opt/weave-net/node /usr/local/bin/node \
  && ln -s /opt/weave-net/dist/cli/weave.js /usr/local/bin/weave \
  && ln -s /opt/weave-net/dist/router/main.js /usr/local/bin/weaver \
  && ln -s /opt/weave-net/dist/cli/weave.js /home/weave/weave \

@@ -3,7 +3,7 @@
  * `npm run package`: builds executables and packages that need neither Node nor npm, and writes
  * them to `dist-packages/`.
  *
- *   node dist/deploy/package/build.js [--out FOLDER] [--cache FOLDER] [--only bun|node]
+ *   node dist/deploy/package/build.js [--out FOLDER] [--cache FOLDER]
  *                                     [--architecture x64|arm64|all] [--uncompressed]
  *
  * By default, it builds for this machine's architecture.
@@ -13,7 +13,6 @@ import { existsSync, mkdirSync, statSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseProgramOptions } from '../../core/io/program-options.js';
-import { buildBunPrograms } from './bun-programs.js';
 import { buildDebianPackage } from './debian-package.js';
 import { buildNodePrograms } from './node-programs.js';
 import { buildRpmPackage } from './rpm-package.js';
@@ -33,7 +32,6 @@ const { values } = parseProgramOptions({
   options: {
     out: { type: 'string', default: join(root, 'dist-packages') },
     cache: { type: 'string', default: join(root, 'dist-packages/runtimes') },
-    only: { type: 'string', default: '' },
     architecture: { type: 'string', default: process.arch },
     // Tests use this option, because compression is the slowest step.
     uncompressed: { type: 'boolean', default: false },
@@ -46,27 +44,24 @@ const cache = resolve(values.cache);
 const architectures = (['x64', 'arm64'] as const).filter((name) =>
   ['all', name].includes(values.architecture),
 );
-if (architectures.length === 0 || !['', 'bun', 'node'].includes(values.only)) {
-  console.error('--architecture must be x64, arm64 or all, and --only must be bun or node.');
+if (architectures.length === 0) {
+  console.error('--architecture must be x64, arm64 or all.');
   process.exit(2);
 }
-if (values.only !== 'node') built.push(...buildBunPrograms(dist, out, cache, architectures));
-if (values.only !== 'bun') {
-  for (const architecture of architectures) {
-    console.error(`Building the packages for ${architecture} …`);
-    if (!existsSync(join(dist, `aegis/${architecture}.so`))) {
-      console.error(
-        `AEGIS-256 was not compiled for ${architecture}, so the router in these packages will use AES-256-GCM.`,
-      );
-    }
-    buildNodePrograms(root, out, architecture, cache);
-    const programs = join(out, `weave-linux-${architecture}`);
-    built.push(programs);
-    for (const [format, tool, buildPackage] of PACKAGES) {
-      const target = { architecture, compressed: !values.uncompressed };
-      if (hasTool(tool)) built.push(buildPackage(root, programs, out, target));
-      else console.error(`Skipping the .${format} package, because ${tool} is not installed.`);
-    }
+for (const architecture of architectures) {
+  console.error(`Building the packages for ${architecture} …`);
+  if (!existsSync(join(dist, `aegis/${architecture}.so`))) {
+    console.error(
+      `AEGIS-256 was not compiled for ${architecture}, so the router in these packages will use AES-256-GCM.`,
+    );
+  }
+  buildNodePrograms(root, out, architecture, cache);
+  const programs = join(out, `weave-linux-${architecture}`);
+  built.push(programs);
+  for (const [format, tool, buildPackage] of PACKAGES) {
+    const target = { architecture, compressed: !values.uncompressed };
+    if (hasTool(tool)) built.push(buildPackage(root, programs, out, target));
+    else console.error(`Skipping the .${format} package, because ${tool} is not installed.`);
   }
 }
 for (const file of built) {

@@ -80,6 +80,23 @@ function copyPackage(from: string, to: string, architecture: Architecture): void
 }
 
 /**
+ * Copies `package.json`, and the parts of `dist` and `node_modules` that are needed at runtime, from
+ * the project root to the existing directory `lib`.
+ */
+export function copyRuntimeFiles(root: string, lib: string, architecture: Architecture): void {
+  copyFileSync(join(root, 'package.json'), join(lib, 'package.json'));
+  const dist = join(root, 'dist');
+  const others = `aegis/${architecture === 'x64' ? 'arm64' : 'x64'}.so`;
+  cpSync(dist, join(lib, 'dist'), {
+    recursive: true,
+    filter: (source) => !FOR_DEVELOPERS.test(relative(dist, source)) && !source.endsWith(others),
+  });
+  for (const needed of neededPackages(root)) {
+    copyPackage(join(root, needed), join(lib, needed), architecture);
+  }
+}
+
+/**
  * Clears the executable bit and removes the `#!` line from all scripts in `lib`, so that the
  * bundled Node is the only executable there. The scripts must not be run directly, because their
  * `#!` lines refer to a Node that may not be installed on the host.
@@ -113,16 +130,7 @@ export function buildNodePrograms(
   mkdirSync(lib, { recursive: true });
   const node = fetchPackage(`node-linux-${architecture}@${NODE_VERSION}`, cache);
   copyFileSync(join(node, 'bin/node'), join(lib, 'node'));
-  copyFileSync(join(root, 'package.json'), join(lib, 'package.json'));
-  const dist = join(root, 'dist');
-  const others = `aegis/${architecture === 'x64' ? 'arm64' : 'x64'}.so`;
-  cpSync(dist, join(lib, 'dist'), {
-    recursive: true,
-    filter: (source) => !FOR_DEVELOPERS.test(relative(dist, source)) && !source.endsWith(others),
-  });
-  for (const needed of neededPackages(root)) {
-    copyPackage(join(root, needed), join(lib, needed), architecture);
-  }
+  copyRuntimeFiles(root, lib, architecture);
   if (architecture !== arch()) {
     const koromix = join(lib, 'node_modules/@koromix');
     rmSync(koromix, { recursive: true, force: true });

@@ -1,9 +1,9 @@
 /**
- * Lets the CNI plugin run on hosts without glibc, such as Talos, Alpine and k3d nodes. The image's
- * glibc is copied under `/opt/cni/bin`, because every host allows files in that directory to be
- * executed. Two embedded paths are then patched: the ELF interpreter path in the plugin binary, and
- * the library search path in the copied dynamic loader. The new paths must not be longer than the
- * old ones.
+ * Lets Node, and therefore the CNI plugin, run on hosts that lack a recent glibc or libstdc++, such
+ * as Talos, Alpine and k3d nodes. The image's libraries are copied under `/opt/cni/bin`, because
+ * every host allows files in that directory to be executed. Two embedded paths are then patched:
+ * the ELF interpreter path in the Node binary, and the library search path in the copied dynamic
+ * loader. The new paths must not be longer than the old ones.
  */
 import { existsSync } from 'node:fs';
 import { mkdir, readFile } from 'node:fs/promises';
@@ -26,7 +26,19 @@ const SOURCES = [
   { loader: '/lib64/ld-linux-x86-64.so.2', folder: '/lib/x86_64-linux-gnu/' },
   { loader: '/lib/ld-linux-aarch64.so.1', folder: '/lib/aarch64-linux-gnu/' },
 ] as const;
-const LIBRARIES = ['libc.so.6', 'libdl.so.2', 'libm.so.6', 'libpthread.so.0'];
+const LIBRARIES = [
+  'libc.so.6',
+  'libdl.so.2',
+  'libm.so.6',
+  'libpthread.so.0',
+  'libgcc_s.so.1',
+  'libstdc++.so.6',
+];
+/**
+ * Files that would make the copied loader use the host's libraries, which may belong to an
+ * incompatible glibc. Source: ld.so(8).
+ */
+const HOST_LOADER_FILES = ['/etc/ld.so.cache', '/etc/ld.so.preload'];
 
 /**
  * The number of bytes at the start of an ELF binary that are searched for the interpreter path.
@@ -66,11 +78,15 @@ export async function patchBinaryForBundledLibc(
 /**
  * Patches a copy of the dynamic loader so that it finds libraries in HOST_LIBRARY_DIRECTORY. Each
  * occurrence of the path `folder` in the binary is overwritten, except where it is preceded by
- * `/usr`.
+ * `/usr`. The paths in HOST_LOADER_FILES are replaced with empty strings.
  */
 function patchSearchPath(loader: Buffer, folder: string): void {
   const text = `${HOST_LIBRARY_DIRECTORY}/`.padEnd(folder.length, '/');
   for (let at = loader.indexOf(folder); at >= 0; at = loader.indexOf(folder, at + 1)) {
     if (loader.toString('latin1', at - 4, at) !== '/usr') loader.write(text, at, 'latin1');
+  }
+  for (const file of HOST_LOADER_FILES) {
+    const path = `${file}\0`;
+    for (let at = loader.indexOf(path); at >= 0; at = loader.indexOf(path, at + 1)) loader[at] = 0;
   }
 }

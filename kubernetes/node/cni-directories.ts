@@ -12,8 +12,11 @@ import type { Logger } from '../../core/log.js';
 import { CriClient } from '../runtime/cri-client.js';
 import { findContainerRuntime, resolveInRoot } from '../runtime/find-runtime.js';
 
+/** The paths of the CNI directories in this container. */
 export interface CniDirectories {
   readonly plugins: string;
+  /** The path by which processes on the host reach the `plugins` directory. */
+  readonly pluginsOnHost: string;
   readonly configurations: string;
 }
 
@@ -57,7 +60,11 @@ export async function findCniDirectories(
         log.info('the container runtime uses a non-default CNI directory', { what, path });
       }
     }
-    return directories;
+    const chosen = fileIdentity(directories.plugins);
+    const pluginsOnHost = plugins.find(
+      (path) => fileIdentity(resolveInRoot(root, path)) === chosen,
+    );
+    return { ...directories, pluginsOnHost: pluginsOnHost ?? mounted.pluginsOnHost };
   } catch (error) {
     log.info("failed to determine the container runtime's CNI directories; using the defaults", {
       error: errorText(error),

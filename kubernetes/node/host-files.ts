@@ -63,7 +63,7 @@ export interface NodeFileManagerOptions {
   /** The directory under which the host's directories are mounted in this container. */
   readonly hostRoot: string;
   readonly runtime: CniDirectories;
-  /** The path of the CNI plugin binary in the image. */
+  /** The path of the CNI plugin script in the image. */
   readonly pluginPath: string;
   /** The path prefix of the router's state files, as set by the `--db-prefix` option. */
   readonly dbPrefix: string;
@@ -77,9 +77,11 @@ export interface NodeFileManagerOptions {
 /**
  * Returns the paths at which the DaemonSet mounts the host's default CNI directories into this
  * container.
+ * @param pluginsOnHost The host path of the `cni-bin` volume.
  */
-const mountedDirectories = (hostRoot: string): CniDirectories => ({
+const mountedDirectories = (hostRoot: string, pluginsOnHost = '/opt/cni/bin'): CniDirectories => ({
   plugins: join(hostRoot, 'opt/cni/bin'),
+  pluginsOnHost,
   configurations: join(hostRoot, 'etc/cni/net.d'),
 });
 
@@ -104,12 +106,13 @@ export async function createNodeFileManager(
   // When Weave Net is a secondary network, its pod does not mount the CNI directories. Access them
   // through the host's /proc instead.
   const hostRoot = kubernetes?.isSecond ? join(procPath, '1/root') : mounted;
+  const defaults = mountedDirectories(hostRoot, env['CNI_BIN_DIR'] || undefined);
   return new NodeFileManager({
     hostRoot,
     dbPrefix,
     log,
     hairpin: kubernetes?.hairpin ?? true,
-    runtime: await findCniDirectories(mountedDirectories(hostRoot), procPath, log, sleep),
+    runtime: await findCniDirectories(defaults, procPath, log, sleep),
     pluginPath: env['WEAVE_PLUGIN'] || DEFAULT_PLUGIN,
     runDirectory: dirname(socketPath ?? DEFAULT_SOCKET_PATH),
   });
@@ -128,7 +131,7 @@ export class NodeFileManager {
     const { hostRoot, runtime, pluginPath, dbPrefix } = options;
     this.#host = new HostCommandRunner(join(hostRoot, 'proc'));
     const usual = mountedDirectories(hostRoot).plugins;
-    this.#plugins = new CniPluginDirectory(runtime.plugins, usual, pluginPath, this.#host);
+    this.#plugins = new CniPluginDirectory(runtime, usual, pluginPath, this.#host);
     this.#configDirectory = runtime.configurations;
     const path = `${dbPrefix}${StateFileName.cluster}`;
     this.#listed = new DurableFile({ path, content: listedSchema }, options);

@@ -324,6 +324,8 @@ chartTest(
     const volumes = daemonSetSpec(render({ cni })).template.spec?.volumes ?? [];
     const pathOf = (volume: string) => volumes.find(({ name }) => name === volume)?.hostPath?.path;
     assert.deepEqual([pathOf('cni-bin'), pathOf('cni-conf')], [cni.binDir, cni.confDir]);
+    const variables = daemonSetSpec(render({ cni })).template.spec?.containers[0]?.env;
+    assert.equal(variables?.find(({ name }) => name === 'CNI_BIN_DIR')?.value, cni.binDir);
   },
 );
 

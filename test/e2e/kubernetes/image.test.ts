@@ -33,7 +33,6 @@ e2e(
     api.put('nodes', { metadata: { name: 'node-a' } });
     const { root, entry } = buildImageTree(join(h1.folder, 'image'));
     writeFileSync(join(root, 'host/etc/machine-id'), `${'5e'.repeat(16)}\n`);
-    writeFileSync(join(root, 'tmp/plugin'), '#!/bin/sh\n');
     const inTree = (argv: readonly string[]): string[] => [
       ...['unshare', '-m', '--propagation', 'private', 'sh', '-c', IN_TREE, root],
       ...argv,
@@ -43,7 +42,7 @@ e2e(
       HOSTNAME: 'node-a',
       IPALLOC_RANGE: '10.44.0.0/16',
       EXPECT_NPC: '0',
-      WEAVE_PLUGIN: '/tmp/plugin',
+      CNI_BIN_DIR: join(root, 'host/opt/cni/bin'),
       EXTRA_ARGS: '--proc-path /proc',
       KUBE_API: api.url,
     };
@@ -55,6 +54,16 @@ e2e(
     const status = await lab.exec(h1.netns, inTree(['weave', 'status']), { env });
     assert.match(status.stdout, /Name: .*\(node-a\)/, status.stderr);
     assert.match(status.stdout, /Range: 10\.44\.0\.0\/16/);
+    // The installed CNI plugin runs outside the image, without Node in PATH.
+    const plugin = [
+      'env',
+      '-i',
+      'PATH=/none',
+      'CNI_COMMAND=VERSION',
+      `${env.CNI_BIN_DIR}/weave-net`,
+    ];
+    const version = await lab.exec(h1.netns, plugin);
+    assert.match(version.stdout, /"supportedVersions"/, version.stderr);
     // The image lacks files such as /etc/protocols, which must not cause errors.
     assert.doesNotMatch(logOf(pod), /^ERRO/m);
     // The init script used by Weave Net 2 manifests prints migration instructions.

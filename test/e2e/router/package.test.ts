@@ -4,7 +4,7 @@
  * @tools aegis binutils cross-compiler qemu-aarch64
  */
 import assert from 'node:assert/strict';
-import { existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
+import { existsSync, symlinkSync } from 'node:fs';
 import { arch } from 'node:os';
 import { dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
@@ -29,8 +29,8 @@ const BARE = { PATH: '/usr/sbin:/sbin:/bin' };
 // Fail immediately if the npm registry is unreachable.
 process.env['npm_config_fetch_retries'] = '0';
 
-function build(out: string, only: string, architecture = 'all'): Promise<RunResult> {
-  const options = ['--out', out, '--only', only, '--architecture', architecture, '--uncompressed'];
+function build(out: string, architecture: string): Promise<RunResult> {
+  const options = ['--out', out, '--architecture', architecture, '--uncompressed'];
   const argv = inOuterNetwork([process.execPath, BUILD, ...options]);
   return run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
 }
@@ -52,7 +52,7 @@ e2e(
   [],
   async (lab, t) => {
     if (!requireTool(t, 'strip')) return;
-    const { code, stderr } = await build(lab.folder, 'node', arch());
+    const { code, stderr } = await build(lab.folder, arch());
     if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
       t.skip(`needs Node from the npm registry: ${stderr.slice(0, 200)}`);
       return;
@@ -71,7 +71,7 @@ e2e(
     assert.match((await run([weaver, '--version'])).stdout, /^weave \d+\.\d+\.\d+/);
     // The CNI wrapper installed by `weave setup` runs this command.
     const lib = join(folder, 'lib');
-    const plugin = [join(lib, 'node'), join(lib, 'dist/cni/plugin/weave-net.js'), 'weave-ipam'];
+    const plugin = [join(lib, 'node'), join(lib, 'dist/cni/plugin/weave-net.cjs'), 'weave-ipam'];
     const asked = await run(plugin, { env: { ...BARE, CNI_COMMAND: 'VERSION' } });
     assert.match(asked.stdout, /"supportedVersions"/, asked.stderr);
     // The native libraries still load after they have been stripped.
@@ -97,7 +97,7 @@ e2e(
   async (lab, t) => {
     const strip = arch() === 'arm64' ? 'strip' : 'aarch64-linux-gnu-strip';
     if (!requireArm64(t) || !requireTool(t, strip)) return;
-    const { code, stderr } = await build(lab.folder, 'node', 'arm64');
+    const { code, stderr } = await build(lab.folder, 'arm64');
     if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
       t.skip(`needs Node for arm64 from the npm registry: ${stderr.slice(0, 200)}`);
       return;
@@ -128,46 +128,47 @@ e2e(
     // --check-config loads the daemon's startup code, including its native libraries.
     const check = await start('router/main.js', '--check-config', '--port', '0');
     assert.match(check.stderr, /--port/);
+    const plugin = [...ON_ARM64, join(lib, 'node'), join(lib, 'dist/cni/plugin/weave-net.cjs')];
+    const version = await run(plugin, { env: { CNI_COMMAND: 'VERSION' }, timeoutMs: 60_000 });
+    assert.match(version.stdout, /"supportedVersions"/, version.stderr);
   },
 );
 
-e2e('the standalone weave-net CNI executable works on x64 and arm64', [], async (lab, t) => {
-  const out = join(lab.folder, 'built');
-  mkdirSync(out);
-  const { code, stderr } = await build(out, 'bun');
-  if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
-    t.skip(`needs Bun from the npm registry: ${stderr.slice(0, 200)}`);
-    return;
-  }
-  assert.equal(code, 0, stderr);
-  const program = (architecture: string): string => join(out, `weave-net-linux-${architecture}`);
-  const machine = { x64: 62, arm64: 183 };
-  for (const [architecture, number] of Object.entries(machine)) {
-    // Read the e_machine field of the ELF header.
-    assert.equal(readFileSync(program(architecture)).readUInt16LE(18), number);
-  }
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  const runtime = new CniRuntime(h1, [program(arch())]);
-  const pod = runtime.pod('p1');
-  assert.equal((await runtime.call('ADD', pod)).result?.code, 11);
-  await h1.startRouter({ args: ARGS });
-  const added = await runtime.ok('ADD', pod);
-  await runtime.ok('CHECK', pod, { prevResult: added });
-  assert.ok((await getAddressOwners(h1)).has(addressOf(added)));
-  await runtime.ok('DEL', pod);
-  assert.ok(!(await getAddressOwners(h1)).has(addressOf(added)));
-  if (requireArm64(t)) {
-    const other = new CniRuntime(h1, [...ON_ARM64, program('arm64')]);
-    const pod2 = other.pod('p2');
-    const address = addressOf(await other.ok('ADD', pod2));
-    assert.ok((await getAddressOwners(h1)).has(address));
-    await other.ok('DEL', pod2);
-  }
-  // When invoked as weave-ipam, the plugin allocates addresses without creating an interface.
-  const link = join(out, 'weave-ipam');
-  symlinkSync(program(arch()), link);
-  const granted = await new CniRuntime(h1, [link]).ok('ADD', pod);
-  assert.deepEqual([granted.ips?.length, granted.interfaces], [2, undefined], 'of both families');
-  await h1.stopRouter();
-  await runtime.ok('DEL', pod);
-});
+/** The image may take 250 MB, of which 110 MB are reserved for Debian and the reference plugins. */
+const MAX_IMAGE_FILES_BYTES = 140e6;
+
+e2e(
+  "the container image's files fit their size limit, and its CNI plugin works",
+  [],
+  async (lab, t) => {
+    if (!requireTool(t, 'strip')) return;
+    const out = join(lab.folder, 'image');
+    const argv = inOuterNetwork([process.execPath, join(BUILD, '../image-files.js'), '--out', out]);
+    const { code, stderr } = await run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
+    if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
+      t.skip(`needs Node from the npm registry: ${stderr.slice(0, 200)}`);
+      return;
+    }
+    assert.equal(code, 0, stderr);
+    const bytes = Number.parseInt((await run(['du', '--bytes', '--summarize', out])).stdout, 10);
+    assert.ok(bytes <= MAX_IMAGE_FILES_BYTES, `the files take ${bytes} bytes`);
+    const [node, plugin] = [join(out, 'node'), join(out, 'dist/cni/plugin/weave-net.cjs')];
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    const runtime = new CniRuntime(h1, [node, plugin]);
+    const pod = runtime.pod('p1');
+    assert.equal((await runtime.call('ADD', pod)).result?.code, 11);
+    await h1.startRouter({ args: ARGS });
+    const added = await runtime.ok('ADD', pod);
+    await runtime.ok('CHECK', pod, { prevResult: added });
+    assert.ok((await getAddressOwners(h1)).has(addressOf(added)));
+    await runtime.ok('DEL', pod);
+    assert.ok(!(await getAddressOwners(h1)).has(addressOf(added)));
+    // When invoked as weave-ipam, the plugin allocates addresses without creating an interface.
+    const link = join(out, 'weave-ipam');
+    symlinkSync(plugin, link);
+    const granted = await new CniRuntime(h1, [node, link]).ok('ADD', pod);
+    assert.deepEqual([granted.ips?.length, granted.interfaces], [2, undefined], 'of both families');
+    await h1.stopRouter();
+    await runtime.ok('DEL', pod);
+  },
+);

@@ -3,15 +3,7 @@
  * image follows the project's Dockerfile, and the other images are assembled from local binaries.
  */
 import { createHash } from 'node:crypto';
-import {
-  chmodSync,
-  copyFileSync,
-  mkdirSync,
-  readFileSync,
-  rmSync,
-  symlinkSync,
-  writeFileSync,
-} from 'node:fs';
+import { copyFileSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { addProgram, buildImageTree } from '../lab/image-tree.js';
@@ -138,14 +130,7 @@ function addBusybox(root: string, busybox: string): void {
 
 function buildProduct(folder: string, programs: Programs): string {
   const { root, entry } = buildImageTree(join(folder, 'product'));
-  // Run the CNI plugin with the test machine's Node, which lab nodes can access. The Bun-compiled
-  // binary is tested in e2e/router/package.
-  const plugin = join(root, 'usr/local/lib/weave-net/weave-net');
-  mkdirSync(dirname(plugin), { recursive: true });
-  const script = join(distRoot, 'cni/plugin/weave-net.js');
-  writeFileSync(plugin, `#!/bin/sh\nexec ${process.execPath} ${script} "$@"\n`);
-  chmodSync(plugin, 0o755);
-  const reference = join(dirname(plugin), 'reference');
+  const reference = join(root, 'usr/local/lib/weave-net/reference');
   mkdirSync(reference);
   for (const name of REFERENCE_PLUGINS) copyFileSync(programs[name], join(reference, name));
   const path = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';

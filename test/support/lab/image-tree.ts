@@ -3,9 +3,18 @@
  * the Dockerfile's last stage, and uses local binaries in place of Debian packages.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
-import { chmodSync, cpSync, existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import {
+  chmodSync,
+  copyFileSync,
+  cpSync,
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  symlinkSync,
+} from 'node:fs';
+import { dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { copyRuntimeFiles } from '../../../deploy/package/node-programs.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
 const DOCKERFILE = join(projectRoot, 'deploy/kubernetes/Dockerfile');
@@ -30,8 +39,8 @@ export function buildImageTree(root: string): ImageTree {
   const stage = text.slice(text.lastIndexOf('\nFROM ') + 1);
   const copies = [...stage.matchAll(/^COPY --from=(\w+) (\S+) (\S+)$/gm)];
   for (const [, from, source = '', target = ''] of copies) {
-    // Skip the Bun-compiled plugin, which test/e2e/router/package.test.ts covers.
-    if (from === 'build') copyTree(source.replace(/^\/src\//, ''), join(root, target));
+    if (source === '/image') addImageFiles(root, target);
+    else if (from === 'build') copyTree(source.replace(/^\/src\//, ''), join(root, target));
   }
   for (const [, source = '', target = ''] of stage.matchAll(/^COPY (\w\S+) (\S+)$/gm)) {
     copyTree(source, join(root, target));
@@ -59,15 +68,16 @@ export function buildImageTree(root: string): ImageTree {
   return { root, entry };
 }
 
-/** Paths that the build stage removes, including those pruned by `npm prune --omit=dev`. */
-const LEFT_OUT = [
-  /\/dist\/(test|bench)(\/|$)/,
-  /node_modules\/(@biomejs|@?typescript|@?kubernetes-models|@types|fast-check)/,
-];
+/** Stands in for deploy/package/image-files.ts, using the test machine's Node. */
+function addImageFiles(root: string, target: string): void {
+  const directory = join(root, target);
+  mkdirSync(directory, { recursive: true });
+  copyRuntimeFiles(projectRoot, directory, process.arch === 'arm64' ? 'arm64' : 'x64');
+  symlinkSync(relative(target, '/usr/bin/node'), join(directory, 'node'));
+}
 
 function copyTree(source: string, target: string): void {
-  const isWanted = (path: string): boolean => !LEFT_OUT.some((pattern) => pattern.test(path));
-  cpSync(join(projectRoot, source), target, { recursive: true, filter: isWanted });
+  cpSync(join(projectRoot, source), target, { recursive: true });
 }
 
 const pathOf = (program: string): string =>
@@ -76,12 +86,12 @@ const pathOf = (program: string): string =>
 export function addProgram(root: string, path: string): void {
   const target = join(root, 'usr/bin', path.split('/').at(-1) ?? '');
   mkdirSync(dirname(target), { recursive: true });
-  cpSync(path, target, { dereference: true });
+  copyFileSync(path, target);
   // Ignore the exit code, because ldd fails on static binaries such as busybox-static.
   const listing = spawnSync('ldd', [path], { encoding: 'utf8' }).stdout;
   for (const [library] of listing.matchAll(/\/\S+\.so\S*/g)) {
     if (existsSync(join(root, library))) continue;
     mkdirSync(join(root, dirname(library)), { recursive: true });
-    cpSync(library, join(root, library), { dereference: true });
+    copyFileSync(library, join(root, library));
   }
 }

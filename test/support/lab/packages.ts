@@ -33,7 +33,7 @@ export async function providePackages(t: TestContext): Promise<Packages | null> 
   if (!requireTun(t) || !tools.every((tool) => requireTool(t, tool))) return null;
   const packages = mkdtempSync(join(tmpdir(), 'weave-package-'));
   t.after(() => rmSync(packages, { recursive: true }));
-  const options = ['--only', 'node', '--architecture', arch(), '--uncompressed', '--out', packages];
+  const options = ['--architecture', arch(), '--uncompressed', '--out', packages];
   // The build needs network access to download Node from the npm registry.
   const argv = inOuterNetwork([process.execPath, BUILD, ...options]);
   const { code, stderr } = await run(argv, { timeoutMs: BUILD_TIMEOUT_MS });

@@ -248,6 +248,8 @@ spec:
                 fieldRef: { apiVersion: v1, fieldPath: metadata.namespace }
             {{- if .Values.secondNetwork }}
             - { name: SECOND_NETWORK, value: "1" }
+            {{- else if ne .Values.cni.binDir "/opt/cni/bin" }}
+            - { name: CNI_BIN_DIR, value: {{ printf "%q" .Values.cni.binDir }} }
             {{- end }}
             - { name: EXPECT_NPC, value: {{ if .Values.policies }}"1"{{ else }}"0"{{ end }} }
             {{- if ne (int .Values.metrics.port) 6782 }}

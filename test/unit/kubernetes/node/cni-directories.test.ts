@@ -60,24 +60,28 @@ async function find(
   server.on('session', (session) => ++calls <= cut && session.destroy());
   await new Promise<void>((resolve) => server.listen(join(host, 'run/c.sock'), resolve));
   t.after(() => server.close());
-  const mounted = { plugins: join(folder, 'bin'), configurations: join(folder, 'net.d') };
+  const mounted = {
+    plugins: join(folder, 'bin'),
+    pluginsOnHost: '/opt/cni/bin',
+    configurations: join(folder, 'net.d'),
+  };
   symlinkSync(join(host, 'opt/cni/bin'), mounted.plugins);
   symlinkSync(join(host, 'etc/cni/net.d'), mounted.configurations);
   const found = await findCniDirectories(mounted, proc, silentLogger, async () => {});
   const nameOf = (path: string): string => path.slice(folder.length);
-  return { plugins: nameOf(found.plugins), configurations: nameOf(found.configurations) };
+  return { ...found, plugins: nameOf(found.plugins), configurations: nameOf(found.configurations) };
 }
 
-const MOUNTED = { plugins: '/bin', configurations: '/net.d' };
+const MOUNTED = { plugins: '/bin', pluginsOnHost: '/opt/cni/bin', configurations: '/net.d' };
 
 test('node setup uses the CNI directories that containerd reports, such as those on Debian and MicroK8s', async (t) => {
-  const plugins = '/proc/50/root/usr/lib/cni';
-  assert.deepEqual(await find(t), { ...MOUNTED, plugins });
-  assert.deepEqual(await find(t, { address: '/var/run/c.sock' }), { ...MOUNTED, plugins });
-  assert.deepEqual(await find(t, { cut: 3 }), { ...MOUNTED, plugins }, 'it starts again');
+  const reported = { plugins: '/proc/50/root/usr/lib/cni', pluginsOnHost: '/usr/lib/cni' };
+  assert.deepEqual(await find(t), { ...MOUNTED, ...reported });
+  assert.deepEqual(await find(t, { address: '/var/run/c.sock' }), { ...MOUNTED, ...reported });
+  assert.deepEqual(await find(t, { cut: 3 }), { ...MOUNTED, ...reported }, 'it starts again');
   const settings = { ...SETTINGS, PluginConfDir: '/var/snap/microk8s/current/args/cni-network' };
   const configurations = `/proc/50/root${settings.PluginConfDir}`;
-  assert.deepEqual(await find(t, { settings }), { plugins, configurations });
+  assert.deepEqual(await find(t, { settings }), { ...reported, configurations });
 });
 
 test('node setup uses the mounted CNI directories unless the container runtime reports different ones', async (t) => {

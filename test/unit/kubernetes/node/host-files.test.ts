@@ -21,8 +21,10 @@ import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { buildConflist } from '../../../../api/cni-conflist-update.js';
 import { silentLogger } from '../../../../core/log.js';
+import { HostCommandRunner } from '../../../../kubernetes/node/host-commands.js';
 import { NodeFileManager } from '../../../../kubernetes/node/host-files.js';
 import { withNetns } from '../../../../sys/netns.js';
+import { WEAVE_NET } from '../../../support/lab/cni.js';
 import { requireNetns, requireRoot, requireTool } from '../../../support/requirements.js';
 import { runSync } from '../../../support/shell.js';
 import { waitFor } from '../../../support/wait.js';
@@ -46,7 +48,11 @@ function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
   mkdirSync(join(root, 'state'));
   writeFileSync(plugin, 'first');
   const dbPrefix = join(root, 'state/weave-net');
-  const runtime = { plugins: join(root, plugins), configurations: join(root, 'etc/cni/net.d') };
+  const runtime = {
+    plugins: join(root, plugins),
+    pluginsOnHost: `/${plugins.replace('proc/1/root/', '')}`,
+    configurations: join(root, 'etc/cni/net.d'),
+  };
   return {
     files: new NodeFileManager({
       hostRoot: root,
@@ -65,7 +71,13 @@ function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
   };
 }
 
-test('node setup installs the CNI plugin as a single binary and rewrites it only when it changes', async (t) => {
+/** Checks that the plugin answers a VERSION request inside the root directory `host`. */
+function assertPluginRuns(host: string, plugin = '/opt/cni/bin/weave-net'): void {
+  const output = runSync(['env', 'CNI_COMMAND=VERSION', 'chroot', host, plugin]);
+  assert.match(output, /"supportedVersions"/);
+}
+
+test('node setup installs the CNI plugin as a single file and rewrites it only when it changes', async (t) => {
   const { files, bin, plugin } = fakeHost(t);
   mkdirSync(bin, { recursive: true });
   // Files left by an earlier version and by another program.
@@ -110,23 +122,22 @@ test('node setup does not install a CNI plugin that cannot run on the host', asy
   if (!requireTool(t, 'chroot')) return;
   mkdirSync(join(proc, '1/root/bin'), { recursive: true });
   mkdirSync(join(proc, '1/root/proc'));
-  const installed = await files.installPlugin().then(
-    () => '',
-    (error: Error) => error.message,
-  );
-  assert.match(
-    installed,
-    /^the CNI plugin does not run on this node, either with the host's libraries \(.+\)/,
-  );
+  await assert.rejects(files.installPlugin(), /does not run from \/opt\/cni\/bin .* CNI_BIN_DIR/);
   assert.deepEqual(readdirSync(bin), []);
+  copyFileSync(WEAVE_NET, plugin);
+  await assert.rejects(
+    files.installPlugin(),
+    /the CNI plugin does not run on this node, either with the host's libraries \(.+\)/,
+  );
+  assert.deepEqual(readdirSync(bin), ['weave-c']);
   assert.ok(existsSync(plugin));
 });
 
 test('on a host without glibc, the CNI plugin is installed with a bundled copy of glibc', async (t) => {
   if (!requireRoot(t) || !requireTool(t, 'chroot')) return;
   const { files, bin, plugin, proc } = fakeHost(t);
-  // Any dynamically linked binary will do. The fake host contains only /proc.
-  copyFileSync('/bin/true', plugin);
+  // The fake host contains only /proc, so it has no shell either.
+  copyFileSync(WEAVE_NET, plugin);
   const host = join(proc, '1/root');
   mkdirSync(join(host, 'proc'), { recursive: true });
   mkdirSync(join(host, 'opt/cni/bin'), { recursive: true });
@@ -135,14 +146,27 @@ test('on a host without glibc, the CNI plugin is installed with a bundled copy o
   runSync(['mount', '-t', 'proc', 'proc', join(host, 'proc')]);
   try {
     await files.installPlugin();
-    const installed = readlinkSync(join(bin, 'weave-net'));
+    const installed = readdirSync(bin).find((name) => name.includes('-node-')) ?? '';
     assert.match(installed, /-libc$/);
-    runSync(['chroot', host, '/opt/cni/bin/weave-net']);
+    assertPluginRuns(host);
     const { ino } = statSync(join(bin, installed));
     rmSync(join(bin, 'weave-c'), { recursive: true });
     await files.installPlugin();
     assert.equal(statSync(join(bin, installed)).ino, ino);
-    runSync(['chroot', host, '/opt/cni/bin/weave-net']);
+    assertPluginRuns(host);
+    // The uninstaller opens the plugin by a path that does not exist on the host.
+    copyFileSync(join(bin, 'weave-net'), `${plugin}.copy`);
+    const env = { CNI_COMMAND: 'VERSION' };
+    await new HostCommandRunner(proc).runFile(`${plugin}.copy`, { env });
+    // Give the host an unusable libc, which stands for an old one. The plugin must not load it.
+    const libc = /\/\S+\/libc\.so\.6/.exec(runSync(['ldd', process.execPath]))?.[0] ?? '';
+    for (const path of [dirname(libc), 'etc']) mkdirSync(join(host, path), { recursive: true });
+    copyFileSync(join(dirname(libc), 'libdl.so.2'), join(host, libc));
+    copyFileSync('/etc/ld.so.cache', join(host, 'etc/ld.so.cache'));
+    assertPluginRuns(host);
+    await files.writeConflist();
+    rmSync(join(bin, installed));
+    assert.deepEqual(await files.missing(), [installed]);
     await files.remove();
     assert.deepEqual(readdirSync(bin), []);
   } finally {
@@ -153,7 +177,7 @@ test('on a host without glibc, the CNI plugin is installed with a bundled copy o
 test('on Alpine-like hosts, the CNI plugin with bundled glibc is installed in a non-default directory', async (t) => {
   if (!requireRoot(t) || !requireTool(t, 'chroot')) return;
   const { files, bin, plugin, proc } = fakeHost(t, 'proc/1/root/usr/libexec/cni');
-  copyFileSync('/bin/true', plugin);
+  copyFileSync(WEAVE_NET, plugin);
   const host = join(proc, '1/root');
   for (const path of ['proc', 'opt/cni/bin']) mkdirSync(join(host, path), { recursive: true });
   const mounted = join(proc, '../opt/cni/bin');
@@ -162,7 +186,7 @@ test('on Alpine-like hosts, the CNI plugin with bundled glibc is installed in a 
   runSync(['mount', '-t', 'proc', 'proc', join(host, 'proc')]);
   try {
     await files.installPlugin();
-    runSync(['chroot', host, '/usr/libexec/cni/weave-net']);
+    assertPluginRuns(host, '/usr/libexec/cni/weave-net');
     await files.remove();
     assert.deepEqual([readdirSync(bin), readdirSync(mounted)], [[], []]);
   } finally {

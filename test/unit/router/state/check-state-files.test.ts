@@ -76,7 +76,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
     pluginPath: '/none',
     runDirectory: '/none',
     hairpin: false,
-    runtime: { plugins: '/none', configurations: '/none' },
+    runtime: { plugins: '/none', pluginsOnHost: '/opt/cni/bin', configurations: '/none' },
   });
   await host.saveRegistration({ peer: '', record: '', cluster: null });
   await host.noteBridgeAddresses([]);

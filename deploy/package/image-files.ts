@@ -1,0 +1,29 @@
+/**
+ * Assembles the container image's `/opt/weave-net` for this machine's architecture. It contains the
+ * same Node and the same libraries as the packages. The Dockerfile runs this program.
+ *
+ *   node dist/deploy/package/image-files.js --out DIRECTORY
+ */
+import { copyFileSync, mkdirSync } from 'node:fs';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { parseProgramOptions } from '../../core/io/program-options.js';
+import { NODE_VERSION } from './executables.js';
+import { writeSbomAndLicences } from './inventory.js';
+import { stripNativeCode } from './native-code.js';
+import { copyRuntimeFiles } from './node-programs.js';
+import { fetchPackage } from './npm-package.js';
+
+const root = fileURLToPath(new URL('../../..', import.meta.url));
+const { out } = parseProgramOptions({
+  options: { out: { type: 'string', default: join(root, 'dist-packages/image') } },
+}).values;
+const architecture = process.arch === 'arm64' ? 'arm64' : 'x64';
+const cache = join(root, 'dist-packages/runtimes');
+const node = fetchPackage(`node-linux-${architecture}@${NODE_VERSION}`, cache);
+
+mkdirSync(out, { recursive: true });
+copyFileSync(join(node, 'bin/node'), join(out, 'node'));
+copyRuntimeFiles(root, out, architecture);
+stripNativeCode(out, architecture);
+writeSbomAndLicences(root, out, architecture, node);
