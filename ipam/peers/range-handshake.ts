@@ -64,6 +64,13 @@ const UNKNOWN_PEER_GRACE_MS = 5_000;
 const UNKNOWN_PEER_QUIET_MS = 60_000;
 const FIRST_PAUSE_MS = 50;
 const MAX_PAUSE_MS = 2_000;
+/** The minimum retransmission timeout of a queued handshake, per peer in the network. */
+const PAUSE_PER_PEER_MS = 2;
+/**
+ * The send window: queued handshakes wait while this many are unanswered. A busy host or a slow
+ * link would otherwise fall further behind with every batch, and retransmit everything.
+ */
+const MAX_UNANSWERED_HANDSHAKES = 128;
 /**
  * Repeated requests for peers to reconfirm this peer's address ranges are rate-limited with
  * exponential backoff. The backoff is reset if there has been no such request for this long.
@@ -389,6 +396,9 @@ export class RangeHandshakeManager {
         this.#deps.onUpdate();
       } else if (nowMs >= peerState.repeatAtMs) this.#sendPaced(peer, peerState, nowMs);
     }
+    if (this.#isWindowFull) return;
+    // Replies take longer in a larger network, because they cross more hops and longer queues.
+    const minPauseMs = Math.min(this.claims.known.size * PAUSE_PER_PEER_MS, MAX_PAUSE_MS);
     for (const peer of this.#queue.nextBatch(this.#donation.missing, nowMs)) {
       const peerState = this.claims.get(peer) as PeerHandshakeState;
       // A reply may have arrived while a retransmission was queued.
@@ -397,9 +407,20 @@ export class RangeHandshakeManager {
         !peerState.isRefused &&
         peerState.sentVersion === this.claims.localClaim.version;
       const isRefresh = this.#queue.remove(peer);
-      if (isRefresh || !isSettled || this.#awaited.has(peer))
-        this.#send(peer, peerState, nowMs, isRefresh);
+      if (isSettled && !isRefresh && !this.#awaited.has(peer)) continue;
+      this.#send(peer, peerState, nowMs, isRefresh);
+      peerState.repeatAtMs = Math.max(peerState.repeatAtMs, nowMs + minPauseMs);
     }
+  }
+
+  get #isWindowFull(): boolean {
+    if (this.#inFlight.size < MAX_UNANSWERED_HANDSHAKES) return false;
+    let unanswered = 0;
+    for (const peer of this.#inFlight) {
+      const { sent, answered } = this.claims.get(peer) as PeerHandshakeState;
+      if (answered < sent && this.#isAnswerable(peer)) unanswered++;
+    }
+    return unanswered >= MAX_UNANSWERED_HANDSHAKES;
   }
 
   /**
@@ -430,7 +451,7 @@ export class RangeHandshakeManager {
     for (const peer of this.#inFlight) {
       next = Math.min(next, (this.claims.get(peer) as PeerHandshakeState).repeatAtMs);
     }
-    return Math.min(next, this.#queue.dueMs);
+    return this.#isWindowFull ? next : Math.min(next, this.#queue.dueMs);
   }
 
   // The following methods send handshake messages in response to local events.

@@ -43,6 +43,8 @@ export interface IpamRigOptions {
   readonly legacyPeers?: readonly number[];
   /** Host keys. Omit to simulate a network without a password. */
   readonly keys?: HostKeys;
+  /** Whether the mesh has routes to the fake peers in `invented`. They still never answer. */
+  readonly reachesInventedPeers?: boolean;
 }
 
 const namesOf = (peers: readonly number[]): PeerName[] => peers as PeerName[];
@@ -102,7 +104,10 @@ export class IpamRig {
           .filter((peer) => !this.down.has(peer))
           .map((peer) => ({ name: peer, nickname: `host${peer}` })),
       uidOf: (peer: PeerName) => this.#uidOf(peer),
-      isReachable: (peer: PeerName) => this.peers.has(peer) && !this.down.has(peer),
+      isReachable: (peer: PeerName) =>
+        this.invented.has(peer)
+          ? this.#options.reachesInventedPeers === true
+          : this.peers.has(peer) && !this.down.has(peer),
       targetCount: () => 0,
       isCloned: () => this.cloned.has(localPeer),
       isAbsenceExpected: () => false,

@@ -5,6 +5,7 @@ import { DecodeError } from '../../../../core/errors.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
   decodeIpamUnicast,
+  encodeIpamState,
   encodeIpamUnicast,
   MAX_IPAM_HANDSHAKE_LIST_LENGTH,
   type RangeHandshakeMessage,
@@ -147,4 +148,19 @@ test('the memory used by handshakes from unknown peers is bounded', () => {
   rig.pass(20_000, false);
   allocator.onGossipUnicast(many, 2000 as PeerName, rig.nowMs);
   assert.equal(allocator.counters['ipam-handshakes-refused'], 1, 'they are forgotten soon');
+});
+
+test('a host slows its handshakes while hundreds of peers do not answer', () => {
+  const rig = new IpamRig([1], { reachesInventedPeers: true });
+  const local = rig.get(1);
+  for (let name = 1_000; name < 1_600; name++) rig.invented.add(name as PeerName);
+  rig.introduce();
+  const v3 = { v3Peers: rig.invented, reclaimAfterMs: null, ballot: null, claim: null };
+  const state = { nowSeconds: 1n, nicknames: new Map(), paxos: null, ring: null, v3 };
+  local.allocator.onGossip(encodeIpamState(state), 1_000 as PeerName, rig.nowMs);
+  const recipients = (): number => new Set(rig.sent.flatMap(({ to }) => to ?? [])).size;
+  rig.pass(1_000, false);
+  assert.ok(recipients() >= 100 && rig.sent.length <= 160, `sent ${rig.sent.length} messages`);
+  rig.pass(9_000, false);
+  assert.equal(recipients(), 600, 'silent peers must not keep the others from being asked');
 });
