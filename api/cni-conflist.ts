@@ -11,8 +11,8 @@ export const CONFLIST_FILE = '10-weave.conflist';
 export const LEGACY_CNI_CONFIG_FILE = '10-weave.conf';
 export const CNI_PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
 /**
- * The file name prefix of the CNI plugin, to which the names in `CNI_PLUGIN_NAMES` are links, and
- * of the Node binary that runs it. Weave Net 2 used the same prefix.
+ * The file name prefix of the CNI plugin script and of the Node binary that runs it. The names in
+ * `CNI_PLUGIN_NAMES` are symlinks to the script. Weave Net 2 used the same prefix.
  */
 export const CNI_PLUGIN_FILE_PREFIX = 'weave-plugin-';
 /** File name prefix of the bundled CNI reference plugins, such as portmap. */

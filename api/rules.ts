@@ -187,7 +187,7 @@ export interface ReturnRoute {
   readonly via: string | null;
 }
 
-/** Returns the instruction for adding a return route, without a capital letter or a full stop. */
+/** Returns the instruction for adding a return route, as a clause to embed in a sentence. */
 export function formatReturnRouteAdvice({ gateway, subnets, via }: ReturnRoute): string {
   const advice = `add a static route to ${subnets.join(' and ')} via ${via ?? gateway} on that network's router or VPN clients`;
   const command = subnets.map((subnet) => `ip route replace ${subnet} via ${via}`).join('; ');

@@ -1,5 +1,5 @@
 /**
- * The entry point of CNI support in the router. The plugin binary that container runtimes execute
+ * The entry point of CNI support in the router. The plugin script that container runtimes execute
  * is in plugin/. The plugin forwards each call to the router's `POST /cni` endpoint, and must not
  * import this file.
  */

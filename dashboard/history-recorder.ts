@@ -19,8 +19,9 @@ import type { DashboardState } from './state.js';
 
 const INTERVAL_MS = 10_000;
 /**
- * A sample needs a status report, whose cost grows with the network. One interval is therefore
- * skipped for every HOSTS_PER_SKIP hosts, but every minute still gets a sample.
+ * A sample needs a status report, whose cost grows with the network. After each sample, the
+ * recorder therefore skips one interval for every HOSTS_PER_SKIP hosts. MAX_SKIPS ensures that
+ * every minute still gets a sample.
  */
 const HOSTS_PER_SKIP = 250;
 const MAX_SKIPS = 4;

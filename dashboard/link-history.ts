@@ -4,7 +4,7 @@ import type { HostConnectionHistory, PeerConnectionSummary } from '../api/overvi
 import type { NetworkSnapshot } from './build-overview.js';
 
 const MINUTES = 60;
-/** In a larger network, a host's history starts only once it has a direct link or a problem. */
+/** Above this many hosts, a host's history starts only once it has a direct link or a problem. */
 const MAX_HOSTS_WITH_FULL_HISTORY = 250;
 /** The statistics kept for each minute, in storage order. NaN means that there is no data. */
 const STATISTICS = ['level', 'milliseconds', 'lossPercent', 'bytes'] as const;

@@ -115,7 +115,10 @@ function runBuilt(script, args, node = process.execPath) {
   process.exit(result.status ?? 1);
 }
 
-/** Runs a benchmark or soak test, and the routers that it starts, on the packages' Node. */
+/**
+ * Runs a benchmark or soak test, and the routers that it starts, with the Node binary that the .deb
+ * and .rpm packages contain.
+ */
 async function runOnShippedNode(script, args) {
   const { fetchShippedNode } = await import(join(root, 'dist/bench/shipped-router.js'));
   let node;

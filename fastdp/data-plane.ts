@@ -511,7 +511,7 @@ export class DataPlane {
     if (link !== null) this.#touch(link);
   }
 
-  /** Processes a datagram from a connection's TCP session. It is at the start of `buffer`. */
+  /** Processes a datagram from a connection's TCP session. The datagram starts at offset 0. */
   handleTcpDatagram(connId: number, buffer: Uint8Array, bytes: number, nowMs: number): void {
     const link = this.#routes.senderLink(buffer, 0);
     // Without encryption, only this check stops a neighbour from using another sender's name.

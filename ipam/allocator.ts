@@ -531,7 +531,8 @@ export class Allocator implements IpamStateMachine {
     if (isDisputed) this.#handshakes.renew(nowMs);
     else this.#handshakes.retry(nowMs);
     this.#updateGate(nowMs);
-    // The owners of stranded addresses must hear of them before the conflict check times out.
+    // The owners of stranded addresses must receive this host's claims before the conflict check
+    // times out.
     if (isDisputed && this.#handshakes.isLargeNetwork) this.#requests.claimStranded(nowMs);
     this.#requests.retry(nowMs);
   }
@@ -574,7 +575,10 @@ export class Allocator implements IpamStateMachine {
     if (!this.#arrival.isOver || this.#peers.known.size === 1) this.#updateArrival(nowMs);
   }
 
-  /** Retries pending requests when a way to serve them during the handshakes has opened. */
+  /**
+   * Retries pending requests while allocation is paused for handshakes, if a donated range has
+   * become usable or this host may now ask for one.
+   */
   #serveWhileHeld(nowMs: number): void {
     const before = this.#whileHeld;
     const [range, asks] = [this.#exemptRange(), this.#asksWhileHeld()];
@@ -584,7 +588,7 @@ export class Allocator implements IpamStateMachine {
     if (range !== before.range || asks !== before.asks) this.#requests.retry(nowMs);
   }
 
-  /** Returns the donated range that is usable while other peers are awaited, or null. */
+  /** Returns the donated range that is usable before all handshakes have finished, or null. */
   #exemptRange(): AddressRange | null {
     return this.#gate.reason === 'checking' ? this.#handshakes.confirmedDonation : null;
   }

@@ -83,7 +83,7 @@ export class AddressConflictCheck {
       this.#sinceMs = nowMs;
       this.#settledMs = null;
     }
-    // Compare the clock with the very deadlines that the timer is set to. With fractional times,
+    // Compare the clock with the same deadlines that the timer is set to. With fractional times,
     // `(since + timeout) - since` can be less than `timeout`, and the timer would fire forever.
     const confirmByMs = this.#sinceMs + CONFIRM_TIMEOUT_MS;
     const agreeByMs = this.#sinceMs + AGREE_TIMEOUT_MS;

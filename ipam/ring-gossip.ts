@@ -204,7 +204,8 @@ export class RingGossip {
     const state = this.#decode(() => decodeIpamState(payload));
     this.#handleState(state, source, 'broadcast', nowMs);
     // Peers only accept a donation together with the donor's signed range claim, so the original
-    // message must reach them. A legacy peer would disconnect from a relay over a conflicting ring.
+    // message must reach them. That is unsafe with legacy peers, which disconnect from a neighbour
+    // that relays a conflicting ring.
     const { peers, handshakes } = this.#deps;
     if (!handshakes.isLargeNetwork || state.ring?.peer !== source) return null;
     const isV3 = (peer: PeerName): boolean =>

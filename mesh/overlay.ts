@@ -125,7 +125,7 @@ export interface EndToEndKey {
 /** Attributes shown after the overlay transport's name in status output, sorted by key. */
 export type OverlayAttributes = Readonly<Record<string, string | number | boolean>>;
 
-/** The cost of a link without known problems. Lower RTTs are not distinguished. */
+/** The cost of a link without known problems. A link with a lower RTT costs the same. */
 export const GOOD_LINK_COST_MS = 40;
 /** The cost of a link that should only be used if there is no reasonably clean path. */
 export const LAST_RESORT_COST_MS = 2_000;
@@ -150,7 +150,9 @@ export interface LinkTraffic {
 }
 
 export type OverlayEvent =
-  /** A partial transport has carried traffic. The event repeats several times per second. */
+  /**
+   * The kernel fast path or a lane has carried traffic. The event repeats several times per second.
+   */
   | { readonly type: 'traffic'; readonly connId: number; readonly traffic: LinkTraffic }
   /** The cost of the link has changed. It is null if the link is good again. */
   | {

@@ -27,8 +27,8 @@ export function limitMallocArenas(count: number): void {
 }
 
 /**
- * Returns all free pages to the kernel. `free` releases only those at the end of an arena. It has
- * no effect with musl.
+ * Returns all free pages to the kernel. `free` releases only those at the end of an arena. This
+ * function has no effect with musl.
  */
 export function releaseFreeMallocPages(): void {
   mallocTrim?.(0);

@@ -57,7 +57,10 @@ export interface RouterMeasurementOptions {
 
 const nowMs = (): number => Number(process.hrtime.bigint()) / 1e6;
 
-/** A router with the probe, which gives its host an overlay address as it does by default. */
+/**
+ * A real router that has router-probe.ts loaded. It gives its host an overlay address, as it does
+ * by default.
+ */
 const probedRouter: RouterKind = {
   ...ownRouter,
   argv: (host, options) => {

@@ -32,7 +32,7 @@ import {
 } from './simulated-member.js';
 import { SimulatedNeighbour } from './simulated-neighbour.js';
 
-/** Simulated members sign their messages, but save the time that verification takes. */
+/** Simulated members sign their messages, but skip verification to save time. */
 const DEPS = { random: systemRandom, wallMs: Date.now, isSigned: () => true };
 /** How long hosts wait before they announce links, or compare digests after a change. */
 const ANNOUNCE_MS = 1_000;

@@ -267,8 +267,9 @@ export class VxlanTunnelStateMachine {
     if (subTag === FastPathControlMessageType.alive && !this.#isReceivingHeartbeats) {
       this.#leaveAtMs = nowMs + ALIVE_GRACE_MS;
     }
-    // The peer has just discarded the heartbeats that it had received. If TCP delayed the exchange,
-    // this host may already be using the path again, and would send no heartbeat while it is idle.
+    // A peer that sends `alive` has discarded the heartbeats that it had received, and needs a new
+    // one. If TCP delayed the message, this host may already consider the path working again, and
+    // would not otherwise send a heartbeat while the path is idle.
     if (subTag === FastPathControlMessageType.alive && this.#isReceivingHeartbeats) {
       this.#heartbeatAtMs ??= nowMs;
     }

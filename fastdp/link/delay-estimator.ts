@@ -9,8 +9,9 @@ const CHANGE_RATIO = 1.3;
 const CONFIRM_MS = 5_000;
 const CONFIRM_SAMPLES = 8;
 /**
- * The first sample applies immediately, so that a distant host does not look like a fast relay when
- * it joins. It is capped at this value, which is too low to get the link itself avoided.
+ * Upper limit for an estimate that is based only on the first sample. That sample applies
+ * immediately, so that a distant host does not look like a fast relay when it joins. The limit
+ * ensures that one slow sample cannot cause the link to be avoided.
  */
 const MAX_UNCONFIRMED_MS = 120;
 /** Number of recent samples from which a queue is detected, and from which jitter is calculated. */
@@ -55,12 +56,16 @@ export class DelayEstimator {
     return queueMs > Math.max(marginMs, JITTER_RATIO * jitterMs);
   }
 
-  /** Adds an RTT sample. A sample taken under load can only lower the estimate. */
+  /**
+   * Adds an RTT sample. Under load, a sample may include queueing delay, so it can only lower the
+   * idle RTT.
+   */
   add(roundTripMs: number, isLoaded: boolean, nowMs: number): void {
     if (this.#recent.push(roundTripMs) > JITTER_SAMPLES) this.#recent.shift();
     const idleMs = Math.min(this.#idleMs ?? Infinity, roundTripMs);
     this.#idleMs = isLoaded ? idleMs : idleMs + (roundTripMs - idleMs) * IDLE_GAIN;
-    // The idle RTT is usable under load, in case the link has been busy since it came up.
+    // Under load, use the idle RTT in place of the sample. A link that has been busy since it came
+    // up then still gets an estimate.
     const sampleMs = Math.max(isLoaded ? idleMs : roundTripMs, GOOD_LINK_COST_MS);
     const isRise = sampleMs > this.#delayMs * CHANGE_RATIO;
     if (!isRise && sampleMs * CHANGE_RATIO >= this.#delayMs) {

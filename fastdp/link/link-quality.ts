@@ -13,15 +13,18 @@
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkTraffic } from '../../mesh/overlay.js';
 import { DelayEstimator } from './delay-estimator.js';
 
-/** Interval between calls to `tick`. It is not round, so that probes drift past periodic faults. */
+/**
+ * Interval between calls to `tick`. It is not a round number, so that probes do not synchronise
+ * with periodic faults.
+ */
 export const QUALITY_TICK_MS = 270;
-/** Number of probes per tick while a decision is pending. */
+/** Number of probes per tick at the fast rate, which is used while the link's state is in doubt. */
 const FAST_PROBES = 4;
 /** Number of probe results from which loss is calculated. */
 const WINDOW = 256;
 /** A link is degraded when the window has this many losses, which is 4% of a full window. */
 const DEGRADED_LOSSES = 10;
-/** The losses must form this many separate runs, so that a single outage does not count. */
+/** The losses must form this many separate bursts, so that a single outage does not count. */
 const DEGRADED_RUNS = 4;
 /** A full window counts as clean if it has at most this many losses. */
 const CLEAN_LOSSES = 2;
@@ -42,8 +45,9 @@ const REPORT_RATIO = 1.25;
 /** A link is flapping if two outages begin within this time. */
 const FLAP_WINDOW_MS = 120_000;
 /**
- * The hold-down time of a link that is degraded again within MAX_HOLD_MS after recovering. It
- * doubles with each relapse, similar to route flap damping (RFC 2439).
+ * The hold-down is the time for which a degraded link must stay clean before it counts as good. It
+ * applies if the link is degraded again within MAX_HOLD_MS after recovering, and doubles with each
+ * relapse, similar to route flap damping (RFC 2439).
  */
 const MIN_HOLD_MS = 30_000;
 const MAX_HOLD_MS = 600_000;
@@ -54,7 +58,10 @@ const ACTIVITY_MS = 3_000;
 const SILENCE_MS = 600;
 /** Above this rate (0.5 Mbit/s), queues on the path are attributed to the overlay's traffic. */
 export const LOADED_BYTES_PER_MS = 60;
-/** The queueing delay that indicates congestion if the load is on this link, or on another. */
+/**
+ * The queueing delay that indicates congestion. The first value applies if this link is loaded, and
+ * the second if only the total traffic of either host is high.
+ */
 const LINK_QUEUE_MS = 1;
 const HOST_QUEUE_MS = 5;
 /** Above these rates (200 Mbit/s, 20,000 frames/s), all loss is attributed to congestion. */
@@ -221,7 +228,8 @@ export class LinkQuality {
   #countProbesDue(stride: number, nowMs: number): number {
     const oneEvery = (ticks: number): number => (this.#ticks % ticks === 0 ? 1 : 0);
     const { sent, heard } = this.#lastMs;
-    // Probes are signs of life. Sending them to a silent peer would hide a one-way failure from it.
+    // The peer treats any datagram as proof that the path works. If only its own datagrams are
+    // being lost, continued probes from this host would keep it from noticing the failure.
     const mayProbe = sent === nowMs || nowMs < heard + SILENCE_MS;
     if (this.#state === 'degraded') {
       const isRecovering = this.#consecutiveReplies >= RECOVERY_REPLIES && !this.#isClean;

@@ -25,8 +25,8 @@ import type { Pong } from './round-trip-meter.js';
 /** The size of a large probe. Its datagram fits the minimum IPv6 MTU of 1,280 bytes. */
 const LARGE_PROBE_BYTES = 1_172;
 /**
- * Weave Net 2 identifies a probe by its size, so its probes cycle through the sizes from this one
- * upwards. Periodic RTT probes use smaller sizes.
+ * The smallest probe for a legacy peer. Weave Net 2 acknowledges a probe by its size, so each
+ * pending probe needs a different size. Periodic RTT probes use smaller sizes.
  */
 const LEGACY_PROBE_BYTES = 180;
 /** Limit on the average number of routine probes per tick, on all links together. */
@@ -155,7 +155,7 @@ export class LinkQualityMonitor {
     const isLoaded = this.#hostBytes > LOADED_BYTES_PER_MS * QUALITY_TICK_MS;
     this.#hostBytes = 0;
     for (const { meter } of this.#links.keys()) meter.isHostLoaded = isLoaded;
-    // Another tick must follow to clear the flag.
+    // Schedule another tick, which clears `isHostLoaded` if the traffic has stopped.
     if (isLoaded) this.wake(nowMs);
   }
 

@@ -119,9 +119,12 @@ interface Pending {
 }
 
 export class RttProber {
-  /** Whether this host's links together carry enough traffic to fill a queue. Replies report it. */
+  /**
+   * Whether this host's total overlay traffic is high enough to cause queueing delay. Probe replies
+   * pass this flag to the neighbour.
+   */
   isHostLoaded = false;
-  /** Whether the neighbour's latest reply reported such a load. */
+  /** The neighbour's `isHostLoaded` flag, from its latest reply. */
   isPeerLoaded = false;
   readonly #isV3Peer: boolean;
   readonly #gsoTest = new UdpGsoLossDetector();

@@ -28,7 +28,7 @@ import { syncRouteTable } from '../linux/underlay-routes.js';
 import { withNetlink } from '../linux/with-netlink.js';
 import { DIRECT_NETWORKS, type ExitPlan, INBOUND_MARK } from './exit-plan.js';
 
-/** The rules follow those for the underlay and for LAN gateways, which take precedence. */
+/** The priority of the routing rules. The rules for the underlay and for LAN routes come first. */
 const PRIORITY = 32_761;
 const TABLES = [EXIT_ROUTING_TABLE, EXIT_DNS_ROUTING_TABLE];
 const ANY = { 4: parseCidr('0.0.0.0/0'), 6: parseCidr('::/0') };

@@ -1,6 +1,7 @@
 /**
- * Builds the nftables tables of a host that uses an exit node. They drop whatever the routes let
- * escape, redirect DNS queries, and masquerade workloads behind this host's overlay address.
+ * Builds the nftables tables of a host that uses an exit node. They drop Internet traffic that
+ * would bypass the exit node, redirect DNS queries, and masquerade workloads behind this host's
+ * overlay address.
  */
 import { EXIT_NFT_TABLE } from '../../api/host-resources.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
@@ -134,7 +135,7 @@ function natChains(input: ExitRulesInput): string[] {
       `iifname "${bridge.name}" ether daddr != ${bridge.mac} return`,
       `${isDns} goto redirect-dns`,
     ]),
-    // This chain runs before the one with which `--no-masquerade` keeps a LAN's source addresses.
+    // This chain must run before `unmasqueraded-lans`, whose no-op SNAT skips all later NAT chains.
     ...chain('postrouting', 'nat hook postrouting priority 4', [
       `oifname != "${bridge.name}" return`,
       ...(via === null ? [] : [`ip daddr ${via} ${isDns} ct status dnat masquerade`]),

@@ -1,7 +1,9 @@
 /** Decides whether the chosen exit node may be used. This file performs no I/O. */
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 
-/** How long an absent exit node keeps its route, so that connections survive an upgrade. */
+/**
+ * How long the route to an unreachable exit node is kept, so that connections survive its upgrade.
+ */
 export const EXIT_GRACE_MS = 8000;
 
 /** What this host currently knows about the chosen exit node. */

@@ -27,13 +27,13 @@ export interface ExposedHostAddress {
 export interface RoutedLanSubnets {
   /** LANs for which this host is the gateway. */
   readonly offered: readonly Cidr[];
-  /** This host's offers with `--no-masquerade`, including those that are not served at present. */
+  /** The LANs that this host offers with `--no-masquerade`, even if inactive or unapproved. */
   readonly unmasqueraded?: readonly UnmasqueradedLan[];
   /** LANs that are reached through other hosts. */
   readonly reached: readonly Cidr[];
   /** Whether this host forwards other hosts' traffic to public addresses. */
   readonly isExit?: boolean;
-  /** The subnets of an exit node's interfaces, which stay closed even if they are public. */
+  /** An exit node's directly connected subnets. Even public ones do not count as the Internet. */
   readonly attached?: readonly Cidr[];
   /** The uplink interfaces from which no connection may be routed into the overlay. */
   readonly closedUplinks?: readonly string[];

@@ -129,8 +129,8 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
 }
 
 /**
- * Returns a chain that stops neighbours on the uplinks from using this host as a gateway into the
- * overlay. Their traffic would be masqueraded, and would gain this host's access.
+ * Returns a chain that stops machines on the uplinks from using this host as a gateway into the
+ * overlay. Their traffic would be masqueraded, so access rules would treat it as this host's own.
  */
 function uplinkChain(bridge: string, uplinks: readonly string[]): string[] {
   if (uplinks.length === 0) return [];

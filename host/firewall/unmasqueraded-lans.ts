@@ -1,7 +1,8 @@
 /**
  * Builds a gateway's nftables chains for `weave route add --no-masquerade`. They keep the source
- * address in both directions, and stop LAN machines from entering the overlay under any other
- * address. policy/allow/routed-sources.ts stops the overlay from using the LAN's addresses.
+ * address in both directions, and stop LAN machines from entering the overlay with a source address
+ * outside the LAN. policy/allow/routed-sources.ts stops workloads from spoofing the LAN's
+ * addresses.
  */
 import { type Cidr, type Family, formatCidr } from '../../core/ip.js';
 
@@ -49,8 +50,8 @@ export function renderKeepSourceChain(
 
 /**
  * Returns the chains that filter packets from the LANs to the overlay. A packet with any source
- * other than a served LAN must not pass, because it would be masqueraded and gain this host's
- * access. Routes carry only IPv4, so the IPv6 chains admit no new connections.
+ * other than a served LAN must not pass, because it would be masqueraded, and access rules would
+ * treat it as this host's own. Routes carry only IPv4, so the IPv6 chains admit no new connections.
  * @param overlay This host's overlay subnets of the given family, in CIDR notation.
  */
 export function renderLanIngressChains(

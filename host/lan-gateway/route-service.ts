@@ -335,7 +335,10 @@ export class LanRouteService {
     return { gateway: this.#nicknameOf(name), subnets, via: offer.nic?.address ?? null };
   }
 
-  /** Routes the unmasqueraded LANs in the workloads whose default route avoids the overlay. */
+  /**
+   * Adds routes to the `--no-masquerade` LANs in each workload whose default route does not use the
+   * overlay.
+   */
   async #syncWorkloadRoutes(): Promise<void> {
     if (!this.#deps.isSynced()) return;
     const selections = this.#selector.select();
@@ -588,8 +591,9 @@ export class LanRouteService {
   }
 
   /**
-   * Returns whether connections from the uplinks into the overlay are dropped. On other hosts, the
-   * administrator may have enabled forwarding in order to route such connections.
+   * Returns whether connections from the uplinks into the overlay are dropped. They are allowed if
+   * the administrator enabled forwarding, possibly in order to route them, unless this host is or
+   * uses an exit node.
    */
   #closesUplinks(): boolean {
     const { isExit, exitNode, hasEnabledForwarding } = this.#deps.store.state;

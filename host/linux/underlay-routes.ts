@@ -1,8 +1,8 @@
 /**
  * Prevents the mesh's traffic from being routed into the overlay. A user may add a route over the
- * overlay, such as a default route through another host. While such a route exists, traffic to and
- * from the router's ports uses a separate routing table. That table contains the host's underlay
- * routes, including any route that the user's route replaced.
+ * overlay, such as a default route through another host. While such a route exists, or the host
+ * uses an exit node, traffic to and from the router's ports uses a separate routing table. That
+ * table contains the host's underlay routes, including any route that the user's route replaced.
  */
 import {
   EXIT_ROUTING_TABLE,
@@ -251,8 +251,8 @@ export function listMeshSourcePorts(meshPort: number): readonly [PortRange, ...P
 
 /**
  * Returns the destinations that the router dials. With an exit node, a port other than the default
- * is matched together with the peer's address. Otherwise, one peer on port 443 would take all HTTPS
- * traffic away from the exit node.
+ * is matched together with the peer's address. Otherwise, one peer on port 443 would make all HTTPS
+ * traffic bypass the exit node's routes.
  */
 function dialledDestinations(
   family: Family,

@@ -271,7 +271,7 @@ export interface RangeHandshakeMessage {
    */
   readonly accepted: AddressRange | null;
   /**
-   * The peers with which the sender had checked `transfer` when it donated that range. Only the
+   * The peers with which the sender's own handshake had ended when it donated `transfer`. Only the
    * message that announces a donation in a large network has this list. See confirmed-donation.ts.
    */
   readonly confirmedBy?: readonly PeerName[] | undefined;

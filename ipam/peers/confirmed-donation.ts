@@ -1,9 +1,9 @@
 /**
  * Lets a host allocate from a donated range before its own handshakes have finished.
  *
- * A peer donates only addresses that it could allocate at that moment, so every peer in its
- * topology has already been checked for them. The donor lists those peers, and the recipient does
- * not wait for them again. The list says nothing about the recipient's other ranges, which may come
+ * A peer donates only addresses that it could allocate at that moment, so its handshakes with all
+ * peers in its topology have already ended. The donor lists those peers, and the recipient does not
+ * wait for them again. The list says nothing about the recipient's other ranges, which may come
  * from a stale disk.
  */
 import type { PeerName } from '../../core/peer-name.js';
@@ -22,7 +22,7 @@ export class ConfirmedDonation {
     return this.#missing.size === 0 ? (this.#donation?.range ?? null) : null;
   }
 
-  /** The awaited peers that the donor's list does not cover. */
+  /** The peers that have not confirmed this host's ranges, and are not in the donor's list. */
   get missing(): ReadonlySet<PeerName> {
     return this.#missing;
   }
@@ -54,7 +54,8 @@ export class ConfirmedDonation {
   }
 
   /**
-   * Drops the donor's statement about a peer, because the peer has answered for itself or has left.
+   * Removes a peer from the donor's list and from `missing`, because the peer has replied directly,
+   * timed out or left.
    */
   forget(peer: PeerName): void {
     this.#confirmedBy.delete(peer);

@@ -11,7 +11,7 @@ export type HandshakePace = Pick<IpamTuning, 'handshakeBatchSize' | 'handshakeBa
 export class HandshakeQueue {
   readonly #pace: HandshakePace;
   /**
-   * The peers that are due a message, oldest first, and whether the message must request a reply.
+   * The peers to send a message to, oldest first, and whether the message must request a reply.
    * Holds at most one entry per peer with handshake state.
    */
   readonly #peers = new Map<PeerName, boolean>();

@@ -64,7 +64,7 @@ const UNKNOWN_PEER_GRACE_MS = 5_000;
 const UNKNOWN_PEER_QUIET_MS = 60_000;
 const FIRST_PAUSE_MS = 50;
 const MAX_PAUSE_MS = 2_000;
-/** The minimum retransmission timeout of a queued handshake, per peer in the network. */
+/** A paced handshake's minimum retransmission timeout is this value times the number of peers. */
 const PAUSE_PER_PEER_MS = 2;
 /**
  * The send window: queued handshakes wait while this many are unanswered. A busy host or a slow
@@ -170,7 +170,7 @@ export class RangeHandshakeManager {
     return this.claims.known.size - 1 > this.#batchSize;
   }
 
-  /** The donated range that may be allocated from although peers are awaited, or null. */
+  /** The donated range that is usable before all handshakes have finished, or null. */
   get confirmedDonation(): AddressRange | null {
     return this.#donation.usableRange;
   }
@@ -588,7 +588,7 @@ export class RangeHandshakeManager {
     const { transfer: range, claim } = message;
     if (range === null || message.confirmedBy === undefined) return;
     if (claim.ring !== this.#deps.localState().ring) return;
-    // A peer's own answer takes precedence over the donor's statement about it.
+    // If a peer has already replied to this host, its reply overrides the donor's list.
     const confirmedBy = message.confirmedBy.filter(
       (peer) => (this.claims.get(peer)?.vote ?? null) === null,
     );

@@ -44,7 +44,7 @@ export class CniPluginDirectory {
   #nodeFile: string | null = null;
 
   /**
-   * Creates an installer. All paths are as seen from this container.
+   * Creates an installer. Paths are as seen from this container, except `runtime.pluginsOnHost`.
    * @param runtime The container runtime's CNI directories.
    * @param cniBinDirectory The host's `/opt/cni/bin`, which is usually the same directory.
    * @param pluginPath The plugin script in the image. The reference plugins are in `reference/`

@@ -1,14 +1,20 @@
 /**
  * Detects the channels on which a router is still downloading the state of a large network. Its
  * neighbours already have that state, so relaying it is pointless. Comparing digests with another
- * neighbour would download the remainder a second time. Both therefore wait until the download
- * pauses, and one comparison then makes up for them.
+ * neighbour would download the remainder a second time. The router therefore does neither until the
+ * download pauses, and then compares digests once with each neighbour.
  */
 
-/** A channel counts as downloading after this many updates without a pause of QUIET_MS. */
+/**
+ * A channel counts as downloading once this many messages have changed the size of its state,
+ * without a pause of QUIET_MS.
+ */
 const MIN_UPDATES = 64;
 const QUIET_MS = 500;
-/** Downloads end this long after the first connection, which limits the effect of a flood. */
+/**
+ * Downloads are detected only for this long after the first connection, so that a flood of updates
+ * cannot suppress relaying indefinitely.
+ */
 const WINDOW_MS = 30_000;
 
 export class InitialSyncTracker {

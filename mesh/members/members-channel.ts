@@ -124,8 +124,8 @@ export class TrustRecordChannel implements PartialGossipChannel {
         );
       }
     }
-    // Relaying a large batch starts a digest comparison. During a state transfer, leave that to the
-    // pending repair, unless the batch has urgent entries such as revocations.
+    // Relaying a large batch starts a digest comparison. If a comparison is already scheduled, wait
+    // for that one, unless the batch has urgent entries such as revocations.
     const isTransfer = added.length > MAX_PUSHED_RECORDS && this.#repairAtMs !== null;
     if (isTransfer && added.every(hasOnlyCertificates)) return null;
     return toUpdate(added.filter(({ isSnapshot }) => !isSnapshot));

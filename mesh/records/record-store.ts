@@ -91,8 +91,9 @@ const MAX_BYTES = 128 * 1024 * 1024;
  */
 const MAX_PUSHED_RECORDS = 8;
 /**
- * Limit on relaying full messages. A longer run is a state transfer, whose records the other
- * neighbours usually have. Digests are compared instead, REPEAT_MS after the transfer has ended.
+ * Rate limit for relaying messages that hold the maximum number of records. Exceeding it indicates
+ * a bulk transfer of state, whose records the other neighbours usually have. Digests are compared
+ * instead, REPEAT_MS after the transfer has ended.
  */
 const FULL_MESSAGE_RELAY_RATE = { capacity: 16, refillMs: 1_000 } as const;
 /** Maximum time for which a continuing state transfer postpones that comparison. */

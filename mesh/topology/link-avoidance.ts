@@ -87,8 +87,9 @@ export class LinkAvoidance {
   }
 
   /**
-   * Sets the cost of a hole-punched link, or clears it if `cost` is null. Only faults are
-   * published, because the other end may have missed an outage. It measures the delay itself.
+   * Sets the cost of a hole-punched link, or clears it if `cost` is null. The cost is published
+   * only if it indicates a fault, which the other end may have missed. Lower costs come from delay,
+   * which both ends measure.
    */
   setDirectCost(peer: PeerName, cost: LinkCost | null, nowMs: number): void {
     if (cost === null) this.#directCosts.delete(peer);

@@ -1,8 +1,9 @@
 /**
  * Decides which changes to the name table can wait for the rule enforcer's periodic check. A router
  * that joins a large network learns thousands of names, and would otherwise rebuild its nftables
- * rules nonstop. Only new names of remote hosts and workloads wait, which delays their access.
- * Deletions, local names and names from `weave dns-add` restrict access, so they never wait.
+ * rules nonstop. Only new names of remote hosts and workloads wait, so a rule may admit them
+ * slightly later. Deletions, local names and names from `weave dns-add` restrict access, so they
+ * never wait.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';

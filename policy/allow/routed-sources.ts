@@ -9,7 +9,7 @@ import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../host/linux/interface-names.
 import type { RuleEvaluator } from './rule-evaluator.js';
 
 export interface RoutedSourceRules {
-  /** Matches for the source addresses of the checked networks. */
+  /** nftables expressions that match the source addresses of the checked networks. */
   readonly matches: readonly string[];
   /** Bridge rules that accept frames which a gateway on another host has routed. */
   readonly fromGateways: readonly string[];

@@ -65,7 +65,8 @@ const SEND_BUFFER_BYTES = 4 << 20;
 const RECEIVE_BUFFER_BYTES = Math.max(4 << 20, Math.min(16 << 20, Math.floor(totalmem() / 256)));
 /**
  * The destination port for route lookups. Connecting a UDP socket selects a route without sending
- * anything. With this port, the lookup finds the underlay even if the host uses an exit node.
+ * anything. Routing rules keep the default mesh port on the underlay, even if the host uses an exit
+ * node.
  */
 const LOOKUP_PORT = DEFAULT_MESH_PORT;
 
