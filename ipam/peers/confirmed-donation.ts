@@ -1,10 +1,9 @@
 /**
  * Lets a host allocate from a donated range before its own handshakes have finished.
  *
- * A peer donates only addresses that it could allocate at that moment, so its handshakes with all
- * peers in its topology have already ended. The donor lists those peers, and the recipient does not
- * wait for them again. The list says nothing about the recipient's other ranges, which may come
- * from a stale disk.
+ * A peer donates only addresses that it could allocate at that moment. It lists the peers that have
+ * confirmed its ranges, and the recipient does not wait for them again. The list says nothing about
+ * the recipient's other ranges, which may come from a stale disk.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { type AddressRange, rangesOverlap } from '../space/range.js';

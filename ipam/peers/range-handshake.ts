@@ -125,7 +125,7 @@ export class RangeHandshakeManager {
    * the set is empty. The size is limited by the number of peers in `claims`.
    */
   readonly #awaited = new Set<PeerName>();
-  /** The awaited peers whose retransmission timer is running, because they are not in #queue. */
+  /** The awaited peers whose timers are running. The timers stop while a peer waits in #queue. */
   readonly #inFlight = new Set<PeerName>();
   readonly #queue: HandshakeQueue;
   readonly #batchSize: number;
@@ -580,7 +580,10 @@ export class RangeHandshakeManager {
     if (peerState === undefined) return;
     peerState.transfer = range;
     if (!this.isLargeNetwork || !this.#deps.isV3Peer(to)) return;
-    const confirmedBy = [...this.claims.known].filter((peer) => !this.#awaited.has(peer));
+    // A peer that timed out is no longer awaited, but it may be using addresses in the range.
+    const confirmedBy = [...this.claims.known].filter(
+      (peer) => this.hasConfirmed(peer) && !this.#awaited.has(peer),
+    );
     this.#send(to, peerState, nowMs, false, confirmedBy);
   }
 
@@ -712,7 +715,10 @@ export class RangeHandshakeManager {
   ): void {
     if (this.isLargeNetwork) {
       this.#queue.add(peer, isRefresh, nowMs);
-      this.#inFlight.delete(peer);
+      // Leave an expired timer for `handleTimeout`. Otherwise frequent ring changes would keep a
+      // silent peer in the queue, and allocation would stay paused.
+      if (this.#inFlight.has(peer) && !this.#hasTimedOut(peer, peerState, nowMs))
+        this.#inFlight.delete(peer);
     } else this.#send(peer, peerState, nowMs, isRefresh);
   }
 

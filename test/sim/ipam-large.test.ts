@@ -4,8 +4,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../core/ipv4.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { type Ipv4, parseIpv4Cidr } from '../../core/ipv4.js';
+import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
+import type { RingEntry } from '../../ipam/interfaces.js';
+import { decodeIpamState, type IpamGossipState } from '../../ipam/peers/codec.js';
 import { rangeContains } from '../../ipam/space/range.js';
 import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
 import { searchSize } from '../support/thoroughness.js';
@@ -90,6 +92,47 @@ test('a donated range is not used while a peer that the donor did not list is un
   late.isMute = false;
   world.run(3 * SECOND);
   assert.equal(earlyAllocations(newcomer), 2);
+});
+
+test('a donor does not list a peer whose handshake timed out', () => {
+  const world = makeWorld(new SeededRandom(4), { hosts: 5, tuning: SLOW_HANDSHAKES });
+  const [silent, owner] = world.hosts as [IpamHost, IpamHost];
+  world.stop(silent);
+  const address = ((owner.ownRanges(owner.status())[0]?.start ?? 0) + 9) as Ipv4;
+  silent.workloads.set(address, { ident: 'unreported', address });
+  silent.isMute = true;
+  world.start(silent);
+  world.run(70 * SECOND);
+  const newcomer = world.join(100 as PeerName);
+  newcomer.claim(address);
+  world.run(SECOND);
+  assert.equal(newcomer.ownRanges(newcomer.status()).length, 1);
+  // The peer answers before the new host's own handshake with it times out.
+  silent.isMute = false;
+  world.run(10 * SECOND);
+  assert.equal(newcomer.workloads.size, 0);
+});
+
+test('the wait for a silent peer times out although the ring keeps changing', () => {
+  const world = makeWorld(new SeededRandom(5), { hosts: 4, tuning: SLOW_HANDSHAKES });
+  const [, attacker, host] = world.hosts as [IpamHost, IpamHost, IpamHost];
+  const [payload] = attacker.allocator?.completeState().encode() ?? [];
+  const { ring, ...rest } = decodeIpamState(payload as Uint8Array);
+  assert.ok(ring !== null);
+  attacker.isMute = true;
+  world.restart(host);
+  host.claim(((host.ownRanges(host.status())[0]?.start ?? 0) + 9) as Ipv4);
+  world.run(58 * SECOND);
+  assert.equal(host.workloads.size, 0);
+  for (let version = 100; version < 700; version++) {
+    const entries: RingEntry[] = ring.entries.map((entry) =>
+      entry.peer === attacker.name ? { ...entry, version } : entry,
+    );
+    const state: IpamGossipState = { ...rest, ring: { ...ring, entries } };
+    world.forge(attacker.name, host.name, { state, way: 'broadcast', speaker: UNKNOWN_PEER });
+    world.run(20);
+  }
+  assert.equal(host.workloads.size, 1);
 });
 
 test('early allocation stays consistent through joins, stale disks and forced takeovers', () => {
