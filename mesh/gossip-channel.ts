@@ -27,6 +27,11 @@ export interface GossipData {
    */
   readonly isBulk?: boolean;
   /**
+   * Whether the update is sent even while the router is downloading the channel's state
+   * (gossip/initial-sync.ts). This has no effect on a bulk update.
+   */
+  readonly isUrgent?: boolean;
+  /**
    * Returns the data that should be forwarded to the given neighbour, leaving out anything that was
    * received from that neighbour. Returns null if nothing remains.
    */

@@ -415,7 +415,8 @@ export class Gossip {
     const chosen = new Set(this.#deps.fewLinked());
     for (const peer of this.#deps.routes().randomNeighbours(exclude)) chosen.add(peer);
     if (exclude !== null) chosen.delete(exclude);
-    const isBulk = data.isBulk === true || this.#initialSync.isDownloading(name);
+    const isPostponed = data.isUrgent !== true && this.#initialSync.isDownloading(name);
+    const isBulk = data.isBulk === true || isPostponed;
     const channel = isBulk ? this.#channels.get(name) : undefined;
     let compared = 0;
     for (const peer of chosen) {

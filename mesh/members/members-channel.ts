@@ -160,6 +160,11 @@ class TrustRecordUpdate implements GossipData {
     this.isBulk = isBulk || this.#records.size > MAX_PUSHED_RECORDS;
   }
 
+  /** Revocations and policy changes must not wait for the end of a download. */
+  get isUrgent(): boolean {
+    return ![...this.#records].every(hasOnlyCertificates);
+  }
+
   *encode(): Iterable<Uint8Array> {
     for (const batch of batchTrustRecords(this.#records, BATCH_BYTES)) {
       yield encodeTrustRecordList(batch);

@@ -195,6 +195,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #fullMessageRelays: TokenBucket | null = null;
   /** The state transfer whose records have not been announced to the other neighbours yet. */
   #transfer: { readonly startMs: number; readonly compareAtMs: number } | null = null;
+  /** The records of that transfer, which legacy neighbours need in place of a digest comparison. */
+  readonly #unrelayed = new Set<Slot>();
 
   constructor(deps: RecordStoreDeps) {
     this.#deps = deps;
@@ -233,7 +235,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       this.#transfer = null;
       this.#repeatAtMs = null;
       // Trigger a digest comparison, which is cheap if the neighbours already have every record.
-      this.sender.neighbours(new RecordUpdate([], true));
+      this.sender.neighbours(new RecordUpdate(this.#unrelayed, true));
+      this.#unrelayed.clear();
     }
     if (nowMs >= (this.#reviewAtMs ?? Infinity)) this.#reviewOrigins(nowMs);
     if (nowMs < this.#nextRetryMs) return;
@@ -252,10 +255,12 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
     const records = decodeSignedRecords(payload);
-    const update = toUpdate(this.#merge(records, sender, nowMs));
+    const slots = this.#merge(records, sender, nowMs);
+    const update = toUpdate(slots);
     if (update === null || records.length < MAX_RECORDS_PER_MESSAGE) return update;
     this.#fullMessageRelays ??= new TokenBucket(FULL_MESSAGE_RELAY_RATE, nowMs);
     if (this.#fullMessageRelays.tryTake(nowMs)) return update;
+    for (const slot of slots) if (this.#find(slot.record) === slot) this.#unrelayed.add(slot);
     const startMs = this.#transfer?.startMs ?? nowMs;
     this.#transfer = {
       startMs,
@@ -505,7 +510,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   #remove(name: PeerName, origin: Origin, slots: readonly Slot[]): void {
     if (slots.length === 0) return;
-    for (const { record, digest } of slots) {
+    for (const slot of slots) {
+      const { record, digest } = slot;
+      this.#unrelayed.delete(slot);
       origin.slots.delete(slotKey(record.recordType, record.number));
       this.#toggleDigest(name, digest);
       origin.bytes -= sizeOf(record);

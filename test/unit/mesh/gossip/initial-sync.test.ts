@@ -69,3 +69,9 @@ test('an endless flood suspends relaying for only half a minute', () => {
     ['digests', 'state'],
   );
 });
+
+test('an urgent update is sent during a download', () => {
+  const { gossip, sender } = startDownload();
+  sender.neighbours({ ...update, isUrgent: true });
+  assert.equal(gossip.next(OTHER)?.channel, 'state');
+});

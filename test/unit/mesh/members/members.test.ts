@@ -145,6 +145,18 @@ test('limits the rate at which a neighbour can gossip forged records and links',
   }
 });
 
+test('a revocation is relayed as an urgent update, and a certificate is not', () => {
+  const members = createHost();
+  const channel = new TrustRecordChannel(members, () => []);
+  const isUrgent = (entries: Parameters<typeof sign>[1]) =>
+    channel.onGossip(encodeTrustRecordList([sign(ca, entries)]), PEER, 0)?.isUrgent;
+  assert.equal(isUrgent([certificate(PEER)]), false);
+  const { keyId } = members.list().find(({ name }) => name === PEER) ?? assert.fail();
+  assert.ok(
+    isUrgent([{ type: 'revocation', name: PEER, keyId, reason: 'removed', author: LOCAL }]),
+  );
+});
+
 test('a rotation never keeps another key for the name of the admin that performs it', () => {
   const members = createHost();
   members.receive([sign(ca, [certificate(LOCAL, new Uint8Array(64))])], 'gossip');

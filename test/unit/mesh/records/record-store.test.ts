@@ -377,3 +377,15 @@ test('a long state transfer is announced by one digest comparison instead of bei
   bob.pass(5_000);
   assert.deepEqual(announced, [true]);
 });
+
+test('legacy neighbours, which cannot compare digests, get the rest of a state transfer', () => {
+  const [, bob, world] = hosts();
+  const records = addHosts(world, 160);
+  bob.receive(...encodeSignedRecords(records));
+  world.keys.delete(records.at(-1)?.origin as PeerName);
+  bob.pass(2_000);
+  assert.deepEqual(
+    bob.sent.flatMap(decodeSignedRecords).map(({ origin }) => origin),
+    records.slice(128, -1).map(({ origin }) => origin),
+  );
+});
