@@ -102,7 +102,7 @@ async function probeRoute(
   }
   const silent = targets.length > 0 ? targets.join(', ') : gateway;
   if (returnRoute !== null && targets.length > 0) {
-    const text = `${route}, but ${silent} replied only to the gateway; the return route may be missing`;
+    const text = `${route}, but ${silent} answered the gateway's pings and not this host's; the return route may be missing`;
     const fix = formatReturnRouteAdvice(returnRoute);
     return { ...createFaultFinding(SUBJECT, text), fix, unanswered: { route, addresses } };
   }
