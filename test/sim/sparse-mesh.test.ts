@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
-import { LINK_IDLE_TIMEOUT_MS } from '../../mesh/topology/chosen-links.js';
+import { HashRings, LINK_IDLE_TIMEOUT_MS } from '../../mesh/topology/chosen-links.js';
 import { assertBroadcastsArriveOnce, isConverged, isFullMesh } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
@@ -43,6 +43,13 @@ test('a large mesh settles on a few stable connections per host', () => {
   forSeeds(4500, 1, (random) => {
     const { network, nodes } = start(random, 25);
     settle(network, nodes);
+    // A host has fewer than RING_LINKS ring neighbours if one peer is its neighbour in two rings.
+    // Such a host can be within the limit and still have a connection from startup to close.
+    const rings = new HashRings(nodes.map(({ name }) => name));
+    const hasOnlyRingLinks = (node: SimNode): boolean =>
+      [...linksOf(node).keys()].every((peer) => rings.neighboursOf(node.name).has(peer));
+    const isPruned = (): boolean => nodes.every(hasOnlyRingLinks) && isConverged(nodes);
+    network.runUntil(isPruned, MINUTE, 'connections to ring neighbours only');
     assertBroadcastsArriveOnce(network, nodes);
     const before = endedConnections(nodes);
     network.run(3 * MINUTE);
