@@ -12,7 +12,7 @@
  *
  * The volume outlives the container, so the pod's next process can read the file.
  */
-import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 
 /** The file that the readiness probe in the manifests reads. */
@@ -81,7 +81,9 @@ export class ReadinessFile {
     const lines = [validUntil, this.#state.replaceAll('\n', ' '), this.#isStandby ? STANDBY : ''];
     try {
       mkdirSync(dirname(this.#path), { recursive: true });
-      writeFileSync(this.#path, `${lines.join('\n')}\n`);
+      // Replace the file atomically, so that the probe never finds it empty.
+      writeFileSync(`${this.#path}.new`, `${lines.join('\n')}\n`);
+      renameSync(`${this.#path}.new`, this.#path);
     } catch {
       // Ignoring the error is safe. The kubelet's readiness probe fails if the file is missing,
       // empty or expired.
