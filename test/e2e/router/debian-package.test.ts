@@ -27,7 +27,7 @@ for (const [architecture, triplet] of [
     if (!['lintian', 'dpkg-deb', strip].every((tool) => requireTool(t, tool))) return;
     const out = mkdtempSync(join(tmpdir(), 'weave-lintian-'));
     t.after(() => rmSync(out, { recursive: true }));
-    const options = ['--only=node', `--architecture=${architecture}`, '--uncompressed'];
+    const options = [`--architecture=${architecture}`, '--uncompressed'];
     const build = await run(inOuterNetwork([process.execPath, BUILD, ...options, '--out', out]), {
       ...SLOW,
       env: { npm_config_fetch_retries: '0' },
