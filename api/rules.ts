@@ -157,7 +157,7 @@ export interface LanRouteChangeRequest {
    * LAN, and can fail over to each other.
    */
   readonly site?: string | undefined;
-  /** For `add`, whether the gateway masquerades the traffic. The default is true. */
+  /** Whether the gateway masquerades traffic on an added route. The default is true. */
   readonly masquerade?: boolean | undefined;
   /** The gateway's nickname or peer name, for `approve` and `revoke`. */
   readonly gateway?: string | undefined;

@@ -96,7 +96,7 @@ const MAX_PUSHED_RECORDS = 8;
  * instead, REPEAT_MS after the transfer has ended.
  */
 const FULL_MESSAGE_RELAY_RATE = { capacity: 16, refillMs: 1_000 } as const;
-/** Maximum time for which a continuing state transfer postpones that comparison. */
+/** Maximum time for which an ongoing state transfer can postpone a digest comparison. */
 const MAX_TRANSFER_MS = 10_000;
 /** Approximate memory overhead of a record, excluding its content. */
 const RECORD_OVERHEAD_BYTES = 400;
