@@ -5,12 +5,15 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { withOuterNetwork } from '../support/outer-network.js';
+import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
 import { isolation } from './isolation.js';
 import type { ResultLine } from './results-reporter.js';
 
 /** Returns the timeout for a test file, in minutes. */
-const minutesFor = (file: string): number =>
-  /\/(newcomer|policy-conformance)\.test\.js$/.test(file) ? 90 : 20;
+function minutesFor(file: string): number {
+  if (process.env[THOROUGH_VARIABLE] !== undefined) return 180;
+  return /\/(newcomer|policy-conformance)\.test\.js$/.test(file) ? 90 : 20;
+}
 
 export interface FileResult {
   readonly seconds: number;
