@@ -3,10 +3,14 @@
  * already been distributed. The routers share a cache of signature checks to keep simulations fast.
  */
 import { concatBytes, equalBytes } from '../../../core/bytes.js';
-import { isSignedBy } from '../../../core/crypto/host-key.js';
+import { isSignedBy, setEd25519Backend } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { MemberKeyring } from '../../../mesh/members/keyring.js';
+import { loadEd25519Backend } from '../../../sys/crypto/ed25519.js';
 import { hostKeyOf } from '../../support/members.js';
+
+// Signature checks dominate the cost of these simulations, so use the router's faster backend.
+setEd25519Backend(await loadEd25519Backend());
 
 const MAX_CHECKS = 100_000;
 
