@@ -36,6 +36,7 @@ import {
   type IpamStateDelta,
   type IpamStateMachine,
   type IpamStatus,
+  type LocalConflictStatus,
   type OwnedAddresses,
   type PeerRemovalOptions,
   type SnapshotRestoreOutcome,
@@ -63,6 +64,7 @@ import { UnmanagedAddresses } from './space/unmanaged-addresses.js';
 import {
   buildIpamGauges,
   buildIpamStatus,
+  buildLocalConflictStatus,
   describeAddressConflict,
   type IpamStatusInputs,
   listLocalAddressesInPeerRanges,
@@ -427,6 +429,10 @@ export class Allocator implements IpamStateMachine {
 
   status(nowMs: number): IpamStatus {
     return buildIpamStatus(this.#statusParts(), nowMs);
+  }
+
+  localConflicts(): LocalConflictStatus {
+    return buildLocalConflictStatus(this.#statusParts());
   }
 
   gauges(): IpamGauges {

@@ -480,6 +480,15 @@ export interface IpamStatus {
   readonly pauseReason: AllocationPauseReason | null;
 }
 
+/**
+ * The conflicts that involve this host. Unlike the full status, it does not list the ring, so it is
+ * cheap enough to poll in a large network.
+ */
+export type LocalConflictStatus = Pick<
+  IpamStatus,
+  'stranded' | 'duplicates' | 'moved' | 'conflict'
+>;
+
 /** Values of the IPAM gauge metrics. The first six fields correspond to metrics of Weave Net 2. */
 export interface IpamGauges {
   readonly localUsed: number;
@@ -618,6 +627,7 @@ export interface IpamStateMachine extends GossipChannel {
   pollAction(): IpamAction | null;
 
   status(nowMs: number): IpamStatus;
+  localConflicts(): LocalConflictStatus;
   gauges(): IpamGauges;
   /** Event counters for metrics, keyed by a stable name. */
   readonly counters: Readonly<Record<string, number>>;

@@ -14,6 +14,7 @@ import {
   type IpamGauges,
   type IpamOptions,
   type IpamStatus,
+  type LocalConflictStatus,
   type RangeOwnerStatus,
   type UnmanagedAddressStatus,
   VM_OWNER_ID_PREFIX,
@@ -68,12 +69,18 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
       subnet,
     })),
     conflicts: conflicts.status(nowMs),
-    stranded: listLocalAddressesInPeerRanges(allocationState),
+    ...buildLocalConflictStatus(inputs),
+    unmanaged: listUnmanaged(inputs),
+    pauseReason: inputs.hold.reason,
+  };
+}
+
+export function buildLocalConflictStatus(inputs: IpamStatusInputs): LocalConflictStatus {
+  return {
+    stranded: listLocalAddressesInPeerRanges(inputs.allocationState),
     duplicates: listDuplicates(inputs),
     moved: listShared(inputs).filter((one) => isMigration(one, inputs)),
-    unmanaged: listUnmanaged(inputs),
     conflict: describeAddressConflict(inputs),
-    pauseReason: inputs.hold.reason,
   };
 }
 

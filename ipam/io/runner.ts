@@ -30,6 +30,7 @@ import type {
   IpamStateDelta,
   IpamStateMachine,
   IpamStatus,
+  LocalConflictStatus,
   OwnedAddresses,
   PeerRemovalOptions,
 } from '../interfaces.js';
@@ -465,6 +466,10 @@ export class IpamRunner {
 
   status(): IpamStatus {
     return this.#machine.status(this.#deps.clock.nowMs());
+  }
+
+  localConflicts(): LocalConflictStatus {
+    return this.#machine.localConflicts();
   }
 
   counters(): Readonly<Record<string, number>> {

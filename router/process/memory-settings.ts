@@ -14,6 +14,8 @@ const V8_FLAGS = [
   // Stop the young generation from growing. On Node 24, a burst of handshakes would otherwise
   // expand it to more than 100 MB.
   '--semi-space-growth-factor=1',
+  // A young generation this small is cheaper to collect without waking helper threads.
+  '--no-parallel-scavenge',
   // Collect the old generation when it has grown by a fifth. By default, it may quadruple first.
   '--heap-growing-percent=20',
 ];

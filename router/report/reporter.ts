@@ -84,7 +84,7 @@ export class Reporter {
       loopAgeMs: () => dataPlane.overlay.loopAgeMs(),
       policyProblem: () => policies?.fault() ?? null,
       socketError: () => api.fault(),
-      addressError: () => workloads.ipam?.runner.status().conflict ?? null,
+      addressError: () => workloads.ipam?.runner.localConflicts().conflict ?? null,
       probeDevice: () => dataPlane.probeDevice(),
     });
   }

@@ -257,7 +257,7 @@ export class AddressService implements IpamOperations {
     // this host connects to another Weave network.
     while (this.#stranded.length > 0) {
       const stranded = this.#stranded;
-      const { duplicates } = this.runner.status();
+      const { duplicates } = this.runner.localConflicts();
       const taken = new Set(duplicates.map(({ cidr }) => formatIpv4(cidr.address)));
       await this.#renumbering.replace(stranded, taken);
       if (this.#stranded === stranded) this.#stranded = [];
@@ -272,7 +272,7 @@ export class AddressService implements IpamOperations {
    * before the address moved to another host.
    */
   async #releaseMoved(): Promise<void> {
-    const { duplicates } = this.runner.status();
+    const { duplicates } = this.runner.localConflicts();
     if (duplicates.length === 0) return;
     const { host, hostDeps } = this.#deps;
     const { log } = this.#deps.env;

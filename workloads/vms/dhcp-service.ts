@@ -437,7 +437,7 @@ export class DhcpService {
 
   /** Returns whether the address is in another host's range and that host has allocated it too. */
   #isLost(address: Ip): boolean {
-    const { stranded, duplicates } = this.#deps.runner.status();
+    const { stranded, duplicates } = this.#deps.runner.localConflicts();
     const isIt = ({ cidr }: { readonly cidr: { readonly address: number } }): boolean =>
       formatIpv4(cidr.address as Ipv4) === address;
     return stranded.some(isIt) && duplicates.some(isIt);

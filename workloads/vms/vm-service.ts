@@ -357,7 +357,7 @@ export class VmService {
   async #review(): Promise<void> {
     const { runner, probes } = this.#deps;
     const { health } = this.#deps.env;
-    const { moved, duplicates } = runner.status();
+    const { moved, duplicates } = runner.localConflicts();
     const left = moved.filter(({ ident }) => !this.#registry.isOn(ident));
     for (const { ident, cidr } of left) await runner.free(ident, formatIpv4(cidr.address));
     const duplicateMacs = moved.flatMap(({ ident }) =>
@@ -388,4 +388,4 @@ export class VmService {
 }
 
 const isShared = (runner: IpamRunner, address: Ip): boolean =>
-  runner.status().moved.some(({ cidr }) => formatIpv4(cidr.address) === address);
+  runner.localConflicts().moved.some(({ cidr }) => formatIpv4(cidr.address) === address);

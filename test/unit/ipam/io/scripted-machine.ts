@@ -176,6 +176,10 @@ export class ScriptedAllocator implements IpamStateMachine {
     throw new Error('not scripted');
   }
 
+  localConflicts(): never {
+    throw new Error('not scripted');
+  }
+
   gauges(): IpamGauges {
     throw new Error('not scripted');
   }
