@@ -141,6 +141,7 @@ export class Allocator implements IpamStateMachine {
         blocked: () => [...this.#handshakes.shared.blocked, ...this.#unmanaged.ranges],
         isHeldBy: (peer, address) => this.#handshakes.claims.isHeldBy(peer, address),
         outweighs: (...claim) => this.#handshakes.claims.outweighs(...claim),
+        createForgeryCheck: (nowMs) => this.#handshakes.claims.createForgeryCheck(nowMs),
         support: (nowMs) => this.#handshakes.claims.support(nowMs),
         askOwners: (nowMs) => this.#handshakes.askOwners(nowMs),
         noteCopy: (from, objects) => this.#handshakes.claims.noteCopy(from, objects),

@@ -60,6 +60,8 @@ export interface AllocationStateDeps {
    * and `silent` has never responded.
    */
   readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;
+  /** See `PeerRangeClaims.createForgeryCheck`. */
+  readonly createForgeryCheck: (nowMs: number) => (owner: PeerName, address: number) => boolean;
   readonly support: (nowMs: number) => OwnershipVoteResult;
   readonly askOwners: (nowMs: number) => void;
   readonly noteCopy: (from: PeerName, objects: boolean) => void;
@@ -219,10 +221,11 @@ export class AllocationState {
     const isCorrected = isNewcomer && this.#settleDisputes(received);
     const { isHeldBy, outweighs } = this.#deps;
     const support = this.#deps.support(nowMs);
+    const isForged = this.#deps.createForgeryCheck(nowMs);
     const credible = received.entries.filter(({ token, peer }) => {
       const owner = this.ring.isEmpty ? peer : this.ring.ownerOf(token);
-      if (owner === peer || owner === localPeer || !isHeldBy(owner, token)) return true;
-      return outweighs(peer, owner, token, nowMs);
+      if (owner === peer || owner === localPeer) return true;
+      return isHeldBy(owner, token) ? outweighs(peer, owner, token, nowMs) : !isForged(peer, token);
     });
     const theirs = { ...received, entries: credible };
     const { entries, seeds, changed, raised } = mergeRings(localPeer, this.ring.state, theirs, {

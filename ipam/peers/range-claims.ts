@@ -490,7 +490,31 @@ export class PeerRangeClaims {
       const last = this.#lastClaims.get(peer);
       return last !== undefined && (last.owns?.has(address) ?? true);
     }
+    // The stored claim predates a donation that the peer has not acknowledged yet.
+    const { transfer } = peerState;
+    if (transfer !== null && transfer.start <= address && address < transfer.end) return true;
     return peerState.ring === null || peerState.owns.has(address);
+  }
+
+  /**
+   * Returns a predicate that detects a forged IPAM ring entry. Such an entry assigns an address
+   * that a connected peer claims to a peer that has never responded. The predicate caches the
+   * claims, so create a new one for each merge.
+   */
+  createForgeryCheck(nowMs: number): (owner: PeerName, address: number) => boolean {
+    let claimed: RangeSet | undefined;
+    return (owner, address) => {
+      if (!this.#hasNeverResponded(owner, nowMs)) return false;
+      claimed ??= RangeSet.of(
+        [...this.#known].flatMap((peer) => this.#all.get(peer)?.owns.ranges ?? []),
+      );
+      return claimed.has(address);
+    };
+  }
+
+  #hasNeverResponded(peer: PeerName, nowMs: number): boolean {
+    const peerState = this.#all.get(peer);
+    return peerState?.ring === null && nowMs - peerState.sinceMs >= FIRST_IPAM_MESSAGE_TIMEOUT_MS;
   }
 
   /**
@@ -500,10 +524,9 @@ export class PeerRangeClaims {
    * owner that never responds would keep its ranges forever.
    */
   outweighs(peer: PeerName, silent: PeerName, address: number, nowMs: number): boolean {
-    const [claimant, owner] = [this.#all.get(peer), this.#all.get(silent)];
-    if (claimant === undefined || owner === undefined || owner.ring !== null) return false;
-    const hasHadTime = nowMs - owner.sinceMs >= FIRST_IPAM_MESSAGE_TIMEOUT_MS;
-    return hasHadTime && this.#known.has(peer) && claimant.owns.has(address);
+    const claimant = this.#all.get(peer);
+    if (claimant === undefined || !this.#hasNeverResponded(silent, nowMs)) return false;
+    return this.#known.has(peer) && claimant.owns.has(address);
   }
 
   /**

@@ -96,40 +96,46 @@ const showOwners = ({ allocator, node }: FullHost): string =>
     .entries.map(({ token, peer }) => `${token} ${peer}`)
     .join();
 
-test('a member that impersonates other hosts cannot take their addresses or names', () => {
-  forSeeds(430_000, searchSize(3, 200), (random) => {
-    const fixture = new Fixture(random, 5);
-    const { network, hosts, attacker } = fixture;
-    network.runUntil(() => fixture.agrees(), MINUTE, 'agreement at the start');
-    for (const host of hosts) fixture.startWorkload(host);
-    for (let round = 0; round < 40; round++) {
-      for (let i = 0; i < 5; i++) attacker.impersonate(random.pick(hosts).node.name);
-      const roll = random.float();
-      if (roll < 0.1) fixture.restart(random.pick(hosts));
-      else if (roll < 0.15) fixture.start((hosts.length + 1) as PeerName);
-      else if (roll < 0.2) {
-        const nodes = hosts.map(({ node }) => node);
-        const half = 1 + random.below(nodes.length - 1);
-        network.partition(nodes.slice(0, half), nodes.slice(half));
-      } else if (roll < 0.3) network.heal();
-      else if (roll < 0.6) fixture.startWorkload(random.pick(hosts));
-      network.run(random.pick([20, 500, 5_000, 40_000]));
-      fixture.check();
-    }
-    network.heal();
-    // The hosts must converge even while the attack continues.
-    network.runUntil(
-      () => {
-        attacker.impersonate(random.pick(hosts).node.name);
-        return fixture.agrees();
-      },
-      5 * MINUTE,
-      'agreement at the end',
-    );
+function runAttack(random: SeededRandom): void {
+  const fixture = new Fixture(random, 5);
+  const { network, hosts, attacker } = fixture;
+  network.runUntil(() => fixture.agrees(), MINUTE, 'agreement at the start');
+  for (const host of hosts) fixture.startWorkload(host);
+  for (let round = 0; round < 40; round++) {
+    for (let i = 0; i < 5; i++) attacker.impersonate(random.pick(hosts).node.name);
+    const roll = random.float();
+    if (roll < 0.1) fixture.restart(random.pick(hosts));
+    else if (roll < 0.15) fixture.start((hosts.length + 1) as PeerName);
+    else if (roll < 0.2) {
+      const nodes = hosts.map(({ node }) => node);
+      const half = 1 + random.below(nodes.length - 1);
+      network.partition(nodes.slice(0, half), nodes.slice(half));
+    } else if (roll < 0.3) network.heal();
+    else if (roll < 0.6) fixture.startWorkload(random.pick(hosts));
+    network.run(random.pick([20, 500, 5_000, 40_000]));
     fixture.check();
-    // Forged entries must not exhaust the upper half of the version space, which is reserved for
-    // signed entries.
-    for (const { node } of hosts)
-      assert.ok(node.mesh.topology.self.version < 2n ** 63n + 2n ** 32n);
-  });
+  }
+  network.heal();
+  // The hosts must converge even while the attack continues.
+  network.runUntil(
+    () => {
+      attacker.impersonate(random.pick(hosts).node.name);
+      return fixture.agrees();
+    },
+    5 * MINUTE,
+    'agreement at the end',
+  );
+  fixture.check();
+  // Forged entries must not exhaust the upper half of the version space, which is reserved for
+  // signed entries.
+  for (const { node } of hosts) assert.ok(node.mesh.topology.self.version < 2n ** 63n + 2n ** 32n);
+}
+
+test('a member that impersonates other hosts cannot take their addresses or names', () => {
+  forSeeds(430_000, searchSize(2, 200), runAttack);
+});
+
+test('a forged ring cannot take a donated range before the recipient has acknowledged it', () => {
+  // With this seed, a partition separates the donor from the recipient just after a donation.
+  forSeeds(430_006, 1, runAttack);
 });
