@@ -164,12 +164,28 @@ export class LinkAvoidance {
     const paths = this.#findPathCosts(this.#self, Math.max(...links.map((one) => one.limitMs)));
     const kept: PeerName[] = [];
     for (const { peer, ms, reason, limitMs } of links) {
-      const hasBetterPath = (paths.get(peer) ?? Infinity) < limitMs;
+      const hasBetterPath =
+        (paths.get(peer) ?? Infinity) < limitMs &&
+        (this.#working.has(peer) || this.#minRelayedCostMs(peer) < limitMs);
       if (hasBetterPath || this.#attractsTransit(peer, kept, ms, limitMs)) {
         avoided.set(peer, reason);
       } else if (this.#isInUse(this.#self, peer)) kept.push(peer);
     }
     return avoided;
+  }
+
+  /**
+   * Returns a lower bound for the cost of the route that traffic takes if the hole-punched link to
+   * `peer` is avoided. That route is chosen by hop count, so it may not be the cheapest path. The
+   * cheapest path may also be idle, in which case its costs can be several minutes old.
+   */
+  #minRelayedCostMs(peer: PeerName): number {
+    const relay = this.#deps.topology.routes.routes.unicast.get(peer);
+    if (relay === undefined) return Infinity;
+    const onwardMs = this.#isInUse(relay, peer)
+      ? this.#costs.between(relay, peer).ms
+      : 2 * GOOD_LINK_COST_MS;
+    return this.#costs.between(this.#self, relay).ms + onwardMs;
   }
 
   /**

@@ -157,41 +157,46 @@ test('a multicast stream is not interrupted when two hosts switch from a relay t
   });
 });
 
+/** Applies random faults, and checks that traffic returns to the direct link. */
+function checkRecovery(random: SeededRandom): void {
+  const scenario = new NatScenario(random);
+  const { network } = scenario;
+  const { underlay } = network;
+  const events: (() => void)[] = [
+    () => scenario.translate(0),
+    () => scenario.translate(3),
+    () => void network.breakConnection(),
+    () => scenario.restart(random.below(NAMES.length)),
+    () => {
+      underlay.loss = random.float() / 5;
+    },
+    () => {
+      underlay.delayMs = 1 + random.below(100);
+    },
+  ];
+  for (let round = 0; round < 6; round++) {
+    scenario.ping(random.below(20) * SECOND);
+    for (let count = random.below(3); count >= 0; count--) random.pick(events)();
+  }
+  underlay.loss = 0;
+  const outageMs = scenario.ping(60 * SECOND);
+  assert.ok(outageMs <= MAX_OUTAGE_MS, `no answer for ${outageMs} ms: ${describe(scenario.hosts)}`);
+  // A link that has failed repeatedly is open by now, but is avoided until its hold-down ends.
+  const isAvoided = (): boolean =>
+    scenario.hosts[0].node.status().avoidedLinks.some(({ peer }) => peer === NAMES[3]);
+  for (let i = 0; i < 30 && isAvoided(); i++) scenario.network.run(8 * SECOND);
+  scenario.ping(SECOND);
+  assert.ok(scenario.isDirect, describe(scenario.hosts));
+  assert.equal(scenario.ping(5 * SECOND), 0);
+}
+
 test('a direct link recovers after random NAT restarts, router restarts and connection resets', () => {
-  forSeeds(1500, searchSize(15, 1000), (random) => {
-    const scenario = new NatScenario(random);
-    const { network } = scenario;
-    const { underlay } = network;
-    const events: (() => void)[] = [
-      () => scenario.translate(0),
-      () => scenario.translate(3),
-      () => void network.breakConnection(),
-      () => scenario.restart(random.below(NAMES.length)),
-      () => {
-        underlay.loss = random.float() / 5;
-      },
-      () => {
-        underlay.delayMs = 1 + random.below(100);
-      },
-    ];
-    for (let round = 0; round < 6; round++) {
-      scenario.ping(random.below(20) * SECOND);
-      for (let count = random.below(3); count >= 0; count--) random.pick(events)();
-    }
-    underlay.loss = 0;
-    const outageMs = scenario.ping(60 * SECOND);
-    assert.ok(
-      outageMs <= MAX_OUTAGE_MS,
-      `no answer for ${outageMs} ms: ${describe(scenario.hosts)}`,
-    );
-    // A link that has failed repeatedly is open by now, but is avoided until its hold-down ends.
-    const isAvoided = (): boolean =>
-      scenario.hosts[0].node.status().avoidedLinks.some(({ peer }) => peer === NAMES[3]);
-    for (let i = 0; i < 30 && isAvoided(); i++) scenario.network.run(8 * SECOND);
-    scenario.ping(SECOND);
-    assert.ok(scenario.isDirect, describe(scenario.hosts));
-    assert.equal(scenario.ping(5 * SECOND), 0);
-  });
+  forSeeds(1500, searchSize(15, 1000), checkRecovery);
+});
+
+test('a direct link is not avoided in favour of a relay that the route does not use', () => {
+  // With this seed, the RTT triples on all links, but the idle links of h3 keep their old costs.
+  forSeeds(1632, 1, checkRecovery);
 });
 
 /** Formats the NAT traversal counters and failures of both NATed hosts for an assertion message. */
