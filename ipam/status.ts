@@ -41,6 +41,7 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
   const { options, peers, allocationState, requests, election } = inputs;
   const { ring, space, conflicts } = allocationState;
   const { awaiting } = election;
+  const { stranded, duplicates, moved, conflict } = buildLocalConflictStatus(inputs);
   return {
     summary: summarize(inputs),
     universe: options.universe,
@@ -69,8 +70,11 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
       subnet,
     })),
     conflicts: conflicts.status(nowMs),
-    ...buildLocalConflictStatus(inputs),
+    stranded,
+    duplicates,
+    moved,
     unmanaged: listUnmanaged(inputs),
+    conflict,
     pauseReason: inputs.hold.reason,
   };
 }
