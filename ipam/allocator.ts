@@ -142,6 +142,7 @@ export class Allocator implements IpamStateMachine {
         isHeldBy: (peer, address) => this.#handshakes.claims.isHeldBy(peer, address),
         outweighs: (...claim) => this.#handshakes.claims.outweighs(...claim),
         createForgeryCheck: (nowMs) => this.#handshakes.claims.createForgeryCheck(nowMs),
+        noteAssigned: (...entry) => this.#handshakes.claims.noteAssigned(...entry),
         support: (nowMs) => this.#handshakes.claims.support(nowMs),
         askOwners: (nowMs) => this.#handshakes.askOwners(nowMs),
         noteCopy: (from, objects) => this.#handshakes.claims.noteCopy(from, objects),

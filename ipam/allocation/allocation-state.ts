@@ -15,7 +15,7 @@ import { ANONYMOUS_OWNER_ID, type RingEntry, type RingState } from '../interface
 import type { IpamGossipState } from '../peers/codec.js';
 import { MAX_RING_ENTRIES } from '../peers/codec.js';
 import type { IpamPeerTable } from '../peers/peers.js';
-import type { OwnershipVoteResult } from '../peers/range-claims.js';
+import type { OwnershipVoteResult, TransferPredicate } from '../peers/range-claims.js';
 import { UnresolvedRingConflicts } from '../peers/unresolved-conflicts.js';
 import { findOwnerInRing, PEER_LEAVE_VERSION_INCREMENT, Ring } from '../ring/ring.js';
 import {
@@ -61,7 +61,8 @@ export interface AllocationStateDeps {
    */
   readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;
   /** See `PeerRangeClaims.createForgeryCheck`. */
-  readonly createForgeryCheck: (nowMs: number) => (owner: PeerName, address: number) => boolean;
+  readonly createForgeryCheck: (nowMs: number) => TransferPredicate;
+  readonly noteAssigned: (peer: PeerName, address: number, nowMs: number) => void;
   readonly support: (nowMs: number) => OwnershipVoteResult;
   readonly askOwners: (nowMs: number) => void;
   readonly noteCopy: (from: PeerName, objects: boolean) => void;
@@ -225,7 +226,9 @@ export class AllocationState {
     const credible = received.entries.filter(({ token, peer }) => {
       const owner = this.ring.isEmpty ? peer : this.ring.ownerOf(token);
       if (owner === peer || owner === localPeer) return true;
-      return isHeldBy(owner, token) ? outweighs(peer, owner, token, nowMs) : !isForged(peer, token);
+      return isHeldBy(owner, token)
+        ? outweighs(peer, owner, token, nowMs)
+        : !isForged(owner, peer, token);
     });
     const theirs = { ...received, entries: credible };
     const { entries, seeds, changed, raised } = mergeRings(localPeer, this.ring.state, theirs, {
@@ -249,6 +252,9 @@ export class AllocationState {
     if (entries.length > MAX_RING_ENTRIES) {
       this.#deps.count('ipam-ring-full');
       return { isChanged: false, isDisputed };
+    }
+    for (const { token, peer } of this.ring.isEmpty ? [] : entries) {
+      if (this.ring.ownerOf(token) !== peer) this.#deps.noteAssigned(peer, token, nowMs);
     }
     this.ring.install(entries, seeds);
     this.syncWithRing();

@@ -58,11 +58,11 @@ export class FreeSpaceRequestTracker {
     const candidates = peers.rank().filter((p) => !search.denied.has(p));
     if (candidates.length === 0) return null;
     const left = candidates.filter((p) => peers.isReachable(p));
-    // Keep asking the same peer until the backoff reaches IPAM_TICK_INTERVAL_MS. After that, pick
-    // the best candidate again.
+    // Keep asking the same peer until the backoff reaches IPAM_TICK_INTERVAL_MS. After that, prefer
+    // another candidate, so that one unresponsive peer cannot hold up the search.
     const again =
       isThere && asked.pauseMs < IPAM_TICK_INTERVAL_MS && left.includes(asked.peer as PeerName);
-    const peer = again ? asked.peer : (left[0] ?? null);
+    const peer = again ? asked.peer : (left.find((p) => p !== asked?.peer) ?? left[0] ?? null);
     const isWaiting = asked !== null && nowMs < asked.atMs + asked.pauseMs;
     if (peer === null && asked?.peer === null && isWaiting) return null;
     const pauseMs =

@@ -158,6 +158,8 @@ interface RangeTransfers {
   transfer: AddressRange | null;
   /** The last range received from the peer, to be acknowledged in the next message. */
   accepted: AddressRange | null;
+  /** The deadline for the peer to claim a range that it has just received, or 0. */
+  claimDueMs: number;
 }
 
 export interface PeerHandshakeState
@@ -174,6 +176,14 @@ export interface PeerHandshakeState
  * - `unknown`: too few have replied to decide.
  */
 export type OwnershipVoteResult = 'most' | 'few' | 'unknown';
+
+export type TransferPredicate = (owner: PeerName, recipient: PeerName, address: number) => boolean;
+
+/**
+ * How long a peer's new range is protected before the peer has claimed it. Peers send a changed
+ * range claim within five seconds.
+ */
+const CLAIM_GRACE_MS = 15_000;
 
 export class PeerRangeClaims {
   readonly #localPeer: PeerName;
@@ -305,6 +315,7 @@ export class PeerRangeClaims {
       isSilent: false,
       transfer: null,
       accepted: null,
+      claimDueMs: 0,
     };
     this.#all.set(peer, peerState);
     this.#lastConnectMs = nowMs;
@@ -399,6 +410,7 @@ export class PeerRangeClaims {
     const told = ranges.ranges.length + others;
     if (this.#storedCount - peerState.told + told > MAX_STORED_RANGES) return false;
     this.#storedCount += told - peerState.told;
+    if (version !== peerState.version) peerState.claimDueMs = 0;
     Object.assign(peerState, { told, version, owns: ranges });
     this.#setRing(peerState, ring);
     if (!this.isConsistent(peerState)) peerState.vote = false;
@@ -496,15 +508,29 @@ export class PeerRangeClaims {
     return peerState.ring === null || peerState.owns.has(address);
   }
 
+  /** Records that the local IPAM ring has just assigned an address to a peer. */
+  noteAssigned(peer: PeerName, address: number, nowMs: number): void {
+    const peerState = this.#all.get(peer);
+    // Legacy peers never send a range claim, so their version stays zero.
+    if (peerState === undefined || peerState.version === 0n || peerState.owns.has(address)) return;
+    peerState.claimDueMs = nowMs + CLAIM_GRACE_MS;
+  }
+
   /**
-   * Returns a predicate that detects a forged IPAM ring entry. Such an entry assigns an address
-   * that a connected peer claims to a peer that has never responded. The predicate caches the
-   * claims, so create a new one for each merge.
+   * Returns a predicate that detects a forged transfer of an address that its owner does not claim.
+   * A transfer counts as forged in two cases:
+   * - The owner has just received a range, and its updated claim has not arrived yet. A real
+   *   transfer is sent together with that claim.
+   * - The recipient has never responded, and another connected peer claims the address.
+   *
+   * The predicate caches the claims, so create a new one for each merge.
    */
-  createForgeryCheck(nowMs: number): (owner: PeerName, address: number) => boolean {
+  createForgeryCheck(nowMs: number): TransferPredicate {
     let claimed: RangeSet | undefined;
-    return (owner, address) => {
-      if (!this.#hasNeverResponded(owner, nowMs)) return false;
+    return (owner, recipient, address) => {
+      const isClaimDue = nowMs < (this.#all.get(owner)?.claimDueMs ?? 0);
+      if (isClaimDue && this.#deps.mayConfirm(owner)) return true;
+      if (!this.#hasNeverResponded(recipient, nowMs)) return false;
       claimed ??= RangeSet.of(
         [...this.#known].flatMap((peer) => this.#all.get(peer)?.owns.ranges ?? []),
       );

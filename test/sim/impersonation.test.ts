@@ -138,4 +138,6 @@ test('a member that impersonates other hosts cannot take their addresses or name
 test('a forged ring cannot take a donated range before the recipient has acknowledged it', () => {
   // With this seed, a partition separates the donor from the recipient just after a donation.
   forSeeds(430_006, 1, runAttack);
+  // With this seed, the forged ring reaches the other hosts before the recipient's range claim.
+  forSeeds(430_050, 1, runAttack);
 });
