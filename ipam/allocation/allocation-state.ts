@@ -62,7 +62,7 @@ export interface AllocationStateDeps {
   readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;
   /** See `PeerRangeClaims.createForgeryCheck`. */
   readonly createForgeryCheck: (nowMs: number) => TransferPredicate;
-  readonly noteAssigned: (peer: PeerName, address: number, nowMs: number) => void;
+  readonly noteAssigned: (peer: PeerName, range: AddressRange, nowMs: number) => void;
   readonly support: (nowMs: number) => OwnershipVoteResult;
   readonly askOwners: (nowMs: number) => void;
   readonly noteCopy: (from: PeerName, objects: boolean) => void;
@@ -253,12 +253,19 @@ export class AllocationState {
       this.#deps.count('ipam-ring-full');
       return { isChanged: false, isDisputed };
     }
-    for (const { token, peer } of this.ring.isEmpty ? [] : entries) {
-      if (this.ring.ownerOf(token) !== peer) this.#deps.noteAssigned(peer, token, nowMs);
-    }
+    if (!this.ring.isEmpty) this.#noteNewOwners(entries, nowMs);
     this.ring.install(entries, seeds);
     this.syncWithRing();
     return { isChanged: true, isDisputed };
+  }
+
+  /** Reports the merged entries whose owner differs from the one in the current IPAM ring. */
+  #noteNewOwners(entries: readonly RingEntry[], nowMs: number): void {
+    entries.forEach(({ token, peer }, i) => {
+      if (this.ring.ownerOf(token) === peer) return;
+      const end = entries[i + 1]?.token ?? this.ring.range.end;
+      this.#deps.noteAssigned(peer, { start: token, end }, nowMs);
+    });
   }
 
   /**

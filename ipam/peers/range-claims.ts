@@ -7,7 +7,7 @@
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { chooseIpamRingToKeep } from '../ring/choose-ring.js';
-import { type AddressRange, isSameRange } from '../space/range.js';
+import { type AddressRange, isSameRange, rangeContains } from '../space/range.js';
 import { RangeSet } from '../space/range-set.js';
 import { subtractRanges } from '../space/space.js';
 import type { AddressWithOwnerId, RangeClaim, RangeHandshakeMessage } from './codec.js';
@@ -158,8 +158,11 @@ interface RangeTransfers {
   transfer: AddressRange | null;
   /** The last range received from the peer, to be acknowledged in the next message. */
   accepted: AddressRange | null;
-  /** The deadline for the peer to claim a range that it has just received, or 0. */
-  claimDueMs: number;
+  /**
+   * The ranges that the peer has received since its last range claim, and the time until which each
+   * is protected. Holds at most MAX_UNCLAIMED_RANGES entries.
+   */
+  unclaimed: readonly { readonly range: AddressRange; readonly untilMs: number }[];
 }
 
 export interface PeerHandshakeState
@@ -184,6 +187,7 @@ export type TransferPredicate = (owner: PeerName, recipient: PeerName, address: 
  * range claim within five seconds.
  */
 const CLAIM_GRACE_MS = 15_000;
+const MAX_UNCLAIMED_RANGES = 8;
 
 export class PeerRangeClaims {
   readonly #localPeer: PeerName;
@@ -315,7 +319,7 @@ export class PeerRangeClaims {
       isSilent: false,
       transfer: null,
       accepted: null,
-      claimDueMs: 0,
+      unclaimed: [],
     };
     this.#all.set(peer, peerState);
     this.#lastConnectMs = nowMs;
@@ -410,7 +414,7 @@ export class PeerRangeClaims {
     const told = ranges.ranges.length + others;
     if (this.#storedCount - peerState.told + told > MAX_STORED_RANGES) return false;
     this.#storedCount += told - peerState.told;
-    if (version !== peerState.version) peerState.claimDueMs = 0;
+    if (version !== peerState.version) peerState.unclaimed = [];
     Object.assign(peerState, { told, version, owns: ranges });
     this.#setRing(peerState, ring);
     if (!this.isConsistent(peerState)) peerState.vote = false;
@@ -502,24 +506,25 @@ export class PeerRangeClaims {
       const last = this.#lastClaims.get(peer);
       return last !== undefined && (last.owns?.has(address) ?? true);
     }
-    // The stored claim predates a donation that the peer has not acknowledged yet.
-    const { transfer } = peerState;
-    if (transfer !== null && transfer.start <= address && address < transfer.end) return true;
     return peerState.ring === null || peerState.owns.has(address);
   }
 
-  /** Records that the local IPAM ring has just assigned an address to a peer. */
-  noteAssigned(peer: PeerName, address: number, nowMs: number): void {
+  /** Records that the local IPAM ring has just assigned a range to a peer. */
+  noteAssigned(peer: PeerName, range: AddressRange, nowMs: number): void {
     const peerState = this.#all.get(peer);
     // Legacy peers never send a range claim, so their version stays zero.
-    if (peerState === undefined || peerState.version === 0n || peerState.owns.has(address)) return;
-    peerState.claimDueMs = nowMs + CLAIM_GRACE_MS;
+    if (peerState === undefined || peerState.version === 0n) return;
+    if (peerState.owns.has(range.start)) return;
+    // Only the donor can be sure that the stored claim predates the transfer, so it waits longer.
+    const isDonor = peerState.transfer?.start === range.start;
+    const untilMs = nowMs + (isDonor ? MIN_DOWNTIME_BEFORE_REMOVAL_MS : CLAIM_GRACE_MS);
+    peerState.unclaimed = [...peerState.unclaimed, { range, untilMs }].slice(-MAX_UNCLAIMED_RANGES);
   }
 
   /**
    * Returns a predicate that detects a forged transfer of an address that its owner does not claim.
    * A transfer counts as forged in two cases:
-   * - The owner has just received a range, and its updated claim has not arrived yet. A real
+   * - The owner has just received the address, and its updated claim has not arrived yet. A real
    *   transfer is sent together with that claim.
    * - The recipient has never responded, and another connected peer claims the address.
    *
@@ -528,7 +533,9 @@ export class PeerRangeClaims {
   createForgeryCheck(nowMs: number): TransferPredicate {
     let claimed: RangeSet | undefined;
     return (owner, recipient, address) => {
-      const isClaimDue = nowMs < (this.#all.get(owner)?.claimDueMs ?? 0);
+      const isClaimDue = this.#all
+        .get(owner)
+        ?.unclaimed.some(({ range, untilMs }) => nowMs < untilMs && rangeContains(range, address));
       if (isClaimDue && this.#deps.mayConfirm(owner)) return true;
       if (!this.#hasNeverResponded(recipient, nowMs)) return false;
       claimed ??= RangeSet.of(

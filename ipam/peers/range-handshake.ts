@@ -579,6 +579,7 @@ export class RangeHandshakeManager {
     const peerState = this.claims.get(to);
     if (peerState === undefined) return;
     peerState.transfer = range;
+    this.claims.noteAssigned(to, range, nowMs);
     if (!this.isLargeNetwork || !this.#deps.isV3Peer(to)) return;
     // A peer that timed out is no longer awaited, but it may be using addresses in the range.
     const confirmedBy = [...this.claims.known].filter(
@@ -616,8 +617,11 @@ export class RangeHandshakeManager {
   ): void {
     const isKnown = transfer !== null && this.#deps.ownerOf(transfer.start) !== from;
     peerState.accepted = isKnown ? transfer : null;
-    if (accepted !== null && peerState.transfer?.start === accepted.start)
-      peerState.transfer = null;
+    if (peerState.transfer === null) return;
+    // A peer that has already donated the range back to this peer will never acknowledge it.
+    const { start } = peerState.transfer;
+    const isReturned = this.#deps.ownerOf(start) === this.#localPeer;
+    if (isReturned || accepted?.start === start) peerState.transfer = null;
   }
 
   // The following methods track which peers have yet to confirm this peer's address ranges.

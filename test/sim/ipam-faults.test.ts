@@ -88,11 +88,14 @@ function runRandomSteps(world: IpamWorld, random: SeededRandom, steps: number): 
 }
 
 test('IPAM stays consistent through crashes, restarts, partitions, loss and delay', () => {
-  forSeedsOfBothSizes(40_000, SEEDS, (random) => {
+  const run = (random: SeededRandom): void => {
     const world = makeWorld(random, random.pick([3, 3, 3, 4, 4, 5, 8]), null);
     runRandomSteps(world, random, 40);
     expectNoLeakedAddresses(world);
-  });
+  };
+  forSeedsOfBothSizes(40_000, SEEDS, run);
+  // With this seed, a host donates a range back to its donor before acknowledging it.
+  forSeeds(1_040_063, 1, run);
 });
 
 test('IPAM stays consistent under random faults with thirty hosts', () => {
