@@ -84,7 +84,7 @@ export class FakeDatagrams implements DatagramPort {
     df: boolean,
     connId: number,
   ): void {
-    const region = this.arena.slice(this.#region, this.#region + bytes);
+    const region = this.arena.subarray(this.#region, this.#region + bytes);
     this.#next = this.#region + bytes;
     const group = bytes > segmentBytes ? ++this.#groups : 0;
     for (let at = 0; at < bytes; at += segmentBytes) {
