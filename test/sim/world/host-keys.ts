@@ -58,8 +58,8 @@ function hashAsSignature(key: Uint8Array, label: string, parts: readonly Uint8Ar
 }
 
 /**
- * Host keys for long IPAM simulations, in which Ed25519 would take a third of the CPU time. A hash of
- * the public key and the message stands in for the signature, so verification still fails if the
+ * Host keys for long IPAM simulations, in which Ed25519 would take a third of the CPU time. A hash
+ * of the public key and the message stands in for the signature, so verification still fails if the
  * signer or the message is wrong.
  */
 export class HashingHostKeys extends HostKeys {
