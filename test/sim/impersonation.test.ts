@@ -132,7 +132,7 @@ function runAttack(random: SeededRandom): void {
 }
 
 test('a member that impersonates other hosts cannot take their addresses or names', () => {
-  forSeeds(430_000, searchSize(2, 200), runAttack);
+  forSeeds(430_000, searchSize(3, 200), runAttack);
 });
 
 test('a forged ring cannot take a donated range before the recipient has acknowledged it', () => {

@@ -15,7 +15,7 @@ import { IpamSignatures } from '../../ipam/peers/signatures.js';
 import { findOwnerInRing, MAX_RING_ENTRY_VERSION } from '../../ipam/ring/ring.js';
 import { type AddressRange, mergeAdjacentRanges, rangeContains } from '../../ipam/space/range.js';
 import { searchSize } from '../support/thoroughness.js';
-import { HashingHostKeys, type HostKeys } from './world/host-keys.js';
+import { HostKeys } from './world/host-keys.js';
 import type { IpamHost } from './world/ipam-host.js';
 import { forSeedsOfBothSizes, ipamTuningFor } from './world/ipam-sizes.js';
 import { IpamWorld, type IpamWorldOptions } from './world/ipam-world.js';
@@ -98,7 +98,7 @@ function makeWorld(
       universe: parseIpv4Cidr('10.32.0.0/24'),
       init: (peers, host) =>
         peers.includes(host) ? { mode: 'seed', peers } : { mode: 'observer' },
-      keys: new HashingHostKeys(),
+      keys: new HostKeys(),
       reclaimAfterMs: null,
       tuning: ipamTuningFor(random),
       loss: 0,
@@ -108,8 +108,7 @@ function makeWorld(
     random,
   );
   for (const host of world.hosts) for (let i = 0; i < 4; i++) host.allocate();
-  // Let the last donations finish, because the tests expect that no range changes hands afterwards.
-  world.run(25 * SECOND, 5 * SECOND);
+  world.run(10 * SECOND);
   const absent = random.pick(world.up);
   world.kill(absent);
   world.run(10 * SECOND);

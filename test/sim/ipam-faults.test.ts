@@ -9,7 +9,7 @@ import { type Ipv4, parseIpv4Cidr } from '../../core/ipv4.js';
 import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../ipam/tuning.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';
-import { HashingHostKeys } from './world/host-keys.js';
+import { HostKeys } from './world/host-keys.js';
 import { expectNoLeakedAddresses } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';
 import { forSeedsOfBothSizes, ipamTuningFor } from './world/ipam-sizes.js';
@@ -45,7 +45,7 @@ function makeWorld(
       loss: random.pick([0, 0.02, 0.2]),
       maxDelayMs: random.pick([50, 500, 2000]),
       tuning,
-      keys: new HashingHostKeys(),
+      keys: new HostKeys(),
     },
     random,
   );

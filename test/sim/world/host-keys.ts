@@ -2,7 +2,6 @@
  * Provides host keys for simulated routers that have no password, as if every public key had
  * already been distributed. The routers share a cache of signature checks to keep simulations fast.
  */
-import { createHash } from 'node:crypto';
 import { concatBytes, equalBytes } from '../../../core/bytes.js';
 import { isSignedBy, setEd25519Backend } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
@@ -45,31 +44,4 @@ export class HostKeys {
     this.#checks.set(text, { key, content, isGood });
     return isGood;
   };
-}
-
-function hashAsSignature(key: Uint8Array, label: string, parts: readonly Uint8Array[]): Uint8Array {
-  return new Uint8Array(
-    createHash('sha512')
-      .update(key)
-      .update(label)
-      .update(concatBytes(...parts))
-      .digest(),
-  );
-}
-
-/**
- * Host keys for long IPAM simulations, in which Ed25519 would take a third of the CPU time. A hash
- * of the public key and the message stands in for the signature, so verification still fails if the
- * signer or the message is wrong.
- */
-export class HashingHostKeys extends HostKeys {
-  override of(name: PeerName): MemberKeyring {
-    const keyring = super.of(name);
-    const { hostKey } = keyring;
-    hostKey.sign = (label, ...parts) => hashAsSignature(hostKey.publicKey, label, parts);
-    return keyring;
-  }
-
-  override readonly isSigned: typeof isSignedBy = (key, signature, label, ...parts) =>
-    equalBytes(signature, hashAsSignature(key, label, parts));
 }
