@@ -533,6 +533,8 @@ export class PeerRangeClaims {
   createForgeryCheck(nowMs: number): TransferPredicate {
     let claimed: RangeSet | undefined;
     return (owner, recipient, address) => {
+      // A donor may pass on a range that it has only just received. Don't delay such a donation.
+      if (recipient === this.#localPeer) return false;
       const isClaimDue = this.#all
         .get(owner)
         ?.unclaimed.some(({ range, untilMs }) => nowMs < untilMs && rangeContains(range, address));
