@@ -60,7 +60,7 @@ export interface AllocationStateDeps {
    * and `silent` has never responded.
    */
   readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;
-  /** See `PeerRangeClaims.createForgeryCheck`. */
+  /** Returns a predicate that detects forged address transfers in a received IPAM ring. */
   readonly createForgeryCheck: (nowMs: number) => TransferPredicate;
   readonly noteAssigned: (peer: PeerName, range: AddressRange, nowMs: number) => void;
   readonly support: (nowMs: number) => OwnershipVoteResult;
@@ -259,7 +259,10 @@ export class AllocationState {
     return { isChanged: true, isDisputed };
   }
 
-  /** Reports the merged entries whose owner differs from the one in the current IPAM ring. */
+  /**
+   * Protects each address range that changes owner in a merge from forged transfers. Call this
+   * before the merged `entries` replace those of the local IPAM ring.
+   */
   #noteNewOwners(entries: readonly RingEntry[], nowMs: number): void {
     entries.forEach(({ token, peer }, i) => {
       if (this.ring.ownerOf(token) === peer) return;

@@ -509,7 +509,10 @@ export class PeerRangeClaims {
     return peerState.ring === null || peerState.owns.has(address);
   }
 
-  /** Records that the local IPAM ring has just assigned a range to a peer. */
+  /**
+   * Protects an address range that a peer has just received from forged transfers. The protection
+   * ends when the peer announces its updated list of ranges, or after a timeout.
+   */
   noteAssigned(peer: PeerName, range: AddressRange, nowMs: number): void {
     const peerState = this.#all.get(peer);
     // Legacy peers never send a range claim, so their version stays zero.

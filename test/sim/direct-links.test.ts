@@ -157,7 +157,10 @@ test('a multicast stream is not interrupted when two hosts switch from a relay t
   });
 });
 
-/** Applies random faults, and checks that traffic returns to the direct link. */
+/**
+ * Injects random restarts, connection resets, loss and delay. Then checks that two hosts behind NAT
+ * exchange traffic over their hole-punched link again, rather than through a relay.
+ */
 function checkRecovery(random: SeededRandom): void {
   const scenario = new NatScenario(random);
   const { network } = scenario;
