@@ -9,7 +9,7 @@ import { WorkloadEndpoints } from '../../api/workloads.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
-import { expectNoArgs, expectOneArg, parseCommandArgs } from '../parse-args.js';
+import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 
 /**
  * The placeholder container ID under which a DNS record is registered if the user names no
@@ -169,9 +169,16 @@ export const dnsLookup: Command = {
 export const dnsArgs: Command = {
   name: 'dns-args',
   summary: "print the options that make 'docker run' use the router's DNS",
-  usage: ['dns-args'],
+  usage: ['dns-args [--without-dns] [ARGUMENT...]'],
+  options: [
+    ['--without-dns', 'print nothing'],
+    [
+      '-h NAME, ARGUMENT',
+      "the other arguments of your 'docker run' command; the DNS options are the same for every container",
+    ],
+  ],
   async run(args, context) {
-    expectNoArgs(args);
+    if (args.includes('--without-dns')) return EXIT_CODES.ok;
     try {
       const search = await context.router.dnsDomain();
       const address = await context.router.dnsAddress();

@@ -106,6 +106,9 @@ test("dns-lookup queries the router's DNS server, and dns-args prints its addres
   assert.deepEqual(host.lookedUp, ['web at 127.0.0.1:5353']);
   assert.equal((await weave(['dns-lookup'])).code, 1);
   assert.deepEqual(await weave(['dns-args']), ok('--dns=127.0.0.1 --dns-search=weave.local.'));
+  const dockerArgs = ['10.2.1.4/24', '--name=c1', '-h', 'one.weave.local', '-dt'];
+  assert.deepEqual(await weave(['dns-args', ...dockerArgs]), await weave(['dns-args']));
+  assert.deepEqual(await weave(['dns-args', '--without-dns', ...dockerArgs]), ok());
 });
 
 test('weave attach and weave expose register DNS names', async (t) => {
