@@ -144,6 +144,7 @@ export async function launchRouter(
   if (check.stderr !== '') context.note(check.stderr.trimEnd());
   if (check.exitCode !== 0 || args.includes('--check-config')) return check.exitCode;
   const router = await launchAndWait(request, context);
+  await connectGivenPeers(check.stdout.match(/(?<=^peer: ).+/gm) ?? [], context);
   const text = `${router.name}(${router.nickname}) pid ${router.pid}\n`;
   printResult(context, text, router);
   return EXIT_CODES.ok;
@@ -164,6 +165,24 @@ function legacyEnvWarnings({ env, host }: CommandContext): readonly string[] {
     notes.push(`Note: the router starts on this host, although DOCKER_HOST points to ${engine}.`);
   }
   return notes;
+}
+
+/**
+ * Ensures that the router dials every peer on the command line. If the peers are the same as at the
+ * last launch, the router restores its saved targets, from which `weave forget` may have removed some.
+ */
+async function connectGivenPeers(peers: readonly string[], context: CommandContext): Promise<void> {
+  if (peers.length === 0) return;
+  const targets = (await context.router.report()).Router.Targets ?? [];
+  const missing = peers.filter((peer) => !targets.includes(peer));
+  if (missing.length === 0) return;
+  try {
+    await context.router.connect(missing, { replace: false });
+  } catch (error) {
+    // The router is running, so a hostname that does not resolve is not fatal.
+    if (!(error instanceof ApiResponseError)) throw error;
+    context.note(`Warning: ${error.message}`);
+  }
 }
 
 async function launchAndWait(request: LaunchRequest, context: CommandContext) {

@@ -241,7 +241,9 @@ export function parseStartupAction(input: ConfigInput): StartupAction {
     // warn that they override it.
     const overrideWarnings = asked('save-config') ? [] : loaded.overrideWarnings;
     const warnings = [...overrideWarnings, ...loaded.warnings];
-    return exit(0, 'ok\n', warnings.map((warning) => `warning: ${warning}\n`).join(''));
+    // `weave launch` reads these lines, because it cannot distinguish a peer from an option's value.
+    const peers = typed.peers.map((peer) => `peer: ${peer}\n`).join('');
+    return exit(0, `ok\n${peers}`, warnings.map((warning) => `warning: ${warning}\n`).join(''));
   }
   if (asked('save-config')) return saveRequest(input, argv);
   if (asked('print-identity')) return { kind: 'print-identity', loaded };

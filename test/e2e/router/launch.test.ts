@@ -1,4 +1,4 @@
-/** Tests `weave launch` when the configuration file is a symlink or is read-only. */
+/** Tests how `weave launch` saves and reuses its options and peers. */
 import assert from 'node:assert/strict';
 import { e2e } from '../../support/e2e.js';
 import { WEAVE } from '../../support/lab/host.js';
@@ -44,5 +44,25 @@ e2e(
       / weave: .* mtu 1200 [\s\S]*Encryption: enabled/,
       'the stored password counts',
     );
+  },
+);
+
+e2e(
+  'weave launch dials a forgotten peer only if the peer is given again',
+  ['unshare'],
+  async () => {
+    const script = `
+    for folder in /etc /run /var/lib /var/log; do mount -t tmpfs tmpfs $folder; done
+    ip link set lo up
+    weave() { '${process.execPath}' '${WEAVE}' "$@"; }
+    weave launch --password= ${ARGS} 192.0.2.1 192.0.2.2 >&2
+    weave forget 192.0.2.1
+    for peers in '' '192.0.2.1 192.0.2.2'; do
+      weave stop
+      weave launch --nickname host1 $peers >&2
+      echo $(weave status targets | sort)
+    done`;
+    const { stdout, stderr } = await run([...HOST, 'sh', '-ec', script], { timeoutMs: 120_000 });
+    assert.equal(stdout, '192.0.2.2\n192.0.2.1 192.0.2.2\n', stderr);
   },
 );
