@@ -1,9 +1,9 @@
 /**
- * The Docker API proxy. It rewrites requests that create a container, and relays all other requests
- * to the engine.
+ * The transport of the Docker API proxy. It passes selected requests through an interceptor, and
+ * relays all other requests to the engine.
  *
- *   client ── create container ──> rewrite ──> engine ──> connect to networks ──> response
- *          └─ any other request ─────────────> engine     (builds, logs, attach: raw byte stream)
+ *   client ── create, start, inspect ──> rewrite ──> engine ──> wait or rewrite ──> response
+ *          └─ any other request ───────────────────> engine   (builds, logs, attach: raw bytes)
  *
  * The proxy sets `Connection: close`, because it inspects only the first request on a connection. A
  * second request would bypass the rewrite.
@@ -15,9 +15,12 @@ import {
   type IncomingMessage,
   type ServerResponse,
 } from 'node:http';
-import { connect, createServer, type Socket } from 'node:net';
+import { connect, createServer, type Server, type Socket } from 'node:net';
+import { unescape as decodePath } from 'node:querystring';
+import type { SecureContextOptions } from 'node:tls';
 import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.js';
 import { bindServer } from '../core/io/listen.js';
+import type { ListenAddress } from '../core/listen-address.js';
 import type { Logger } from '../core/log.js';
 import { parseLosslessJson, stringifyLosslessJson } from './lossless-json.js';
 import type { JsonObject } from './proxy-rules.js';
@@ -26,24 +29,21 @@ import type { JsonObject } from './proxy-rules.js';
 const MAX_BODY_BYTES = 16 * 1024 * 1024;
 const MAX_HEAD_BYTES = 64 * 1024;
 const END_OF_HEAD = '\r\n\r\n';
-const CREATE = /^POST (?:\/v[\d.]+)?\/containers\/create[? ]/;
+const MAX_TLS_CONNECTIONS = 1024;
+const TLS_HANDSHAKE_TIMEOUT_MS = 10_000;
 
-/**
- * Rewrites a container creation request before it is sent to the engine.
- * @throws {WeaveError} To reject the request.
- */
-export type ContainerCreateHook = (
-  body: JsonObject,
-  name: string,
-) => Promise<RewrittenCreateRequest>;
-
-export interface RewrittenCreateRequest {
-  readonly body: JsonObject;
+/** Hooks for one kind of request. A hook throws `WeaveError` to send an error to the client. */
+export interface RequestInterceptor {
   /**
-   * Called with the container's ID after the Docker engine has created the container. If this
-   * function throws, the proxy removes the container.
+   * Matches `METHOD PATH`, without the API version and the query. The first group captures the
+   * container's name or ID. If there is no group, the `name` query parameter is used.
    */
-  readonly afterCreate: (id: string) => Promise<void>;
+  readonly pattern: RegExp;
+  readonly rewriteRequest?: (body: JsonObject, container: string) => Promise<JsonObject>;
+  /** Delays a successful response. The signal is aborted when the connection closes. */
+  readonly beforeResponse?: (container: string, signal: AbortSignal) => Promise<void>;
+  /** Rewrites the body of a successful response. */
+  readonly rewriteResponse?: (body: JsonObject) => Promise<JsonObject>;
 }
 
 interface EngineResponse {
@@ -54,25 +54,25 @@ interface EngineResponse {
 
 export class DockerApiProxy {
   readonly #engineSocket: string;
-  readonly #beforeCreate: ContainerCreateHook;
+  readonly #interceptors: readonly RequestInterceptor[];
   readonly #log: Logger;
-  readonly #server = createServer({ allowHalfOpen: true }, (client) => this.#accept(client));
+  readonly #servers: Server[] = [];
   /**
-   * The HTTP server that parses container creation requests. It has no listening socket, and
+   * The HTTP server that parses intercepted requests. It has no listening socket, and
    * receives its connections from `#accept`.
    */
-  readonly #createServer = createHttpServer((request, response) => {
-    void this.#create(request, response);
+  readonly #httpServer = createHttpServer((request, response) => {
+    void this.#intercept(request, response);
   });
   /**
-   * The open client connections. Their number is not limited. A limit would not add security,
-   * because any client of the Docker API already has the equivalent of root access.
+   * The open client connections. Their number is not limited on the Unix socket, because its
+   * clients already have the equivalent of root access.
    */
   readonly #clients = new Set<Socket>();
 
-  constructor(engineSocket: string, beforeCreate: ContainerCreateHook, log: Logger) {
+  constructor(engineSocket: string, interceptors: readonly RequestInterceptor[], log: Logger) {
     this.#engineSocket = engineSocket;
-    this.#beforeCreate = beforeCreate;
+    this.#interceptors = interceptors;
     this.#log = log;
   }
 
@@ -81,18 +81,48 @@ export class DockerApiProxy {
    * @throws {WeaveError} `listen-failed`
    */
   async listen(path: string): Promise<void> {
-    await bindServer(this.#server, { kind: 'unix', path });
+    const server = createServer({ allowHalfOpen: true }, (client) => this.#accept(client));
+    await this.#bind(server, { kind: 'unix', path });
+  }
+
+  /**
+   * Starts listening on TCP, for clients that present a certificate signed by `credentials.ca`.
+   * Returns the bound address.
+   * @throws {WeaveError} `listen-failed`
+   */
+  async listenTls(address: ListenAddress, credentials: SecureContextOptions): Promise<string> {
+    const tls = await import('node:tls');
+    const options = {
+      ...credentials,
+      requestCert: true,
+      rejectUnauthorized: true,
+      allowHalfOpen: true,
+      handshakeTimeout: TLS_HANDSHAKE_TIMEOUT_MS,
+    };
+    const server = tls.createServer(options, (client) => this.#accept(client));
+    server.maxConnections = MAX_TLS_CONNECTIONS;
+    server.on('tlsClientError', (_error, client) => client.destroy());
+    return await this.#bind(server, address);
+  }
+
+  #bind(server: Server, address: ListenAddress): Promise<string> {
+    this.#servers.push(server);
+    server.on('connection', (client) => {
+      this.#clients.add(client);
+      client.on('close', () => this.#clients.delete(client));
+    });
+    return bindServer(server, address);
   }
 
   async close(): Promise<void> {
-    const closed = new Promise<void>((resolve) => this.#server.close(() => resolve()));
+    const closed = this.#servers
+      .splice(0)
+      .map((server) => new Promise((resolve) => server.close(resolve)));
     for (const client of this.#clients) client.destroy();
-    await closed;
+    await Promise.all(closed);
   }
 
   #accept(client: Socket): void {
-    this.#clients.add(client);
-    client.on('close', () => this.#clients.delete(client));
     client.on('error', () => client.destroy());
     let received = Buffer.alloc(0);
     const take = (): void => {
@@ -104,9 +134,10 @@ export class DockerApiProxy {
       }
       client.off('readable', take);
       const head = received.toString('latin1', 0, end);
-      if (CREATE.test(head)) {
+      const [method, target] = head.split(' ', 2);
+      if (this.#route(method, target) !== null) {
         client.unshift(received);
-        this.#createServer.emit('connection', client);
+        this.#httpServer.emit('connection', client);
       } else {
         this.#relay(client, withoutKeepAlive(head), received.subarray(end + END_OF_HEAD.length));
       }
@@ -132,39 +163,49 @@ export class DockerApiProxy {
     engine.pipe(client);
   }
 
-  async #create(request: IncomingMessage, response: ServerResponse): Promise<void> {
+  /** Finds the interceptor for a request, and the container that the request refers to. */
+  #route(method = '', target = '') {
+    if (!URL.canParse(target, 'http://localhost')) return null;
+    const { pathname, searchParams } = new URL(target, 'http://localhost');
+    const path = decodePath(pathname).replace(/^\/v[\d.]+/, '');
+    for (const interceptor of this.#interceptors) {
+      const match = interceptor.pattern.exec(`${method} ${path}`);
+      if (match) return { ...interceptor, container: match[1] ?? searchParams.get('name') ?? '' };
+    }
+    return null;
+  }
+
+  async #intercept(request: IncomingMessage, response: ServerResponse): Promise<void> {
     response.shouldKeepAlive = false;
+    const closed = new AbortController();
+    response.on('close', () => closed.abort());
     try {
-      const given = await readBody(request);
-      const body = parseObject(given);
-      const name = new URL(request.url ?? '', 'http://localhost').searchParams.get('name') ?? '';
-      // Forward invalid JSON unchanged, and let the engine reject it.
-      const planned = body === null ? null : await this.#beforeCreate(body, name);
-      const sent = planned === null ? given : Buffer.from(stringifyLosslessJson(planned.body));
-      const engineResponse = await this.#callEngine('POST', request.url ?? '', sent);
-      const id = parseObject(engineResponse.body)?.['Id'];
-      if (engineResponse.status === 201 && planned !== null && typeof id === 'string') {
-        await planned.afterCreate(id).catch(async (error: unknown) => {
-          await this.#callEngine('DELETE', `/containers/${id}?force=true`).catch(() => {});
-          throw error;
-        });
-      }
-      response.writeHead(engineResponse.status, {
-        'Content-Type': engineResponse.headers['content-type'] ?? 'application/json',
-        'Content-Length': engineResponse.body.length,
-      });
-      response.end(engineResponse.body);
+      const {
+        container = '',
+        rewriteRequest,
+        beforeResponse,
+        rewriteResponse,
+      } = this.#route(request.method, request.url) ?? {};
+      const sent = await rewriteJson(await readBody(request), (json) =>
+        rewriteRequest?.(json, container),
+      );
+      const { status, headers, body: received } = await this.#callEngine(request, sent);
+      if (status < 300) await beforeResponse?.(container, closed.signal);
+      const body =
+        status < 300 ? await rewriteJson(received, (json) => rewriteResponse?.(json)) : received;
+      response.writeHead(status, headersFor(headers, body)).end(body);
     } catch (error) {
       response.socket?.end(this.#errorResponse(error));
     }
   }
 
-  #callEngine(
-    method: string,
-    path: string,
-    body: Buffer = Buffer.alloc(0),
-  ): Promise<EngineResponse> {
-    const headers = { 'Content-Type': 'application/json', 'Content-Length': body.length };
+  #callEngine(request: IncomingMessage, body: Buffer): Promise<EngineResponse> {
+    const { method, url: path } = request;
+    const headers = {
+      'content-type': 'application/json',
+      ...headersFor(request.headers, body),
+      host: 'localhost',
+    };
     return new Promise((resolve, reject) => {
       const socketPath = this.#engineSocket;
       const call = httpRequest(
@@ -213,6 +254,22 @@ function withoutKeepAlive(head: string): string {
   const isUpgrade = kept.some((line) => /^upgrade:/i.test(line));
   const connection = `Connection: ${isUpgrade ? 'Upgrade, ' : ''}close`;
   return [first, 'Host: localhost', connection, ...kept].join('\r\n') + END_OF_HEAD;
+}
+
+/** Adapts the headers of a message to a buffered body on a connection without keep-alive. */
+function headersFor(original: IncomingMessage['headers'], body: Buffer) {
+  const { 'transfer-encoding': _encoding, expect: _expect, ...headers } = original;
+  return { ...headers, connection: 'close', 'content-length': body.length };
+}
+
+/** Rewrites a JSON object. Any other body is returned unchanged, for the recipient to judge. */
+async function rewriteJson(
+  body: Buffer,
+  rewrite: (json: JsonObject) => Promise<JsonObject> | undefined,
+): Promise<Buffer> {
+  const json = parseObject(body);
+  const result = json && (await rewrite(json));
+  return result ? Buffer.from(stringifyLosslessJson(result)) : body;
 }
 
 async function readBody(message: IncomingMessage): Promise<Buffer> {

@@ -44,12 +44,22 @@ const network = z.object({
     .record(z.string(), z.object({ Name: z.string(), EndpointID: z.string() }))
     .nullish(),
 });
-const information = z.object({ DockerRootDir: z.string() });
 const commands = z.array(z.object({ Id: z.string(), Command: z.string().default('') }));
+const strings = z.array(z.string()).nullish();
+const image = z.object({ Config: z.record(z.string(), z.unknown()).nullish() });
 const creation = z.object({
+  Id: z.string(),
   Name: z.string().default(''),
-  Config: z.object({ Env: z.array(z.string()).nullish() }),
+  State: z.object({ Running: z.boolean(), Restarting: z.boolean().default(false) }),
+  Path: z.string().default(''),
+  Config: z.object({
+    Env: strings,
+    Hostname: z.string().default(''),
+    Domainname: z.string().default(''),
+  }),
+  Mounts: z.array(z.object({ Source: z.string().default(''), Destination: z.string() })).nullish(),
   HostConfig: z.object({
+    ExtraHosts: strings,
     NetworkMode: z.string().default(''),
     RestartPolicy: z.object({ Name: z.string() }).nullish(),
   }),
@@ -75,10 +85,6 @@ export interface DockerNetworkSpec {
 }
 
 export interface DockerEndpointSpec {
-  /** The IPv4 address to assign, or null to allocate one. */
-  readonly address?: string | null;
-  /** Driver options, which the engine passes to the network driver on every container start. */
-  readonly options?: Readonly<Record<string, string>>;
   readonly aliases?: readonly string[];
 }
 
@@ -92,6 +98,11 @@ export interface DockerContainerConfig {
   readonly mode: string;
   /** Whether the container has a restart policy, so that the engine starts it automatically. */
   readonly restarts: boolean;
+  readonly isRunning: boolean;
+  /** The host path of each mount, keyed by its path in the container. */
+  readonly mounts: ReadonlyMap<string, string>;
+  /** Whether `--add-host` defines an address for the container's own hostname. */
+  readonly hasOwnHostsEntry: boolean;
 }
 
 export class DockerEngineClient {
@@ -184,15 +195,11 @@ export class DockerEngineClient {
     socket: string,
     network: string,
     container: string,
-    { address = null, options = {}, aliases = [] }: DockerEndpointSpec = {},
+    { aliases = [] }: DockerEndpointSpec = {},
   ): Promise<void> {
     await change(socket, 'POST', `/networks/${network}/connect`, {
       Container: container,
-      EndpointConfig: {
-        DriverOpts: options,
-        ...(aliases.length === 0 ? {} : { Aliases: aliases }),
-        ...(address === null ? {} : { IPAMConfig: { IPv4Address: address } }),
-      },
+      EndpointConfig: aliases.length === 0 ? {} : { Aliases: aliases },
     });
   }
 
@@ -205,12 +212,45 @@ export class DockerEngineClient {
     await change(socket, 'POST', `/networks/${network}/disconnect`, json);
   }
 
-  /**
-   * Returns the engine's data directory, such as /var/lib/docker.
-   * @throws {WeaveError | ZodError} If the request fails or the response is malformed.
-   */
-  async dataDirectory(socket: string): Promise<string> {
-    return information.parse(await get(socket, '/info')).DockerRootDir;
+  /** Returns the default container settings of an image, or null if there is no such image. */
+  async imageConfig(socket: string, name: string): Promise<Record<string, unknown> | null> {
+    const response = await get(socket, `/images/${encodeURIComponent(name)}/json`);
+    return response === null ? null : (image.parse(response).Config ?? {});
+  }
+
+  /** Inspects a container. Returns null if it does not exist. */
+  async container(socket: string, nameOrId: string): Promise<DockerContainerConfig | null> {
+    const path = `/containers/${encodeURIComponent(nameOrId)}/json`;
+    const { data } = creation.safeParse(await get(socket, path));
+    if (data === undefined) return null;
+    const { Id, Name, Path, State, Config, HostConfig, Mounts } = data;
+    const ownNames = [Config.Hostname, `${Config.Hostname}.${Config.Domainname}`];
+    return {
+      id: Id,
+      name: Name.replace(/^\//, ''),
+      program: Path,
+      env: Config.Env ?? [],
+      mode: HostConfig.NetworkMode,
+      restarts: !['', 'no'].includes(HostConfig.RestartPolicy?.Name ?? ''),
+      isRunning: State.Running && !State.Restarting,
+      mounts: new Map(Mounts?.map(({ Source, Destination }) => [Destination, Source])),
+      hasOwnHostsEntry: (HostConfig.ExtraHosts ?? []).some((line) =>
+        ownNames.includes(line.replace(/[:=].*/, '')),
+      ),
+    };
+  }
+
+  /** Returns whether any container, running or stopped, is connected to a network. */
+  async hasContainers(socket: string, network: string): Promise<boolean> {
+    const filters = encodeURIComponent(JSON.stringify({ network: [network] }));
+    return (
+      commands.parse(await get(socket, `/containers/json?all=true&filters=${filters}`)).length > 0
+    );
+  }
+
+  /** Kills a container. It is not an error if the container has already stopped. */
+  async kill(socket: string, id: string): Promise<void> {
+    await change(socket, 'POST', `/containers/${id}/kill`, undefined, HTTP_CONFLICT);
   }
 
   /**
@@ -247,19 +287,9 @@ export class DockerEngineClient {
       for (const { Id, Command } of commands.parse(
         await get(socket, '/containers/json?all=true'),
       )) {
-        const program = programs.find((path) => Command.startsWith(`${path} `));
-        if (program === undefined) continue;
-        const { data } = creation.safeParse(await get(socket, `/containers/${Id}/json`));
-        if (data === undefined) continue;
-        const { Name, Config, HostConfig } = data;
-        found.push({
-          id: Id,
-          name: Name.replace(/^\//, ''),
-          program,
-          env: Config.Env ?? [],
-          mode: HostConfig.NetworkMode,
-          restarts: !['', 'no'].includes(HostConfig.RestartPolicy?.Name ?? ''),
-        });
+        if (!programs.some((path) => Command.startsWith(`${path} `))) continue;
+        const container = await this.container(socket, Id);
+        if (container !== null) found.push(container);
       }
     }
     return found;

@@ -7,14 +7,14 @@
  */
 
 import type { Env } from '../core/env.js';
-import { errorCode, errorText, WeaveError } from '../core/errors.js';
-import { editFile } from '../core/io/edit-file.js';
+import { errorCode, errorText } from '../core/errors.js';
 import { openOptionalListener } from '../core/io/optional-listeners.js';
-import { type Cidr, formatCidr, type Ip, parseCidr } from '../core/ip.js';
+import { formatCidr, type Ip, parseCidr } from '../core/ip.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
+import type { AttachOperations } from '../workloads/attach-control.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 import { stripPrefixLength } from '../workloads/names/workload-names.js';
@@ -24,18 +24,25 @@ import type {
   WorkloadListener,
   WorkloadRegistryRunner,
 } from '../workloads/registry/registry-runner.js';
+import type { WorkloadInterfaceManager } from '../workloads/registry/weave-attach.js';
 import type { WorkloadStore } from '../workloads/registry/workload-store.js';
 import { DockerEngineClient } from './docker-engines.js';
 import { KernelVethManager } from './endpoint-links.js';
-import { DockerNetworkManager, LOCAL_SCOPE_DRIVER_NAME } from './engine-networks.js';
+import { DockerNetworkManager } from './engine-networks.js';
 import { IpamDriver } from './ipam-driver.js';
 import { ContainerNetworkConfigurator } from './joined-containers.js';
 import { type DockerLease, DockerLeases } from './leases.js';
-import { LegacyContainerScanner } from './legacy/containers.js';
+import {
+  getLegacyRouterWarning,
+  LEGACY_ROUTER_ENTRY_POINT,
+  LEGACY_ROUTER_WARNING_KEY,
+} from './legacy/router-container.js';
 import { NetworkDriver } from './network-driver.js';
 import type { DockerConfig, ProxyConfig } from './options.js';
 import type { PluginCounters } from './plugin-app.js';
 import { PluginSocket } from './plugin-server.js';
+import { ProxiedContainers } from './proxied-containers.js';
+import { WAIT_ENTRY_POINT } from './proxy-rules.js';
 import { DockerProxyService } from './proxy-service.js';
 import { ContainerReconnector } from './reconnections.js';
 import type { DockerStatus } from './report.js';
@@ -53,6 +60,8 @@ export interface DockerServiceDeps {
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly connector: WorkloadConnector;
+  readonly weaveAttach: WorkloadInterfaceManager;
+  readonly attachments: AttachOperations;
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /**
@@ -80,13 +89,15 @@ export class DockerService implements WorkloadListener {
   readonly #network: NetworkDriver;
   readonly #networks: DockerNetworkManager;
   readonly #configurator: ContainerNetworkConfigurator;
-  readonly #legacyContainers: LegacyContainerScanner;
+  readonly #proxied: ProxiedContainers;
   readonly #reconnections: ContainerReconnector;
   readonly #queue = new SerialQueue();
   #listening: PluginSocket[] = [];
   #proxy: DockerProxyService | null = null;
   #stopChecks = (): void => {};
   #isStopping = false;
+  /** Whether an inspect request failed, so that a waiting container may have been missed. */
+  #needsScan = false;
   #hasTriedToServe = false;
   readonly counters: PluginCounters & Record<string, number> = {
     'docker-requests': 0,
@@ -135,11 +146,7 @@ export class DockerService implements WorkloadListener {
       names,
       ipv6Mapping: hostDeps.ipv6Mapping,
     });
-    this.#legacyContainers = new LegacyContainerScanner(config.proxy?.isDefault ?? true, {
-      engines,
-      workloads,
-      env,
-    });
+    this.#proxied = new ProxiedContainers(config.proxied, { ...deps, engines });
     this.#reconnections = new ContainerReconnector(workloadStore.loaded.reconnections, {
       engines,
       env,
@@ -153,7 +160,6 @@ export class DockerService implements WorkloadListener {
       leases: this.#leases,
       ipam: this.#ipam,
       links: this.#links,
-      editFile: (path, edit) => editFile(path, edit),
       networks: this.#networks,
       ipv6Mapping: hostDeps.ipv6Mapping,
       env,
@@ -179,6 +185,9 @@ export class DockerService implements WorkloadListener {
       scheduler.every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () =>
         this.#reconnections.retry(),
       ),
+      scheduler.every(RETRY_INTERVAL_MS, 'scan Docker containers', async () => {
+        if (this.#needsScan) await this.#scanContainers();
+      }),
     ];
     this.#stopChecks = () => {
       for (const stop of stops) stop();
@@ -241,24 +250,20 @@ export class DockerService implements WorkloadListener {
     const used = this.#leases.list().filter(({ isReleased }) => !isReleased);
     return {
       plugin: this.#isServing ? config : null,
-      proxy: this.#proxy === null ? null : [this.#proxy.address],
+      proxy: this.#proxy?.addresses ?? null,
       containers: [...new Set(used.flatMap(({ container }) => container?.name ?? []))].sort(),
       reservedAddresses: this.#leases.list().length - used.length,
     };
   }
 
   handleContainer({ kind, id, formerName }: ContainerEvent): void {
-    const listAgain = (): void => {
-      void this.handleContainersListed().catch((error) => this.#logFailure(error));
-    };
     if (kind === 'started') {
       void this.#configurator.setUpPending().catch((error) => this.#logFailure(error));
-      // A container that was created through the Weave Net 2 proxy waits at startup until it is
-      // attached to the overlay. Rescan the containers so that such a container gets attached.
-      if (this.#deps.workloads.registry.isDetached(id)) listAgain();
+      void this.#proxied.handleStarted(id).catch((error) => this.#scanLater(error));
     } else if (kind === 'destroyed') {
       void this.#ipam.forget(id).catch((error) => this.#logFailure(error));
-      if (this.#legacyContainers.hasRouter) listAgain();
+      if (this.#deps.env.health.get(LEGACY_ROUTER_WARNING_KEY).length > 0)
+        void this.#scanContainers();
     } else if (kind === 'renamed') {
       void this.#configurator.setUpPending(id).catch((error) => this.#logFailure(error));
       if (formerName === undefined) return;
@@ -276,13 +281,33 @@ export class DockerService implements WorkloadListener {
       // Do nothing if the service is shutting down. A new router process may already be listening
       // on the plugin's socket paths.
       if (this.#isStopping) return;
-      if (sockets.length > 0 && !this.#isServing) await this.#serveAll();
-      else this.#proxy?.copyEngineSocketPermissions();
+      if (sockets.length > 0) await this.#serveAll();
+      this.#proxy?.copyEngineSocketPermissions();
       if (this.#isServing) await this.#networks.prepare(sockets);
+      await this.#scanContainers();
       await this.#releaseMissed();
-      // Look for containers that Weave Net 2 created. If the scan fails, only log the error, so
-      // that other containers are not affected.
-      await this.#legacyContainers.scan().catch((error) => this.#logFailure(error));
+    });
+  }
+
+  /** Looks for containers that are waiting for the overlay, and for the Weave Net 2 router. */
+  async #scanContainers(): Promise<void> {
+    this.#needsScan = false;
+    try {
+      const found = await this.#engines.findByEntryPoint([
+        WAIT_ENTRY_POINT,
+        LEGACY_ROUTER_ENTRY_POINT,
+      ]);
+      this.#deps.env.health.set(LEGACY_ROUTER_WARNING_KEY, getLegacyRouterWarning(found));
+      await this.#proxied.handleListed(found);
+    } catch (error) {
+      this.#scanLater(error);
+    }
+  }
+
+  #scanLater(error: unknown): void {
+    this.#needsScan = true;
+    this.#deps.env.log.warn('failed to inspect Docker containers; retrying', {
+      error: errorText(error),
     });
   }
 
@@ -313,33 +338,16 @@ export class DockerService implements WorkloadListener {
     if (globalSocket !== null) {
       await openOptionalListener('plugin-socket', serve(globalSocket, 'global'), this.#deps.env);
     }
-    const { ipam } = this.#deps;
-    if (proxy === null || meshSocket === null || ipam === null) return;
-    if (this.#options.engineSockets.length === 0) return;
-    await openOptionalListener(
-      'proxy',
-      () => this.#startProxy(proxy, ipam.defaultSubnet),
-      this.#deps.env,
-    );
+    if (proxy === null || this.#options.engineSockets.length === 0) return;
+    await openOptionalListener('proxy', () => this.#startProxy(proxy), this.#deps.env);
   }
 
-  async #startProxy(proxy: ProxyConfig, defaultSubnet: Cidr): Promise<void> {
+  async #startProxy(proxy: ProxyConfig): Promise<void> {
     if (this.#isStopping) return;
-    // The proxy depends on the plugin, because it connects containers to the plugin's networks.
-    if (!this.#isServing)
-      throw new WeaveError('plugin-missing', 'the Docker network plugin is not running');
-    const { engineSockets, naming } = this.#options;
-    const { names, workloads, env } = this.#deps;
-    const [present] = await this.#engines.responsiveSockets();
-    const service = new DockerProxyService(proxy, present ?? (engineSockets[0] as string), {
-      engines: this.#engines,
-      workloads,
-      names,
-      naming,
-      env,
-      defaultSubnet,
-      driver: LOCAL_SCOPE_DRIVER_NAME,
-    });
+    const { config, engineSockets, naming } = this.#options;
+    const [socket = engineSockets[0] as string] = await this.#engines.responsiveSockets();
+    const deps = { ...this.#deps, engines: this.#engines, containers: this.#proxied, naming };
+    const service = new DockerProxyService({ ...proxy, ...config.proxied }, socket, deps);
     this.#proxy = service;
     try {
       await service.start();

@@ -18,7 +18,7 @@ const DEFAULT_NETWORK = 'weave';
  * The name of the local-scope network driver. Docker derives it from the name of the plugin's
  * socket file.
  */
-export const LOCAL_SCOPE_DRIVER_NAME = 'weavemesh';
+const LOCAL_SCOPE_DRIVER_NAME = 'weavemesh';
 const GLOBAL_DRIVER = 'weave';
 /** How long an engine may take to finish deleting a network after it has notified the plugin. */
 const REMOVAL_MS = 1000;
@@ -122,19 +122,22 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     const { defaultSubnet: subnet } = this.#options;
     if (subnet === null) return;
     const present = await engines.network(socket, DEFAULT_NETWORK);
-    if (present === null) {
-      const options = { [MULTICAST_OPTION]: 'true' };
-      const plan = { name: DEFAULT_NETWORK, driver: LOCAL_SCOPE_DRIVER_NAME, subnet, options };
-      await engines.createNetwork(socket, plan);
-      log.info('created a Docker network', { network: DEFAULT_NETWORK, subnet });
-      return;
+    if (present !== null) {
+      const subnets = present.IPAM.Config?.map(({ Subnet }) => Subnet) ?? [];
+      const usesPlugin = present.Driver === LOCAL_SCOPE_DRIVER_NAME;
+      if (usesPlugin && subnets.includes(subnet)) return;
+      if (!usesPlugin || (await engines.hasContainers(socket, DEFAULT_NETWORK))) {
+        throw new Error(
+          `a Docker network named "weave" already exists with driver ${present.Driver} and subnet ${subnets.join(' ')}; remove it with "docker network rm weave", and the router will recreate it`,
+        );
+      }
+      // The default subnet has changed, and no container depends on the old network.
+      await engines.deleteNetwork(socket, present.Id);
     }
-    const subnets = present.IPAM.Config?.map(({ Subnet }) => Subnet) ?? [];
-    if (present.Driver === LOCAL_SCOPE_DRIVER_NAME && subnets.includes(subnet)) return;
-
-    throw new Error(
-      `a Docker network named "weave" already exists with driver ${present.Driver} and subnet ${subnets.join(' ')}; remove it with "docker network rm weave", and the router will recreate it`,
-    );
+    const options = { [MULTICAST_OPTION]: 'true' };
+    const plan = { name: DEFAULT_NETWORK, driver: LOCAL_SCOPE_DRIVER_NAME, subnet, options };
+    await engines.createNetwork(socket, plan);
+    log.info('created a Docker network', { network: DEFAULT_NETWORK, subnet });
   }
 
   /** Deletes all of the plugin's networks, for `weave reset`. */

@@ -8,16 +8,11 @@
  * Source: docs/reference/docker.md 1 "Routes"; libnetwork, docs/remote.md.
  */
 import type { Env } from '../core/env.js';
-import { errorText, RequestError } from '../core/errors.js';
+import { RequestError } from '../core/errors.js';
 import { type Cidr, formatCidr, parseCidr } from '../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { MIN_BRIDGE_MTU } from '../host/bridge/bridge-plan.js';
-import {
-  ETC_HOSTS_ENDPOINT_OPTION,
-  parseEtcHostsOption,
-  removeNonOverlayEtcHostsEntries,
-} from './container-etc-hosts.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { DockerEndpoint, DockerLeases } from './leases.js';
 
@@ -27,11 +22,6 @@ export interface NetworkDriverDeps {
   readonly links: EndpointVethManager;
   readonly networks: NetworkSettingsStore;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
-  /**
-   * Edits a file on the host in place.
-   * @throws {Error} If the file cannot be read or written.
-   */
-  readonly editFile: (path: string, edit: (text: string) => string) => void;
   readonly env: Env;
 }
 
@@ -136,7 +126,6 @@ export class NetworkDriver {
   async createEndpoint(
     { NetworkID, EndpointID }: DockerEndpointRequest,
     wanted: DockerInterfaceAddresses | null,
-    options: Readonly<Record<string, unknown>> = {},
   ): Promise<{ readonly MacAddress?: string; readonly AddressIPv6?: string }> {
     const { leases, ipam, links, networks, ipv6Mapping } = this.#deps;
     if (wanted === null) {
@@ -157,7 +146,6 @@ export class NetworkDriver {
         leases.update(cidr.address, {
           endpoint: { ...endpoint, sandbox: '', hasMulticastRoute: false },
         });
-        this.#fixEtcHosts(options[ETC_HOSTS_ENDPOINT_OPTION]);
       }
       const derivedIpv6 =
         cidr && (mtu === null || mtu >= IPV6_MIN_MTU) ? ipv6Mapping.toIpv6(cidr) : null;
@@ -209,35 +197,6 @@ export class NetworkDriver {
 
   leave(id: string): void {
     this.#updateEndpoint(id, { sandbox: '', hasMulticastRoute: false });
-  }
-
-  /**
-   * Edits a container's /etc/hosts so that its hostname resolves to its overlay address, not to its
-   * address on Docker's bridge. If the edit fails, the error is logged and the container still
-   * starts.
-   */
-  #fixEtcHosts(option: unknown): void {
-    const hostsEntry = parseEtcHostsOption(option);
-    if (hostsEntry === null) return;
-    const { leases, editFile, ipv6Mapping } = this.#deps;
-    const { log } = this.#deps.env;
-    const leased = ipv6Mapping.withDerived(leases.list().map(({ cidr }) => cidr));
-    const overlayAddresses = new Set<string>(leased.map(({ address }) => address));
-    try {
-      editFile(hostsEntry.path, (text) =>
-        removeNonOverlayEtcHostsEntries(text, hostsEntry.name, (address) =>
-          overlayAddresses.has(address),
-        ),
-      );
-    } catch (error) {
-      log.warn(
-        "failed to update a container's /etc/hosts; its hostname will resolve to its Docker bridge address first",
-        {
-          name: hostsEntry.name,
-          error: errorText(error),
-        },
-      );
-    }
   }
 
   #updateEndpoint(id: string, change: Partial<DockerEndpoint>): void {

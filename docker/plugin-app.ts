@@ -67,7 +67,6 @@ const createEndpoint = endpoint.extend({
     })
     .nullish()
     .transform((value) => value ?? null),
-  Options: options,
 });
 const join = endpoint.extend({ SandboxKey: text });
 const requestPool = z.object({ Pool: text, SubPool: text, V6: z.boolean().nullish() });
@@ -106,7 +105,7 @@ function networkRoutes(network: NetworkDriver, scope: string): Record<string, Ha
     '/NetworkDriver.FreeNetwork': () => ({}),
     '/NetworkDriver.CreateEndpoint': handler(createEndpoint, async (request) => ({
       Err: '',
-      Interface: await network.createEndpoint(request, request.Interface, request.Options),
+      Interface: await network.createEndpoint(request, request.Interface),
     })),
     '/NetworkDriver.Join': handler(join, (request) => ({
       Err: '',

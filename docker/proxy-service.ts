@@ -1,67 +1,79 @@
 /**
- * Runs the Docker API proxy, and connects new containers to the networks that WEAVE_CIDR requests.
- * The engine sets those networks up on every start, so the container never has to wait for its
- * interface.
+ * Runs the Docker API proxy, and defines the requests that it intercepts. The proxy makes new
+ * containers wait for the overlay, and proxied-containers.ts attaches them when they start.
  */
 
-import { chmodSync, chownSync, existsSync, statSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { chmodSync, chownSync, existsSync, readFileSync, statSync } from 'node:fs';
+import { dirname } from 'node:path';
 import type { Env } from '../core/env.js';
-import { errorText } from '../core/errors.js';
-import { type Cidr, formatCidr } from '../core/ip.js';
+import { errorText, RequestError } from '../core/errors.js';
+import { singleFlight } from '../core/io/single-flight.js';
+import { isIpv6, parseCidr } from '../core/ip.js';
+import type { AttachOperations } from '../workloads/attach-control.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
-import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
-import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
-import { DockerApiProxy } from './api-proxy.js';
-import { ETC_HOSTS_ENDPOINT_OPTION, formatEtcHostsOption } from './container-etc-hosts.js';
+import { DockerApiProxy, type RequestInterceptor } from './api-proxy.js';
 import type { DockerEngineClient } from './docker-engines.js';
-import { MULTICAST_OPTION } from './network-driver.js';
-import { DEFAULT_PROXY_SOCKET, type ProxyConfig } from './options.js';
+import { DEFAULT_PROXY_SOCKET, type DockerConfig, type ProxyConfig } from './options.js';
+import type { ProxiedContainers } from './proxied-containers.js';
 import {
-  type ContainerCreatePlan,
+  asObject,
+  asString,
   type ContainerRewriteOptions,
-  getContainerFqdn,
   type JsonObject,
-  planContainerCreate,
+  normalizeFieldNames,
+  rewriteContainerCreate,
+  rewriteHostConfig,
+  shouldAttach,
+  WAIT_ENTRY_POINT,
 } from './proxy-rules.js';
+import { getWaitMountSource, installWaitProgram } from './wait/install.js';
+
+type ProxyServiceConfig = ProxyConfig & Pick<DockerConfig['proxied'], 'hasDns' | 'waitDirectory'>;
 
 export interface ProxyServiceDeps {
   readonly engines: DockerEngineClient;
-  readonly workloads: WorkloadRegistryRunner;
-  readonly defaultSubnet: Cidr;
+  readonly containers: ProxiedContainers;
+  readonly attachments: Pick<AttachOperations, 'list'>;
   /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
   readonly naming: ContainerNamingRules | null;
-  /**
-   * The name of the Docker network driver to use when the proxy creates a network for a subnet in a
-   * container's WEAVE_CIDR variable.
-   */
-  readonly driver: string;
   readonly env: Env;
 }
 
 export class DockerProxyService {
-  readonly #config: ProxyConfig;
+  readonly #config: ProxyServiceConfig;
   readonly #engineSocket: string;
   readonly #deps: ProxyServiceDeps;
   readonly #proxy: DockerApiProxy;
+  readonly #install = singleFlight(() => installWaitProgram(this.#config.waitDirectory));
+  /** The proxy's addresses in `DOCKER_HOST` format. The Unix socket is first. */
+  readonly addresses: string[];
 
-  constructor(config: ProxyConfig, engineSocket: string, deps: ProxyServiceDeps) {
+  constructor(config: ProxyServiceConfig, engineSocket: string, deps: ProxyServiceDeps) {
     this.#config = config;
     this.#engineSocket = engineSocket;
     this.#deps = deps;
-    const beforeCreate = async (body: JsonObject, name: string) => {
-      const plan = planContainerCreate(body, name, this.#rules());
-      if (plan === null) return { body, afterCreate: async () => {} };
-      return { body: plan.body, afterCreate: (id: string) => this.#connect(id, plan) };
-    };
-    this.#proxy = new DockerApiProxy(engineSocket, beforeCreate, deps.env.log);
-  }
-
-  /** The proxy's address in `DOCKER_HOST` format. */
-  get address(): string {
-    return `unix://${this.#config.socketPath}`;
+    this.addresses = [`unix://${config.socketPath}`];
+    const interceptors: RequestInterceptor[] = [
+      {
+        pattern: /^POST \/containers\/create$/,
+        rewriteRequest: (body, name) => this.#rewriteCreate(normalizeFieldNames(body), name),
+      },
+      {
+        pattern: /^POST \/containers\/(.+)\/(?:re)?start$/,
+        rewriteRequest: (body, name) => this.#rewriteStart(normalizeFieldNames(body), name),
+        beforeResponse: (name, signal) =>
+          deps.containers.waitUntilAttached(engineSocket, name, signal),
+      },
+    ];
+    if (config.rewritesInspect) {
+      interceptors.push({
+        pattern: /^GET \/containers\/(.+)\/json$/,
+        rewriteResponse: (body) => this.#rewriteInspect(body),
+      });
+    }
+    this.#proxy = new DockerApiProxy(engineSocket, interceptors, deps.env.log);
   }
 
   /**
@@ -71,7 +83,18 @@ export class DockerProxyService {
   async start(): Promise<void> {
     await this.#proxy.listen(this.#config.socketPath);
     this.copyEngineSocketPermissions();
-    this.#deps.env.log.info('serving the Docker API proxy', { address: this.address });
+    const { tls } = this.#config;
+    if (tls !== null) {
+      const credentials = {
+        ca: readFileSync(tls.caFile),
+        cert: readFileSync(tls.certFile),
+        key: readFileSync(tls.keyFile),
+      };
+      // Node.js must never fall back to its public certificate authorities.
+      if (credentials.ca.length === 0) throw new Error(`${tls.caFile} is empty`);
+      this.addresses.push(`tcp://${await this.#proxy.listenTls(tls.address, credentials)}`);
+    }
+    this.#deps.env.log.info('serving the Docker API proxy', { address: this.addresses.join(' ') });
   }
 
   async stop(): Promise<void> {
@@ -102,41 +125,60 @@ export class DockerProxyService {
     }
   }
 
-  #rules(): ContainerRewriteOptions {
-    const { names, naming, defaultSubnet } = this.#deps;
+  async #rewriteCreate(body: JsonObject, name: string): Promise<JsonObject> {
+    const { isDefault } = this.#config;
+    if (!shouldAttach(body, isDefault)) return body;
+    const imageName = asString(body['Image']);
+    const image =
+      imageName === '' ? {} : await this.#deps.engines.imageConfig(this.#engineSocket, imageName);
+    // Clients recognise this status and message, and pull the image.
+    if (image === null) throw new RequestError('no-image', `No such image: ${imageName}`, 404);
+    if (!shouldAttach(body, isDefault, image)) return body;
+    await this.#install();
+    return rewriteContainerCreate(body, name, image, this.#rules(true));
+  }
+
+  /**
+   * Restores the proxy's settings if a start request replaces the container's HostConfig, which
+   * API versions before 1.24 allow. The HostConfig is either a field of the body or the body itself.
+   */
+  async #rewriteStart(body: JsonObject, name: string): Promise<JsonObject> {
+    if (Object.keys(body).length === 0) return body;
+    const container = await this.#deps.engines.container(this.#engineSocket, name);
+    if (container?.program !== WAIT_ENTRY_POINT) return body;
+    const HostConfig = asObject(body['HostConfig'] ?? body);
+    const rules = this.#rules(shouldAttach({ HostConfig, Env: container.env }, true));
+    await this.#install();
+    const rewritten = rewriteHostConfig(HostConfig, rules);
+    return HostConfig === body ? rewritten : { ...body, HostConfig: rewritten };
+  }
+
+  /** Replaces the container's address on Docker's bridge with its first overlay address. */
+  async #rewriteInspect(body: JsonObject): Promise<JsonObject> {
+    const attachments = await this.#deps.attachments.list();
+    const found = attachments.find(({ container }) => container?.id === body['Id']);
+    const cidr = found?.cidrs
+      .map((text) => parseCidr(text))
+      .find(({ address }) => !isIpv6(address));
+    if (found === undefined || cidr === undefined) return body;
+    const overlay = {
+      MacAddress: found.mac,
+      IPAddress: cidr.address,
+      IPPrefixLen: cidr.prefixLength,
+    };
+    return { ...body, NetworkSettings: { ...asObject(body['NetworkSettings']), ...overlay } };
+  }
+
+  #rules(isAttached: boolean): ContainerRewriteOptions {
+    const { names, naming } = this.#deps;
+    const { hasDns, waitDirectory } = this.#config;
     // If the router's DNS server is not listening, keep Docker's default DNS settings for the
     // container.
-    const address = names?.servedAddress() ?? null;
+    const address = isAttached && hasDns ? (names?.servedAddress() ?? null) : null;
     const dns =
       names === null || naming === null || address === null
         ? null
         : { address, domain: names.domain.replace(/\.$/, ''), naming };
-    return { isDefault: this.#config.isDefault, defaultSubnet, dns };
-  }
-
-  async #connect(id: string, { body, connections, later }: ContainerCreatePlan): Promise<void> {
-    const { engines, workloads, driver, defaultSubnet } = this.#deps;
-    const options = connections.length === 0 ? {} : await this.#endpointOptions(body, id);
-    for (const { network, subnet, address } of connections) {
-      if ((await engines.network(this.#engineSocket, network)) === null) {
-        const plan = { name: network, driver, subnet: subnet ?? formatCidr(defaultSubnet) };
-        await engines.createNetwork(this.#engineSocket, {
-          ...plan,
-          options: { [MULTICAST_OPTION]: 'true' },
-        });
-      }
-      await engines.connect(this.#engineSocket, network, id, { address, options });
-    }
-    if (later.length === 0) return;
-    const multicastRoute = connections.length === 0;
-    workloads.addSpec(id, { ...EMPTY_ATTACH_SPEC, cidrs: later, isExact: true, multicastRoute });
-  }
-
-  async #endpointOptions(body: JsonObject, id: string): Promise<Record<string, string>> {
-    const name = getContainerFqdn(body, id);
-    if (name === null) return {};
-    const dataDirectory = await this.#deps.engines.dataDirectory(this.#engineSocket);
-    const path = join(dataDirectory, 'containers', id, 'hosts');
-    return { [ETC_HOSTS_ENDPOINT_OPTION]: formatEtcHostsOption({ name, path }) };
+    return { waitSource: getWaitMountSource(waitDirectory, isAttached), dns };
   }
 }

@@ -147,6 +147,8 @@ export class AttachService implements AttachOperations {
     const restoreDeps = { engineSockets, log: this.#deps.env.log };
     if (spec.hosts !== null)
       await restoreContainerEtcHosts(container, cidrs, spec.hosts, restoreDeps);
+    // This step must be last, because it lets a container from the Docker API proxy run.
+    await this.#deps.weaveAttach.markReady(container);
     return cidrs;
   }
 

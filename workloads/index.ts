@@ -102,6 +102,7 @@ interface WorkloadParts {
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   readonly connector: WorkloadConnector;
+  readonly weaveAttach: WorkloadInterfaceManager;
   readonly attachments: AttachService;
   readonly probes: ArpAddressProber;
   readonly ipam: AddressService | null;
@@ -273,8 +274,8 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   workloads.start();
   shutdown.add('workload registry', () => workloads.stop());
 
-  const services = { connector, ipam, vms, names };
-  const attachments = new AttachService(config, { ...shared, ...services, weaveAttach });
+  const services = { connector, weaveAttach, ipam, vms, names };
+  const attachments = new AttachService(config, { ...shared, ...services });
   return { ...services, workloads, workloadStore, attachments, probes, serving };
 }
 

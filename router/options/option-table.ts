@@ -338,23 +338,8 @@ export const unsupportedOptions: ReadonlyMap<string, UnsupportedOption> = new Ma
     true,
   ),
   ...warnOn(
-    'the option has no effect; the Docker API proxy listens on a Unix socket only',
-    ['tls', 'tlsverify', 'no-detect-tls'],
-    true,
-  ),
-  ...warnOn('the option has no effect; the Docker API proxy listens on a Unix socket only', [
-    'tlscacert',
-    'tlscert',
-    'tlskey',
-  ]),
-  ...warnOn(
-    "the option has no effect; 'docker inspect' already shows the overlay address in its Networks section",
-    ['rewrite-inspect'],
-    true,
-  ),
-  ...warnOn(
-    'the option has no effect; containers started through the Docker API proxy always get DNS and multicast',
-    ['without-dns', 'no-rewrite-hosts', 'no-multicast-route'],
+    "the option is not needed; the API proxy never copies Docker's TLS settings",
+    ['no-detect-tls'],
     true,
   ),
   ...warnOn('the option has no effect; use node --cpu-prof to record a profile', ['profile']),

@@ -12,7 +12,7 @@ import { isLoopback } from '../../core/listen-address.js';
 import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/option-spec.js';
 import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
 import { parseTargetAddress } from '../../core/target-address.js';
-import { buildDockerConfig } from '../../docker/options.js';
+import { buildDockerConfig, findProxyOptionErrors } from '../../docker/options.js';
 import { buildHostConfig } from '../../host/options.js';
 import {
   buildKubernetesConfig,
@@ -309,6 +309,9 @@ function loadConfig(
   }
   if (values === null || errors.length > 0) return { loaded: null, errors };
   checkOptionConflicts(values, argv.peers, errors);
+  errors.push(
+    ...findProxyOptionErrors(values, input.readFile).map((error) => new ConfigFault(...error)),
+  );
   const isUnencrypted = password === null && passwordFile === null && !isMember;
   if (isUnencrypted && values['min-protocol-version'] === 3) {
     errors.push(

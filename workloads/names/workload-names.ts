@@ -60,7 +60,10 @@ export class WorkloadDnsNameRegistrar {
   ): Promise<void> {
     const container = isContainerId(id) ? await this.#inspect(id) : null;
     const { registry, ipv6Mapping } = this.#deps;
-    const nameless = ipv6Mapping.withDerivedStrings(registry.getSpec(id)?.nameless ?? []);
+    const excluded = registry.getSpec(id)?.nameless ?? [];
+    // When a container first starts, its spec does not contain the allocated addresses yet.
+    const isPending = excluded.some((cidr) => cidr.startsWith('net:'));
+    const nameless = isPending ? cidrs : ipv6Mapping.withDerivedStrings(excluded);
     const named = cidrs.filter((cidr) => !nameless.includes(cidr));
     for (const hostname of this.#ownNames(container)) {
       // Some addresses were attached with DNS registration disabled. Remove any records that an

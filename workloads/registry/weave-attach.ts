@@ -14,6 +14,7 @@ import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
 import {
   deriveWorkloadVethName,
   WORKLOAD_INTERFACE_NAME,
+  WORKLOAD_READY_FLAG,
 } from '../../host/linux/interface-names.js';
 import type { WorkloadConnector } from './connect.js';
 import { identifyTargetWorkload, openTargetNetns } from './workload-target.js';
@@ -139,6 +140,19 @@ export class WorkloadInterfaceManager {
       const removed = addresses.filter(isSelected);
       await this.#connector.removeAddresses(netns, found, ipv6Mapping.withDerived(removed));
       return removed.map(formatCidr);
+    });
+  }
+
+  /** Marks the interface as ready, which releases a container that is waiting for it. */
+  async markReady(target: string): Promise<void> {
+    const change = { setLink: WORKLOAD_INTERFACE_NAME, flags: WORKLOAD_READY_FLAG };
+    await this.#inside(target, async (netns) => this.#deps.ip.change(netns, [change]));
+  }
+
+  async isReady(target: string): Promise<boolean> {
+    return await this.#inside(target, async (netns) => {
+      const flags = this.#deps.ip.link(netns, WORKLOAD_INTERFACE_NAME)?.flags ?? 0;
+      return (flags & WORKLOAD_READY_FLAG) !== 0;
     });
   }
 

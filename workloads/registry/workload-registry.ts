@@ -220,6 +220,12 @@ export class WorkloadRegistry {
     return this.#entries.get(id)?.state === 'resting';
   }
 
+  /** Returns why the container could not be attached after it started, or null. */
+  getAttachError(id: string): string | null {
+    const entry = this.#entries.get(id);
+    return entry?.attaching === 'no' ? entry.fault : null;
+  }
+
   isDetached(id: string): boolean {
     return this.#entries.get(id)?.isDetached === true;
   }

@@ -14,7 +14,7 @@ import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { RequestError } from '../../../core/errors.js';
 import { silentLogger } from '../../../core/log.js';
-import { type ContainerCreateHook, DockerApiProxy } from '../../../docker/api-proxy.js';
+import { DockerApiProxy, type RequestInterceptor } from '../../../docker/api-proxy.js';
 
 const ID = 'ab'.repeat(32);
 const LARGE_BYTES = 3 * 1024 * 1024;
@@ -31,9 +31,7 @@ async function textOf(message: IncomingMessage): Promise<string> {
   return Buffer.concat(chunks).toString();
 }
 
-const UNCHANGED: ContainerCreateHook = async (body) => ({ body, afterCreate: async () => {} });
-
-async function start(t: TestContext, beforeCreate = UNCHANGED) {
+async function start(t: TestContext, ...interceptors: RequestInterceptor[]) {
   const folder = mkdtempSync(join(tmpdir(), 'proxy-'));
   const [engineSocket, socketPath] = [join(folder, 'engine'), join(folder, 'proxy')];
   const seen: Seen[] = [];
@@ -68,7 +66,7 @@ async function start(t: TestContext, beforeCreate = UNCHANGED) {
     });
   });
   await new Promise<void>((resolve) => engine.listen(engineSocket, resolve));
-  const proxy = new DockerApiProxy(engineSocket, beforeCreate, silentLogger);
+  const proxy = new DockerApiProxy(engineSocket, interceptors, silentLogger);
   await proxy.listen(socketPath);
   t.after(async () => {
     await proxy.close();
@@ -147,32 +145,29 @@ test('the Docker proxy allows one request per connection so that no request can 
   assert.equal(seen.at(-1)?.headers.connection, 'Upgrade, close', 'the engine ends it, too');
 });
 
-test('the Docker proxy removes a newly created container if it cannot be connected to the network', async (t) => {
-  const steps: string[] = [];
-  let failure: Error | null = null;
-  const { seen, send } = await start(t, async (body, name) => {
-    if (name === 'wrong') throw new RequestError('cidr-invalid', 'invalid CIDR address: x');
-    return {
-      body: { ...body, Hostname: name },
-      afterCreate: async (id) => {
-        steps.push(`connect ${id.slice(0, 4)}`);
-        if (failure !== null) throw failure;
-      },
-    };
-  });
+test('the Docker proxy rewrites intercepted requests and responses, and reports errors from its hooks', async (t) => {
+  const { seen, send } = await start(
+    t,
+    {
+      pattern: /^POST \/containers\/create$/,
+      rewriteRequest: async (body, Hostname) => ({ ...body, Hostname }),
+    },
+    { pattern: /json$/, rewriteResponse: async (body) => ({ ...body, A: 1 }) },
+    {
+      pattern: /(\w+)\/start$/,
+      beforeResponse: (name) => Promise.reject(new RequestError('failed', `${name} failed`)),
+    },
+  );
   const body = '{"Memory":9223372036854771712}';
   const created = await send('POST', '/v1.41/containers/create?name=web', body);
   assert.equal(created.status, 201);
   assert.deepEqual(JSON.parse(await created.text()), { Id: ID, Warnings: [] });
   assert.equal(seen.at(-1)?.body, '{"Memory":9223372036854771712,"Hostname":"web"}');
-  assert.deepEqual(steps, ['connect abab']);
-  failure = new RequestError('address-in-use', 'the address is in use');
-  const refused = await send('POST', '/containers/create', '{}');
+  const inspected = await send('GET', '/containers/web/json');
+  assert.equal(await inspected.text(), '{"Memory":9223372036854771712,"A":1}');
+  const refused = await send('POST', '/containers/web/start');
   assert.equal(refused.status, 400);
-  assert.equal(await refused.text(), '{"message":"Weave Net: the address is in use"}');
-  assert.equal(seen.at(-1)?.line, `DELETE /containers/${ID}?force=true`);
-  const wrong = await send('POST', '/containers/create?name=wrong', '{}');
-  assert.match(await wrong.text(), /invalid CIDR address: x/);
+  assert.equal(await refused.text(), '{"message":"Weave Net: web failed"}');
 });
 
 test("the Docker proxy reports an unreachable engine in Docker's JSON error format", async (t) => {

@@ -57,7 +57,6 @@ class PluginRig {
   readonly addresses = new FakeAddresses();
   readonly leases: DockerLeases;
   readonly links = new Map<string, string>();
-  readonly files = new Map<string, string>();
   /** MTU of the most recently created interface. */
   mtu: number | null = null;
   readonly counters = { 'docker-requests': 0, 'docker-request-failures': 0 };
@@ -99,11 +98,6 @@ class PluginRig {
         remove: async (endpoint) => void this.links.delete(endpoint),
       },
       ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00:1:2::/96')),
-      editFile: (path, edit) => {
-        const text = this.files.get(path);
-        if (text === undefined) throw new Error('ENOENT');
-        this.files.set(path, edit(text));
-      },
       networks: {
         get: (id) => networks.get(id) ?? null,
         set: (id, settings) => networks.set(id, settings),
@@ -189,30 +183,6 @@ test('the IPAM driver accepts the release of an IPv6 address with an empty pool 
   const rig = new PluginRig();
   const release = { PoolID: '', Address: 'fd00:1:2::a24:1' };
   assert.deepEqual(await rig.ask('IpamDriver.ReleaseAddress', release), {});
-});
-
-test("the Docker plugin removes /etc/hosts entries that map a container's hostname to a non-overlay address", async () => {
-  const rig = new PluginRig();
-  const path = `/var/lib/docker/containers/${'c'.repeat(64)}/hosts`;
-  const others = '127.0.0.1\tlocalhost web.weave.local\n172.17.0.2\tdb web db\n';
-  const docker = '172.17.0.3\tweb.weave.local web\nfd00::3\tweb.weave.local web\n';
-  rig.files.set(path, `${others}${docker}`);
-  const connect = async (digit: number, value: unknown): Promise<unknown> => {
-    const Address = (await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL }))['Address'];
-    const request = { NetworkID: NETWORK, EndpointID: endpointId(digit), Interface: { Address } };
-    const Options = { 'works.weave.hosts': value };
-    return (await rig.ask('NetworkDriver.CreateEndpoint', { ...request, Options }))['Err'];
-  };
-  assert.equal(await connect(1, `web.weave.local ${path}`), '');
-  assert.equal(rig.files.get(path), others);
-  // The engine adds this entry before it connects the next network.
-  const first = `${others}10.36.0.1\tweb.weave.local web\n`;
-  rig.files.set(path, first);
-  assert.equal(await connect(2, `web.weave.local ${path}`), '');
-  assert.equal(rig.files.get(path), first);
-  for (const [index, value] of ['web /etc/hosts', `web ${path}.gone`, 7].entries()) {
-    assert.equal(await connect(3 + index, value), '', 'the container starts in any case');
-  }
 });
 
 test("a stopped container's address is reserved for its restart rather than given to a new container", async () => {

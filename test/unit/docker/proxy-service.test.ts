@@ -11,7 +11,14 @@ test("the proxy socket copies the Docker socket's permissions when Docker starts
   const folder = mkdtempSync(join(tmpdir(), 'proxy-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [engine, path] = [join(folder, 'engine'), join(folder, 'proxy')];
-  const config = { socketPath: path, isDefault: true };
+  const config = {
+    socketPath: path,
+    isDefault: true,
+    tls: null,
+    rewritesInspect: false,
+    hasDns: true,
+    waitDirectory: folder,
+  };
   // The other dependencies are only needed to handle requests.
   const deps = { env: testEnv() } as ConstructorParameters<typeof DockerProxyService>[2];
   const service = new DockerProxyService(config, engine, deps);

@@ -1,0 +1,118 @@
+/**
+ * Attaches the containers whose entry point is the wait program, whether they were created by this
+ * API proxy or by that of Weave Net 2. When such a container first starts, it gets an attach spec.
+ * The workload registry then attaches it on every start, as it does after `weave attach`.
+ */
+import { setTimeout as delay } from 'node:timers/promises';
+import { WeaveError } from '../core/errors.js';
+import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
+import type { WorkloadInterfaceManager } from '../workloads/registry/weave-attach.js';
+import { type AttachSpec, EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
+import type { DockerContainerConfig, DockerEngineClient } from './docker-engines.js';
+import type { DockerConfig } from './options.js';
+import { parseWeaveCidrVariable, WAIT_ENTRY_POINT, WAIT_MOUNT_POINT } from './proxy-rules.js';
+
+const MIN_POLL_MS = 30;
+const MAX_POLL_MS = 1000;
+
+export interface ProxiedContainersDeps {
+  readonly engines: Pick<DockerEngineClient, 'container' | 'kill' | 'responsiveSockets'>;
+  readonly workloads: Pick<
+    WorkloadRegistryRunner,
+    'restarted' | 'addSpec' | 'containerState' | 'registry'
+  >;
+  readonly weaveAttach: Pick<WorkloadInterfaceManager, 'isReady'>;
+}
+
+export class ProxiedContainers {
+  readonly #config: DockerConfig['proxied'];
+  readonly #deps: ProxiedContainersDeps;
+
+  constructor(config: DockerConfig['proxied'], deps: ProxiedContainersDeps) {
+    this.#config = config;
+    this.#deps = deps;
+  }
+
+  /** Handles the start of any container. */
+  async handleStarted(id: string): Promise<void> {
+    const { engines, workloads } = this.#deps;
+    if (workloads.registry.getSpec(id) !== null) return;
+    for (const socket of await engines.responsiveSockets()) {
+      const container = await engines.container(socket, id);
+      if (container !== null) this.#attachIfNew(container);
+    }
+  }
+
+  /** Catches up on containers that started, and options that changed, while the router was down. */
+  async handleListed(containers: readonly DockerContainerConfig[]): Promise<void> {
+    const { workloads } = this.#deps;
+    for (const container of containers) {
+      const { id, isRunning } = container;
+      const [stored, wanted] = [workloads.registry.getSpec(id), this.#specFor(container)];
+      this.#attachIfNew(container);
+      if (stored === null || wanted === null) continue;
+      const { multicastRoute } = wanted;
+      if (stored.multicastRoute !== multicastRoute)
+        workloads.addSpec(id, { ...stored, multicastRoute });
+      // The previous router may have stopped after adding the addresses, but before the last step.
+      if (isRunning && !(await this.#isReady(id))) void workloads.restarted(id);
+    }
+  }
+
+  /**
+   * Waits until a container that has just started is attached or has exited.
+   * @throws {WeaveError} `attach-failed`, after killing the container. Its command has not run.
+   */
+  async waitUntilAttached(socket: string, name: string, signal: AbortSignal): Promise<void> {
+    const { engines, workloads } = this.#deps;
+    for (let ms = MIN_POLL_MS; !signal.aborted; ms = Math.min(ms * 1.5, MAX_POLL_MS)) {
+      const container = await engines.container(socket, name);
+      if (!container?.isRunning || this.#specFor(container) === null) return;
+      const { id } = container;
+      const error = workloads.registry.getAttachError(id);
+      if (await this.#isReady(id)) return;
+      if (error !== null) {
+        await engines.kill(socket, id);
+        throw new WeaveError('attach-failed', `failed to attach the container: ${error}`);
+      }
+      await delay(ms);
+    }
+  }
+
+  #attachIfNew(container: DockerContainerConfig): void {
+    const { workloads } = this.#deps;
+    const { id } = container;
+    const spec = this.#specFor(container);
+    const isKnown = workloads.registry.getSpec(id) !== null || workloads.registry.isDetached(id);
+    if (spec === null || isKnown || workloads.containerState(id) !== 'running') return;
+    workloads.addSpec(id, spec);
+    // Attach in the background. The allocation may have to wait for other hosts, and that must not
+    // delay other containers.
+    void workloads.restarted(id);
+  }
+
+  /** Returns how to attach a container, or null if the container does not wait for the overlay. */
+  #specFor(container: DockerContainerConfig): AttachSpec | null {
+    const { program, env, mode, mounts, hasOwnHostsEntry } = container;
+    const { hasDns, hasMulticastRoute, rewritesHosts, waitDirectory } = this.#config;
+    const args = program === WAIT_ENTRY_POINT ? parseWeaveCidrVariable(env, mode, true) : null;
+    if (args === null) return null;
+    const cidrs = args.length === 0 ? ['net:default'] : args.map((arg) => arg.replace(/^ip:/, ''));
+    const isLegacy = !mounts.get(WAIT_MOUNT_POINT)?.startsWith(waitDirectory);
+    const editsHosts = rewritesHosts && !hasOwnHostsEntry && !mounts.has('/etc/hosts');
+    return {
+      ...EMPTY_ATTACH_SPEC,
+      cidrs,
+      isExact: cidrs.some((cidr) => !cidr.startsWith('net:')),
+      // The wait program of Weave Net 2 blocks until the multicast route exists.
+      multicastRoute: hasMulticastRoute || isLegacy,
+      nameless: hasDns ? [] : cidrs,
+      hosts: editsHosts ? { own: true, others: [] } : null,
+    };
+  }
+
+  async #isReady(id: string): Promise<boolean> {
+    // The check fails if the container exits in the meantime.
+    return await this.#deps.weaveAttach.isReady(id).catch(() => false);
+  }
+}
