@@ -4,6 +4,8 @@
  * on it.
  */
 import type { RouterFeature } from '../api/feature.js';
+import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/containers.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 import type { DockerService, DockerServiceDeps } from './docker-service.js';
 import type { DockerConfig } from './options.js';
@@ -72,4 +74,10 @@ export async function createDockerFeature(
     renumber: (address) => service.renumber(address),
     stop: () => service.stop(),
   };
+}
+
+/** Deletes the Docker networks that a stopped router left. Returns a message for each failure. */
+export async function removeLeftoverDockerNetworks(): Promise<string[]> {
+  const { removeNetworks } = await import('./remove-networks.js');
+  return await removeNetworks(DEFAULT_CONTAINER_ENGINE_SOCKETS, DOCKER_PLUGIN_SOCKET_PATHS.mesh);
 }

@@ -6,7 +6,6 @@
 import { resolve } from 'node:path/posix';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/containers.js';
-import { errorText } from '../core/errors.js';
 import { isSocketPath, type ListenAddress } from '../core/listen-address.js';
 import {
   commaSeparatedListSchema,
@@ -161,7 +160,7 @@ export function buildDockerConfig(values: DockerValues) {
           isDefault: !values['no-default-ipalloc'],
         }
       : null,
-    /** The settings for containers that the proxy created. They apply even if it is now disabled. */
+    /** The settings for containers that the proxy created. They apply even if it is disabled. */
     proxied: {
       hasDns: !values['without-dns'],
       rewritesHosts: !values['no-rewrite-hosts'],
@@ -179,11 +178,11 @@ export function buildDockerConfig(values: DockerValues) {
 
 /**
  * Finds proxy options that are unsafe or cannot work. Returns pairs of an option and a message.
- * @param readFile Reads a file, and throws if that fails.
+ * @param readFile Reads a file. If that fails, `text` is the error message.
  */
 export function findProxyOptionErrors(
   values: DockerValues,
-  readFile: (path: string) => unknown,
+  readFile: (path: string) => { readonly ok: boolean; readonly text: string },
 ): [string, string][] {
   const { H: address, socket, tlsverify } = values;
   const errors: [string, string][] = [];
@@ -197,18 +196,16 @@ export function findProxyOptionErrors(
   if (!tlsverify) {
     const text =
       "a Docker API proxy on TCP without client certificates gives root access to anyone who can reach it; use --tlsverify with --tlscacert, --tlscert and --tlskey, or remove this option and run 'eval $(weave env)'";
-    if (address.kind === 'tcp') errors.push(['-H', text]);
+    if (address.kind === 'tcp')
+      errors.push(['-H', `cannot listen on tcp://${address.host ?? ''}:${address.port}: ${text}`]);
     const given = (['tls', ...TLS_FILE_OPTIONS] as const).find((option) => values[option]);
     if (given !== undefined) errors.push([`--${given}`, text]);
     return errors;
   }
   for (const option of TLS_FILE_OPTIONS) {
-    try {
-      if (values[option] === '') errors.push(['--tlsverify', `--${option} is also required`]);
-      else readFile(values[option]);
-    } catch (error) {
-      errors.push([`--${option}`, `cannot read ${values[option]}: ${errorText(error)}`]);
-    }
+    const file = values[option] === '' ? null : readFile(values[option]);
+    if (file === null) errors.push(['--tlsverify', `--${option} is also required`]);
+    else if (!file.ok) errors.push([`--${option}`, file.text]);
   }
   return errors;
 }

@@ -128,16 +128,18 @@ function networkRoutes(network: NetworkDriver, scope: string): Record<string, Ha
   };
 }
 
+export const ADDRESS_SPACES = {
+  LocalDefaultAddressSpace: 'weavelocal',
+  GlobalDefaultAddressSpace: 'weaveglobal',
+};
+
 function ipamRoutes(ipam: IpamDriver): Record<string, Handler> {
   return {
     '/IpamDriver.GetCapabilities': () => ({
       RequiresMACAddress: false,
       RequiresRequestReplay: false,
     }),
-    '/IpamDriver.GetDefaultAddressSpaces': () => ({
-      LocalDefaultAddressSpace: 'weavelocal',
-      GlobalDefaultAddressSpace: 'weaveglobal',
-    }),
+    '/IpamDriver.GetDefaultAddressSpaces': () => ADDRESS_SPACES,
     '/IpamDriver.RequestPool': handler(requestPool, (request) =>
       ipam.requestPool({ ...request, V6: request.V6 === true }),
     ),

@@ -5,6 +5,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { WeaveError } from '../core/errors.js';
+import { type Cidr, cidrContains, parseCidr } from '../core/ip.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import type { WorkloadInterfaceManager } from '../workloads/registry/weave-attach.js';
 import { type AttachSpec, EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
@@ -19,9 +20,11 @@ export interface ProxiedContainersDeps {
   readonly engines: Pick<DockerEngineClient, 'container' | 'kill' | 'responsiveSockets'>;
   readonly workloads: Pick<
     WorkloadRegistryRunner,
-    'restarted' | 'addSpec' | 'containerState' | 'registry'
+    'restarted' | 'addSpec' | 'detach' | 'containerState' | 'registry'
   >;
   readonly weaveAttach: Pick<WorkloadInterfaceManager, 'isReady'>;
+  /** The address allocator, or null if IPAM is disabled. */
+  readonly ipam: { readonly universe: Cidr } | null;
 }
 
 export class ProxiedContainers {
@@ -51,9 +54,7 @@ export class ProxiedContainers {
       const [stored, wanted] = [workloads.registry.getSpec(id), this.#specFor(container)];
       this.#attachIfNew(container);
       if (stored === null || wanted === null) continue;
-      const { multicastRoute } = wanted;
-      if (stored.multicastRoute !== multicastRoute)
-        workloads.addSpec(id, { ...stored, multicastRoute });
+      this.#updateSpec(container, stored, wanted);
       // The previous router may have stopped after adding the addresses, but before the last step.
       if (isRunning && !(await this.#isReady(id))) void workloads.restarted(id);
     }
@@ -76,6 +77,25 @@ export class ProxiedContainers {
         throw new WeaveError('attach-failed', `failed to attach the container: ${error}`);
       }
       await delay(ms);
+    }
+  }
+
+  /** Applies changes of `--ipalloc-range` and `--no-multicast-route` to the next start. */
+  #updateSpec(
+    { id, isRunning }: DockerContainerConfig,
+    stored: AttachSpec,
+    wanted: AttachSpec,
+  ): void {
+    const { workloads, ipam } = this.#deps;
+    const isOutOfRange = (cidr: string): boolean =>
+      ipam !== null &&
+      !cidr.startsWith('net:') &&
+      !cidrContains(ipam.universe, parseCidr(cidr).address);
+    if (!isRunning && !wanted.isExact && stored.cidrs.every(isOutOfRange)) {
+      workloads.detach(id, stored.cidrs, true);
+      workloads.addSpec(id, wanted);
+    } else if (stored.multicastRoute !== wanted.multicastRoute) {
+      workloads.addSpec(id, { ...stored, multicastRoute: wanted.multicastRoute });
     }
   }
 

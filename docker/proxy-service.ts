@@ -140,7 +140,7 @@ export class DockerProxyService {
 
   /**
    * Restores the proxy's settings if a start request replaces the container's HostConfig, which
-   * API versions before 1.24 allow. The HostConfig is either a field of the body or the body itself.
+   * API versions before 1.24 allow. The HostConfig is a field of the body or the body itself.
    */
   async #rewriteStart(body: JsonObject, name: string): Promise<JsonObject> {
     if (Object.keys(body).length === 0) return body;

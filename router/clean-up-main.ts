@@ -7,8 +7,10 @@ import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
 import { HealthTracker } from '../core/health.js';
+import { findHostRootForNetns } from '../core/io/netns-resolver.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { silentLogger as log } from '../core/log.js';
+import { removeLeftoverDockerNetworks } from '../docker/index.js';
 import {
   createHostDeps,
   describeLeftoverResources,
@@ -24,9 +26,14 @@ const env = { clock: systemClock, random: systemRandom, log, health, scheduler }
 const deps = createHostDeps({ engines: createContainerEngines([]) }, env);
 const leftovers = listRemovableHostResources(DEFAULT_BRIDGE_NAME, deps);
 const isRemoval = process.argv.includes('--remove');
+// A reset inside another network namespace must not affect the host's Docker engine.
+const isHost = findHostRootForNetns(deps.netns.host.inode) !== null;
 try {
   const lines = isRemoval
-    ? await removeLeftoverResources(leftovers)
+    ? [
+        ...(isHost ? await removeLeftoverDockerNetworks() : []),
+        ...(await removeLeftoverResources(leftovers)),
+      ]
     : describeLeftoverResources(leftovers);
   process.stdout.write(lines.map((line) => `${line}\n`).join(''));
 } catch (error) {

@@ -3,7 +3,7 @@
  * Source: elf(5).
  */
 import {
-  type Architecture,
+  type CpuArchitecture,
   INSTRUCTION_SETS,
   type InstructionSet,
   SYSCALLS,
@@ -25,7 +25,7 @@ const [READ_EXECUTE, READ_WRITE] = [5, 6];
 
 /** @template Variable The names of the program's variables. Each one occupies a register. */
 export class Assembler<Variable extends string> {
-  readonly #architecture: Architecture;
+  readonly #architecture: CpuArchitecture;
   readonly #cpu: InstructionSet;
   readonly #variables: Variable[] = [];
   readonly #code: number[] = [];
@@ -34,7 +34,7 @@ export class Assembler<Variable extends string> {
   /** Functions that fill in the jump distances once all labels are known. */
   readonly #fixups: (() => void)[] = [];
 
-  constructor(architecture: Architecture) {
+  constructor(architecture: CpuArchitecture) {
     this.#architecture = architecture;
     this.#cpu = INSTRUCTION_SETS[architecture];
   }

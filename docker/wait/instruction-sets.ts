@@ -3,7 +3,7 @@
  * Source: Intel SDM volume 2; Arm Architecture Reference Manual, C6.2; syscall(2).
  */
 
-export type Architecture = 'x64' | 'arm64';
+export type CpuArchitecture = 'x64' | 'arm64';
 type Bytes = readonly number[];
 
 /** Linux system call numbers. */
@@ -18,7 +18,7 @@ export const SYSCALLS = {
 } as const;
 
 /**
- * An instruction encoder. Registers are given by their hardware numbers. Jump distances are in bytes
+ * An instruction encoder. Registers are given by hardware number. Jump distances are in bytes
  * from the start of the returned code, and do not affect its length.
  */
 export interface InstructionSet {
@@ -124,4 +124,4 @@ const arm64: InstructionSet = {
     words(0x37000000 | (bit << 19) | (branchOffset(distance, 14) << 5) | register), // tbnz
 };
 
-export const INSTRUCTION_SETS: Readonly<Record<Architecture, InstructionSet>> = { x64, arm64 };
+export const INSTRUCTION_SETS: Readonly<Record<CpuArchitecture, InstructionSet>> = { x64, arm64 };

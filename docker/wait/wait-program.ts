@@ -9,7 +9,7 @@
 import { constants } from 'node:os';
 import { WORKLOAD_INTERFACE_NAME, WORKLOAD_READY_FLAG } from '../../host/linux/interface-names.js';
 import { Assembler, BUFFER_ADDRESS } from './assembler.js';
-import { type Architecture, words } from './instruction-sets.js';
+import { type CpuArchitecture, words } from './instruction-sets.js';
 
 type Program = Assembler<'argv' | 'envp' | 'path' | 'from' | 'to' | 'value' | 'polls' | 'socket'>;
 
@@ -31,7 +31,7 @@ const ascii = (character: string): number => character.charCodeAt(0);
  * Returns the executable file.
  * @param waits If false, the program executes its arguments immediately.
  */
-export function buildWaitProgram(architecture: Architecture, waits: boolean): Buffer {
+export function buildWaitProgram(architecture: CpuArchitecture, waits: boolean): Buffer {
   const program: Program = new Assembler(architecture);
   if (waits) waitForInterface(program);
   readArguments(program);

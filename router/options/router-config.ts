@@ -309,6 +309,7 @@ function loadConfig(
   }
   if (values === null || errors.length > 0) return { loaded: null, errors };
   checkOptionConflicts(values, argv.peers, errors);
+  errors.push(...checkSingleProxyAddress(argv.settings));
   errors.push(
     ...findProxyOptionErrors(values, input.readFile).map((error) => new ConfigFault(...error)),
   );
@@ -451,6 +452,16 @@ function checkOptionConflicts(
       ),
     );
   }
+}
+
+/** Rejects several `-H` options. Weave Net 2 listened on all of them, so none may be dropped. */
+function checkSingleProxyAddress(settings: readonly OptionValueWithSource[]): ConfigError[] {
+  const addresses = new Set(
+    settings.flatMap(({ option, value }) => (option === 'H' ? [value] : [])),
+  );
+  const text =
+    'give only one address; with a TCP address, the proxy also listens on its default Unix socket';
+  return addresses.size > 1 ? [new ConfigFault('-H', text)] : [];
 }
 
 function loadIpam(

@@ -74,7 +74,9 @@ e2e(
       await importImage(docker, host.folder);
       const proxy = `unix://${join(host.folder, 'proxy.sock')}`;
       const range = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
-      await host.startRouter({ args: [...range, ...docker.routerArgs, '--proxy', '-H', proxy] });
+      // The suite checks mounts and entry points, which the proxy changes in attached containers.
+      const options = ['--proxy', '-H', proxy, '--no-default-ipalloc'];
+      await host.startRouter({ args: [...range, ...docker.routerArgs, ...options] });
       await waitFor('network weave', 20_000, async () => {
         return (await docker.docker('network', 'inspect', 'weave')).code === 0;
       });

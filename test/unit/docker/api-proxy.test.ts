@@ -1,11 +1,15 @@
 /**
  * Tests the Docker API proxy against a fake engine: streaming, connection upgrades and request
  * rewriting.
+ *
+ * @tools openssl
  */
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { createServer, type IncomingMessage, request } from 'node:http';
+import { get } from 'node:https';
 import { connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -80,7 +84,7 @@ async function start(t: TestContext, ...interceptors: RequestInterceptor[]) {
     const [response] = (await once(call, 'response')) as [IncomingMessage];
     return { status: response.statusCode, response, text: () => textOf(response) };
   };
-  return { engine, seen, send, socketPath };
+  return { engine, seen, send, socketPath, proxy, folder };
 }
 
 test('the Docker proxy forwards large and long-running requests and responses unchanged', async (t) => {
@@ -176,4 +180,29 @@ test("the Docker proxy reports an unreachable engine in Docker's JSON error form
   const answer = await send('GET', '/info');
   assert.equal(answer.status, 500);
   assert.match(JSON.parse(await answer.text()).message, /cannot reach the container engine/);
+});
+
+test('the Docker proxy accepts TCP clients only with a certificate from the configured CA', async (t) => {
+  const { proxy, folder, seen } = await start(t, { pattern: /json$/ });
+  const selfSigned = (name: string) => {
+    const path = join(folder, name);
+    const args = `req -x509 -nodes -newkey ed25519 -subj /CN=${name} -keyout`.split(' ');
+    const cert = execFileSync('openssl', [...args, path], { stdio: 'pipe' });
+    return { cert, key: readFileSync(path) };
+  };
+  const trusted = selfSigned('trusted');
+  const address = await proxy.listenTls(
+    { kind: 'tcp', host: '127.0.0.1', port: 0 },
+    { ...trusted, ca: trusted.cert },
+  );
+  const ask = (credentials: object) =>
+    once(
+      get(`https://${address}/containers/a/json`, { ...credentials, rejectUnauthorized: false }),
+      'response',
+    );
+  await assert.rejects(ask({}));
+  await assert.rejects(ask(selfSigned('other')));
+  assert.deepEqual(seen, []);
+  const [response] = await ask(trusted);
+  assert.match(await textOf(response), /Memory/);
 });

@@ -35,6 +35,7 @@ test('rejects a Docker proxy on the control socket, under any spelling of its pa
 
 test('rejects unauthenticated TCP for the Docker proxy and for --docker-api', () => {
   assert.match(routerConfigError('-H', 'tcp://:12375'), /^-H: .*use --tlsverify/);
+  assert.match(routerConfigError('-H', 'tcp://:12375', '-H', '/x'), /only one address/);
   assert.match(routerConfigError('--tls'), /^--tls: .*use --tlsverify/);
   assert.match(routerConfigError('--tlsverify'), /--tlscacert is also required/);
   const error = routerConfigError('--docker-api=tcp://127.0.0.1:2375');

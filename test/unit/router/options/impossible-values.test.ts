@@ -76,6 +76,9 @@ const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   'docker-bridge': ['lo', 'name-of-a-bridge'],
   'plugin-mesh-socket': ['weave.sock', LONG_SOCKET],
   'plugin-socket': ['weave.sock', LONG_SOCKET],
+  tlscacert: ['ca.pem'],
+  tlscert: ['cert.pem'],
+  tlskey: ['key.pem'],
   H: ['tcp://224.0.0.1:2375', 'tcp://10.0.0.1:65536', `unix://${LONG_SOCKET}`],
 };
 

@@ -318,11 +318,6 @@ test('unsupported options cause a warning or an error instead of being silently 
   assert.match(loaded(['--trusted-subnets=10.0.0.0/8']).warnings.join(), /no effect without/);
 });
 
-test('warns about legacy Docker API proxy options that have no effect', () => {
-  const argv = ['--password=', '--tlsverify', '--tlscert=/c', '--rewrite-inspect'];
-  assert.equal(loaded(argv).warnings.length, 3);
-});
-
 test('valid IPAM options are parsed into the router configuration', () => {
   const ipam = (...argv: string[]) => loaded(argv).config.ipam;
   assert.equal(ipam('--ipalloc-range='), null);
