@@ -15,6 +15,7 @@ import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { renderForgedIcmpDropRules, renderTrustedSubnetEgressRules } from './host-guards.js';
+import { renderIsolationRules } from './isolation-rules.js';
 import { renderKeepSourceChain, type UnmasqueradedLan } from './unmasqueraded-lans.js';
 
 export interface ExposedHostAddress {
@@ -31,6 +32,10 @@ export interface RoutedLanSubnets {
   readonly unmasqueraded?: readonly UnmasqueradedLan[];
   /** LANs that are reached through other hosts. */
   readonly reached: readonly Cidr[];
+  /** The LANs in `reached`, and those whose gateways are currently unavailable. */
+  readonly remote?: readonly Cidr[];
+  /** The interface indexes of attached containers' ports on other bridges, such as Docker's. */
+  readonly attachedPorts?: readonly number[];
   /** Whether this host forwards other hosts' traffic to public addresses. */
   readonly isExit?: boolean;
   /** An exit node's directly connected subnets. Even public ones do not count as the Internet. */
@@ -79,6 +84,10 @@ export interface HostRulesetInput {
   readonly exposures: readonly ExposedHostAddress[];
   /** The bridges of the Docker networks that currently exist. */
   readonly containerBridges?: readonly string[];
+  /** The interface indexes of the bridges that lead to a physical network. */
+  readonly lanBridges?: readonly number[];
+  /** Whether the host has an address on another bridge that does not lead to a physical network. */
+  readonly hasLocalBridge?: boolean;
   /** The underlay addresses of the other hosts in the mesh. */
   readonly neighbours?: readonly Ip[];
   /**
@@ -161,6 +170,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const toPeers = [meshPort, meshPort + 1].map((port) => `th dport ${port}`);
   const notToNeighbours =
     neighbours.length === 0 ? '' : `ip daddr != { ${neighbours.join(', ')} } `;
+  const isolation = isolationRules(family, input);
   const lines = [
     // Add the table first, because `delete` fails if it does not exist.
     `add table ${ip} ${NFT_TABLE}`,
@@ -183,6 +193,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     ...(family === 4 ? loopbackChain(apiPorts, fromWorkloads, isTracking) : []),
     'chain forward {',
     'type filter hook forward priority filter; policy accept;',
+    ...isolation.forward,
     // Also block workloads from reaching the mesh ports of other hosts. After masquerading, their
     // traffic would appear to come from this host.
     ...toPeers.map((match) => `${match} goto other-hosts`),
@@ -191,6 +202,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
       ? masqueraded.flatMap((network) => clearMasqueradeMark(ip, bridge, network, keepSourcesTo))
       : []),
     '}',
+    ...isolation.chains,
     'chain other-hosts {',
     // Allow reply packets, because a client that connects to a workload may happen to use a mesh
     // port number as its source port.
@@ -217,6 +229,23 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     '}',
   ];
   return `${lines.join('\n')}\n`;
+}
+
+function isolationRules(family: Family, input: HostRulesetInput) {
+  const { bridge, bridgeMac, exposures, lanBridges = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
+  return renderIsolationRules({
+    ip: FAMILIES[family].ip,
+    bridge,
+    bridgeMac,
+    lanBridges,
+    vxlanPort: input.meshPort + 1,
+    overlay: exposures.map(({ cidr }) => cidr),
+    remoteLans: lans.remote ?? [],
+    unmasqueraded: lans.unmasqueraded ?? [],
+    toInternet: family === 4 ? `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }` : null,
+    // Even without NAT, only conntrack can recognise the replies from a local bridge.
+    usesConntrack: usesConntrack(input) || (input.hasLocalBridge === true && exposures.length > 0),
+  });
 }
 
 /**

@@ -17,6 +17,7 @@ import { type Cidr, type Family, ipFamily } from '../../core/ip.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
+import { renderAttachedMarkRules } from './isolation-rules.js';
 import { renderLanIngressChains } from './unmasqueraded-lans.js';
 
 export interface TransitRulesInput {
@@ -69,6 +70,7 @@ function bridgeChain({ bridgeMac, overlay, lans }: TransitRulesInput): string[] 
     'type filter hook prerouting priority -100; policy accept;',
     // The kernel only routes frames that are addressed to the host itself (packet type 0).
     'meta pkttype != 0 accept',
+    ...renderAttachedMarkRules(lans.attachedPorts ?? [], lans.remote ?? []),
     ...accept(4, 'ip daddr'),
     ...accept(6, 'ip6 daddr'),
     `iifname != "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,

@@ -46,6 +46,7 @@ import {
   ServiceDirectory,
 } from '../cluster-services/service-directory.js';
 import { ServiceProxy } from '../cluster-services/service-proxy.js';
+import { listAttachedPorts } from '../firewall/isolation-rules.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { createLanProber, type LanProber } from '../linux/lan-prober.js';
@@ -418,7 +419,7 @@ export class LanRouteService {
     this.#serviceTable = serviceTable;
     const isIdle =
       networks.length + routes.length === 0 && !this.#closesUplinks() && serviceTable === null;
-    const settings = [routes, routeChoices, isExit, store.state.exitNode];
+    const settings = [routes, routeChoices, isExit, store.state.exitNode, this.#attachedPorts()];
     const inputs = JSON.stringify([[...selections], networks, settings, isSynced()]);
     if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
     this.#idleChecks = 0;
@@ -539,7 +540,9 @@ export class LanRouteService {
     const closedUplinks = (this.#closesUplinks() ? this.#uplinks() : []).filter(
       (uplink) => !unmasqueraded.some(({ device }) => device === uplink),
     );
+    const remote = this.#remoteLans();
     return host.setLans({
+      ...(remote.length > 0 && { remote, attachedPorts: this.#attachedPorts() }),
       ...(closedUplinks.length > 0 && { closedUplinks }),
       ...(unmasqueraded.length > 0 && { unmasqueraded }),
       offered: offers.filter(isServed).map(parse),
@@ -547,6 +550,19 @@ export class LanRouteService {
       ...(isExit && { isExit, attached: this.#attachedNetworks() }),
       ...(hasEnabledForwarding && { hasEnabledForwarding }),
     });
+  }
+
+  #remoteLans(): Cidr[] {
+    return this.#uses
+      .filter(({ kind }) => kind === 'routed' || kind === 'blocked')
+      .map(({ network }) => parseRoutedNetwork(network));
+  }
+
+  /** Returns the ports on other bridges that may use the routes, if this host has any routes. */
+  #attachedPorts(): number[] {
+    if (this.#remoteLans().length === 0) return [];
+    const { ip, netns } = this.#deps.hostDeps;
+    return listAttachedPorts(ip.links(netns.host), this.#options.bridge);
   }
 
   /**

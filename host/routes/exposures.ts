@@ -37,6 +37,7 @@ import {
   renderHostRuleset,
   usesConntrack,
 } from '../firewall/host-ruleset.js';
+import { listLanBridges } from '../firewall/isolation-rules.js';
 import { TransitFilter } from '../firewall/transit-filter.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
@@ -462,12 +463,18 @@ export class ExposedAddressManager {
     const others = links.filter(
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );
+    const lanBridges = listLanBridges(links, dockerBridges);
     return {
       bridge,
       apiPorts,
       meshPort,
       trustedSubnets,
       containerBridges,
+      lanBridges,
+      hasLocalBridge: others.some(
+        ({ kind, index, addresses }) =>
+          kind === 'bridge' && addresses.length > 0 && !lanBridges.includes(index),
+      ),
       bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
       exposures: this.#withDerivedIpv6(),
       lans: this.#lans,

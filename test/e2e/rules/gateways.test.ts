@@ -147,12 +147,14 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     const hook = (rule: string): string => `table ip test { chain only { ${rule}; }; }`;
     lab.nft(h1.netns, hook('type nat hook postrouting priority 100; iif docker0 masquerade'));
     lab.nft(office.netns, hook('type filter hook input priority 0; icmp type 3 drop'));
+    await h1.weaveOk('attach', netns);
     const container = new NamespaceSockets(lab, netns, [], 'eth0');
     await reaches(container, PRINTER);
     const socket = container.connect(PRINTER, IPP).resume();
     socket.write(Buffer.alloc(2_000_000));
     await waitFor('the echo', 15_000, () => socket.bytesRead === 2_000_000);
     socket.destroy();
+    await h1.weaveOk('detach', netns);
     lab.ip(h1.netns, ['link del docker0']);
   },
 

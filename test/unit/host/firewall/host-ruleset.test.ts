@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { renderHostRuleset } from '../../../../host/firewall/host-ruleset.js';
+import { listLanBridges } from '../../../../host/firewall/isolation-rules.js';
 
 const bridgeMac = '82:00:00:00:00:01';
 const exposure = (cidr: string, masquerade: boolean) => ({ cidr: parseCidr(cidr), masquerade });
@@ -44,7 +45,7 @@ test('the host ruleset replaces the whole nftables table in one transaction', ()
     'table ip weave {',
   ]);
   assert.deepEqual(
-    lines.filter((line) => line.includes('masquerade') || /^ip .*return$/.test(line)),
+    lines.filter((line) => line.includes('masquerade') || /^ip saddr .*return$/.test(line)),
     [
       'ip saddr 10.2.1.0/24 ip daddr 224.0.0.0/4 return',
       'ip daddr 10.2.1.0/24 ip saddr != 10.2.1.0/24 masquerade',
@@ -101,7 +102,8 @@ test('workloads and Docker containers are blocked from reaching the mesh ports',
   const containerBridges = ['docker0', 'br-0a1b2c3d4e5f'];
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
   const script = renderHostRuleset({ ...input, containerBridges });
-  const lines = script.split('\n');
+  // The isolation chains are covered by e2e/rules/isolation.
+  const lines = script.replace(/^chain (from-bridges|unattached) .*?^}$/gms, '').split('\n');
   const bridges = '{ "br0", "docker0", "docker_gwbridge", "br-0a1b2c3d4e5f" }';
   assert.deepEqual(
     lines.filter((line) => / (drop|return)$/.test(line) || line.includes('goto')),
@@ -124,6 +126,15 @@ test('workloads and Docker containers are blocked from reaching the mesh ports',
       'ct status dnat return',
     ],
   );
+});
+
+test("a bridge is exempt from isolation only if it has a physical port and is not Docker's", () => {
+  const portKinds = { br0: '', vmbr0: 'bond', virbr0: 'tun', podman0: 'veth', docker0: '', my: '' };
+  const links = Object.entries(portKinds).flatMap(([name, kind], index) => [
+    { index, name, kind: 'bridge', master: null },
+    { index: 100 + index, name: `port${index}`, kind, master: name },
+  ]);
+  assert.deepEqual(listLanBridges(links, ['my']), [0, 1]);
 });
 
 test('VXLAN traffic from the underlay is accepted early unless the underlay is a container bridge', () => {
