@@ -53,6 +53,7 @@ import {
   PROBE_INTERVAL_PER_LINK_MS,
 } from './link/round-trip-meter.js';
 import { TCP_SOURCE } from './link/tcp-fallback.js';
+import { GSO_PROBE_BYTES } from './link/udp-segment-test.js';
 import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
 import { ArpBroadcastToUnicastConverter } from './outbound/directed-arp.js';
 import { FrameForwarder } from './outbound/forward.js';
@@ -173,6 +174,8 @@ export class DataPlane {
   readonly #pongs: Pong[] = [];
   /** Links that are losing UDP GSO batches. */
   readonly #gsoLossLinks = new Set<Link>();
+  /** Links on which UDP GSO stays disabled regardless of their path MTU. */
+  readonly #gsoDisabledLinks = new WeakSet<Link>();
   /** Peers for which UDP GSO packet loss has been detected but not yet reported to the caller. */
   readonly #gsoLossPeers: PeerName[] = [];
   /**
@@ -656,9 +659,20 @@ export class DataPlane {
 
   /** Disables UDP GSO on the current connections to a neighbour. */
   disableUdpGso(peer: PeerName): void {
-    for (const { connId, remotePeer } of this.#links.values()) {
-      if (remotePeer === peer) this.#datagrams.setGsoDisabled?.(connId, true);
+    for (const link of this.#links.values()) {
+      if (link.remotePeer !== peer) continue;
+      this.#gsoDisabledLinks.add(link);
+      this.#updateUdpGso(link);
     }
+  }
+
+  /**
+   * Enables UDP GSO on a link unless it has failed, or the path MTU is too low to test it. Such a
+   * low MTU suggests a firewall that filters by length, which may see a batch as one datagram.
+   */
+  #updateUdpGso(link: Link): void {
+    const isDisabled = this.#gsoDisabledLinks.has(link) || link.path.mtu < GSO_PROBE_BYTES;
+    this.#datagrams.setGsoDisabled?.(link.connId, isDisabled);
   }
 
   pollEvent(): OverlayEvent | null {
@@ -852,6 +866,7 @@ export class DataPlane {
         this.#events.push({ type: 'held', connId, reason: action.reason });
         return;
       case 'attributes':
+        this.#updateUdpGso(link);
         this.#log.debug('path MTU updated', {
           peer: formatPeerName(link.remotePeer),
           connId,

@@ -107,6 +107,7 @@ export class LinkLifecycle {
   /** The last reported reason for the link being down. */
   #downReason = '';
   #stackFragmentationTrusted = false;
+  #needsFragmentationTest = false;
   #failAtMs: number | null = null;
   #fragmentationTestAtMs: number | null = null;
   /**
@@ -424,6 +425,23 @@ export class LinkLifecycle {
   }
 
   /**
+   * Tests fragmentation again after an MTU change, because the kernel may still use the old MTU and
+   * produce fragments that are too large. The probe waits until the MTU search has ended. A probe
+   * that is sized for an interim MTU may fit the path, so its acknowledgement would prove nothing.
+   * @param changedMtu The new MTU, or 0 if it has not changed.
+   */
+  #retestFragmentation(changedMtu: number, nowMs: number): void {
+    if (changedMtu !== 0 && (this.#options.isV3Peer || changedMtu < this.#reportedMtu)) {
+      this.#needsFragmentationTest = true;
+      this.#stackFragmentationTrusted = false;
+      this.#fragmentationTestAtMs = null;
+    }
+    if (!this.#needsFragmentationTest || this.#pmtu.state === 'sweep') return;
+    this.#needsFragmentationTest = false;
+    this.#sendFragmentationTest(nowMs);
+  }
+
+  /**
    * Sends a fragmentation probe. Kernel fragmentation is not used until the probe is acknowledged,
    * in case the path drops fragments.
    */
@@ -469,11 +487,8 @@ export class LinkLifecycle {
       this.#actions.push({ type: 'send-test', frameBytes: bytes, df: true });
     }
     const mtu = this.#pmtu.pollChange();
+    this.#retestFragmentation(mtu, nowMs);
     if (mtu === 0) return;
-    // Test again whether IP fragments get through. After an MTU change, the kernel may still use
-    // the old MTU and produce fragments that are too large.
-    const isNew = this.#options.isV3Peer || mtu < this.#reportedMtu;
-    if (isNew) this.#sendFragmentationTest(nowMs);
     this.#reportedMtu = mtu;
     // If the link has no TCP connection of its own, report it as established now that its MTU is
     // known. Until now, frames to this peer have used a relayed route.

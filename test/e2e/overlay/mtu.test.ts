@@ -91,6 +91,25 @@ e2eOnBothPaths(
   },
 );
 
+e2eOnBothPaths(
+  'large packets without DF pass a firewall that drops datagrams over 700 bytes',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const rule = 'type filter hook input priority 0; udp dport 6783-6784 meta length > 700 drop;';
+    lab.nft(hosts[0].netns, `table inet narrow { chain in { ${rule} }; }`);
+    await startMesh(hosts, { password: PASSWORD });
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
+    await waitFor('the MTU of the narrow path', RECOVERY_MS, async () => {
+      const mtu = await overlayMtu(w2.host)();
+      return mtu > 600 && mtu < 700;
+    });
+    await waitFor('replies to large packets', 10_000, async () => {
+      return (await w2.ping(w1.address, { payloadBytes: 10_000 })).received === 3;
+    });
+  },
+);
+
 async function shrinkUnderLoad(lab: Lab, hosts: Host[], shrink: () => void): Promise<void> {
   await startMesh(hosts, { password: PASSWORD });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];

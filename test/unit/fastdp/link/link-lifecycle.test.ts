@@ -299,6 +299,23 @@ test('a decrease in the path MTU triggers a new fragmentation probe', () => {
   assert.ok(lifecycle.stackFragmentationTrusted);
 });
 
+test('a fragmentation probe never fits the path, even if the MTU search takes several rounds', () => {
+  const pathMtu = 660;
+  const lifecycle = makeV3Link();
+  const probes: number[] = [];
+  lifecycle.confirm(0);
+  lifecycle.handleTooBig(1500, 0);
+  for (let ms = 0; ms < 9_000; ms += 10) {
+    lifecycle.handleTimeout(ms);
+    for (const action of actions(lifecycle)) {
+      if (action.type === 'test-fragments') probes.push(action.frameBytes);
+      const mtu = action.type === 'send-test' ? action.frameBytes - 14 : Infinity;
+      if (mtu <= pathMtu) lifecycle.handleControl(3, Uint8Array.of(mtu >> 8, mtu & 0xff), ms);
+    }
+  }
+  assert.deepEqual(probes, [pathMtu + 100]);
+});
+
 test('a link acknowledges MTU and fragmentation probes, subject to a rate limit', () => {
   const lifecycle = make(6783, 'nacl');
   assert.ok(lifecycle.handleMtuTest(1414, 0));
