@@ -20,6 +20,7 @@ import { writeToStandardError } from '../core/io/standard-error.js';
 import { type Logger, SwitchableLogger, silentLogger } from '../core/log.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { type KubernetesNode, prepareKubernetes } from '../kubernetes/index.js';
+import { disableCoreDumps } from '../sys/core-dumps.js';
 import { LogFile } from '../sys/log-file.js';
 import { systemRandom } from '../sys/random.js';
 import { readLocalFile } from './options/local-files.js';
@@ -254,6 +255,8 @@ const readConfig = (): StartupAction =>
   });
 
 async function main(): Promise<void> {
+  // A core dump would contain the password and the keys.
+  disableCoreDumps();
   const request = readConfig();
   switch (request.kind) {
     case 'exit':

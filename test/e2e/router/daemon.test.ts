@@ -42,17 +42,18 @@ e2e('an existing bridge keeps its MTU when --mtu is not given', [], async (lab) 
 });
 
 e2e(
-  'the router logs its options with the password redacted and keeps running after a SIGQUIT state dump',
+  'the router logs its options with the password redacted, disables core dumps and keeps running after a SIGQUIT state dump',
   [],
   async (lab) => {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
     await host.startRouter({
-      args: ['--log-level=debug', '--password=a-secret-4711', '--pkt-debug'],
+      args: ['--log-level=debug', '--password=a-secret-4711'],
     });
     const [first = ''] = logOf(host).split('\n');
     assert.match(first, /options=".*log-level=debug password=<redacted>/);
     assert.doesNotMatch(logOf(host), /a-secret-4711/);
-    assert.match(logOf(host), /^WARN.* --pkt-debug: the option has no effect/m);
+    const limits = await lab.exec(host.netns, ['cat', `/proc/${host.router?.pid}/limits`]);
+    assert.match(limits.stdout, /^Max core file size +0 +0 /m);
     host.router?.kill('SIGQUIT');
     await waitFor('the dump', 5_000, async () => /process state .*stack=/.test(logOf(host)));
     assert.match(await host.weaveOk('status'), /Service: router/);
