@@ -5,6 +5,7 @@
  * test/vectors/data/http-api-calls.json.
  */
 
+import { parseCniAttachmentId } from '../../api/cni.js';
 import { convertIpamProblemsToFindings } from '../../api/findings.js';
 import { ApiPath } from '../../api/http-paths.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
@@ -113,7 +114,13 @@ function allocationRoutes(ipam: IpamOperations): Route[] {
 
 function lookupRoutes(ipam: IpamOperations): Route[] {
   const lookup = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
-    const cidrs = ipam.runner.lookup(identOf(request), subnet);
+    const id = identOf(request);
+    // CNI allocates addresses for each interface of a container, under the ID of that attachment.
+    const attachments = ipam.runner
+      .list()
+      .map(({ ident }) => ident)
+      .filter((ident) => parseCniAttachmentId(ident)?.containerId === id);
+    const cidrs = [id, ...attachments].flatMap((ident) => ipam.runner.lookup(ident, subnet));
     return sendText(reply, 200, cidrs.map(formatCidr).join(' '));
   };
   return [

@@ -179,3 +179,12 @@ test('the limit on pending IPAM requests does not count clients that have discon
   ipam.waits = false;
   await waitFor('room', 5_000, async () => (await status('next')) === 200);
 });
+
+test('looking up a container returns the addresses of all its CNI attachments', async () => {
+  const { ask } = api();
+  await ask('PUT', '/ip/cni:weave:c1:eth0/10.32.0.5/12');
+  await ask('PUT', '/ip/cni:other:c1:net1/10.40.0.5/24');
+  await ask('PUT', '/ip/cni:weave:c11:eth0/10.32.0.6/12');
+  assert.deepEqual(await ask('GET', '/ip/c1'), [200, '10.32.0.5/12 10.40.0.5/24']);
+  assert.deepEqual(await ask('GET', '/ip/c1/10.40.0.0/24'), [200, '10.40.0.5/24']);
+});
