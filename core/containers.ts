@@ -6,6 +6,9 @@
  */
 export const isContainerId = (text: string): boolean => /^[0-9a-f]{64}$/.test(text);
 
+/** The placeholder container ID of DNS records that the user added without naming a container. */
+export const EXTERNAL_ADDRESS_ID = 'weave:extern';
+
 /** Default paths of Unix sockets that serve the Docker API. */
 export const DEFAULT_CONTAINER_ENGINE_SOCKETS = ['/var/run/docker.sock', '/run/podman/podman.sock'];
 

@@ -59,7 +59,7 @@ export function describeReservedRangeOverlap(network: Cidr): string | null {
 /**
  * Parses an IPv4 or IPv6 interface address in CIDR notation.
  * @throws {RequestError} `cidr-invalid` if the string is malformed, or `address-unusable` for a
- *   loopback, multicast, network or broadcast address.
+ *   loopback, multicast or broadcast address.
  */
 export function parseInterfaceCidr(text: string): Cidr {
   let cidr: Cidr;
@@ -73,8 +73,9 @@ export function parseInterfaceCidr(text: string): Cidr {
 }
 
 /**
- * Checks that an address can be assigned to an interface.
- * @throws {RequestError} `address-unusable` for a reserved, network or broadcast address.
+ * Checks that an address can be assigned to an interface. The lowest address of a subnet is
+ * allowed, as it is by Linux and Weave Net 2.
+ * @throws {RequestError} `address-unusable` for a reserved or broadcast address.
  */
 export function assertAssignableAddress(cidr: Cidr): void {
   const reserved = RESERVED.find(([network]) => cidrContains(network, cidr.address));
@@ -87,7 +88,6 @@ export function assertAssignableAddress(cidr: Cidr): void {
   if (!isIpv6(cidr.address) && cidr.prefixLength < 31) {
     const hostBits = 2 ** (32 - cidr.prefixLength);
     const host = toIpv4(cidr.address) % hostBits;
-    if (host === 0) throw unusable(cidr, 'the address of the network itself');
     if (host === hostBits - 1) throw unusable(cidr, "the network's broadcast address");
   }
 }

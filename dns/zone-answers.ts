@@ -7,6 +7,7 @@
 import type { Answer } from 'dns-packet';
 import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../core/ip.js';
+import { withoutDerivedRecords } from './derived-records.js';
 import { compareNameEntriesForDisplay, type DnsNameEntry } from './name-entry.js';
 import type { DnsNameTable } from './name-table.js';
 import { DNS_RECORD_TYPES, type DnsRecordType, parseSrv } from './record-data.js';
@@ -41,6 +42,8 @@ export interface DnsZoneOptions {
   readonly domain: string;
   /** TTL of all records and of negative answers, in seconds. */
   readonly ttlSeconds: number;
+  /** Whether answers omit derived IPv6 addresses. See derived-records.ts. */
+  readonly hidesDerivedIpv6?: boolean;
 }
 
 export interface DnsZoneDeps {
@@ -220,7 +223,11 @@ export class LocalDnsZone {
       asked === 'ANY'
         ? DNS_RECORD_TYPES.find((type) => entries.some((entry) => entry.type === type))
         : asked;
-    const data = new Set(entries.filter(({ type }) => type === wanted).map((entry) => entry.data));
+    const visible =
+      wanted === 'AAAA' && this.#options.hidesDerivedIpv6
+        ? withoutDerivedRecords(entries)
+        : entries;
+    const data = new Set(visible.filter(({ type }) => type === wanted).map((entry) => entry.data));
     return [...data].map(
       (text) =>
         ({

@@ -178,7 +178,9 @@ export function buildKubernetesConfig(
   const expected = 'an address in IPALLOC_RANGE with its prefix length, such as 10.32.0.1/12';
   const cidr = check('WEAVE_EXPOSE_IP', expected, (text) => {
     if (text === '' || !createValidatorFromParser(parseInterfaceCidr)(text)) return text === '';
-    return subnet === null || networkText(parseInterfaceCidr(text)) === subnet;
+    // Pods use this address as their gateway, and Linux before 5.14 treats the lowest address of a
+    // subnet as a broadcast address.
+    return subnet === null || (text !== subnet && networkText(parseInterfaceCidr(text)) === subnet);
   });
   check('SECOND_NETWORK', '0 or 1', isOptional(/^([01]|true|false)$/i));
   return {

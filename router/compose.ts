@@ -295,7 +295,7 @@ export class RouterInstance {
     const { overlay } = dataPlane;
     const localMacs = async () => (await attachments.list()).map(({ mac }) => mac);
     const assertAdmin = (): void => parts.membership?.service.assertAdmin();
-    const peerDeps = { host, overlay, probes, ipam, localMacs, assertAdmin };
+    const peerDeps = { overlay, probes, ipam, localMacs, assertAdmin };
     const peerApi = createPeerApi(this.context, peers, peerDeps);
     this.#use('peer commands', peerApi);
     this.#use('rejoining', startRejoining(this.context, peers, peerApi, this.#deps));

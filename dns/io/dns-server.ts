@@ -117,7 +117,8 @@ export class DnsServer {
   readonly #forwarder: DnsForwarder;
   readonly #zoneUpstreams: UpstreamResolvers;
   readonly #zoneForwarder: DnsForwarder;
-  readonly #zone: LocalDnsZone;
+  readonly #zoneForIpv4Clients: LocalDnsZone;
+  readonly #zoneForIpv6Clients: LocalDnsZone;
   readonly #listeners: DnsListeners;
   readonly #resolvConf: ResolvConfWatcher | null;
   readonly #resolvConfPath: string | null;
@@ -143,7 +144,9 @@ export class DnsServer {
     this.#forwarder = createForwarder(this.#upstreams);
     this.#zoneUpstreams = new UpstreamResolvers({ random, onLoop: () => {} });
     this.#zoneForwarder = createForwarder(this.#zoneUpstreams);
-    this.#zone = new LocalDnsZone({ domain: options.domain, ttlSeconds }, deps);
+    const zone = { domain: options.domain, ttlSeconds };
+    this.#zoneForIpv4Clients = new LocalDnsZone({ ...zone, hidesDerivedIpv6: true }, deps);
+    this.#zoneForIpv6Clients = new LocalDnsZone(zone, deps);
     this.#listeners = new DnsListeners(options.listen, {
       log,
       isServed: (client) => this.#networks.serves(client),
@@ -247,9 +250,10 @@ export class DnsServer {
       this.#drop('too-large', client);
       return;
     }
-    const verdict = classifyDnsQuery(message, this.#zone, (name) =>
-      this.#upstreams.noteQuery(name),
-    );
+    // A dual-stack socket reports an IPv4 client as ::ffff:a.b.c.d.
+    const isIpv4 = /^(::ffff:)?[\d.]+$/.test(client.address);
+    const zone = isIpv4 ? this.#zoneForIpv4Clients : this.#zoneForIpv6Clients;
+    const verdict = classifyDnsQuery(message, zone, (name) => this.#upstreams.noteQuery(name));
     switch (verdict.kind) {
       case 'drop':
         this.#drop(verdict.reason, client);

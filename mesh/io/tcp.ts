@@ -46,7 +46,10 @@ const ANY = ['0.0.0.0', '::'].map(parseIp) as [Ip, Ip];
 const NO_IPV6: ReadonlySet<string> = new Set(['EAFNOSUPPORT', 'EADDRNOTAVAIL']);
 
 export interface TcpOptions {
-  /** Called just before each connection attempt, so that the host can prepare a route for it. */
+  /**
+   * Called just before each connection attempt, so that the host can prepare a route for it. If it
+   * throws, the attempt fails with that error.
+   */
   readonly beforeDial?: (remote: Endpoint) => void;
   /**
    * Local addresses to listen on and dial from, at most one per family. An empty list means all

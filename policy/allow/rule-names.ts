@@ -8,10 +8,12 @@
  *
  * Each host also publishes the parts that other hosts need, as `Notice`s in the record store.
  */
+
 import { isDeepStrictEqual } from 'node:util';
 import * as z from 'zod';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
+import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
 import { DecodeError } from '../../core/errors.js';
 import type { HealthTracker } from '../../core/health.js';
 import { type Ip, parseIpOrNull } from '../../core/ip.js';
@@ -40,7 +42,6 @@ import {
   staticRecordSchema,
 } from './state.js';
 import {
-  EXTERNAL_ADDRESS_ID,
   formatRemoveCommand,
   isSameRecord,
   isStaticEntry,

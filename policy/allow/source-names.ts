@@ -5,6 +5,7 @@
  * can always add another holder with `weave dns-add`.
  */
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
+import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
@@ -17,7 +18,6 @@ import {
   type RuleEvaluator,
 } from './rule-evaluator.js';
 import type { RuleNamesState } from './state.js';
-import { EXTERNAL_ADDRESS_ID } from './target-names.js';
 
 const isHostEntry = ({ containerId }: DnsNameEntry): boolean =>
   containerId === HOST_DNS_PSEUDO_CONTAINER_ID;

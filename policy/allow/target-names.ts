@@ -9,6 +9,7 @@
  * gateways pass them on to hosts that missed them. A record's absence proves nothing, so a saved
  * record is dropped only when `weave dns-remove` is run, or when its name has no rules left.
  */
+import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
 import { type Ip, isIpv6, parseIpOrNull } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
@@ -16,9 +17,6 @@ import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { stripDnsDomain } from './rule.js';
 import type { SavedRecord, StaticRecord } from './state.js';
-
-/** The container ID of a name that `weave dns-add` registered for an arbitrary address. */
-export const EXTERNAL_ADDRESS_ID = 'weave:extern';
 
 /** Tells which hosts may currently name a target. */
 export interface PublisherCheck {

@@ -146,10 +146,7 @@ export interface PeerApi extends RouterFeature {
 export function createPeerApi(
   { config, store }: PeerManagementContext,
   { peering: { runner: mesh, unresolved }, join }: PeerManagementFeature,
-  deps: Pick<
-    PeerCommandsDeps,
-    'host' | 'overlay' | 'probes' | 'ipam' | 'localMacs' | 'assertAdmin'
-  >,
+  deps: Pick<PeerCommandsDeps, 'overlay' | 'probes' | 'ipam' | 'localMacs' | 'assertAdmin'>,
 ): PeerApi {
   const commands = new PeerCommands(config.port, { ...deps, store, mesh, unresolved, join });
   return { commands, routes: createPeerApiRoutes(commands) };

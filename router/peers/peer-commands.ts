@@ -4,12 +4,11 @@
  */
 import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
-import { errorText, RequestError } from '../../core/errors.js';
-import { formatCidr, parseEndpointIp } from '../../core/ip.js';
+import { errorText } from '../../core/errors.js';
+import { parseEndpointIp } from '../../core/ip.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { normalizeTargetAddress } from '../../core/target-address.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
-import type { HostNetwork } from '../../host/index.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
@@ -23,7 +22,6 @@ import type { PeerHostnameResolver } from './unresolved-targets.js';
 export interface PeerCommandsDeps {
   readonly mesh: MeshRunner;
   readonly unresolved: PeerHostnameResolver;
-  readonly host: Pick<HostNetwork, 'routes'>;
   readonly store: StoredState<PeersState>;
   readonly join: JoinService;
   readonly overlay: SleeveOverlay;
@@ -57,7 +55,7 @@ export class PeerCommands {
     const { mesh, unresolved } = this.#deps;
     const items: ResolvedTarget[] = [];
     const errors: string[] = [];
-    const results = await Promise.allSettled(peers.map((text) => this.#resolve(text)));
+    const results = await Promise.allSettled(peers.map((text) => resolveTarget(text)));
     for (const result of results) {
       if (result.status === 'fulfilled') items.push(result.value);
       else errors.push(errorText(result.reason));
@@ -69,22 +67,6 @@ export class PeerCommands {
     if (items.length > 0 || replaces) mesh.connect(items, replaces);
     await this.#deps.store.flush();
     return errors;
-  }
-
-  /**
-   * Resolves a peer's `host[:port]` to IP addresses.
-   * @throws {RequestError} If the peer only has addresses inside the overlay network. Routers must
-   *   connect to each other over the underlay.
-   */
-  async #resolve(text: string): Promise<ResolvedTarget> {
-    const item = await resolveTarget(text);
-    const networks = item.ips.map((ip) => this.#deps.host.routes.overlayNetworkOf(ip));
-    const [network] = networks;
-    if (!network || networks.includes(null)) return item;
-    throw new RequestError(
-      'target-invalid',
-      `${text} is in the overlay network ${formatCidr(network)}; use the peer's underlay address instead. If this is its underlay address, change --ipalloc-range on all hosts`,
-    );
   }
 
   /**

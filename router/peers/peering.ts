@@ -5,6 +5,7 @@
  */
 
 import type { Env } from '../../core/env.js';
+import { WeaveError } from '../../core/errors.js';
 import { openOptionalListener } from '../../core/io/optional-listeners.js';
 import { cidrContains, formatCidr, parseEndpointIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
@@ -338,7 +339,16 @@ export class PeerConnectionService {
         {
           addresses: config.host,
           port: config.port,
-          beforeDial: (remote) => host.routes.handleDial(remote),
+          beforeDial: (remote) => {
+            // Check every attempt, because the host may be exposed after a peer has been added.
+            if (host.routes.overlayNetworkOf(remote.ip) !== null) {
+              throw new WeaveError(
+                'overlay-address',
+                "the address is routed to the overlay; use the peer's underlay address instead",
+              );
+            }
+            host.routes.handleDial(remote);
+          },
         },
         env,
       ),

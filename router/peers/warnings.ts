@@ -84,7 +84,7 @@ export function findUnderlayOverlapWarning(
     const network = host.routes.overlayNetworkOf(address);
     if (network === null) continue;
     const shown = formatCidr(network);
-    return `cannot connect to ${address} because that address is routed to the overlay network ${shown}; set an --ipalloc-range on all hosts that does not overlap their underlay addresses`;
+    return `cannot connect to ${address} because that address is routed to the overlay network ${shown}; connect to the peer's underlay address instead, or set an --ipalloc-range on all hosts that does not overlap their underlay addresses`;
   }
   return null;
 }

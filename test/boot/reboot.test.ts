@@ -162,7 +162,8 @@ test('a guest, a rule and a route work after a reboot without any command', asyn
   await t.test('the lower MTU persists, and full-size IPv6 packets get through', async () => {
     assert.equal(await p1.ok('cat /sys/class/net/weave/mtu'), '1280\n');
     await p1.ok('ip netns add w; weave attach --name w w');
-    await expectOutput(p2, 'ping -6 -c 1 -W 1 -M do -s 1232 w.weave.local', /1 received/);
+    const [, ipv6] = / (\S+)\/\d+\s*$/.exec(await p1.ok('weave ps w')) ?? [];
+    await expectOutput(p2, `ping -6 -c 1 -W 1 -M do -s 1232 ${ipv6}`, /1 received/);
   });
   await t.test('short names are left to the LAN', async () => {
     for (const name of ['web1', 'w']) assert.equal((await p2.sh(`getent hosts ${name}`)).code, 2);

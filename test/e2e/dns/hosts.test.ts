@@ -111,9 +111,8 @@ e2e(
     const { stdout } = await lab.exec(h2.netns, ['getent', 'ahostsv4', 'host1']);
     assert.equal(stdout.split(' ')[0], h1.address);
     await h2.weaveOk('connect', '--replace', 'host1');
-    for (const peer of [inside, 'host1.weave.local']) {
-      assert.match((await h2.weave('connect', peer)).stderr, /use the peer's underlay address/);
-    }
+    const advice = /use the peer's underlay address/;
+    assert.match((await h2.weave('connect', 'host1.weave.local')).stderr, advice);
     assert.match(
       (await h2.weave('doctor', 'host1')).stdout,
       /^ok +host host1: a Weave router responds/m,

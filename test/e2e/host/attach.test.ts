@@ -147,7 +147,7 @@ test('an attach request with an invalid address or target changes no interface',
   for (const cidr of ['999.1.1.1/24', '10.2.1.1', '10.2.1.1/33', '', '10.2.1.1/24 dev lo']) {
     await refuse(a, [cidr], 'cidr-invalid');
   }
-  for (const cidr of ['224.0.0.1/24', '127.0.0.1/8', '10.2.1.0/24', '10.2.1.255/24', '9.9.9.9/0']) {
+  for (const cidr of ['224.0.0.1/24', '127.0.0.1/8', '10.2.1.255/24', '9.9.9.9/0']) {
     await refuse(a, [cidr], 'address-unusable');
   }
   await refuse(a, [], 'address-missing');

@@ -48,7 +48,7 @@ async function resolves(workload: Workload, ...words: string[]): Promise<string>
 
 e2e(
   'dual-stack workloads on two hosts can use ping, DNS and HTTP over both IPv4 and IPv6',
-  ['dig'],
+  ['dig', 'getent'],
   async (lab) => {
     const [h1, h2] = await start(lab);
     const web = await Workload.join(h1, 'web', '--name', 'web');
@@ -62,6 +62,10 @@ e2e(
       });
     }
     assert.equal(await resolves(app, 'web.weave.local'), v4);
+    // getent asks for AAAA first, so it only finds the IPv4 address if the derived one is hidden.
+    const found = await app.exec(['getent', 'hosts', 'web.weave.local']);
+    assert.equal(found.stdout.split(' ')[0], v4);
+    await h2.weaveOk('dns-add', v6, '-h', 'web.weave.local');
     assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), v6);
     lab.start(web.netns, LISTEN('::'), { label: 'http' });
     for (const family of [4, 6]) {
@@ -70,6 +74,7 @@ e2e(
       });
     }
     assert.match(await h1.weaveOk('ps', web.netns), new RegExp(` ${v4}/12 ${v6}/108\n$`));
+    await h2.weaveOk('dns-remove', v6, '-h', 'web.weave.local');
     assert.equal(await h1.weaveOk('detach', web.netns), `${v4}\n`);
     assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), '');
   },
@@ -110,4 +115,23 @@ e2e('weave status warns about a host with a different IPv6 prefix', [], async (l
     const status = await h1.weaveOk('status');
     return /fd00:1:2::\/96, but host2 has fd00:3::\/96, so .* --ipalloc-range6/.test(status);
   });
+});
+
+e2e('weave connect accepts an overlay address, but the router never dials it', [], async (lab) => {
+  const [h1, h2] = await start(lab);
+  await h1.weaveOk('expose');
+  const address = (await h2.weaveOk('expose')).trim();
+  await h1.weaveOk('connect', address, `[${deriveIpv6(address)}]:6783`);
+  await waitFor('both attempts to be refused', SOON_MS, async () => {
+    const connections = await h1.weaveOk('status', 'connections');
+    return connections.match(/is routed to the overlay/g)?.length === 2;
+  });
+});
+
+e2e('a workload can use the lowest address of its subnet', [], async (lab) => {
+  const [h1, h2] = await start(lab);
+  const other = await Workload.join(h1, 'other');
+  const lowest = await Workload.join(h2, 'lowest', '10.32.0.0/12');
+  assert.equal(lowest.address, '10.32.0.0');
+  assert.equal((await other.ping(lowest.address)).received, 3);
 });

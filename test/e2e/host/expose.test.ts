@@ -112,7 +112,7 @@ test('weave hide removes one exposed address without removing others in the same
   ]);
   assert.match(await rig.rules(), /ip saddr 10\.2\.1\.0\/24 ip daddr != 10\.2\.1\.0\/24 masq/);
   await assert.rejects(
-    network.expose('10.2.1.0/24', { masquerade: true }),
+    network.expose('10.2.1.255/24', { masquerade: true }),
     hasErrorCode('address-unusable'),
   );
 });

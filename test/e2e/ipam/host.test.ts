@@ -263,7 +263,7 @@ e2e('invalid IPAM API requests return 400 and change nothing', [], async (lab) =
     ['DELETE', '/ip/c2', '', /^Delete: no addresses for c2\n/],
     ['DELETE', '/ip/c1/10.36.0.9', '', /^Unable to free: Free: address 10\.36\.0\.9 not found/],
     ['POST', '/attach', '{"target":"x","addresses":["net:x"]}', /^addresses\.0: expected/],
-    ['POST', '/expose', '{"addresses":["10.36.0.0/24"]}', /the address of the network itself/],
+    ['POST', '/expose', '{"addresses":["10.36.0.255/24"]}', /broadcast address/],
     ['POST', '/expose', '{"addresses":"all"}', /^addresses: expected a list/],
     ['POST', '/hide', '{}', /^addresses: expected a list/],
   ];

@@ -13,13 +13,7 @@ import { RequestError } from '../../../core/errors.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { fixture } from './fixture.js';
 
-const ADDRESSES = [
-  '224.0.0.1/24',
-  '10.32.0.0/12',
-  '10.47.255.255/12',
-  '127.0.0.1/8',
-  'net:224.0.0.0/8',
-];
+const ADDRESSES = ['224.0.0.1/24', '10.47.255.255/12', '127.0.0.1/8', 'net:224.0.0.0/8'];
 const INVALID_PEERS = ['2001:db8::1:6783', '224.0.0.1', '0.0.0.0', 'host1:70000', '192.0.2.300'];
 const INVALID_NAMES = ['two words', 'a..b', 'x'.repeat(64)];
 const INVALID_PORTS = ['0', '70000', '80/icmp'];
@@ -89,6 +83,8 @@ const IMPOSSIBLE: Readonly<
   'dns-remove -h': ['10.32.0.7 -h ?', INVALID_NAMES],
   'dns-remove --cname': ['-h a.weave.local --cname ?', INVALID_NAMES],
   'dns-remove --srv': ['-h a.weave.local --srv ?', ['1 2 70000 a', '1 2 3']],
+  'dns-args -h': null,
+  'dns-args ARGUMENT': null,
   'dns-lookup NAME': ['?', INVALID_NAMES],
   'allow FROM': ['? db', [...INVALID_NAMES, '224.0.0.1', '0.0.0.0/0']],
   'allow TO': ['web ?', [...INVALID_NAMES, 'any', '10.0.0.300']],

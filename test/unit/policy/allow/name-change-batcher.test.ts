@@ -1,11 +1,11 @@
 /** Tests which changes to the name table may wait before the allow rules are rebuilt. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { EXTERNAL_ADDRESS_ID } from '../../../../core/containers.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { NameChangeBatcher } from '../../../../policy/allow/name-change-batcher.js';
-import { EXTERNAL_ADDRESS_ID } from '../../../../policy/allow/target-names.js';
 
 const [LOCAL, REMOTE] = [1, 2] as [PeerName, PeerName];
 const WEB: DnsNameEntry = {
