@@ -9,7 +9,7 @@ export const GLOBAL_OPTIONS = [
     "path of the router's control socket, or HOST:PORT (default: WEAVE_SOCKET, WEAVE_HTTP_ADDR, /run/weave/weave.sock, 127.0.0.1:6784, in that order)",
   ],
   ['--output text|json', 'output format for results and errors (default: text)'],
-  ['--local', 'accepted for compatibility; has no effect'],
+  ['--local', 'act on this host even if DOCKER_HOST points to another'],
   [
     '-h, --help',
     "show help for a command; 'weave help' lists the common commands, and 'weave help --all' lists every command",

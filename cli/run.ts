@@ -20,6 +20,7 @@ import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } fro
 import { buildJsonHelp, formatCommandHelp, formatFullHelp, formatShortHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
 import { findOptionValue } from './parse-args.js';
+import { assertLocalDockerHost } from './remote-docker-host.js';
 
 export interface CliDeps {
   /**
@@ -37,6 +38,8 @@ interface GlobalArgs {
   readonly words: readonly string[];
   readonly socket: string | null;
   readonly json: boolean;
+  /** Whether `--local` was given. */
+  readonly isLocal: boolean;
 }
 
 /**
@@ -44,7 +47,7 @@ interface GlobalArgs {
  * so an exception from this function indicates a bug.
  */
 export async function runCli(argv: readonly string[], deps: CliDeps): Promise<number> {
-  let globals: GlobalArgs = { words: [], socket: null, json: false };
+  let globals: GlobalArgs = { words: [], socket: null, json: false, isLocal: false };
   try {
     globals = parseGlobalOptions(argv);
     return await runCommand(globals, deps);
@@ -109,6 +112,10 @@ async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
         : `did you mean 'weave ${near}'?`;
     throw new CliCommandError(EXIT_CODES.failed, `Unknown 'weave' command: ${name}; ${hint}`);
   }
+  // `weave env` saves and replaces DOCKER_HOST, and `--local` and `--socket` override it.
+  if (command.name !== 'env' && !globals.isLocal && globals.socket === null) {
+    assertLocalDockerHost(deps.env['DOCKER_HOST']);
+  }
   return await command.run(rest, createContext(globals, deps));
 }
 
@@ -164,6 +171,7 @@ function launchedEndpoint([name, ...words]: readonly string[]): string | null {
 function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
   const words: string[] = [];
   let socket: string | null = null;
+  let isLocal = false;
   let output = 'text';
   for (let i = 0; i < argv.length; i++) {
     const arg = argv[i] as string;
@@ -171,9 +179,10 @@ function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
       words.push(...argv.slice(i));
       break;
     }
-    // Ignore --local. In Weave Net 2, this option ran the command directly rather than in a
-    // container.
-    if (arg === '--local' && words.length === 0) continue;
+    if (arg === '--local' && words.length === 0) {
+      isLocal = true;
+      continue;
+    }
     const match = /^--(socket|output)(?:=(.*))?$/.exec(arg);
     if (match === null) {
       words.push(arg);
@@ -190,5 +199,5 @@ function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
       `--output: expected text or json, got "${output}"`,
     );
   }
-  return { words, socket, json: output === 'json' };
+  return { words, socket, json: output === 'json', isLocal };
 }

@@ -22,6 +22,7 @@ import { type Command, type CommandContext, printResult } from '../command-inter
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
+import { assertDnsEnabled } from './dns.js';
 
 const WORKLOAD = 'a network namespace (name or path), a process id or a container';
 const WORKLOAD_HELP = [
@@ -57,6 +58,10 @@ export const attach: Command = {
       values: ['add-host', 'name'],
     });
     const target = expectOneArg(positionals, WORKLOAD);
+    if (switches.has('without-dns') && values.has('name')) {
+      throw new CommandUsageError('--name cannot be combined with --without-dns; omit one of them');
+    }
+    if (values.has('name')) await assertDnsEnabled('--name', context);
     const others = (values.get('add-host') ?? []).map(parseAddedHost);
     const rewrites = switches.has('rewrite-hosts');
     const hosts = rewrites || others.length > 0 ? await findHosts(target, context) : null;

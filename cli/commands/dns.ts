@@ -6,16 +6,12 @@
 import { findAttachments } from '../../api/find-endpoint.js';
 import { type ContainerDnsRecord, isFeatureDisabledError } from '../../api/router-client.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
+import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 
-/**
- * The placeholder container ID under which a DNS record is registered if the user names no
- * container.
- */
-const EXTERN = 'weave:extern';
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 
 const isAddress = (arg: string): boolean => IPV4.test(arg) || arg.includes(':');
@@ -92,10 +88,22 @@ async function buildRecords(
   context: CommandContext,
 ): Promise<ContainerDnsRecord[]> {
   const { container, name, record } = recordArgs;
-  const owner = { container: container ?? EXTERN, name };
+  const owner = { container: container ?? EXTERNAL_ADDRESS_ID, name };
   if (record !== null) return [{ ...owner, data: record }];
   const addresses = await resolveAddresses(recordArgs, context);
   return addresses.map((address) => ({ ...owner, data: { address } }));
+}
+
+/** Refuses an option that registers a DNS name if the router has DNS disabled. */
+export async function assertDnsEnabled(option: string, { router }: CommandContext): Promise<void> {
+  try {
+    await router.dnsDomain();
+  } catch (error) {
+    if (!isFeatureDisabledError(error)) throw error;
+    throw new CommandUsageError(
+      `DNS is disabled on this router; omit ${option}, or launch the router with --no-dns=false`,
+    );
+  }
 }
 
 const NAME_HELP = [

@@ -3,7 +3,6 @@
  * Source: docs/reference/cli.md 3, 4.
  */
 
-import { isFeatureDisabledError } from '../../api/router-client.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { parseHostName } from '../../core/domain-name.js';
 import {
@@ -16,6 +15,7 @@ import { type Command, type CommandContext, printResult } from '../command-inter
 import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
+import { assertDnsEnabled } from './dns.js';
 
 export const expose: Command = {
   name: 'expose',
@@ -36,7 +36,10 @@ export const expose: Command = {
     expectNoArgs(positionals);
     const [name, ...others] = values.get('h') ?? [];
     if (others.length > 0) throw new CommandUsageError('-h may be given only once');
-    if (name !== undefined) parseHostName(name);
+    if (name !== undefined) {
+      parseHostName(name);
+      await assertDnsEnabled('-h', context);
+    }
     const masquerade = !switches.has('without-masquerade');
     const anycast = switches.has('anycast') ? { anycast: true } : {};
     const request = context.router.call(WorkloadEndpoints.expose, {
@@ -51,19 +54,11 @@ export const expose: Command = {
   },
 };
 
-/**
- * Registers a DNS name for one of this host's overlay addresses. If DNS is disabled, prints a
- * warning instead.
- */
+/** Registers a DNS name for one of this host's overlay addresses. */
 async function addName(name: string, cidr: string, context: CommandContext): Promise<void> {
   const address = cidr.split('/')[0] as string;
   const record = { container: 'weave:expose', name, data: { address } };
-  try {
-    await context.router.addName(record, { checkAlive: false });
-  } catch (error) {
-    if (!isFeatureDisabledError(error)) throw error;
-    context.note('Warning: DNS is disabled on this router; -h has no effect');
-  }
+  await context.router.addName(record, { checkAlive: false });
 }
 
 export const hide: Command = {

@@ -104,7 +104,7 @@ export const join: Command = {
       '--password-file FILE',
       `where an admin stores the network password (default: ${DEFAULT_PASSWORD_PATH})`,
     ],
-    ['OPTION', "any option of 'weave launch'; ignored if the router is already running"],
+    ['OPTION', "any option of 'weave launch', if the router is not running yet"],
   ],
   async run([peer, ...args], context) {
     if (peer === undefined || peer.startsWith('-')) {
@@ -152,9 +152,12 @@ async function joinWhileRunning(
   given: readonly string[],
   context: CommandContext,
 ): Promise<number> {
+  if (given.length > 0) {
+    throw new CommandUsageError(
+      "the options of a running router cannot be changed; omit them, or run 'weave stop' first",
+    );
+  }
   const reply = await context.router.call(JOIN_ENDPOINT, { peer, token });
-  if (given.length > 0)
-    context.note('The router is already running, so its options are unchanged.');
   describeJoin({ role: reply.isAdmin ? 'admin' : 'worker', newName: reply.newName }, context);
   printResult(context, '', reply);
   return EXIT_CODES.ok;

@@ -80,7 +80,7 @@ export const launch: Command = {
   options: [
     ['PEER', 'HOST[:PORT] of a router to connect to'],
     ['--password-file FILE', 'read the network password from this file'],
-    ['--log-file FILE', `router log file (default: ${DEFAULT_LOG_PATH})`],
+    ['--log-file FILE', `router log file on a host without systemd (default: ${DEFAULT_LOG_PATH})`],
     ['--take-over', 'replace the running router; traffic pauses for about a second'],
     ['--no-restart', 'do not start the router at boot'],
     ['OPTION', "any router option; see 'weaver --help'"],
@@ -139,7 +139,6 @@ export async function launchRouter(
     await assertRouterNotRunning(context, 'Weave Net is already running');
   }
   if (!args.includes('--check-config')) checkHostRequirements(context);
-  for (const text of legacyEnvWarnings(context)) context.note(text);
   const check = host.checkOptions(request);
   if (check.stderr !== '') context.note(check.stderr.trimEnd());
   if (check.exitCode !== 0 || args.includes('--check-config')) return check.exitCode;
@@ -148,23 +147,6 @@ export async function launchRouter(
   const text = `${router.name}(${router.nickname}) pid ${router.pid}\n`;
   printResult(context, text, router);
   return EXIT_CODES.ok;
-}
-
-/**
- * Returns warnings about Weave Net 2 environment variables that no longer have their old effect.
- */
-function legacyEnvWarnings({ env, host }: CommandContext): readonly string[] {
-  const notes: string[] = [];
-  if ((env['WEAVE_DOCKER_ARGS'] ?? '') !== '') {
-    notes.push(
-      "Warning: WEAVE_DOCKER_ARGS has no effect because the router does not run in a container; set resource limits with 'systemctl edit weave'.",
-    );
-  }
-  const [, engine = null] = /^tcp:\/\/([\d.]+):/.exec(env['DOCKER_HOST'] ?? '') ?? [];
-  if (engine !== null && !/^(0|127)\./.test(engine) && engine !== host.ownAddress()) {
-    notes.push(`Note: the router starts on this host, although DOCKER_HOST points to ${engine}.`);
-  }
-  return notes;
 }
 
 /**

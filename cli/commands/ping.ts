@@ -44,6 +44,11 @@ export const ping: Command = {
       switches: ['sweep'],
       values: ['count', 'interval', 'size'],
     });
+    if (switches.has('sweep') && values.size > 0) {
+      throw new CommandUsageError(
+        '--sweep chooses its own probes; omit --count, --interval and --size',
+      );
+    }
     const targetName = expectOneArg(positionals, 'a host, an address or a workload');
     const number = (name: string, defaultValue: number, least: number, most: number): number =>
       parseNumberOption(name, values.get(name)?.at(-1), defaultValue, least, most);

@@ -13,7 +13,14 @@ export const setup: Command = {
     if (!host.isRoot) {
       throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
     }
-    const hairpin = (env['HAIRPIN_MODE'] || 'true') === 'true';
+    const mode = env['HAIRPIN_MODE'] || 'true';
+    const hairpin = /^(1|true)$/i.test(mode);
+    if (!hairpin && !/^(0|false)$/i.test(mode)) {
+      throw new CliCommandError(
+        EXIT_CODES.badInput,
+        `HAIRPIN_MODE: expected true or false, got "${mode}"`,
+      );
+    }
     const pluginDir = env['WEAVE_CNI_PLUGIN_DIR'] || null;
     const notes = host.installCniPlugin(pluginDir, { hairpin });
     for (const text of notes) note(text);

@@ -18,7 +18,11 @@ import {
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
+import {
+  DEFAULT_CONFIG_PATH,
+  DEFAULT_LOG_PATH,
+  DEFAULT_PASSWORD_PATH,
+} from '../../api/defaults.js';
 import { isWeaveRouterUnit } from '../../api/host-resources.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
 import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
@@ -139,6 +143,12 @@ export function saveSettingsAndStartRouter(
     if (!isService) return launchDaemon(request, program);
     const text = `the systemd service always reads ${DEFAULT_CONFIG_PATH}; put the settings in that file`;
     throw new CliCommandError(EXIT_CODES.badInput, `--config: ${text}`);
+  }
+  if (isService && request.logFile !== DEFAULT_LOG_PATH) {
+    throw new CliCommandError(
+      EXIT_CODES.badInput,
+      "--log-file: the systemd service logs to the journal; omit the option, and use 'journalctl -u weave'",
+    );
   }
   if (isService) checkPathsAccessibleToService(request.options);
   if (request.password !== null) assertPasswordIsSingleLine(request.password);

@@ -303,54 +303,36 @@ export type RouterOptionValues = ParsedOptions<typeof optionSpecs>;
 export interface UnsupportedOption {
   readonly switch: boolean;
   /**
-   * Whether the router refuses to start if the option is given. This is set for options that cannot
-   * safely be ignored.
+   * Whether the router refuses to start if the option is given. This may only be false if the
+   * option asks for what the router always does.
    */
   readonly refuse: boolean;
   readonly message: string;
 }
 
-const warnOn = (sentence: string, names: readonly string[], isSwitch = false) =>
+const refuse = (message: string, names: readonly string[], isSwitch = false) =>
   names.map((name): [string, UnsupportedOption] => [
     name,
-    { switch: isSwitch, refuse: false, message: sentence },
+    { switch: isSwitch, refuse: true, message },
   ]);
 
 const DISCOVERY = 'the peer discovery service no longer exists; list the peers on the command line';
 
 export const unsupportedOptions: ReadonlyMap<string, UnsupportedOption> = new Map([
-  ...warnOn('the option has no effect; use --ipalloc-range', ['iprange']),
-  ...warnOn('the option has no effect; kernel forwarding no longer uses an Open vSwitch datapath', [
-    'datapath',
-  ]),
-  ...warnOn(
-    'the option has no effect; frames are read from a TAP device, without a capture buffer',
-    ['bufsz'],
-  ),
-  ...warnOn(
-    'the option has no effect; a standard Linux bridge is always used',
-    ['no-bridged-fastdp'],
-    true,
-  ),
-  ...warnOn(
-    'the option has no effect; dropped frames are counted in the metrics, not logged',
-    ['pkt-debug'],
-    true,
-  ),
-  ...warnOn(
-    "the option is not needed; the API proxy never copies Docker's TLS settings",
-    ['no-detect-tls'],
-    true,
-  ),
-  ...warnOn('the option has no effect; use node --cpu-prof to record a profile', ['profile']),
-  ...warnOn(DISCOVERY, ['peer-discovery-url', 'advertise-address']),
-  ['token', { switch: false, refuse: true, message: DISCOVERY }],
+  ...refuse('the option was renamed; use --ipalloc-range', ['iprange']),
+  ...refuse('kernel forwarding no longer uses Open vSwitch; remove the option', ['datapath']),
+  ...refuse('frames are read without a capture buffer; remove the option', ['bufsz']),
+  ...refuse('a Linux bridge is always used; remove the option', ['no-bridged-fastdp'], true),
+  ...refuse("frames are not logged; use 'tcpdump -i weave'", ['pkt-debug'], true),
   [
-    'awsvpc',
+    'no-detect-tls',
     {
       switch: true,
-      refuse: true,
-      message: 'managing AWS VPC routes is not supported; remove the option',
+      refuse: false,
+      message: "the option is not needed; the API proxy never copies Docker's TLS settings",
     },
   ],
+  ...refuse("there is no built-in profiler; use 'node --cpu-prof'", ['profile']),
+  ...refuse(DISCOVERY, ['token', 'peer-discovery-url', 'advertise-address']),
+  ...refuse('managing AWS VPC routes is not supported; remove the option', ['awsvpc'], true),
 ]);

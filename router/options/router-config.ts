@@ -27,6 +27,7 @@ import {
 } from '../../workloads/addresses/options.js';
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import { buildWorkloadsConfig } from '../../workloads/options.js';
+import { checkLegacyVariables } from './legacy-variables.js';
 import { countPortsForExtraThreads, findListenerConflicts } from './listener-conflicts.js';
 import {
   parseCommandLineSettings,
@@ -275,7 +276,11 @@ function loadConfig(
 ): { loaded: LoadedConfig | null; errors: readonly ConfigError[] } {
   const env = readEnvironmentSettings(input.env);
   const file = readConfigFile(input, [...env, ...argv.settings]);
-  const errors: ConfigError[] = [...argv.errors, ...file.errors];
+  const errors: ConfigError[] = [
+    ...argv.errors,
+    ...file.errors,
+    ...checkLegacyVariables(input.env, input.version),
+  ];
   // List the sources in increasing order of precedence, because the last setting wins.
   const settings = [...file.settings, ...env, ...argv.settings];
   const overrideWarnings = settingsWithoutEffect(file, [...env, ...argv.settings], argv);
@@ -313,6 +318,16 @@ function loadConfig(
   errors.push(
     ...findProxyOptionErrors(values, input.readFile).map((error) => new ConfigFault(...error)),
   );
+  const hasCluster =
+    values.kubernetes || input.env['KUBE_API'] || input.env['KUBERNETES_SERVICE_HOST'];
+  if (values['expect-npc'] && !hasCluster) {
+    errors.push(
+      new ConfigFault(
+        '--expect-npc',
+        "network policies need a Kubernetes API server; remove the option, and restrict traffic with 'weave allow'",
+      ),
+    );
+  }
   const isUnencrypted = password === null && passwordFile === null && !isMember;
   if (isUnencrypted && values['min-protocol-version'] === 3) {
     errors.push(

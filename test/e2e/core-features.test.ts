@@ -40,8 +40,9 @@ interface Pair {
 async function startPair(lab: Lab, args: readonly string[], password?: string): Promise<Pair> {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   await startMesh(hosts, { args: [...ROUTER_ARGS, ...args], ...(password && { password }) });
-  const web = await Member.attach(hosts[0], ['web']);
-  const db = await Member.attach(hosts[1], ['db'], [ECHO_PORT]);
+  const hasDns = !args.includes('--no-dns');
+  const web = await Member.attach(hosts[0], hasDns ? ['web'] : []);
+  const db = await Member.attach(hosts[1], hasDns ? ['db'] : [], [ECHO_PORT]);
   return { hosts, workloads: [web, db] };
 }
 

@@ -152,17 +152,15 @@ e2e(
     await h1.weaveOk('dns-remove', c1.netns);
     await waitForAddresses('one.weave.local', []);
     await waitForAddresses('two.weave.local', []);
-    // `weave attach --name` registers names, unless --without-dns is given.
+    // `weave attach --name` registers names.
     const named = await Workload.attach(h1, 'c3', '10.40.1.3/16', [
       '--name',
       'three',
       '--name',
       'tri.weave.local',
     ]);
-    await Workload.attach(h1, 'c4', '10.40.1.4/16', ['--name', 'four', '--without-dns']);
     await waitForAddresses('three.weave.local', [named.address]);
     assert.deepEqual(await ask('tri.weave.local'), [named.address]);
-    assert.deepEqual(await ask('four.weave.local'), []);
     // Weave Net 2 smoke test 260: the namespace is deleted without being detached.
     lab.removeNetns(named.netns);
     await waitForAddresses('three.weave.local', []);

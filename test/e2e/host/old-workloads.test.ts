@@ -104,7 +104,10 @@ const named = (name: string): Pick<Sample, 'netns' | 'name' | 'resolvers'> => ({
 
 const KINDS: Readonly<Record<string, (fixture: Fixture) => Promise<Sample>>> = {
   'a network namespace': (fixture) => fixture.attach(),
-  'with a name': (fixture) => fixture.attach('--name', `named${fixture.label()}`),
+  'with a name': async (fixture) => {
+    const hasDns = (await fixture.host.weaveOk('dns-args')) !== '';
+    return await fixture.attach(...(hasDns ? ['--name', `named${fixture.label()}`] : []));
+  },
   'with an address of its own': (fixture) => {
     return fixture.attach(`10.36.200.${fixture.label().slice(1)}/16`);
   },

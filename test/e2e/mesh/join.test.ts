@@ -55,12 +55,11 @@ async function issueToken(issuer: Host, ...flags: string[]): Promise<string> {
 
 /** Runs `weave join`, which must succeed, and returns its messages. */
 async function joinWith(host: Host, issuer: Host, token: string): Promise<string> {
-  const { code, stderr } = await host.weave(
-    'join',
-    issuer.address,
-    token,
-    ...withPasswordFile(host),
-  );
+  const run = (...options: string[]) => host.weave('join', issuer.address, token, ...options);
+  const isRunning = (await host.weave('report')).code === 0;
+  // A running router refuses options, and must not spend the token in doing so.
+  if (isRunning) assert.match((await run('--mtu=1300')).stderr, /cannot be changed/);
+  const { code, stderr } = await run(...(isRunning ? [] : withPasswordFile(host)));
   assert.equal(code, 0, stderr);
   return stderr;
 }

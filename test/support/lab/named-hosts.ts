@@ -33,7 +33,7 @@ export class Member extends NamespaceSockets {
 
   static async attach(host: Host, names: readonly string[], ports: readonly number[] = []) {
     const words = names.flatMap((name) => ['--name', name]);
-    const { netns } = await Workload.join(host, `${names[0]}-${host.label}`, ...words);
+    const { netns } = await Workload.join(host, `${names[0] ?? 'unnamed'}-${host.label}`, ...words);
     return new Member(host.lab, netns, ports);
   }
 

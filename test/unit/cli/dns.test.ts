@@ -117,8 +117,10 @@ test('weave attach and weave expose register DNS names', async (t) => {
   assert.deepEqual(control.calls, [
     'attach red 10.2.1.9/24 multicast=true names=a.weave.local.,b.',
   ]);
-  await weave(['attach', '10.2.1.9/24', '--name', 'a.weave.local', '--without-dns', 'red']);
+  await weave(['attach', '10.2.1.9/24', '--without-dns', 'red']);
   assert.equal(control.calls[1], 'attach red 10.2.1.9/24 multicast=true names=none');
+  const both = await weave(['attach', '--name=a', '--without-dns', 'red']);
+  assert.match(both.stderr, /--name cannot be combined with --without-dns/);
   const bad = await weave(['attach', '10.2.1.9/24', '--name', 'a b', 'red']);
   assert.equal(bad.code, 2);
   assert.match(bad.stderr, /is not a valid name/);
@@ -135,7 +137,8 @@ test('each DNS command either reports an error or does nothing when DNS is disab
   assert.equal((await weave(['dns-lookup', 'x'])).code, 4);
   const add = await weave(['dns-add', 'blue', '-h', 'x.weave.local']);
   assert.deepEqual([add.code, add.stderr], [4, 'DNS is disabled on this router (--no-dns)\n']);
+  assert.match((await weave(['attach', '--name=x', 'blue'])).stderr, /DNS is disabled/);
   const expose = await weave(['expose', '10.2.1.1/24', '-h', 'x.weave.local']);
-  assert.deepEqual([expose.code, expose.stdout], [0, '10.2.1.1\n']);
+  assert.deepEqual([expose.code, expose.stdout], [1, '']);
   assert.match(expose.stderr, /DNS is disabled on this router/);
 });

@@ -294,16 +294,20 @@ test('weave reset succeeds when there is nothing to clean up', async (t) => {
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: text });
 });
 
-test('weave launch warns about Weave Net 2 environment variables that no longer apply', async (t) => {
+test('commands refuse a DOCKER_HOST that points to another host', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.launched = { pid: 42, exited: () => ({ log: '' }) };
-  const env = { WEAVE_DOCKER_ARGS: '--memory=1g', DOCKER_HOST: 'tcp://198.51.100.9:2376' };
-  const { stderr } = await weave(['launch', '-port', '7000'], env);
-  assert.match(stderr, /^Warning: WEAVE_DOCKER_ARGS has no effect/);
-  assert.match(
-    stderr,
-    /^Note: the router starts on this host, although DOCKER_HOST points to 198/m,
-  );
+  for (const command of ['launch', 'stop', 'reset']) {
+    for (const address of ['tcp://198.51.100.9:2376', 'ssh://me@far', 'tcp://[2001:db8::9]:2376']) {
+      assert.match(
+        (await weave([command], { DOCKER_HOST: address })).stderr,
+        /^DOCKER_HOST points/,
+      );
+    }
+  }
+  await weave(['launch', '-port', '7000'], { DOCKER_HOST: 'tcp://localhost:2375' });
+  await weave(['--local', 'launch'], { DOCKER_HOST: 'tcp://far:2375' });
+  assert.equal(host.launches.length, 2);
   assert.deepEqual(host.launches[0]?.options, ['--port', '7000']);
 });
 

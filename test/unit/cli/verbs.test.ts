@@ -302,15 +302,8 @@ test('weave expose adds host addresses and weave hide removes them', async (t) =
     await weave(['expose', '10.2.1.1/24', '10.3.1.1/24']),
     ok('10.2.1.1 10.3.1.1\n'),
   );
-  const plain = await weave([
-    'expose',
-    '10.4.1.1/24',
-    '--without-masquerade',
-    '-h',
-    'x.weave.local',
-  ]);
+  const plain = await weave(['expose', '10.4.1.1/24', '--without-masquerade']);
   assert.equal(plain.code, 0);
-  assert.match(plain.stderr, /DNS is disabled on this router/);
   assert.deepEqual(
     [...control.attachments.exposed.values()].map((one) => one.masquerade),
     [true, true, false],

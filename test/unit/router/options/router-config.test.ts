@@ -9,6 +9,8 @@ import { DEFAULT_PASSWORD_PATH } from '../../../../api/defaults.js';
 import { decodeUtf8 } from '../../../../core/bytes.js';
 import { parseCidr } from '../../../../core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
+import { LEGACY_VARIABLES } from '../../../../router/options/legacy-variables.js';
+import { unsupportedOptions } from '../../../../router/options/option-table.js';
 import { type FileReader, redactArguments } from '../../../../router/options/password.js';
 import {
   type LoadedConfig,
@@ -306,13 +308,38 @@ test('reports the line number of a syntax error in the config file', () => {
   assert.equal(loaded(['--config=/x'], { files: { '/x': 'port: 9' } }).config.port, 9);
 });
 
-test('unsupported options cause a warning or an error instead of being silently ignored', () => {
-  const { warnings } = loaded([...['--plugin=false', '--bufsz=8'], ...['--no-dns', '--password=']]);
-  assert.deepEqual(warnings, [
-    '--bufsz: the option has no effect; frames are read from a TAP device, without a capture buffer',
-  ]);
-  assert.match(refused(['--awsvpc']), /^--awsvpc: managing AWS VPC routes/);
-  assert.match(refused(['--token', 'x']), /^--token: the peer discovery service no longer exists/);
+test('each obsolete option and variable is refused with advice, unless it is already satisfied', () => {
+  const advice = (field: string) => new RegExp(`^${field}: .+; (use|remove|unset|list) `);
+  const pod = { HOSTNAME: 'node1' };
+  for (const [name, option] of unsupportedOptions) {
+    if (name === 'no-detect-tls') continue;
+    const arg = `--${name}=true`;
+    assert.match(refused([arg]), advice(`--${name}`));
+    assert.match(refused([], { files: { [YAML]: `${name}: true` } }), advice(`${name} in ${YAML}`));
+    assert.match(
+      refused(['--kubernetes'], { env: { ...pod, EXTRA_ARGS: arg } }),
+      advice(`--${name}`),
+    );
+    loaded([`--${name}=${option.switch ? 'false' : ''}`]);
+  }
+  const satisfied = {
+    CHECKPOINT_DISABLE: '1',
+    INIT_CONTAINER: 'true',
+    IPTABLES_BACKEND: 'nft',
+    WEAVE_VERSION: '3.0.0',
+  };
+  for (const argv of [[], ['--kubernetes']]) {
+    for (const name of Object.keys(LEGACY_VARIABLES)) {
+      assert.match(refused(argv, { env: { ...pod, [name]: 'legacy' } }), advice(name));
+      loaded(argv, { env: { ...pod, [name]: '' } });
+    }
+    loaded([...argv, '--weave-bridge=weave', '--no-detect-tls'], { env: { ...pod, ...satisfied } });
+  }
+  assert.match(refused(['--expect-npc']), advice('--expect-npc'));
+  loaded(['--expect-npc'], { env: { KUBERNETES_SERVICE_HOST: '10.96.0.1' } });
+});
+
+test('warns about an open control API, and about trusted subnets without a password', () => {
   const open = ['--http-addr=:6784', '--http-changes=any'];
   assert.match(loaded(open).warnings.join(), /anyone who can reach --http-addr controls/);
   assert.match(loaded(['--trusted-subnets=10.0.0.0/8']).warnings.join(), /no effect without/);
@@ -424,9 +451,9 @@ test('exits with 125 for an unknown option and with 0 for --help and --version',
 });
 
 test('--check-config reports all errors in one run', () => {
-  const good = start(['--check-config', '--bufsz=8']);
+  const good = start(['--check-config']);
   assert.ok(good.kind === 'exit' && good.code === 0 && good.stdout === 'ok\n');
-  assert.match(good.stderr, /^warning: --bufsz: /);
+  assert.match(good.stderr, /^warning: no password/);
   const bad = refused(['--check-config', '--nope', '--port=x']);
   assert.match(bad, /^--nope: unknown option; see 'weaver --help'\n--port: expected/);
 });
