@@ -150,20 +150,22 @@ export async function launchRouter(
 }
 
 /**
- * Ensures that the router dials every peer on the command line. If the peers are the same as at the
- * last launch, the router restores its saved targets, from which `weave forget` may have removed some.
+ * Makes the peers on the command line the router's connection targets. If the same peers were given
+ * at the last launch, the router has restored its saved targets instead, which `weave connect` and
+ * `weave forget` may have changed.
  */
 async function connectGivenPeers(peers: readonly string[], context: CommandContext): Promise<void> {
   if (peers.length === 0) return;
   const targets = (await context.router.report()).Router.Targets ?? [];
-  const missing = peers.filter((peer) => !targets.includes(peer));
-  if (missing.length === 0) return;
+  if (targets.length === peers.length && targets.every((target) => peers.includes(target))) return;
   try {
-    await context.router.connect(missing, { replace: false });
+    // The first request fails if a hostname does not resolve yet. The second would drop that peer.
+    await context.router.connect(peers, { replace: false });
+    await context.router.connect(peers, { replace: true });
   } catch (error) {
     // The router is running, so a hostname that does not resolve is not fatal.
     if (!(error instanceof ApiResponseError)) throw error;
-    context.note(`Warning: ${error.message}`);
+    context.note(`Warning: the previous list of peers was not replaced: ${error.message}`);
   }
 }
 

@@ -48,7 +48,7 @@ e2e(
 );
 
 e2e(
-  'weave launch dials a forgotten peer only if the peer is given again',
+  'weave launch restores the previous targets only if no peers are given',
   ['unshare'],
   async () => {
     const script = `
@@ -57,12 +57,13 @@ e2e(
     weave() { '${process.execPath}' '${WEAVE}' "$@"; }
     weave launch --password= ${ARGS} 192.0.2.1 192.0.2.2 >&2
     weave forget 192.0.2.1
+    weave connect 192.0.2.3
     for peers in '' '192.0.2.1 192.0.2.2'; do
       weave stop
       weave launch --nickname host1 $peers >&2
       echo $(weave status targets | sort)
     done`;
     const { stdout, stderr } = await run([...HOST, 'sh', '-ec', script], { timeoutMs: 120_000 });
-    assert.equal(stdout, '192.0.2.2\n192.0.2.1 192.0.2.2\n', stderr);
+    assert.equal(stdout, '192.0.2.2 192.0.2.3\n192.0.2.1 192.0.2.2\n', stderr);
   },
 );
