@@ -54,20 +54,23 @@ export function workloadDisplayName(item: WorkloadAttachmentInfo): string {
 
 /**
  * Returns all attachments of a workload. A container on several networks has one attachment per
- * interface.
+ * interface. A sidecar has the attachments of the container whose network namespace it shares.
  * @param nameOrId The attach target, a container or pod name, or a container ID prefix.
  */
 export function findAttachments(
   attachments: readonly WorkloadAttachmentInfo[],
   nameOrId: string,
 ): readonly WorkloadAttachmentInfo[] {
+  const containersOf = ({ container, sidecars = [] }: WorkloadAttachmentInfo) =>
+    container === null ? [] : [container, ...sidecars];
   const named = attachments.find(
-    ({ target, container }) => target === nameOrId || container?.name === nameOrId,
+    (item) => item.target === nameOrId || containersOf(item).some(({ name }) => name === nameOrId),
   );
   const found =
     named ??
     attachments.find(
-      ({ container }) => ID_PREFIX.test(nameOrId) && container?.id.startsWith(nameOrId),
+      (item) =>
+        ID_PREFIX.test(nameOrId) && containersOf(item).some(({ id }) => id.startsWith(nameOrId)),
     );
   if (found === undefined) return [];
   return attachments.filter((item) => workloadDisplayName(item) === workloadDisplayName(found));

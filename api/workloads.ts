@@ -150,6 +150,8 @@ export interface WorkloadAttachmentInfo {
    * container was not found in any container engine, such as Docker.
    */
   readonly container: { readonly id: string; readonly name: string | null } | null;
+  /** The other containers that share this container's network namespace, if there are any. */
+  readonly sidecars?: readonly { readonly id: string; readonly name: string }[];
   /**
    * MAC address of the workload's `ethwe` interface. In the entry for the host itself
    * (`weave:expose`), it is the MAC address of the bridge.

@@ -25,6 +25,14 @@ export interface RunningContainer {
   readonly pid: number;
 }
 
+/** A container that shares another container's network namespace (`--net=container:OWNER`). */
+export interface SidecarContainer {
+  readonly id: string;
+  readonly name: string;
+  /** The full ID of the container that owns the network namespace. */
+  readonly ownerId: string;
+}
+
 export interface ContainerEngines {
   /**
    * Looks up a running container by name, ID or ID prefix. Returns null if no engine has the
@@ -37,6 +45,8 @@ export interface ContainerEngines {
    * skipped.
    */
   names(): Promise<ReadonlyMap<string, string>>;
+  /** Returns the running sidecar containers. Engines that fail to respond are skipped. */
+  sidecars(): Promise<readonly SidecarContainer[]>;
   /**
    * A human-readable description of the container engines that are queried. It is included in
    * "container not found" errors.

@@ -229,9 +229,16 @@ export class AttachService implements AttachOperations {
     // VM. List it only once.
     const known = new Set(machines.map((machine) => machine.mac));
     const workloads = (await this.listWorkloads()).filter((one) => !known.has(one.mac));
+    const hasContainers = workloads.some(({ container }) => container?.name != null);
+    const allSidecars = hasContainers ? await this.#deps.hostDeps.engines.sidecars() : [];
     return [
       hostAttachment,
-      ...workloads.map(({ target, container, mac, cidrs }) => ({ target, container, mac, cidrs })),
+      ...workloads.map(({ target, container, mac, cidrs }) => {
+        const sidecars = allSidecars
+          .filter(({ ownerId }) => ownerId === container?.id)
+          .map(({ id, name }) => ({ id, name }));
+        return { target, container, mac, cidrs, ...(sidecars.length > 0 ? { sidecars } : {}) };
+      }),
       ...machines,
     ];
   }

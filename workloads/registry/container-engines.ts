@@ -1,5 +1,9 @@
 /** Queries container engines for a container's main PID, full ID and name. */
-import type { ContainerEngines, RunningContainer } from '../../core/containers.js';
+import type {
+  ContainerEngines,
+  RunningContainer,
+  SidecarContainer,
+} from '../../core/containers.js';
 import { RequestError } from '../../core/errors.js';
 import { getContainerEngineJson } from './engine-api.js';
 import { isContainerEngineAvailable } from './engine-presence.js';
@@ -26,23 +30,42 @@ export function createContainerEngines(
       return null;
     },
     async names(): Promise<ReadonlyMap<string, string>> {
-      const names = new Map(await podNames().catch(() => []));
-      for (const socketPath of sockets.filter((path) => isContainerEngineAvailable(path))) {
-        const list = await getContainerEngineJson(socketPath, '/containers/json').catch(() => null);
-        for (const [id, name] of namesOf(list)) names.set(id, name);
-      }
-      return names;
+      const pods = await podNames().catch(() => []);
+      return new Map([...pods, ...namesOf(await listContainers(sockets))]);
+    },
+    async sidecars(): Promise<readonly SidecarContainer[]> {
+      return (await listContainers(sockets)).flatMap((container) => {
+        const [, ownerId] =
+          /^container:(.+)$/.exec(String(container.HostConfig?.NetworkMode)) ?? [];
+        if (ownerId === undefined) return [];
+        return namesOf([container]).map(([id, name]) => ({ id, name, ownerId }));
+      });
     },
   };
+}
+
+/** An entry in the response to the Docker API's `GET /containers/json`. */
+interface ListedContainer {
+  readonly Id?: unknown;
+  readonly Names?: unknown;
+  readonly HostConfig?: { readonly NetworkMode?: unknown };
+}
+
+async function listContainers(sockets: readonly string[]): Promise<ListedContainer[]> {
+  const containers: ListedContainer[] = [];
+  for (const socketPath of sockets.filter((path) => isContainerEngineAvailable(path))) {
+    const list = await getContainerEngineJson(socketPath, '/containers/json').catch(() => null);
+    if (Array.isArray(list)) containers.push(...list);
+  }
+  return containers;
 }
 
 /**
  * Returns the ID and name of each container in a Docker API container list. Docker also lists link
  * aliases such as `/web/db` among a container's names, and those are ignored.
  */
-function namesOf(list: unknown): [string, string][] {
-  if (!Array.isArray(list)) return [];
-  return (list as { Id?: unknown; Names?: unknown }[]).flatMap(({ Id: id, Names: names }) => {
+function namesOf(list: readonly ListedContainer[]): [string, string][] {
+  return list.flatMap(({ Id: id, Names: names }) => {
     const containerName = Array.isArray(names)
       ? names.find((name) => /^\/?[^/]+$/.test(String(name)))
       : null;

@@ -83,7 +83,8 @@ dockerTest(
       line(second, '10.36.0.3'),
     ];
     assert.match(await host.weaveOk('ps'), new RegExp(`^${lines.join('')}$`));
-    for (const word of ['c2', byHostname, second.slice(0, 6)]) {
+    const sidecar = await docker.run('sidecar', '--net=container:c2');
+    for (const word of ['c2', byHostname, second.slice(0, 6), 'sidecar', sidecar]) {
       const expected = line(word.slice(0, 12), '10.36.0.3');
       assert.match(await host.weaveOk('ps', word), new RegExp(`^${expected}$`), word);
     }

@@ -44,6 +44,7 @@ function deps(open: string[]): WorkloadTargetDeps {
   const engines = {
     description: 'none',
     names: async () => new Map(),
+    sidecars: async () => [],
     find: async (id: string) => {
       const pid = pids[id];
       return pid === undefined ? null : { pid, id: CONTAINER };
