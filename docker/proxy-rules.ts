@@ -77,14 +77,24 @@ export function rewriteContainerCreate(
     ...deriveHostname(body, name, rules),
     Entrypoint: isWrapped ? entryPoint : [WAIT_ENTRY_POINT, ...entryPoint],
     Cmd: command,
-    HostConfig: rewriteHostConfig(hostConfig, rules),
+    HostConfig: rewriteHostConfig(hostConfig, rules, findHostnameDomain(body)),
   };
 }
 
-/** Adds the wait program's mount, the router's DNS server and the search domain to a HostConfig. */
+/** Returns the domain part of the hostname that the user chose, or an empty string. */
+function findHostnameDomain(body: JsonObject): string {
+  const labels = `${asString(body['Hostname'])}.${asString(body['Domainname'])}`.split('.');
+  return labels.slice(1).filter(Boolean).join('.');
+}
+
+/**
+ * Adds the wait program's mount, the router's DNS server and the search domains to a HostConfig.
+ * @param ownDomain The domain of the container's hostname, which is searched first.
+ */
 export function rewriteHostConfig(
   hostConfig: JsonObject,
   { waitSource, dns }: ContainerRewriteOptions,
+  ownDomain = '',
 ): JsonObject {
   const others = asStringList(hostConfig['Binds']).filter((bind) => !isWaitBind(bind));
   // The `z` option lets containers read the directory on hosts that use SELinux.
@@ -95,7 +105,7 @@ export function rewriteHostConfig(
     ...hostConfig,
     Binds,
     Dns: [...new Set([...asStringList(hostConfig['Dns']), dns.address])],
-    DnsSearch: search.length > 0 ? search : [dns.domain],
+    DnsSearch: search.length > 0 ? search : [...new Set([ownDomain || dns.domain, dns.domain])],
   };
 }
 

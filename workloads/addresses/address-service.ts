@@ -9,7 +9,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { Env } from '../../core/env.js';
 import { errorCode, RequestError } from '../../core/errors.js';
-import { type Cidr, formatCidr } from '../../core/ip.js';
+import { type Cidr, cidrContains, formatCidr } from '../../core/ip.js';
 import { formatIpv4, fromNumericIpv4Cidr, type Ipv4, toIpv4Cidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
@@ -299,7 +299,10 @@ export class AddressService implements IpamOperations {
 
   #saveRange(): void {
     const { store } = this.#deps;
-    const isUsed = this.runner.list().some(({ ident }) => ident !== EXPOSED_HOST_OWNER_ID);
+    const isInRange = ({ address }: Cidr): boolean => cidrContains(this.#config.universe, address);
+    const isUsed = this.runner
+      .list()
+      .some(({ ident, cidrs }) => ident !== EXPOSED_HOST_OWNER_ID && cidrs.some(isInRange));
     const range = toStoredAllocationRange(this.#config, isUsed);
     if (!isDeepStrictEqual(range, store.state.range)) store.update({ range });
   }

@@ -139,6 +139,8 @@ e2e(
       const defaults = await client('run', '--name=old', '--user=1000', ...show);
       for (const line of [/224.0.0.0\/4 dev ethwe /, /search weave.local/, /^10\.37\S+\told/m])
         assert.match(defaults, line);
+      // An address outside the range does not prevent a change of the range.
+      await client('run', '-e', 'WEAVE_CIDR=10.2.1.1/24', IMAGE, 'true');
       // The range can change only after the exited container's address has been released.
       await host.api(
         'DELETE',

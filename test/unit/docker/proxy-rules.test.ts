@@ -35,6 +35,8 @@ test('the Docker proxy adds the wait program, hostname and DNS settings, and kee
     HostConfig: { Binds: ['/a:/b', BIND], Dns: ['172.17.0.1'], DnsSearch: ['weave.local'] },
   });
   assert.deepEqual(plan(rewritten, 'web'), rewritten);
+  const { DnsSearch } = plan({ Hostname: 'db.shop.weave.local' })['HostConfig'] as JsonObject;
+  assert.deepEqual(DnsSearch, ['shop.weave.local', 'weave.local']);
   const own = plan({ Hostname: 'own', HostConfig: { Dns: ['1.1.1.1'], DnsSearch: ['a'] } }, 'web');
   assert.equal(own['Hostname'], 'own');
   assert.deepEqual(own['HostConfig'], {
