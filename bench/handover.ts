@@ -64,7 +64,10 @@ class CpuRecorder {
     this.#samples.push({ atMs: Date.now(), cpuMs });
   }
 
-  /** Returns the CPU time used between two Unix times, rounded outwards to the nearest samples. */
+  /**
+   * Returns the CPU time used between two Unix times. It is measured from the last sample before
+   * the interval to the first sample after it.
+   */
   usedMs(fromMs: number, toMs: number): number {
     const first = this.#samples.findLast(({ atMs }) => atMs <= fromMs);
     const last = this.#samples.find(({ atMs }) => atMs >= toMs);
@@ -115,7 +118,7 @@ try {
     await Workload.join(host, `idle${count}`);
   }
   await waitFor('the first reply', TIMEOUT_MS, () => source.reaches(target.address));
-  // The ping and the sampling must keep their pace on a busy machine.
+  // Raise the scheduling priority, so that pings and CPU samples stay on time on a busy machine.
   setThreadNice(-20);
   const command = ['ping', '-D', '-n', '-i', PING_INTERVAL_SECONDS, target.address];
   const ping = new PingStream(lab.start(source.netns, command, { label: 'ping' }));

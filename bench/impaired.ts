@@ -38,7 +38,10 @@ const TESTS = LINKS.flatMap(([link, impairments, algorithms]) =>
 );
 const WARM_UP_SECONDS = 2;
 const QUIET_LIMIT_MS = 2_000;
-/** The default send buffer of 4 MiB would limit every system to about 500 Mbit/s at 50 ms RTT. */
+/**
+ * The minimum, default and maximum TCP buffer sizes. The kernel's usual 4 MiB limit on the send
+ * buffer would cap throughput at about 500 Mbit/s at an RTT of 50 ms.
+ */
 const TCP_BUFFER_LIMITS = `4096 131072 ${32 << 20}`;
 
 export interface ImpairedSample {
@@ -51,7 +54,10 @@ export interface ImpairedSample {
   readonly otherShare: number;
 }
 
-/** Starts a system on two new hosts and runs every test. Errors are recorded in `failures`. */
+/**
+ * Starts the system under test on two new hosts, and measures its throughput with each link
+ * impairment. Errors are recorded in `failures`.
+ */
 export async function benchmarkImpairedLinks(
   system: SystemUnderTest,
   round: number,
@@ -74,7 +80,8 @@ export async function benchmarkImpairedLinks(
     // Keep each connection from inheriting the RTT and reordering estimates of the previous test.
     lab.sysctl(running.from.netns, 'net/ipv4/tcp_no_metrics_save', '1');
     const measure = async (seconds: number, algorithm: string): Promise<number> => {
-      // Use a new server each time. If the end of a test is delayed, the old server is still busy.
+      // Start a new server for each test. On an impaired link, the previous server may still be
+      // waiting for its test to finish.
       const server = await startTcpServer(lab, running);
       try {
         return (await measureTcp(lab, running, 1, seconds, algorithm)).megabits;

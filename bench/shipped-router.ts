@@ -1,6 +1,7 @@
 /**
- * Runs the router as the packages do. The bundle in `dist/` is the one that is packaged, and it sets
- * its own V8 flags, so only the Node binary has to be replaced.
+ * Runs the router with the same code and Node.js version as the release packages. The bundle in
+ * `dist/` is already identical to the packaged bundle and sets its own V8 flags, so only the
+ * Node.js binary has to be substituted.
  */
 import { join } from 'node:path';
 import { NODE_VERSION } from '../deploy/package/executables.js';
@@ -21,8 +22,8 @@ export function fetchShippedNode(): string {
 }
 
 /**
- * Launches the router on the packages' Node, whichever Node runs the benchmark. Pass it to the
- * `Host` constructor.
+ * Launches the router with the Node.js binary from the release packages, regardless of which
+ * version is running the benchmark. Pass this object to the `Host` constructor.
  */
 export const shippedRouter: RouterKind = {
   argv: (host, options) =>

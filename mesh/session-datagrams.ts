@@ -1,20 +1,27 @@
 /**
- * Queues the datagrams that travel over TCP sessions because UDP is blocked. The mesh takes a
- * datagram only when the socket is writable and no gossip is waiting. A long queue drops new
- * datagrams, which makes the workloads' congestion control slow down.
+ * Queues data plane datagrams that must be sent over a peer's TCP connection because UDP is
+ * blocked. The mesh dequeues a datagram only when the socket is writable and no gossip is waiting.
+ * When a queue is full, new datagrams are dropped, which signals congestion to the sending
+ * workloads.
  * Source: docs/protocol.md 9.8.
  */
 
-/** Feature map key with which a router announces that it accepts datagrams over TCP. */
+/** The handshake feature that a router advertises if it accepts datagrams over TCP. */
 export const TCP_FALLBACK_FEATURE_KEY = 'TcpFallback';
 
 export const MAX_SESSION_QUEUE_BYTES = 2 * 1024 * 1024;
 export const MAX_TOTAL_QUEUE_BYTES = 32 * 1024 * 1024;
-/** A queue whose oldest datagram has waited this long is full, which limits delay on slow links. */
+/**
+ * A queue is treated as full once its oldest datagram has waited this long. This limits the
+ * queueing delay on slow links.
+ */
 const MAX_DELAY_MS = 50;
-/** A queue below this size always accepts a datagram, so that busy sessions cannot starve it. */
+/**
+ * A queue that is smaller than this always accepts a datagram, even if other connections have used
+ * up the shared MAX_TOTAL_QUEUE_BYTES budget.
+ */
 const MIN_QUEUE_BYTES = 32 * 1024;
-/** The memory that is charged for each queue entry in addition to its datagram. */
+/** The estimated memory overhead of a queue entry, which counts towards the queue size limits. */
 const ENTRY_OVERHEAD_BYTES = 256;
 
 interface QueuedDatagram {
@@ -24,7 +31,7 @@ interface QueuedDatagram {
 }
 
 export class SessionDatagramQueues {
-  /** The queues that are not empty, by connection ID. */
+  /** The datagram queues, keyed by connection ID. Empty queues are removed. */
   readonly #queues = new Map<number, { readonly entries: QueuedDatagram[]; bytes: number }>();
   #totalBytes = 0;
 
@@ -44,7 +51,10 @@ export class SessionDatagramQueues {
     return true;
   }
 
-  /** Removes and returns the oldest datagram of a writable session, or null if there is none. */
+  /**
+   * Dequeues the oldest datagram for the first connection that is writable. Returns null if no
+   * writable connection has a queued datagram.
+   */
   take(isWritable: (connId: number) => boolean): QueuedDatagram | null {
     for (const [connId, queue] of this.#queues) {
       if (!isWritable(connId)) continue;

@@ -1,7 +1,8 @@
 /**
- * Connects two throwaway meshes in memory. V8 compiles each function on its first call, so the
- * first handshake and gossip exchange of a process are several times slower than later ones. A
- * router that is about to take over pays that cost here, while the old router is still forwarding.
+ * Warms up the mesh code by connecting two temporary `Mesh` instances in memory. V8 compiles each
+ * function on its first call, so the first handshake and gossip exchange in a process are several
+ * times slower than later ones. A router that is about to replace a running router does this
+ * warm-up while the old router is still forwarding, which shortens the pause in traffic.
  */
 import type { Clock } from '../core/clock.js';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../core/crypto/host-key.js';
@@ -15,7 +16,7 @@ import type { MeshOptions } from './mesh-types.js';
 import type { OverlayTransport } from './overlay.js';
 
 const CONN_ID = 1;
-/** The number of message exchanges, which is enough for a handshake and the first gossip. */
+/** Number of message round trips to simulate: enough for a handshake and the initial gossip. */
 const ROUNDS = 12;
 /** The simulated time between rounds, which lets delayed work such as route calculation run. */
 const ROUND_MS = 20;

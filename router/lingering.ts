@@ -1,5 +1,6 @@
 /**
- * Lets an old router keep forwarding frames while its successor loads the stored state.
+ * Lets an old router process keep forwarding frames ("linger") while the process that replaces it
+ * loads the stored state.
  *
  * The old router stops all of its features, saves its state and releases the state lock. Only its
  * data plane threads linger, with the keys and routes that they already have, and its TCP
@@ -16,8 +17,9 @@
  *   closes the connection
  *                                           opens the TAP device and dials its peers
  *
- * If either process dies, the kernel closes the connection, so the other one never waits for it. If
- * the connection closes before the byte arrives, the old router knows that its successor has died.
+ * If either process dies, the kernel closes the connection, so the surviving process does not hang.
+ * If the connection closes before the byte arrives, the old router knows that the new router has
+ * died.
  */
 import { once } from 'node:events';
 import { rmSync } from 'node:fs';
@@ -26,16 +28,17 @@ import { errorText } from '../core/errors.js';
 import type { Logger } from '../core/log.js';
 
 /**
- * The maximum time for which an old router lingers. It is short, because that router no longer
- * reacts to changes in the network. It must be less than the router's shutdown timeout.
+ * Maximum time for which the old router keeps forwarding while the new router starts. The limit is
+ * short, because the old router no longer reacts to changes in the network. It must be less than
+ * the router's shutdown timeout.
  */
 const LINGER_LIMIT_MS = 5_000;
-/** How long a new router waits for a lingering router to stop forwarding. */
+/** How long the new router waits for the old router to stop forwarding. */
 const STOP_LIMIT_MS = 15_000;
 
 const getLingerSocketPath = (controlSocketPath: string): string => `${controlSocketPath}.old`;
 
-/** The old router's side of the protocol. */
+/** Runs in the old router during a handover, and keeps it forwarding until the new one is ready. */
 export class Linger {
   readonly #log: Logger;
   /** The shutdown steps that have been postponed. There is at most one for each component. */
@@ -47,32 +50,35 @@ export class Linger {
     this.#log = log;
   }
 
-  /** Whether forwarding continues after the state lock has been released. */
+  /** Whether this router will keep forwarding frames after it releases the lock on its state. */
   get isEnabled(): boolean {
     return this.#path !== null;
   }
 
-  /** Whether `run` has ended because the successor died or never connected. */
+  /** Whether `run` returned because the new router process died or never connected. */
   get isAbandoned(): boolean {
     return this.#isAbandoned;
   }
 
   /**
-   * Makes the router linger when it stops, unless it has no control socket. Call this before the
-   * shutdown begins.
+   * Makes the router keep forwarding during shutdown until its replacement is ready. This has no
+   * effect if the router has no control socket. Call this before the shutdown begins.
    */
   enable(controlSocketPath: string | null): void {
     this.#path = controlSocketPath && getLingerSocketPath(controlSocketPath);
   }
 
-  /** Postpones a shutdown step until lingering ends. The step must not write any state. */
+  /**
+   * Postpones a shutdown step until this router stops forwarding. The step must not write any state
+   * to disk, because the new router may hold the state lock by then.
+   */
   postpone(stop: () => void | Promise<void>): void {
     this.#postponed.push(stop);
   }
 
   /**
-   * Calls `releaseLock`, waits until the successor is ready to forward, and then runs the postponed
-   * steps. If the router does not linger, this only calls `releaseLock`.
+   * Calls `releaseLock`, waits until the new router is ready to forward, and then runs the
+   * postponed shutdown steps. If `isEnabled` is false, this only calls `releaseLock`.
    */
   async run(releaseLock: () => void, limitMs = LINGER_LIMIT_MS): Promise<void> {
     const path = this.#path;
@@ -86,7 +92,8 @@ export class Linger {
       releaseLock();
       this.#log.info('released the state; forwarding until the new router is ready');
       this.#isAbandoned = await new Promise<boolean>((resolve, reject) => {
-        // A successor that is still connected at the time limit is only slow.
+        // If the new router is still connected when the timer fires, it is slow rather than dead,
+        // so the handover does not count as abandoned.
         timer = setTimeout(() => resolve(successors.length === 0), limitMs);
         server.on('error', reject).on('connection', (socket) => {
           successors.push(socket);
@@ -105,7 +112,7 @@ export class Linger {
   }
 }
 
-/** The new router's side of the protocol. */
+/** The new router's connection to the old router, which keeps forwarding during a handover. */
 export class LingeringRouter {
   readonly #socket: Socket;
   readonly #closed: Promise<void>;
@@ -118,8 +125,8 @@ export class LingeringRouter {
   }
 
   /**
-   * Connects to the old router. Returns null if no router is lingering. Call this after acquiring
-   * the state lock.
+   * Connects to the old router process. Returns null if no old router is still forwarding. Call
+   * this after acquiring the state lock.
    */
   static async find(controlSocketPath: string): Promise<LingeringRouter | null> {
     const socket = connect(getLingerSocketPath(controlSocketPath));

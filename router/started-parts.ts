@@ -28,8 +28,9 @@ export interface RunningComponents {
 }
 
 /**
- * The components that exist once the router has taken over the host (step 2 in
- * compose.ts). Each later startup step extends this interface with the components that it creates.
+ * The components that exist once the router has taken control of the host's networking (startup
+ * step 2 in compose.ts). Each later step extends this interface with the components that it
+ * creates.
  */
 export interface ForwardingStageComponents {
   readonly found: HostFeature;
@@ -40,11 +41,14 @@ export interface ForwardingStageComponents {
    * installing the new rules can wait until traffic is flowing again.
    */
   readonly hasOldRules: boolean;
-  /** The old router if it is still forwarding. In that case, the data plane is not open yet. */
+  /**
+   * The previous router process if it is still forwarding, or null otherwise. This router does not
+   * open its own data plane until the previous router has stopped.
+   */
   readonly oldRouter: LingeringRouter | null;
 }
 
-/** The components that exist once the mesh has been created (step 3). */
+/** The components that exist once the mesh has been created (startup step 3 in compose.ts). */
 export interface MeshStageComponents extends ForwardingStageComponents {
   readonly peers: PeerManagementFeature;
   readonly multicast: MulticastFeature;
@@ -55,7 +59,7 @@ export interface MeshStageComponents extends ForwardingStageComponents {
   readonly membership: MembershipFeature | null;
 }
 
-/** The components that exist once all services have been created (step 4). */
+/** The components that exist once all services have been created (startup step 4 in compose.ts). */
 export interface AllRouterComponents extends MeshStageComponents {
   readonly policies: NetworkPolicyFeature | null;
   readonly cni: CniFeature;

@@ -11,14 +11,20 @@ const ECHO_REPLY = 0;
 const ECHO_REQUEST = 8;
 const ECHO_BYTES = 8;
 const SOCKADDR_IN_BYTES = 16;
-/** Maximum number of packets per read. A raw socket receives all ICMP traffic of the host. */
+/**
+ * Maximum number of packets to read in one call to `readReplies`. A limit is needed because a raw
+ * socket receives all of the host's incoming ICMP traffic.
+ */
 const MAX_PACKETS = 256;
 
 export class IcmpEchoSocket {
   readonly #fd: number;
   readonly #id = randomInt(1, 0x8000);
 
-  /** @throws {SysError} `EPERM` without CAP_NET_RAW. */
+  /**
+   * Opens the raw socket.
+   * @throws {SysError} With code `EPERM` if the process lacks CAP_NET_RAW.
+   */
   constructor() {
     const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
     this.#fd = checkSyscall(libc.socket(AF_INET, type, IPPROTO_ICMP), 'socket', 'ICMP');
@@ -28,7 +34,7 @@ export class IcmpEchoSocket {
   send(address: Ip): void {
     const packet = new NativeMemory(ECHO_BYTES);
     packet.bytes[0] = ECHO_REQUEST;
-    // The identifier is small enough that the checksum never needs a carry.
+    // Write the ICMP checksum. The identifier is below 0x8000, so the 16-bit sum cannot overflow.
     packet.view.setUint16(2, 0xffff - (ECHO_REQUEST << 8) - this.#id);
     packet.view.setUint16(4, this.#id);
     const to = new NativeMemory(SOCKADDR_IN_BYTES);

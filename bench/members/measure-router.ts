@@ -1,4 +1,7 @@
-/** Runs one real router in a simulated network, and measures what each event costs that router. */
+/**
+ * Runs one real router in a simulated network, and measures its resource usage during events such
+ * as a cold start, a host joining and a host being removed.
+ */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -16,10 +19,13 @@ import { listDifferences } from './verify.js';
 
 const NETWORK_PROCESS = fileURLToPath(new URL('network-process.js', import.meta.url));
 const PROBE = new URL('router-probe.js', import.meta.url).href;
-/** An event is over once the router stalls for less than QUIET_CPU_MS in total in QUIET_MS. */
+/**
+ * The router is considered to have finished processing an event when its event loop stalls add up
+ * to less than QUIET_CPU_MS of CPU time during the last QUIET_MS.
+ */
 const QUIET_MS = 2_000;
 const QUIET_CPU_MS = 100;
-/** The time to allow for garbage collection after a report. */
+/** How long to wait for garbage collection after the router has generated a status report. */
 const REPORT_AFTERMATH_MS = 500;
 
 export type ScaleEvent = 'cold start' | 'join' | 'removal' | 'full report' | 'idle minute';
@@ -38,28 +44,34 @@ export interface EventCost extends Period {
   readonly sentBytes: number;
   readonly residentBytes: number;
   readonly privateBytes: number;
-  /** The longest stall in wall-clock time, which includes waiting for a CPU or the disk. */
+  /** The longest event loop stall in wall-clock time, including waits for a CPU or the disk. */
   readonly stallMs: number;
-  /** The stall during which the main thread used the most CPU time. */
+  /** The event loop stall during which the main thread used the most CPU time. */
   readonly cpuStall: Period & { readonly cpuMs: number };
-  /** What the router had failed to learn at the timeout. */
+  /**
+   * The differences between the router's state and the expected state when the measurement timed
+   * out. Empty if the router converged.
+   */
   readonly differences: readonly string[];
 }
 
 export interface RouterMeasurementOptions {
   readonly size: number;
   readonly skipsIdle: boolean;
-  /** How long to wait for the router after each event. */
+  /** How long to wait for the router to converge after each event. */
   readonly timeoutMs: number;
-  /** The directory for the CPU profile, its summary, the log and the last report, or null. */
+  /**
+   * The output directory for the CPU profile, its summary, the router's log and the final status
+   * report. Null disables profiling.
+   */
   readonly profileDirectory: string | null;
 }
 
 const nowMs = (): number => Number(process.hrtime.bigint()) / 1e6;
 
 /**
- * A real router that has router-probe.ts loaded. It gives its host an overlay address, as it does
- * by default.
+ * Launches a real router with the instrumentation in router-probe.ts. The test lab's `--no-expose`
+ * option is removed, so that the host gets an overlay address as it does in production.
  */
 const probedRouter: RouterKind = {
   ...ownRouter,
@@ -71,7 +83,10 @@ const probedRouter: RouterKind = {
 
 class RouterMeter {
   readonly costs: EventCost[] = [];
-  /** Stalls before this time are ignored. They come from loading the program. */
+  /**
+   * The time of the router's first connection. Earlier event loop stalls are ignored, because they
+   * are caused by loading the program.
+   */
   connectedMs = Number.POSITIVE_INFINITY;
   readonly #host: Host;
   readonly #timeoutMs: number;
@@ -82,8 +97,9 @@ class RouterMeter {
   }
 
   /**
-   * Measures `act`. If `members` is given, the measurement continues until the router is quiet and
-   * knows exactly those members. The reports that this check needs are not counted.
+   * Runs `act` and measures the router's resource usage. If `members` is given, the measurement
+   * continues until the router is idle and its status report lists exactly those members. The cost
+   * of generating the status reports is excluded.
    */
   async measure(
     event: ScaleEvent,
@@ -181,7 +197,10 @@ class RouterMeter {
   }
 }
 
-/** Returns the cost of each event, and the time to the first address (Infinity on timeout). */
+/**
+ * Runs the benchmark. Returns the router's resource usage for each event, and the time from startup
+ * until it allocated its first IP address (Infinity if the allocation timed out).
+ */
 export async function measureRouter(
   options: RouterMeasurementOptions,
 ): Promise<{ costs: EventCost[]; firstAddressMs: number }> {

@@ -1,7 +1,7 @@
 /**
- * Runs the simulated members in a process of their own. The parent sends `join` or `remove` over
- * IPC. This process sends a message when it is ready (the address to dial), when the router first
- * connects, and when a command is complete.
+ * Runs the simulated hosts in a child process. The parent sends the command `join` or `remove` over
+ * IPC. The child sends the address for the router to dial once it is listening, `connected` when
+ * the router first connects, and `done` after each command.
  *
  *   network-process SIZE ROUTER_NAME ROUTER_IP
  */

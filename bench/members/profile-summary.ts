@@ -1,12 +1,13 @@
 /** Formats part of a V8 CPU profile as a call tree. */
 import type { Profiler } from 'node:inspector';
 
-/** Calls that account for less than this fraction of the busy samples are omitted. */
+/** Calls that account for less than this fraction of the non-idle CPU samples are omitted. */
 const MIN_SHARE = 0.02;
 
 /**
- * Returns the call tree for a period on the monotonic clock. Each line starts with a number of
- * samples, which are about 1 ms apart. A chain of calls without significant branches is one line.
+ * Formats the call tree for the samples between two monotonic clock times. Each line starts with a
+ * sample count, where one sample is about 1 ms. A chain of calls without significant branches is
+ * collapsed into one line.
  */
 export function summariseProfile(
   profile: Profiler.Profile,

@@ -2,9 +2,9 @@
  * Logs the stalls of the router's event loop, and optionally records a CPU profile. The benchmark
  * loads this module with `--import`, because the router's own metric samples too rarely.
  *
- * Each line describes one iteration of the event loop: its start and end on the monotonic
- * clock, the time for which the event loop was busy, and the main thread's CPU time, all in
- * milliseconds. The last two are upper bounds for the longest stall in that iteration.
+ * Each log line describes one iteration of the event loop. It has four values in milliseconds: the
+ * start and end times on the monotonic clock, the time for which the loop was busy, and the main
+ * thread's CPU time. The last two values are upper bounds for the longest stall in that iteration.
  */
 import { appendFileSync, openSync, readSync, writeFileSync } from 'node:fs';
 import { isMainThread } from 'node:worker_threads';
@@ -35,7 +35,8 @@ if (isMainThread && logPath) {
     last = now;
     setImmediate(tick).unref();
   };
-  // An unreferenced immediate runs in every iteration, but never wakes the event loop.
+  // Because of `unref()`, the `setImmediate` callback runs once per event loop iteration without
+  // preventing the loop from sleeping when it is idle.
   setImmediate(tick).unref();
 }
 

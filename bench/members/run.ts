@@ -1,7 +1,8 @@
 #!/usr/bin/env node
 /**
  * Implements `npm run bench -- members`, which measures one real router in networks of simulated
- * members. It exits with status 1 if the router misses a target or fails to learn the network.
+ * hosts. It exits with status 1 if the router misses a performance target, or if its view of the
+ * network fails to converge.
  *
  *   run.js [--members 100,1000,5000] [--skip-idle] [--profile DIRECTORY] [--timeout SECONDS]
  */
@@ -10,7 +11,10 @@ import { parseProgramOptions } from '../../core/io/program-options.js';
 import { alignColumns } from '../report/table.js';
 import { type EventCost, measureRouter, type ScaleEvent } from './measure-router.js';
 
-/** The targets apply up to this many members, and grow in proportion in larger networks. */
+/**
+ * The performance targets below apply to networks of up to this many members. For larger networks,
+ * they are scaled linearly with the number of members.
+ */
 const TARGET_MEMBERS = 1_000;
 const TARGET_FIRST_ADDRESS_SECONDS = 5;
 const TARGET_STALL_MS = 50;

@@ -1,6 +1,6 @@
 /**
- * Answers IPAM messages on behalf of all simulated members. They share one ring, because a real
- * allocator for each member would need quadratic time and memory.
+ * Answers IPAM messages on behalf of all simulated members. The members share one copy of the IPAM
+ * ring, because running a real allocator for each member would need quadratic time and memory.
  */
 import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
 import type { Ipv4 } from '../../core/ipv4.js';
@@ -33,7 +33,10 @@ export interface SimulatedAllocatorsDeps {
   readonly router: PeerName;
   readonly members: ReadonlyMap<PeerName, SimulatedMember>;
   readonly unicast: (from: SimulatedMember, payload: Uint8Array) => void;
-  /** Delivers a broadcast, which relays in a large network leave unchanged. */
+  /**
+   * Delivers an IPAM broadcast from a simulated member to the router under test. The payload
+   * arrives unchanged, as it would when relayed through a real network of this size.
+   */
   readonly broadcast: (from: PeerName, encode: () => Uint8Array) => void;
 }
 
@@ -50,13 +53,19 @@ export class SimulatedAllocators {
     this.#deps = deps;
   }
 
-  /** Gives a member its range. The member with the highest index owns all remaining addresses. */
+  /**
+   * Assigns an address range to a member. The range of the member with the highest index extends to
+   * the end of the allocation range.
+   */
   add({ index, name }: SimulatedMember): void {
     if (this.#seeds.length === 0) this.#seeds.push(name);
     this.#assign(firstAddressOf(index), name);
   }
 
-  /** Sends what the router receives when `member` starts and obtains its range from `donor`. */
+  /**
+   * Sends the router the IPAM messages that it would receive when `member` joins the network and
+   * obtains an address range from `donor`.
+   */
   announceJoin(member: SimulatedMember, donor: SimulatedMember): void {
     this.#assign(firstAddressOf(donor.index), donor.name);
     this.#broadcastRing(donor);
@@ -64,7 +73,7 @@ export class SimulatedAllocators {
     this.#sendHandshake(member);
   }
 
-  /** Asks the router to agree that `admin` takes over the range of a removed member. */
+  /** Asks the router to approve the transfer of a removed member's address range to `admin`. */
   startTakeover(admin: SimulatedMember, removed: SimulatedMember): void {
     const ballot = { step: 'ask', target: removed.name, round: 1n, reason: '' } as const;
     this.#sendRing(admin, ballot);
@@ -95,7 +104,8 @@ export class SimulatedAllocators {
       const start = firstAddressOf(member.index);
       this.#assign(start, member.name);
       this.#assign(start + ADDRESSES_PER_MEMBER / 2, this.#deps.router);
-      // The last member keeps the addresses after the donated ones.
+      // The last member's range extends to the end of the allocation range. Add a ring entry after
+      // the donated block, so that the member keeps the remaining addresses.
       const end = start + ADDRESSES_PER_MEMBER;
       if (!this.#entries.has(end)) this.#assign(end, member.name);
       this.#sendHandshake(member, { start: start + ADDRESSES_PER_MEMBER / 2, end });

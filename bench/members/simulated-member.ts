@@ -15,7 +15,10 @@ export const ALLOCATION_CIDR = '10.32.0.0/12';
 export const ALLOCATION_RANGE = { start: 0x0a20_0000 as Ipv4, end: 0x0a30_0000 } as const;
 export const ADDRESSES_PER_MEMBER = 100;
 export const NAMES_PER_MEMBER = 5;
-/** The first rule lets every `web` workload reach the real router's host. */
+/**
+ * The access rules of the simulated network. The first rule lets every workload named `web` reach
+ * the host of the router under test.
+ */
 export const RULES = [
   'web [host1]:22/TCP',
   ...Array.from({ length: 49 }, (_, index) => `app-${index} [db-${index}]:5432/TCP`),
@@ -41,7 +44,8 @@ export function createMember(index: number): SimulatedMember {
   const seed = hash(`member ${index}`);
   return {
     index,
-    // The real router has a lower name, so it is the one that dials.
+    // Use a high peer name. The peer with the lower name dials, so the router under test opens
+    // every connection.
     name: (0x8200_0000_0000 + seed.readUIntBE(0, 5)) as PeerName,
     nickname: `member${index}`,
     uid: seed.readBigUInt64BE(8) | 1n,
@@ -55,7 +59,10 @@ export function createMember(index: number): SimulatedMember {
 export const firstAddressOf = (index: number): Ipv4 =>
   (ALLOCATION_RANGE.start + index * ADDRESSES_PER_MEMBER) as Ipv4;
 
-/** Returns the names of a member's host and workloads. Every tenth member runs `web`. */
+/**
+ * Returns the DNS names and addresses of a member's host and workloads. Every tenth member has a
+ * workload named `web`.
+ */
 export function listNamesOf(index: number): { hostname: string; address: string }[] {
   const workloads = ['app', 'db', 'cache'].map((kind) => `${kind}-${index}`);
   const labels = [`member${index}`, ...workloads, index % 10 === 0 ? 'web' : `job-${index}`];
@@ -65,7 +72,7 @@ export function listNamesOf(index: number): { hostname: string; address: string 
   }));
 }
 
-/** Signs the records that every running router publishes. */
+/** Creates and signs the records that a real router would publish for this simulated member. */
 export function signRecordsOf(
   member: SimulatedMember,
   neighbours: Iterable<PeerName>,

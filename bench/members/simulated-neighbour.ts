@@ -1,7 +1,7 @@
 /**
- * Terminates the router's connection to one simulated member. A real mesh performs the handshake,
- * the membership exchange and the heartbeats, but its gossip channels are replaced with channels
- * that all simulated members share.
+ * Implements a simulated member's end of a connection to the router under test. A real `Mesh`
+ * instance handles the handshake, the membership check and the heartbeats, but its gossip channels
+ * are replaced with channels that all simulated members share.
  */
 import type { Socket } from 'node:net';
 import { systemClock } from '../../core/clock.js';
@@ -32,7 +32,10 @@ export interface SimulatedNeighbourDeps {
   readonly onLinkChanged: (isUp: boolean) => void;
 }
 
-/** A gossip layer that serves the shared channels, and sends messages on behalf of any member. */
+/**
+ * A gossip layer that uses the channels shared by all simulated members, and can send messages on
+ * behalf of any member.
+ */
 class SharedGossip extends Gossip {
   readonly senders = new Map<string, TopologyGossipSender>();
   readonly outbox: GossipMessage[] = [];
@@ -43,7 +46,8 @@ class SharedGossip extends Gossip {
     const routes = {
       unicastHop: () => deps.router,
       broadcastHops: () => [],
-      // A real host compares digests periodically with four of its eight neighbours.
+      // Pick the router half of the time, because a real host picks four of its eight neighbours
+      // for each periodic digest comparison.
       randomNeighbours: () => (Math.random() < 0.5 ? [deps.router] : []),
     };
     super({ localPeer }, { ...gossipDeps, routes: () => routes, fewLinked: () => [] });
@@ -51,7 +55,7 @@ class SharedGossip extends Gossip {
     for (const channel of deps.channels) this.senders.set(channel.name, super.register(channel));
   }
 
-  /** Ignores the mesh's own channels. */
+  /** Ignores a gossip channel that the mesh registers, because the shared channels replace it. */
   override register(): TopologyGossipSender {
     const ignore = (): void => {};
     return {
@@ -122,7 +126,8 @@ export class SimulatedNeighbour {
     const localAddr = `${this.member.underlayIp}:${MEMBER_PORT}`;
     this.#mesh.handleAccepted({ connId, remoteAddr, localAddr }, systemClock.nowMs());
     socket.on('data', (chunk: Buffer) => {
-      // Read little at a time, so that one busy connection does not delay all other members.
+      // Process at most READ_BYTES per event loop iteration, so that one busy connection does not
+      // delay the other simulated members.
       socket.pause();
       if (chunk.length > READ_BYTES) socket.unshift(chunk.subarray(READ_BYTES));
       setImmediate(() => socket.resume());

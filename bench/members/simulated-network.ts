@@ -1,7 +1,7 @@
 /**
- * Simulates a converged network as one router sees it. The members share one copy of the replicated
- * state, so the cost of the simulation is linear. A member gets a session only if the router dials
- * it.
+ * Simulates a converged network from the point of view of the router under test. The simulated
+ * members share one copy of the replicated state, so the cost of the simulation grows linearly with
+ * their number. A member's connection state is created only when the router dials that member.
  */
 import type { Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -36,7 +36,7 @@ import { SimulatedNeighbour } from './simulated-neighbour.js';
 const DEPS = { random: systemRandom, wallMs: Date.now, isSigned: () => true };
 /** How long hosts wait before they announce links, or compare digests after a change. */
 const ANNOUNCE_MS = 1_000;
-/** The time that a topology update takes for one hop. */
+/** The simulated per-hop propagation delay of a topology update. */
 const HOP_MS = 400;
 const HOPS = 4;
 const EPHEMERAL_PORT = 40_000;
@@ -57,12 +57,15 @@ export class SimulatedNetwork {
   readonly #trustChannel: TrustRecordChannel;
   readonly #records: RecordStore;
   readonly #allocators: SimulatedAllocators;
-  /** The shared topology. Its own entry is a placeholder, which is never sent. */
+  /**
+   * The topology table that all simulated members share. The table requires an entry for the local
+   * peer, so it is given a placeholder that is never sent.
+   */
   readonly #table = new PeerTable(
     { self: { name: UNKNOWN_PEER, nickname: '', uid: 0n, shortId: null } },
     DEPS,
   );
-  /** The members that the router has ever dialled, by underlay address. */
+  /** The simulated members that the router has dialled so far, keyed by underlay address. */
   readonly #dialled = new Map<string, SimulatedNeighbour>();
   readonly #connected = new Set<SimulatedNeighbour>();
 
@@ -110,7 +113,10 @@ export class SimulatedNetwork {
     }
   }
 
-  /** The address of a member that the router will keep as a neighbour. */
+  /**
+   * The address that the router dials first. It belongs to a member that the router will keep as a
+   * neighbour after it has learned the full topology.
+   */
   get seedAddress(): string {
     const [name] = new HashRings(this.#members.keys()).neighboursOf(this.#options.router);
     return this.#member(name as PeerName).underlayIp;
@@ -125,7 +131,10 @@ export class SimulatedNetwork {
     else (this.#dialled.get(member.underlayIp) ?? this.#createNeighbour(member)).accept(socket);
   }
 
-  /** Adds a worker, which connects to its neighbours, publishes its names and obtains a range. */
+  /**
+   * Simulates a worker host joining the network. The host connects to its neighbours, publishes its
+   * DNS names and obtains an address range.
+   */
   async join(): Promise<void> {
     const member = this.#admit(this.#options.size);
     const { name } = member;
@@ -150,7 +159,7 @@ export class SimulatedNetwork {
     this.#allocators.announceJoin(member, createMember(member.index - 1));
   }
 
-  /** Does what `weave remove` on the admin does to a running worker. */
+  /** Simulates running `weave remove` on the admin host to remove a worker that is online. */
   async remove(): Promise<void> {
     const member = createMember(REMOVED_MEMBER);
     this.#trust.removeWorkers([member.name]);
@@ -159,7 +168,8 @@ export class SimulatedNetwork {
     this.#records.reviewSoon();
     await sleep(ANNOUNCE_MS);
     this.#compare(this.#trustChannel.name);
-    // Every host republishes its topology entry. Such large updates spread by digest comparison.
+    // After a removal, every host republishes its topology entry. An update this large is not
+    // pushed, so the router fetches it by comparing digests with its neighbours.
     for (let hop = 0; hop < HOPS; hop++) {
       for (const { name, index } of this.#members.values()) {
         if (index % HOPS === hop) this.#setLink(name, member.name, false);
@@ -239,7 +249,10 @@ export class SimulatedNetwork {
     this.#gossip(this.#trustChannel.name, encodeTrustRecordList(last));
   }
 
-  /** Announces topology entries in batches, as they arrive from hosts at different distances. */
+  /**
+   * Sends topology entries to the router in several batches, to simulate updates from hosts that
+   * are different numbers of hops away.
+   */
   async #announceOverTime(names: PeerName[]): Promise<void> {
     const batchSize = Math.ceil(names.length / HOPS);
     while (names.length > 0) {
@@ -252,7 +265,7 @@ export class SimulatedNetwork {
     for (const neighbour of this.#connected) neighbour.compare(channel);
   }
 
-  /** Returns a channel for the shared topology that omits removed members. */
+  /** Creates the gossip channel for the shared topology. The channel omits removed members. */
   #createTopologyChannel(): PartialGossipChannel {
     const channel = new TopologyChannel({ topology: this.#table, onUpdate: () => {} });
     const isPresent = (name: number): boolean => this.#isPresent(name as PeerName);

@@ -1,4 +1,4 @@
-/** Checks that the real router has learnt the state of the simulated network. */
+/** Checks that the router under test has a complete and correct view of the simulated network. */
 import type { RouterStatusReport } from '../../api/report.js';
 import { listNamesOf, RULES } from './simulated-member.js';
 

@@ -1,7 +1,7 @@
 /**
- * Decodes gob streams that hold a single struct. Every stream repeats its type definitions, and
- * parsing them costs more than decoding a small value. They are therefore parsed only once for
- * streams that start with the definitions that our own encoder writes.
+ * Decodes streams in Go's gob format that contain a single struct. Every stream starts with type
+ * definitions, which take longer to parse than a small value does. This decoder therefore parses
+ * our own encoder's definitions once, and skips them in any stream that starts with the same bytes.
  */
 import { GobDecoder, GobMessageDecoder } from './decoder.js';
 import { GobEncoder } from './encoder.js';
@@ -23,7 +23,8 @@ export function createGobValueDecoder<T>(schema: Schema<T>): (bytes: Uint8Array)
   return (bytes) => {
     if (bytes.length > length && Buffer.compare(bytes.subarray(0, length), definitions) === 0) {
       const message = new GobReader(bytes.subarray(length)).bytes();
-      // A further type definition must not reach the decoder that all streams share.
+      // Use the shared decoder only if the next message is a value. An additional type definition
+      // would change the decoder's state and affect later streams.
       const isValue = message.length > 0 && new GobReader(message).smallInt() >= 0;
       if (isValue) return primed.decode(message, schema) as T;
     }

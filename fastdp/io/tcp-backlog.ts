@@ -1,10 +1,11 @@
 /**
- * Limits the datagrams that wait in one direction of the message port between the data plane thread
- * and the main thread, which owns the TCP sessions. A message port has no limit of its own, so a
- * busy thread would otherwise let a workload or a neighbour use up all memory.
+ * Limits the backlog of datagrams between the data plane thread and the main thread, which sends
+ * and receives them over TCP when UDP is blocked. Each instance covers one direction. A
+ * `MessagePort` has an unbounded queue, so a workload or a neighbour could otherwise exhaust memory
+ * while the receiving thread is busy.
  */
 const MAX_BACKLOG_BYTES = 4 * 1024 * 1024;
-/** The memory that is charged for each message in addition to its datagram. */
+/** The estimated memory overhead of a queued message, which counts towards the backlog limit. */
 const MESSAGE_OVERHEAD_BYTES = 1024;
 
 export class TcpBacklog {
@@ -12,7 +13,11 @@ export class TcpBacklog {
   readonly #bytes: Int32Array;
   readonly #drops: Uint32Array;
 
-  /** @param buffer The `buffer` of the other thread's instance, if that was created first. */
+  /**
+   * Creates one thread's view of the backlog counters.
+   * @param buffer The shared memory that holds the counters. The first thread omits this argument,
+   *   and the second thread passes the first thread's `buffer`.
+   */
   constructor(buffer = new SharedArrayBuffer(8)) {
     this.buffer = buffer;
     this.#bytes = new Int32Array(buffer, 0, 1);
@@ -24,7 +29,10 @@ export class TcpBacklog {
     return Atomics.load(this.#drops, 0);
   }
 
-  /** Accounts for a datagram before it is posted. Returns false if it must be dropped instead. */
+  /**
+   * Adds a datagram's size to the backlog. Call this before posting the datagram to the other
+   * thread. Returns false if the backlog is full, in which case the caller must drop the datagram.
+   */
   tryAdd(datagram: Uint8Array): boolean {
     if (Atomics.load(this.#bytes, 0) >= MAX_BACKLOG_BYTES) {
       Atomics.add(this.#drops, 0, 1);
@@ -34,7 +42,7 @@ export class TcpBacklog {
     return true;
   }
 
-  /** Accounts for a datagram that has been taken from the message port. */
+  /** Subtracts a datagram's size from the backlog after the datagram has been received. */
   remove(datagram: Uint8Array): void {
     Atomics.sub(this.#bytes, 0, datagram.length + MESSAGE_OVERHEAD_BYTES);
   }

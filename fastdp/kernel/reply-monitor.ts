@@ -1,5 +1,5 @@
 /**
- * Detects a fast path on which frames are sent but nothing is received.
+ * Detects that the kernel fast path to a peer has failed: frames are sent, but nothing comes back.
  *
  *   answered ──frames sent, or a stream ends──▶ asking ──▶ doubted ──▶ dead
  *       ▲────────────── a frame or a probe reply arrives ─────────┘

@@ -1,30 +1,38 @@
 /**
- * Separates a link's propagation delay from its queueing delay. Only propagation delay may affect
- * routes: queues follow the traffic, so routing around them oscillates (RFC 9616).
+ * Estimates a link's propagation delay, excluding queueing delay. Only propagation delay may affect
+ * routing. Queues build up on whichever path carries the traffic, so reacting to queueing delay
+ * would make routes oscillate (RFC 9616).
  */
 import { GOOD_LINK_COST_MS } from '../../mesh/overlay.js';
 
-/** The estimate changes only if all samples differ from it by this factor for CONFIRM_MS. */
+/**
+ * The delay estimate is updated only if every RTT sample during CONFIRM_MS differs from the
+ * estimate by more than this factor.
+ */
 const CHANGE_RATIO = 1.3;
 const CONFIRM_MS = 5_000;
 const CONFIRM_SAMPLES = 8;
 /**
- * Upper limit for an estimate that is based only on the first sample. That sample applies
- * immediately, so that a distant host does not look like a fast relay when it joins. The limit
- * ensures that one slow sample cannot cause the link to be avoided.
+ * Upper limit for a delay estimate that is based only on the first RTT sample. The first sample is
+ * used immediately, so that a distant host is not mistaken for a low-latency relay when it joins.
+ * The limit prevents a single slow sample from diverting traffic away from the link.
  */
 const MAX_UNCONFIRMED_MS = 120;
-/** Number of recent samples from which a queue is detected, and from which jitter is calculated. */
+/** The numbers of recent RTT samples used to detect queueing and to calculate jitter. */
 const QUEUE_SAMPLES = 5;
 const JITTER_SAMPLES = 16;
 /**
- * A rise in RTT of up to this multiple of the jitter is not a queue. A queue that overflows delays
- * consecutive probes by similar amounts, whereas a wireless link delays each probe differently.
+ * An RTT increase counts as queueing delay only if it exceeds this multiple of the jitter. This
+ * distinguishes congestion from a noisy wireless link: a full queue delays consecutive probes by
+ * similar amounts, whereas a wireless link delays each probe differently.
  */
 const JITTER_RATIO = 3;
 /** An RTT indicates a queue if it exceeds the idle RTT by this factor plus a margin. */
 const QUEUE_RATIO = 1.1;
-/** Weight of a new sample when the idle RTT rises. */
+/**
+ * The weight of a new sample in the moving average of the idle link's RTT. Only increases are
+ * smoothed; a lower sample takes effect immediately.
+ */
 const IDLE_GAIN = 1 / 8;
 
 /** Sorts the values in place and returns their median, or 0 if there are none. */
@@ -35,15 +43,20 @@ export class DelayEstimator {
   #delayMs = GOOD_LINK_COST_MS;
   #idleMs: number | null = null;
   readonly #recent: number[] = [];
-  /** The current series of samples that are all above, or all below, the estimate. */
+  /**
+   * A possible change in delay that has not been confirmed yet: a run of consecutive RTT samples
+   * that are all well above, or all well below, the current estimate.
+   */
   #change: { isRise: boolean; sinceMs: number; samples: number; lowestMs: number } | null = null;
 
-  /** The RTT without queueing delay, but at least GOOD_LINK_COST_MS. */
+  /** The estimated RTT, excluding queueing delay. It is never less than GOOD_LINK_COST_MS. */
   get delayMs(): number {
     return this.#delayMs;
   }
 
-  /** Whether more samples are needed to confirm a change. */
+  /**
+   * Whether the link's delay appears to have changed, and more samples are needed to confirm it.
+   */
   get isChanging(): boolean {
     return this.#change !== null;
   }
@@ -57,15 +70,15 @@ export class DelayEstimator {
   }
 
   /**
-   * Adds an RTT sample. Under load, a sample may include queueing delay, so it can only lower the
-   * idle RTT.
+   * Adds an RTT sample. A sample taken under load may include queueing delay, so it can lower the
+   * estimate of the idle link's RTT but never raise it.
    */
   add(roundTripMs: number, isLoaded: boolean, nowMs: number): void {
     if (this.#recent.push(roundTripMs) > JITTER_SAMPLES) this.#recent.shift();
     const idleMs = Math.min(this.#idleMs ?? Infinity, roundTripMs);
     this.#idleMs = isLoaded ? idleMs : idleMs + (roundTripMs - idleMs) * IDLE_GAIN;
-    // Under load, use the idle RTT in place of the sample. A link that has been busy since it came
-    // up then still gets an estimate.
+    // Under load, the sample may include queueing delay, so use `idleMs` instead. If the link has
+    // never been idle, `idleMs` is the lowest RTT seen so far.
     const sampleMs = Math.max(isLoaded ? idleMs : roundTripMs, GOOD_LINK_COST_MS);
     const isRise = sampleMs > this.#delayMs * CHANGE_RATIO;
     if (!isRise && sampleMs * CHANGE_RATIO >= this.#delayMs) {

@@ -1,62 +1,81 @@
 /**
- * Derives the cost of the link to one peer from its loss, outages and delay. The state outlives
- * individual sessions. The mesh decides whether a costly link is avoided.
+ * Calculates the cost of the link to one peer from its packet loss, outages and delay. The state is
+ * kept across reconnections. The mesh uses the cost to decide whether to route around the link.
  *
  *   good ── a probe is lost ──▶ suspect ── repeated loss ──▶ degraded ◀── two outages
  *     ▲──────── no further loss ───┘                            │
  *     └──────── a clean window of probes, then the hold-down ───┘
  *
- * A good link is probed only while it carries frames. A probe counts as lost only after a later
- * probe has been answered (as in RFC 9002, section 6.1), so a stalled peer causes no loss. Loss
- * that the overlay's own traffic causes is ignored, because it would follow the traffic to a relay.
+ * A healthy link is probed only while it carries frames. A probe counts as lost only after a later
+ * probe has been answered (as in RFC 9002, section 6.1), so a stalled peer is not mistaken for
+ * packet loss. Loss is ignored while the overlay's own traffic congests the link, because rerouting
+ * that traffic would only move the congestion.
  */
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkTraffic } from '../../mesh/overlay.js';
 import { DelayEstimator } from './delay-estimator.js';
 
 /**
- * Interval between calls to `tick`. It is not a round number, so that probes do not synchronise
- * with periodic faults.
+ * Interval at which link quality is evaluated and probes are sent (see `LinkQuality.tick`). It is
+ * not a round number, so that probes do not synchronise with periodic faults.
  */
 export const QUALITY_TICK_MS = 270;
-/** Number of probes per tick at the fast rate, which is used while the link's state is in doubt. */
+/**
+ * Number of probes to send per tick during fast probing, which is used to confirm quickly that a
+ * link is losing packets or has recovered.
+ */
 const FAST_PROBES = 4;
-/** Number of probe results from which loss is calculated. */
+/** Size of the sliding window of probe results that is used to calculate packet loss. */
 const WINDOW = 256;
-/** A link is degraded when the window has this many losses, which is 4% of a full window. */
+/** A link is marked as degraded when this many of the last WINDOW probes (about 4%) were lost. */
 const DEGRADED_LOSSES = 10;
-/** The losses must form this many separate bursts, so that a single outage does not count. */
+/**
+ * Minimum number of separate bursts of probe loss before a link is marked as degraded. This
+ * prevents a single outage from being mistaken for persistent packet loss.
+ */
 const DEGRADED_RUNS = 4;
-/** A full window counts as clean if it has at most this many losses. */
+/** A degraded link can recover only if at most this many of the last WINDOW probes were lost. */
 const CLEAN_LOSSES = 2;
-/** Number of consecutive replies after which a suspect link is good again. */
+/** Number of consecutive probe replies that return a link from the `suspect` state to `good`. */
 const SUSPECT_REPLIES = 100;
 /** Number of consecutive replies after which a degraded link is probed at the fast rate. */
 const RECOVERY_REPLIES = 20;
-/** How long a reply may arrive after the reply to a later probe. */
+/**
+ * The allowance for packet reordering. An unanswered probe is declared lost this long after a later
+ * probe was answered.
+ */
 const REORDER_MS = 500;
-/** Maximum number of probes that wait for a reply. */
+/** Maximum number of outstanding probes per link. */
 export const MAX_PENDING_QUALITY_PROBES = 128;
 
-/** The cost of each percent of round-trip loss, and the minimum cost of a flapping link. */
+/**
+ * Penalties that are added to a link's cost. The first is added for each percentage point of
+ * round-trip packet loss. The second is the minimum penalty for a flapping link.
+ */
 const LOSS_PERCENT_COST_MS = 100;
 const FLAPPING_COST_MS = 3_000;
-/** A new cost is reported only if it differs from the last report by this factor. */
+/** A link's cost is reported again only when it has changed by at least this factor. */
 const REPORT_RATIO = 1.25;
 /** A link is flapping if two outages begin within this time. */
 const FLAP_WINDOW_MS = 120_000;
 /**
- * The hold-down is the time for which a degraded link must stay clean before it counts as good. It
- * applies if the link is degraded again within MAX_HOLD_MS after recovering, and doubles with each
- * relapse, similar to route flap damping (RFC 2439).
+ * Bounds for the hold-down time, during which a degraded link must stay almost free of loss before
+ * it is considered healthy. The hold-down applies if the link degrades again within MAX_HOLD_MS of
+ * recovering. It doubles each time this happens, as in route flap damping (RFC 2439).
  */
 const MIN_HOLD_MS = 30_000;
 const MAX_HOLD_MS = 600_000;
 
-/** How long a link counts as active, loaded or saturated after the traffic that made it so. */
+/** How long a link stays classified as active, loaded or saturated after its traffic drops. */
 const ACTIVITY_MS = 3_000;
-/** How long a silent peer is still probed while this host is sending it no frames. */
+/**
+ * How long to keep probing after the last datagram from the peer, if this host has no frames to
+ * send to that peer.
+ */
 const SILENCE_MS = 600;
-/** Above this rate (0.5 Mbit/s), queues on the path are attributed to the overlay's traffic. */
+/**
+ * The traffic rate (about 0.5 Mbit/s) above which a link counts as loaded. Queueing delay on a
+ * loaded link is assumed to be caused by the overlay's own traffic.
+ */
 export const LOADED_BYTES_PER_MS = 60;
 /**
  * The queueing delay that indicates congestion. The first value applies if this link is loaded, and
@@ -67,7 +86,10 @@ const HOST_QUEUE_MS = 5;
 /** Above these rates (200 Mbit/s, 20,000 frames/s), all loss is attributed to congestion. */
 const SATURATED_BYTES_PER_MS = 25_000;
 const SATURATED_FRAMES_PER_MS = 20;
-/** If frames are larger than this on average, every second probe is large. */
+/**
+ * If the average frame on a link is larger than this, every second probe is padded to a large size,
+ * in order to detect loss that affects only large packets.
+ */
 const LARGE_FRAME_BYTES = 400;
 
 export interface QualityProbe {
@@ -89,7 +111,10 @@ export class LinkQuality {
   #state: 'good' | 'suspect' | 'degraded' = 'good';
   #cost: LinkCost | null = null;
   #pending: PendingProbe[] = [];
-  /** Probe results since the link was last good, oldest first. A lost probe is `true`. */
+  /**
+   * The recent probe results since the link left the `good` state, oldest first. `true` means that
+   * the probe was lost.
+   */
   #window: boolean[] = [];
   #consecutiveReplies = 0;
   #probesSent = 0;
@@ -113,17 +138,23 @@ export class LinkQuality {
     recovered: -Infinity,
   };
 
-  /** The link's cost, or null if it is good. The object is replaced only on significant changes. */
+  /**
+   * The link's cost, or null if the link is healthy and has low latency. The same object is
+   * returned until the cost changes significantly, so callers can compare it by identity.
+   */
   get cost(): LinkCost | null {
     return this.#cost;
   }
 
-  /** Whether the last tick needed probes at the fast rate. */
+  /** Whether the last call to `tick` found that the link should be probed at the higher rate. */
   get wantsFastProbes(): boolean {
     return this.#wantsFastProbes;
   }
 
-  /** Returns true if frames were recently sent in more than one tick. */
+  /**
+   * Returns true if this host has recently been sending frames on the link. A single burst within
+   * one tick does not count.
+   */
   isActive(nowMs: number): boolean {
     return nowMs < this.#lastMs.active + ACTIVITY_MS;
   }
@@ -133,7 +164,7 @@ export class LinkQuality {
     return this.#state === 'degraded' || this.#delay.isChanging || this.isActive(nowMs);
   }
 
-  /** Adds traffic that any transport has exchanged with the peer. */
+  /** Records traffic that was exchanged with the peer, over any transport. */
   noteTraffic({ framesSent, framesReceived, bytes }: LinkTraffic): void {
     this.#traffic.hasSent ||= framesSent > 0;
     this.#traffic.frames += framesSent + framesReceived;
@@ -145,7 +176,10 @@ export class LinkQuality {
     this.#lastMs.heard = nowMs;
   }
 
-  /** Records that the host at either end is loaded. Its links probably share one uplink. */
+  /**
+   * Records that this host or the peer has heavy traffic in total. Traffic to other peers can
+   * congest this link too, because all of a host's links probably share one uplink.
+   */
   noteHostLoad(nowMs: number): void {
     this.#lastMs.hostLoaded = nowMs;
   }
@@ -174,15 +208,17 @@ export class LinkQuality {
     this.#degrade(nowMs);
     this.#isFlapping = true;
     this.#window = [];
-    // Wait long enough to see the next outage, if there is one.
+    // Hold the link in the degraded state for at least twice the interval between its outages, so
+    // that it does not recover if it is still flapping.
     this.#holdMs = Math.max(this.#holdMs, 2 * Math.min(periodMs, FLAP_WINDOW_MS));
     this.#updateCost();
   }
 
   /**
-   * Evaluates the replies so far, and returns the probes to send now.
-   * @param stride Routine probes are sent this many times less often, to limit their total rate.
-   * @param fastStride The same factor for probes at the fast rate.
+   * Updates the link's state from the probe replies so far, and returns the probes to send now.
+   * @param stride The number of ticks between routine probes. The caller increases it to limit the
+   *   total probe rate across all links.
+   * @param fastStride The number of ticks between bursts of probes during fast probing.
    */
   tick(stride: number, fastStride: number, nowMs: number): QualityProbe[] {
     this.#ticks += 1;
@@ -213,7 +249,8 @@ export class LinkQuality {
     if (bytes > LOADED_BYTES_PER_MS * QUALITY_TICK_MS) last.loaded = nowMs;
     if (bytes > SATURATED_BYTES_PER_MS * QUALITY_TICK_MS) last.saturated = nowMs;
     if (frames > SATURATED_FRAMES_PER_MS * QUALITY_TICK_MS) last.saturated = nowMs;
-    // A link that has lost large probes must also prove its recovery with large probes.
+    // Stop using large probes only while the link is healthy. Otherwise, a link that drops only
+    // large packets would appear to have recovered.
     if (bytes > frames * LARGE_FRAME_BYTES) this.#usesLargeProbes = true;
     else if (frames > 0 && this.#state === 'good') this.#usesLargeProbes = false;
   }
@@ -228,8 +265,9 @@ export class LinkQuality {
   #countProbesDue(stride: number, nowMs: number): number {
     const oneEvery = (ticks: number): number => (this.#ticks % ticks === 0 ? 1 : 0);
     const { sent, heard } = this.#lastMs;
-    // The peer treats any datagram as proof that the path works. If only its own datagrams are
-    // being lost, continued probes from this host would keep it from noticing the failure.
+    // Stop probing a silent peer unless frames are being sent to it anyway. The peer treats any
+    // incoming datagram as proof that the path works. If only the direction from the peer to this
+    // host has failed, further probes would hide that failure from the peer.
     const mayProbe = sent === nowMs || nowMs < heard + SILENCE_MS;
     if (this.#state === 'degraded') {
       const isRecovering = this.#consecutiveReplies >= RECOVERY_REPLIES && !this.#isClean;

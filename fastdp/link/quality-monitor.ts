@@ -1,7 +1,10 @@
 /**
- * Runs the quality measurements (link-quality.ts) for all links of a data plane on a single timer,
- * which stops while the links are idle and good. It reads the existing traffic counters, so it adds
- * no work per frame. A lane only reports its traffic, which the mesh passes to the primary thread.
+ * Measures the quality of all data plane links (see link-quality.ts). All links share one timer,
+ * which stops while they are idle and healthy. The monitor reads the existing traffic counters, so
+ * it adds no work per frame.
+ *
+ * On an additional data plane thread (a lane), the monitor sends no probes. It only reports the
+ * thread's traffic counts, which the mesh passes to the primary data plane thread.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -22,18 +25,23 @@ import {
 } from './link-quality.js';
 import type { Pong } from './round-trip-meter.js';
 
-/** The size of a large probe. Its datagram fits the minimum IPv6 MTU of 1,280 bytes. */
+/**
+ * The frame size of a large probe, chosen so that it fits the minimum IPv6 MTU of 1,280 bytes after
+ * encapsulation.
+ */
 const LARGE_PROBE_BYTES = 1_172;
 /**
- * The smallest probe for a legacy peer. Weave Net 2 acknowledges a probe by its size, so each
- * pending probe needs a different size. Periodic RTT probes use smaller sizes.
+ * The minimum size of a link quality probe to a Weave Net 2 peer. That peer's acknowledgement
+ * identifies a probe only by its size, so each outstanding probe needs a different size. Smaller
+ * sizes are reserved for the periodic RTT probes.
  */
 const LEGACY_PROBE_BYTES = 180;
-/** Limit on the average number of routine probes per tick, on all links together. */
+/** Limit on the average number of routine probes per timer tick, summed over all links. */
 const ROUTINE_PROBES_PER_TICK = 8;
 /**
- * Limit on the average number of links that are probed at the fast rate in one tick. A lossy uplink
- * makes all links suspect, and their probes must not overload it.
+ * Limit on the average number of links that send a burst of probes in one timer tick. If the host's
+ * uplink is lossy, all links start fast probing together, which could otherwise overload the
+ * uplink.
  */
 const FAST_LINKS_PER_TICK = 4;
 
@@ -46,14 +54,17 @@ interface MonitoredLink {
 
 export interface LinkQualityMonitorDeps {
   readonly onEvent: (event: OverlayEvent) => void;
-  /** Sends a latency probe. The token is negative, unlike the tokens of `weave ping`. */
+  /**
+   * Sends a latency probe. `token` identifies the probe in the reply. This monitor uses negative
+   * tokens, to distinguish its probes from those of `weave ping`.
+   */
   readonly ping: (link: Link, token: number, frameBytes: number) => void;
 }
 
 export class LinkQualityMonitor {
   readonly #isLane: boolean;
   readonly #deps: LinkQualityMonitorDeps;
-  /** The history of each peer's link. The size is limited by the number of known peers. */
+  /** The link quality state for each known peer, which is kept across reconnections. */
   readonly #history = new Map<PeerName, LinkQuality>();
   /** The links that are currently established. */
   readonly #links = new Map<Link, MonitoredLink>();
@@ -66,7 +77,10 @@ export class LinkQualityMonitor {
     this.#deps = deps;
   }
 
-  /** Starts monitoring a link, and reports the cost that is known from its history. */
+  /**
+   * Starts monitoring a link. If earlier measurements for the same peer resulted in a link cost,
+   * that cost is reported immediately.
+   */
   handleEstablished(link: Link, nowMs: number): void {
     if (this.#links.has(link)) return;
     const quality = this.#history.get(link.remotePeer) ?? new LinkQuality();
@@ -76,13 +90,13 @@ export class LinkQualityMonitor {
     this.#settle(link, monitored, nowMs);
   }
 
-  /** Records an outage if the link was established. */
+  /** Stops monitoring a link that has failed, and counts an outage if it had been established. */
   handleDown(link: Link, nowMs: number): void {
     if (!this.#isLane) this.#links.get(link)?.quality.handleOutage(nowMs);
     this.#links.delete(link);
   }
 
-  /** Stops monitoring a closed link, but keeps the peer's history. */
+  /** Stops monitoring a closed link, but keeps its measurements in case the peer reconnects. */
   handleClosed(link: Link): void {
     this.#links.delete(link);
   }
@@ -91,12 +105,15 @@ export class LinkQualityMonitor {
     this.#history.delete(peer);
   }
 
-  /** Returns true if the link costs enough that it may be avoided. */
+  /** Returns true if the link's cost is high enough that the mesh might route around it. */
   isCostly(link: Link): boolean {
     return (this.#links.get(link)?.reportedCost?.ms ?? 0) > 2 * GOOD_LINK_COST_MS;
   }
 
-  /** Adds traffic that the kernel or a lane has carried. */
+  /**
+   * Records traffic on a link, including traffic that the kernel fast path or another data plane
+   * thread has forwarded.
+   */
   noteTraffic(link: Link, traffic: LinkTraffic, nowMs: number): void {
     this.#links.get(link)?.quality.noteTraffic(traffic);
     this.#hostBytes += traffic.bytes;
@@ -120,7 +137,7 @@ export class LinkQualityMonitor {
     return true;
   }
 
-  /** Schedules a tick. Call this regularly while frames are flowing. */
+  /** Starts the monitor's timer if it is stopped. Call this regularly while frames are flowing. */
   wake(nowMs: number): void {
     this.#timer ??= { atMs: nowMs + QUALITY_TICK_MS, reason: 'link-quality' };
   }
@@ -159,7 +176,7 @@ export class LinkQualityMonitor {
     if (isLoaded) this.wake(nowMs);
   }
 
-  /** Reports a changed cost, and schedules the next tick if the link needs one. */
+  /** Reports the link's cost if it has changed, and starts the timer if the link needs probing. */
   #settle({ connId }: Link, monitored: MonitoredLink, nowMs: number): void {
     const { quality } = monitored;
     if (quality.needsTicks(nowMs)) this.wake(nowMs);
@@ -169,7 +186,7 @@ export class LinkQualityMonitor {
   }
 }
 
-/** Returns the frame size for a probe, where 0 selects the minimum size. */
+/** Returns the frame size for a probe. A result of 0 means the smallest possible probe. */
 function chooseProbeBytes(link: Link, { number, isLarge }: QualityProbe): number {
   const isLegacyPeer = !link.partialChecksums;
   if (isLegacyPeer) return LEGACY_PROBE_BYTES + (number % MAX_PENDING_QUALITY_PROBES);

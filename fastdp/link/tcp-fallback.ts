@@ -3,24 +3,31 @@
  * state machine.
  * Source: docs/protocol.md 9.8.
  *
- * Each end reports over TCP whether it has a UDP path. The link uses TCP while either end has none,
- * because a firewall that blocks one direction may be noticed by only one end. It does so only
- * while the neighbour responds over TCP, so a path that is completely dead attracts no traffic.
+ * Each end reports over TCP whether its UDP path works. The link falls back to TCP if either end
+ * reports a failure, because only one end may notice a firewall that blocks a single direction. The
+ * fallback is used only while the neighbour responds over TCP, so that traffic is not routed over a
+ * link on which both protocols have failed.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { LinkControlMessageType, type ReachabilityAction } from './contact-interface.js';
 
-/** Placeholders for the source and path of a datagram on TCP. They are compared by identity. */
+/**
+ * Sentinel values for the source address and underlay path of a datagram that is carried over TCP.
+ * They are compared by object identity.
+ */
 export const TCP_SOURCE = new SocketAddress(4, 0, 0);
 export const TCP_PATH: UnderlayPath = { remote: TCP_SOURCE, source: null };
 
 /** How long a new link searches for a UDP path before it falls back to TCP. */
 const FIRST_DELAY_MS = 2_000;
-/** How long the neighbour's other UDP addresses have to reply after the current path has failed. */
+/**
+ * How long to wait after the current UDP path fails before falling back to TCP. The delay gives the
+ * neighbour time to reply from another UDP address.
+ */
 const FAILOVER_DELAY_MS = 100;
-/** Limits of the probe timeout, which is three times the RTT of the TCP session. */
+/** Lower and upper bounds for the probe timeout, which is three times the TCP connection's RTT. */
 const MIN_TIMEOUT_MS = 1_000;
 const MAX_TIMEOUT_MS = 5_000;
 
@@ -80,7 +87,10 @@ export class TcpFallback {
     if (this.#isResponsive) this.#noteResponse(nowMs);
   }
 
-  /** Probes a silent neighbour. Call this periodically while any link carries frames. */
+  /**
+   * Probes the neighbour over TCP if frames are being sent to it but nothing is coming back. Call
+   * this periodically while any link carries frames.
+   */
   watch(nowMs: number): void {
     const isSending = this.#traffic.framesSent !== this.#framesSent;
     const hasReceived = this.#hasReceived;
@@ -88,7 +98,8 @@ export class TcpFallback {
     this.#hasReceived = false;
     if (!this.isInUse) return;
     if (isSending && !hasReceived && this.#probedMs === null) this.#probe(nowMs);
-    // Acknowledge a one-way stream, because the sender's probes may be queued behind its frames.
+    // If this host is only receiving, send an unsolicited report to show that it is alive. The
+    // neighbour's probes could otherwise time out while they are queued behind its data frames.
     if (hasReceived && !isSending) this.#sendState(LinkControlMessageType.tcpReport);
   }
 

@@ -1,27 +1,41 @@
 /**
- * Lets a host allocate from a donated range before its own handshakes have finished.
+ * Lets a host allocate from an address range that a peer has just donated to it, without waiting
+ * for the other peers to confirm which ranges the host owns.
  *
- * A peer donates only addresses that it could allocate at that moment. It lists the peers that have
- * confirmed its ranges, and the recipient does not wait for them again. The list says nothing about
- * the recipient's other ranges, which may come from a stale disk.
+ * This is safe because a donor gives away only addresses that it was entitled to allocate itself.
+ * The donor lists the peers that have confirmed its ownership, so the recipient does not need to
+ * wait for those peers. The list applies only to the donated range, because the recipient's other
+ * ranges may have been loaded from outdated state on disk.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { type AddressRange, rangesOverlap } from '../space/range.js';
 
 export class ConfirmedDonation {
-  /** The peer that was last asked for space, and the ranges that this host owned at that time. */
+  /**
+   * The last request for free addresses: the peer that was asked, and the address ranges that this
+   * host owned at the time.
+   */
   #request: { readonly donor: PeerName; readonly owned: readonly AddressRange[] } | null = null;
   #donation: { readonly range: AddressRange; readonly atMs: number } | null = null;
-  /** The peers whose confirmation the donor passed on. Holds at most MAX_PEERS entries. */
+  /**
+   * The peers that, according to the donor, have confirmed that it owned the donated address range.
+   * Holds at most MAX_PEERS entries.
+   */
   #confirmedBy = new Set<PeerName>();
   readonly #missing = new Set<PeerName>();
 
-  /** The donated range, or null if there is none or a confirmation for it is missing. */
+  /**
+   * The donated address range, if this host may allocate from it. Null if no range has been
+   * donated, or if some peers still have to confirm its ownership.
+   */
   get usableRange(): AddressRange | null {
     return this.#missing.size === 0 ? (this.#donation?.range ?? null) : null;
   }
 
-  /** The peers that have not confirmed this host's ranges, and are not in the donor's list. */
+  /**
+   * The peers that this host must wait for before it allocates from the donated address range. They
+   * have confirmed neither this host's ranges nor the donor's.
+   */
   get missing(): ReadonlySet<PeerName> {
     return this.#missing;
   }
@@ -31,8 +45,9 @@ export class ConfirmedDonation {
   }
 
   /**
-   * Records a donation. It is ignored unless it answers the last request and consists of new
-   * addresses, so that no peer can exempt this host's other ranges from the handshake.
+   * Records an address range that a peer has donated. The donation is ignored if it is not from the
+   * peer that was last asked, or if it overlaps ranges that this host already owned. Otherwise, a
+   * peer could use a fake donation to make this host skip the ownership check for those ranges.
    */
   accept(
     offer: { donor: PeerName; range: AddressRange; confirmedBy: readonly PeerName[] },
@@ -53,15 +68,18 @@ export class ConfirmedDonation {
   }
 
   /**
-   * Removes a peer from the donor's list and from `missing`, because the peer has replied directly,
-   * timed out or left.
+   * Stops tracking a peer's confirmation of the donated range. Call this when the peer has replied
+   * to this host directly, timed out or left.
    */
   forget(peer: PeerName): void {
     this.#confirmedBy.delete(peer);
     this.#missing.delete(peer);
   }
 
-  /** Drops the listed peers that are not in `known`, if the list arrived before `beforeMs`. */
+  /**
+   * Discards the confirmations of peers that are not in `known`. Does nothing unless the donation
+   * was received before `beforeMs`.
+   */
   forgetUnknown(known: ReadonlySet<PeerName>, beforeMs: number): void {
     if (this.#donation === null || this.#donation.atMs >= beforeMs) return;
     for (const peer of this.#confirmedBy) if (!known.has(peer)) this.#confirmedBy.delete(peer);

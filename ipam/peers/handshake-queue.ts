@@ -1,7 +1,7 @@
 /**
- * Paces the handshake messages that a host in a large network has to send to many peers. Each
- * message needs a signature and provokes a reply, so sending thousands together would block the
- * event loop.
+ * Paces outgoing IPAM handshake messages, with which peers confirm each other's address ranges.
+ * Each message must be signed and triggers a reply, so sending to thousands of peers at the same
+ * time would block the event loop.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamTuning } from '../tuning.js';
@@ -11,8 +11,8 @@ export type HandshakePace = Pick<IpamTuning, 'handshakeBatchSize' | 'handshakeBa
 export class HandshakeQueue {
   readonly #pace: HandshakePace;
   /**
-   * The peers to send a message to, oldest first, and whether the message must request a reply.
-   * Holds at most one entry per peer with handshake state.
+   * The peers that are due a handshake message, in the order in which they were queued. The value
+   * is true if the message must request a reply. There is at most one entry per tracked peer.
    */
   readonly #peers = new Map<PeerName, boolean>();
   #nextBatchMs = Number.NEGATIVE_INFINITY;
@@ -42,7 +42,7 @@ export class HandshakeQueue {
     if (this.#peers.size > this.#pace.handshakeBatchSize) this.resume(nowMs);
   }
 
-  /** Removes a peer. Returns whether its message had to request a reply. */
+  /** Removes a peer from the queue. Returns true if the queued message was to request a reply. */
   remove(peer: PeerName): boolean {
     const needsReply = this.#peers.get(peer) === true;
     this.#peers.delete(peer);
@@ -50,8 +50,8 @@ export class HandshakeQueue {
   }
 
   /**
-   * Delays the next batch by the time that it takes to send to `peerCount` peers, unless more than
-   * one batch is waiting.
+   * Delays the next batch for as long as it would take to send to `peerCount` peers at the paced
+   * rate. Does nothing if the queue holds more than one batch.
    */
   postpone(peerCount: number, nowMs: number): void {
     const { handshakeBatchSize, handshakeBatchMs } = this.#pace;
@@ -65,8 +65,8 @@ export class HandshakeQueue {
   }
 
   /**
-   * Returns the peers to send to now, starting with the queued peers among `urgent`. The caller
-   * must `remove` each of them.
+   * Returns the next batch of peers to send a handshake message to. Queued peers that are also in
+   * `urgent` come first. The caller must call `remove` for each returned peer.
    */
   nextBatch(urgent: Iterable<PeerName>, nowMs: number): ReadonlySet<PeerName> {
     const batch = new Set<PeerName>();

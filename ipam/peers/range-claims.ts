@@ -248,8 +248,9 @@ export class PeerRangeClaims {
   }
 
   /**
-   * The peers that report addresses outside their own ranges, duplicates, or a different allocation
-   * range. They are kept separately so that handling a message does not need a scan of all peers.
+   * The peers that report a possible address conflict: they use addresses outside their own ranges,
+   * have duplicate addresses, or have a different allocation range. These peers are indexed
+   * separately to avoid scanning all peers for every message.
    */
   get withForeignAddresses(): ReadonlyMap<PeerName, PeerHandshakeState> {
     return this.#withForeignAddresses;

@@ -11,8 +11,8 @@ export class RangeSet {
   }
 
   /**
-   * The ranges in ascending order. The size is limited by the number of allocated addresses, since
-   * at least one address separates any two ranges.
+   * The ranges in ascending order. Any two ranges are separated by at least one address, so the
+   * length of this array is bounded by the number of allocated addresses.
    */
   #ranges: AddressRange[] = [];
   #size = 0;

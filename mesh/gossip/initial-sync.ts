@@ -1,24 +1,29 @@
 /**
- * Detects the channels on which a router is still downloading the state of a large network. Its
- * neighbours already have that state, so relaying it is pointless. Comparing digests with another
- * neighbour would download the remainder a second time. The router therefore does neither until the
- * download pauses, and then compares digests once with each neighbour.
+ * Detects the gossip channels on which a newly connected router is still downloading the state of a
+ * large network (the initial sync).
+ *
+ * During the download, the router does not relay the updates that it receives, because its
+ * neighbours already have them. It does not compare state digests with other neighbours either,
+ * because it would then fetch the missing state twice. When the updates stop arriving, the router
+ * compares digests once with each neighbour.
  */
 
 /**
- * A channel counts as downloading once this many messages have changed the size of its state,
- * without a pause of QUIET_MS.
+ * An initial sync is assumed to be in progress on a gossip channel after this many updates have
+ * arrived less than QUIET_MS apart. Only updates that change the size of the channel's state are
+ * counted.
  */
 const MIN_UPDATES = 64;
 const QUIET_MS = 500;
 /**
- * Downloads are detected only for this long after the first connection, so that a flood of updates
- * cannot suppress relaying indefinitely.
+ * How long after the router's first connection a burst of updates can be treated as an initial
+ * sync. Without this limit, a flood of updates could stop the router from relaying gossip
+ * indefinitely.
  */
 const WINDOW_MS = 30_000;
 
 export class InitialSyncTracker {
-  /** The current burst of updates on each registered channel. */
+  /** The size and expected end time of the current burst of updates, keyed by gossip channel. */
   readonly #bursts = new Map<string, { readonly updates: number; readonly endMs: number }>();
   #windowEndMs = Number.NEGATIVE_INFINITY;
 
@@ -38,7 +43,7 @@ export class InitialSyncTracker {
     return (this.#bursts.get(channel)?.updates ?? 0) >= MIN_UPDATES;
   }
 
-  /** The time at which `takeFinished` is next due, or Infinity. */
+  /** The time at which to call `takeFinished`, or Infinity if no initial sync is in progress. */
   get dueMs(): number {
     let dueMs = Number.POSITIVE_INFINITY;
     for (const { updates, endMs } of this.#bursts.values()) {
@@ -47,7 +52,7 @@ export class InitialSyncTracker {
     return dueMs;
   }
 
-  /** Returns the channels whose download has ended since the last call. */
+  /** Returns the gossip channels whose initial sync has finished since the last call. */
   takeFinished(nowMs: number): string[] {
     const finished: string[] = [];
     for (const [channel, { updates, endMs }] of this.#bursts) {

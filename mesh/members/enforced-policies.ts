@@ -1,20 +1,23 @@
 /**
- * Decides which rules or route approvals this host enforces. Normally these are the active entries
- * that the current CA key has signed. However, the trust store is empty for a while after root has
- * replaced the CA key or the stored records were lost, and an empty rule set allows all traffic.
- * This class therefore keeps a separate copy of the entries, and carries over any that go missing:
+ * Decides which policy entries (access rules or route approvals) this host enforces. Normally,
+ * these are the active entries in the trust store, which are signed with the current CA key.
+ *
+ * The trust store is temporarily empty if the operator replaces the CA key, or if the stored
+ * records are lost. Because an empty rule set allows all traffic, this class keeps its own copy of
+ * the entries. An entry that disappears from the trust store moves through these states:
  *
  *   signed ──> pending ──> kept ──> lost
  *                 └──────────────────^
  *
- * - `pending`: The entry is still enforced, because this host has not synchronised its records.
- * - `kept`: The entry is still enforced, because the network has no entries of its own. This
- *   happens when the password is replaced on all hosts.
- * - `lost`: The network's own entries have superseded the entry. It is remembered only in order to
- *   warn the user.
+ * - `pending`: The entry is still enforced, because this host has not yet synchronised its trust
+ *   store with a neighbour.
+ * - `kept`: The entry is still enforced, because synchronisation brought no entries that replace
+ *   it. This happens when the password is replaced on all hosts.
+ * - `lost`: The entry is no longer enforced, because entries received from the network have
+ *   replaced it. It is remembered only in order to warn the user.
  *
- * An entry leaves these states when an admin signs or removes it, or when root on this host
- * discards it. An entry that a password rotation leaves out is dropped immediately.
+ * An entry leaves these three states when an admin host signs or removes it, or when the local
+ * operator discards it. An entry that was omitted from a password rotation is dropped immediately.
  */
 import * as z from 'zod';
 import type { Logger } from '../../core/log.js';
@@ -22,16 +25,25 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { NetworkMembership } from './members.js';
 import type { PolicyEntry } from './trust-record.js';
 
-/** Maximum number of lost entries to remember. */
+/** Maximum number of superseded policy entries (status `lost`) to remember for warnings. */
 const MAX_LOST_ENTRIES = 2_000;
-/** Maximum number of entries that get their own warning. The log names all of them. */
+/**
+ * Maximum number of unsigned policy entries that get an individual health warning. Any further
+ * entries share one summary warning, but each is still logged.
+ */
 const MAX_WARNINGS = 20;
 
 const entrySchema = z.object({
   text: z.string(),
-  /** The peer name of the admin that added the entry, or null if the entry was never signed. */
+  /**
+   * The peer name of the admin host that added this rule or route approval, or null if it was never
+   * signed.
+   */
   author: z.number().nullable(),
-  /** The entry's version under the saved CA key, or 0 if that key has not signed it. */
+  /**
+   * The version number of this policy entry, or 0 if the entry has not been signed with the CA key
+   * in `SavedPolicies.caKey`.
+   */
   version: z.number(),
   status: z.enum(['signed', 'pending', 'kept', 'lost']),
 });
@@ -45,34 +57,45 @@ export type SavedPolicies = z.infer<typeof savedPoliciesSchema>;
 
 export const isEnforcedPolicy = ({ status }: SavedPolicy): boolean => status !== 'lost';
 
-/** What a feature needs in order to read and change CA-signed entries. */
+/**
+ * The membership operations needed to read and change access rules and route approvals, which are
+ * signed with the network's CA key.
+ */
 export interface PolicyAuthority {
   readonly members: NetworkMembership;
-  /** @throws {RequestError} With code `not-admin` on a worker. The message names the admins. */
+  /**
+   * Checks that this host has the admin role.
+   * @throws {RequestError} With code `not-admin` if this host is a worker. The error message lists
+   *   the admin hosts.
+   */
   readonly assertAdmin: () => void;
   /** Writes the membership state to disk. */
   readonly flush: () => Promise<void>;
-  /** Returns whether the records have matched a neighbour's under the current CA key. */
+  /**
+   * Returns whether this host has synchronised its trust store with at least one neighbour since it
+   * adopted the current CA key.
+   */
   readonly isSynced: () => boolean;
   /** Returns a member's nickname, or its peer name if the nickname is unknown. */
   readonly nicknameOf: (name: PeerName) => string;
 }
 
-/** Describes the text format of one type of entry. */
+/** Defines how to parse and report one type of policy entry: access rules or route approvals. */
 export interface PolicyFormat {
   readonly type: PolicyEntry['type'];
   /**
-   * Returns what an entry applies to, such as the target of a rule. Returns null if the entry must
-   * be ignored, for example because this version cannot parse it.
+   * Parses a policy entry and returns its subject, such as the destination that an access rule
+   * protects. Returns null if the entry must be ignored, for example because this version of Weave
+   * Net cannot parse it.
    */
   readonly subjectOf: (text: string) => string | null;
-  /** Returns the health warning for an entry that the current CA key has not signed. */
+  /** Returns the health warning for a policy entry that is not signed with the current CA key. */
   readonly formatWarning: (entry: SavedPolicy) => string;
 }
 
 export interface EnforcedPoliciesDeps extends Pick<PolicyAuthority, 'members' | 'isSynced'> {
   readonly log: Logger;
-  /** Called whenever the state changes. It must save the state to disk. */
+  /** Called whenever the policy state changes. The callback must save the new state to disk. */
   readonly onChange: (state: SavedPolicies) => void;
 }
 
@@ -80,7 +103,7 @@ export class EnforcedPolicies {
   readonly #format: PolicyFormat;
   readonly #deps: EnforcedPoliciesDeps;
   #state: SavedPolicies;
-  /** The texts of the entries from before the last restart or CA key change. */
+  /** The text of each policy entry that existed before the last restart or CA key change. */
   #previous: ReadonlySet<string>;
   #hasIgnoredEntries = false;
   #isStale = true;
@@ -96,17 +119,23 @@ export class EnforcedPolicies {
     });
   }
 
-  /** The entries as of the last call to `update`, including lost ones. */
+  /**
+   * The policy entries as of the last call to `update`. The list includes superseded entries
+   * (status `lost`), which are not enforced.
+   */
   get entries(): readonly SavedPolicy[] {
     return this.#state.entries;
   }
 
-  /** Whether the CA key has signed an active entry for which `subjectOf` returns null. */
+  /**
+   * Whether the trust store contains an active policy entry that this host ignores, for example
+   * because it cannot parse the entry. See `PolicyFormat.subjectOf`.
+   */
   get hasIgnoredEntries(): boolean {
     return this.#hasIgnoredEntries;
   }
 
-  /** The health warnings for the entries that the current CA key has not signed. */
+  /** The health warnings for policy entries that are not signed with the current CA key. */
   get warnings(): string[] {
     const unsigned = this.entries.filter(({ status }) => status !== 'signed');
     const warnings = unsigned.slice(0, MAX_WARNINGS).map(this.#format.formatWarning);
@@ -115,7 +144,7 @@ export class EnforcedPolicies {
     return [...warnings, `${more} more ${this.#format.type}s are affected; the log names them`];
   }
 
-  /** Applies the membership changes since the last call. It is cheap if there were none. */
+  /** Updates the policy entries from the trust store. Returns early if nothing has changed. */
   update(): void {
     const { members, log } = this.#deps;
     const { type, subjectOf } = this.#format;
@@ -136,8 +165,9 @@ export class EnforcedPolicies {
     const nextStatus = ({ text, status }: SavedPolicy): keyof typeof STATUS_MESSAGES => {
       if (status === 'lost') return 'lost';
       if (!isSynced) return status === 'kept' && isSameKey ? 'kept' : 'pending';
-      // Only the first synchronisation shows whether this host has joined another network. A later
-      // entry supersedes only the entries with the same subject.
+      // If the first synchronisation brings in unfamiliar entries, this host has joined a different
+      // network, whose policy replaces all the old entries. After that first synchronisation, a new
+      // entry replaces only old entries with the same subject.
       const hasJoined = hasOwnEntries && status !== 'kept';
       return hasJoined || subjects.has(subjectOf(text)) ? 'lost' : 'kept';
     };
@@ -146,7 +176,8 @@ export class EnforcedPolicies {
       const { text } = entry;
       const version = isSameKey ? entry.version : 0;
       const record = records.get(text);
-      // Records arrive in any order, so a removal may be older than the saved entry.
+      // Trust records can arrive out of order. Until synchronisation is complete, ignore a removal
+      // that is older than the saved policy entry.
       const isSettled = record && (record.isActive || record.version >= version || isSynced);
       if (isSettled || subjectOf(text) === null) return [];
       if (isRotated && entry.status === 'signed') {
@@ -167,7 +198,8 @@ export class EnforcedPolicies {
   }
 
   /**
-   * Signs changes with the CA key and applies them.
+   * Adds the given policy entries, or removes them if `isActive` is false. The change is signed
+   * with the CA key.
    * @throws {RequestError} With code `not-admin` or `membership-full`.
    */
   sign(texts: readonly string[], isActive: boolean): void {
@@ -182,15 +214,20 @@ export class EnforcedPolicies {
     this.discard(changes.flatMap(({ text, isActive }) => (isActive ? [] : text)));
   }
 
-  /** Forgets entries that the current CA key has not signed. This affects only this host. */
+  /**
+   * Deletes the given policy entries on this host only. Entries that are signed with the current CA
+   * key are not deleted.
+   */
   discard(texts: readonly string[]): void {
     this.#save(this.entries.filter((one) => one.status === 'signed' || !texts.includes(one.text)));
   }
 
   /**
-   * Returns whether the current snapshot was built from the records of `formerKey`, so that it
-   * lists every entry that is meant to stay. A snapshot that this host created always qualifies,
-   * because a forced rotation has no link to the former key.
+   * Returns whether the current CA key replaced `formerKey` through a password rotation. If so, the
+   * rotation's snapshot record lists every policy entry that should be kept.
+   *
+   * Normally, the snapshot proves this with a statement signed by `formerKey` (a `CaKeyLink`). A
+   * forced rotation has no such statement, so a snapshot that this host created is also accepted.
    */
   #isRotatedFrom(formerKey: string | null): boolean {
     const { store, name } = this.#deps.members;

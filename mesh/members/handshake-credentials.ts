@@ -1,7 +1,8 @@
 /**
- * The credentials that the handshake uses in a network with a password. The handshake only proves
- * each host's key and knowledge of the pre-shared key (PSK), which removed hosts still have.
- * Membership is checked after the handshake.
+ * The credentials for the connection handshake in a password-protected network. The handshake
+ * proves only that each host has its private host key and knows the pre-shared key (PSK). A host
+ * that was removed from the network still has both, so membership is checked separately after the
+ * handshake.
  */
 import type { HostKey } from '../../core/crypto/host-key.js';
 import type { NetworkPassword } from '../../core/crypto/network-password.js';
@@ -11,15 +12,16 @@ export interface HandshakeCredentials {
   /** The 16-byte pre-shared key. It must be kept secret. */
   readonly psk: Uint8Array;
   /**
-   * Returns the current network password, which legacy peers use instead of the PSK. It must be
-   * kept secret. Returns null on a worker, which therefore cannot connect to legacy peers.
+   * Returns the current network password, which Weave Net 2 peers use instead of the pre-shared
+   * key. The password must be kept secret. Returns null on a worker host: workers do not have the
+   * password, so they cannot connect to Weave Net 2 peers.
    */
   passwordForLegacyPeers(): Uint8Array | null;
 }
 
 /**
- * Builds credentials for connections that only run the handshake and skip the membership check. A
- * worker passes null as `text`.
+ * Builds credentials for connections that only run the handshake and skip the membership check.
+ * `text` is the network password, or null on a worker host, which does not have the password.
  */
 export const createHandshakeCredentials = (
   hostKey: HostKey,

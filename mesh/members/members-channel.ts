@@ -1,7 +1,8 @@
 /**
- * Replicates trust records on the `members` gossip channel. A payload is a list of records (see
- * trust-record.ts). Neighbours find missing records by comparing digests, with one part for each
- * record. Weave Net 2 routers relay the channel without parsing it.
+ * Replicates trust records (CA-signed certificates, revocations and policies) on the `members`
+ * gossip channel. Each payload is a list of records; see trust-record.ts. Neighbours detect missing
+ * records by comparing per-record digests. Weave Net 2 routers relay these messages without parsing
+ * them.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import { DecodeError } from '../../core/errors.js';
@@ -21,14 +22,20 @@ import {
   type TrustRecord,
 } from './trust-record.js';
 
-/** How long after a change this host compares digests, to repair updates that gossip has missed. */
+/**
+ * How long to wait after a membership change before comparing digests with the neighbours. The
+ * comparison finds any records that gossip failed to deliver.
+ */
 const REPAIR_DELAY_MS = 1_000;
-/** Maximum number of records that are sent unrequested. For more, digests are compared instead. */
+/**
+ * Maximum number of records to push to neighbours in one update. A larger update triggers a digest
+ * comparison instead, so that each neighbour receives only the records that it lacks.
+ */
 const MAX_PUSHED_RECORDS = 8;
 const BATCH_BYTES = 32 * 1024;
 /**
- * Per-neighbour limit on messages with a forged record. Valid records need no limit, because each
- * is verified only once.
+ * Per-neighbour rate limit for messages that contain a forged record. Valid records need no rate
+ * limit, because the signature of each valid record is verified only once.
  */
 const FORGERY_RATE = { capacity: 100, refillMs: 10 } as const;
 const MAX_LIMITED_NEIGHBOURS = 1_024;
@@ -49,7 +56,10 @@ export class TrustRecordChannel implements PartialGossipChannel {
   readonly #legacyNeighbours: () => readonly PeerName[];
   readonly #digests = new Map<number, bigint>();
   readonly #forgeries = new Map<PeerName, TokenBucket>();
-  /** The new records that did not arrive by gossip, and that `settle` has yet to pass on. */
+  /**
+   * The new trust records that `settle` still has to send to the neighbours. Records received by
+   * gossip are not included, because the gossip layer relays them.
+   */
   #unsent: TrustRecord[] = [];
   #isSynced = false;
   #hasChanged = false;
@@ -71,17 +81,24 @@ export class TrustRecordChannel implements PartialGossipChannel {
       this.#hasNewCertificate ||= records.some(({ entries }) =>
         entries.some(({ type }) => type === 'certificate'),
       );
-      // The membership exchange sends snapshots to the neighbours that need them.
+      // Do not push the snapshot records that password rotations create. A neighbour that needs a
+      // snapshot receives it during the connection's membership check.
       if (source !== 'gossip') this.#unsent.push(...records.filter((one) => !one.isSnapshot));
     });
   }
 
-  /** Whether the records have matched a neighbour's since the start or the last CA key change. */
+  /**
+   * Whether a digest comparison has shown that this host has the same trust records as a neighbour.
+   * It is false at startup, and is reset when the CA key changes.
+   */
   get isSynced(): boolean {
     return this.#isSynced;
   }
 
-  /** Sends the pending updates. Call this after every membership change, and on `nextTimeout`. */
+  /**
+   * Sends pending trust records to the neighbours. Call this after every membership change, and
+   * when the deadline from `nextTimeout` expires.
+   */
   settle(nowMs: number): void {
     if (this.#hasChanged) {
       this.#hasChanged = false;
@@ -94,7 +111,8 @@ export class TrustRecordChannel implements PartialGossipChannel {
     this.sender?.neighbours(new TrustRecordUpdate([], true));
     if (!this.#hasNewCertificate) return;
     this.#hasNewCertificate = false;
-    // A new member behind a legacy peer cannot compare digests, so it needs the complete state.
+    // Weave Net 2 peers do not support digest comparison. Send them all records, so that they relay
+    // the records to any new member that is reachable only through them.
     for (const peer of this.#legacyNeighbours()) {
       const state = this.completeState();
       if (state !== null) this.sender?.neighbour(peer, state);
@@ -106,8 +124,9 @@ export class TrustRecordChannel implements PartialGossipChannel {
   }
 
   /**
-   * Stores the received records, and returns the new ones for relaying.
-   * @throws {DecodeError} If the payload is malformed, or if it is forged and adds no valid record.
+   * Stores the received trust records, and returns the new ones for relaying.
+   * @throws {DecodeError} If the payload is malformed, or if it contains a forged record and none
+   *   of its records could be added.
    */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
     if ((this.#forgeries.get(sender)?.nextTokenMs(nowMs) ?? nowMs) > nowMs) return null;
@@ -132,8 +151,9 @@ export class TrustRecordChannel implements PartialGossipChannel {
   }
 
   /**
-   * Returns all records, newest first. A legacy peer drops a payload that it has relayed recently,
-   * and this order makes every payload differ once a record has been added.
+   * Returns all trust records, newest first. The order matters because a Weave Net 2 peer drops any
+   * payload that it has relayed recently. Putting a new record first shifts all the other records,
+   * so every payload changes and is relayed again.
    */
   completeState(): GossipData | null {
     return toUpdate(this.#records().reverse());
@@ -160,7 +180,10 @@ class TrustRecordUpdate implements GossipData {
     this.isBulk = isBulk || this.#records.size > MAX_PUSHED_RECORDS;
   }
 
-  /** Revocations and policy changes must not wait for the end of a download. */
+  /**
+   * Whether to send this update even while the initial sync is in progress. Certificates can wait,
+   * but other entries, such as revocations and policy changes, cannot.
+   */
   get isUrgent(): boolean {
     return ![...this.#records].every(hasOnlyCertificates);
   }

@@ -6,96 +6,130 @@ import type { Random } from '../../core/random.js';
 import type { SignatureVerifier } from './keyring.js';
 import type { PolicyEntry, TrustRecord } from './trust-record.js';
 
-/** A peer name, and a host key whose owner has proved possession of the private key. */
+/** The peer name and public key of a host that has proved that it has the matching private key. */
 export interface AuthenticatedHost {
   readonly name: PeerName;
   readonly publicKey: Uint8Array;
 }
 
-/** A host key that has a certificate and no revocation under the current CA key. */
+/** Describes a member: a host whose key the current CA has certified and has not revoked. */
 export interface MemberSummary extends AuthenticatedHost {
   readonly keyId: string;
   readonly isAdmin: boolean;
-  /** The admin that issued the certificate. It equals `name` if the host used the password. */
+  /**
+   * The admin host that issued this member's certificate. It equals `name` if the member joined
+   * with the network password, and therefore issued its own certificate.
+   */
   readonly admittedBy: PeerName;
   /** The ID of the join token that the host used, in hex, or null if it used none. */
   readonly tokenId: string | null;
-  /** The Unix time in milliseconds at which this host first saw the key. Rotations preserve it. */
+  /**
+   * The Unix time in milliseconds at which this host first saw the member's key. A password
+   * rotation does not reset this time.
+   */
   readonly firstSeenMs: number;
   /**
-   * - `active`: The key holds its peer name and is accepted.
-   * - `shadowed`: A lower key holds the same peer name, so this key is refused.
-   * - `denied`: This host saw the key revoked under a former CA key and still refuses it, but the
-   *   admin that rotated the password did not know. The removal must be repeated.
+   * Whether this host accepts the member's key:
+   * - `active`: The key is accepted.
+   * - `shadowed`: The key is refused because of a name conflict. If several keys are certified for
+   *   the same peer name, only the key that sorts first in byte order is accepted.
+   * - `denied`: The key is refused because it was revoked before a password rotation. The admin
+   *   host that rotated the password had missed the revocation and certified the key again, so the
+   *   operator must remove the member again.
    */
   readonly status: 'active' | 'shadowed' | 'denied';
 }
 
 /** The latest state of a rule or a route approval. */
 export interface PolicySummary extends PolicyEntry {
-  /** The Unix time in milliseconds at which this host first saw it active. */
+  /** The Unix time in milliseconds at which this host first saw the policy entry in effect. */
   readonly firstSeenMs: number;
 }
 
 /**
- * This host's membership status, according to its own records.
+ * This host's membership status, according to its local trust store.
  *
- * - `member`: It has a certificate, and its key holds its peer name.
- * - `uncertified`: It is a worker without a certificate, for example a clone. It must join again.
- * - `shadowed`: A lower key holds its peer name.
- * - `removed`, `replaced`: Its key was revoked for that reason.
+ * - `member`: The host has a valid certificate for its key and peer name.
+ * - `uncertified`: The host is a worker without a certificate, for example a cloned VM. It must
+ *   join the network again.
+ * - `shadowed`: Another host key is certified for the same peer name. That key takes precedence,
+ *   because it sorts first in byte order.
+ * - `removed`: The host's key was revoked because an operator removed the host.
+ * - `replaced`: The host's key was revoked because the host was reinstalled with a new key.
  */
 export type LocalMemberStatus = 'member' | 'uncertified' | 'shadowed' | 'removed' | 'replaced';
 
-/** What an admin gives to a host that redeems a join token. Binary values are in hex. */
+/**
+ * The credentials that an admin host issues to a new host in exchange for a join token. Binary
+ * values are hex-encoded.
+ */
 export interface JoinGrant {
   /** The network's pre-shared key. It must be kept secret. */
   readonly psk: string;
   readonly caKey: string;
   /** The trust record that contains the new host's certificate. */
   readonly certificate: string;
-  /** The network password for a new admin, or null for a worker. It must be kept secret. */
+  /** The secret network password if the host joins as an admin, or null if it joins as a worker. */
   readonly password: string | null;
 }
 
-/** The state that is saved to disk. It contains secrets, and its binary values are in hex. */
+/** The membership state that is saved to disk. It contains secrets. Binary values are in hex. */
 export interface StoredMembershipState {
   readonly version: 1;
   readonly psk: string;
   readonly caKey: string;
-  /** The current password and the CA seed that it yields, or null on a worker. */
+  /**
+   * The current network password, and the seed of the private CA key that is derived from it. Null
+   * on a worker host, which does not have the password.
+   */
   readonly password: { readonly text: string; readonly caSeed: string } | null;
-  /** The CA key of the password that was configured at the last start, or null if none was. */
+  /**
+   * The public CA key derived from the password that was configured when the router last started.
+   * Null if no password was configured.
+   */
   readonly configuredCaKey: string | null;
-  /** The ID of this host's own key, which shows whether the key has been replaced since. */
+  /**
+   * The ID of this host's key at the time the state was saved. It is used at startup to detect that
+   * the host key has been replaced.
+   */
   readonly keyId: string;
   readonly tokenEpoch: string;
   readonly records: readonly string[];
   readonly denylist: readonly string[];
   readonly retiredCaKeys: readonly string[];
-  /** Unix times in milliseconds, by `formatCertificateKey` or by `formatPolicyKey`. */
+  /**
+   * The Unix time in milliseconds at which this host first saw each certificate and policy entry.
+   * The keys are the strings returned by `formatCertificateKey` and `formatPolicyKey`.
+   */
   readonly firstSeen: Readonly<Record<string, number>>;
 }
 
-/** At least one of `password`, `state` and `grant` must be given. */
+/**
+ * The options for `NetworkMembership`. At least one of `password`, `state` and `grant` must be
+ * given.
+ */
 export interface MembershipOptions {
   readonly name: PeerName;
   readonly hostKey: HostKey;
   /**
-   * The configured password. It replaces the stored CA key only if it differs from the password
-   * that was configured at the last start, and is not known to be retired.
+   * The configured network password. The CA key derived from it replaces the stored CA key only if
+   * the setting has changed since the router last started. A password that is known to have been
+   * superseded by a rotation is not used.
    */
   readonly password: NetworkPassword | null;
-  /** The state from the previous run. It is ignored if it belongs to another pre-shared key. */
+  /**
+   * The membership state saved by the previous run. It is ignored if its pre-shared key is
+   * different, because it then belongs to another network.
+   */
   readonly state?: StoredMembershipState | null;
-  /** The result of a `weave join` that has not been applied yet. It overrides `password`. */
+  /** Credentials from `weave join` that have not been applied yet. They override `password`. */
   readonly grant?: JoinGrant | null;
 }
 
 export interface MembershipDeps {
   readonly random: Pick<Random, 'bytes'>;
   readonly wallMs: () => number;
-  /** Overrides signature verification, for simulations in which hosts share the results. */
+  /** Replaces the signature verifier, so that simulated hosts can share verification results. */
   readonly isSigned?: SignatureVerifier;
 }
 
@@ -103,25 +137,31 @@ export interface MembershipDeps {
 export interface MembershipChange {
   /** The records that were added. */
   readonly records: readonly TrustRecord[];
-  /** Whether this host signed the records, received them by gossip, or got them in a session. */
+  /**
+   * Where the records came from: this host (`local`), the gossip channel (`gossip`), or the
+   * membership check on a connection to a neighbour (`session`).
+   */
   readonly source: 'local' | 'gossip' | 'session';
   /**
-   * `followed` if the CA key changed through a signed rotation, `replaced` if root on this host
-   * chose an unrelated key, and null if the key is unchanged.
+   * How the trusted CA key changed, or null if it did not change:
+   * - `followed`: The key changed in a password rotation that was signed with the previous key.
+   * - `replaced`: The local operator configured an unrelated key.
    */
   readonly caKeyChange: 'followed' | 'replaced' | null;
 }
 
 export interface RotationOptions {
   /**
-   * Returns whether a key may stay. For each peer name, the lowest key that may stay is kept, and
-   * all lower keys are revoked. If no key may stay, all of the name's keys are revoked. This host
-   * always keeps its own key.
+   * Returns whether a member's key may remain valid after the password rotation.
+   *
+   * If a peer name has several keys, they are checked in byte order. The first key that is accepted
+   * is kept, and the keys before it are revoked. If none is accepted, all of them are revoked. This
+   * host's own key is always kept.
    */
   readonly keepsMember?: (member: MemberSummary) => boolean;
-  /** Returns whether an active rule or route approval stays. */
+  /** Returns whether to keep an active access rule or route approval after the rotation. */
   readonly keepsPolicy?: (policy: PolicySummary) => boolean;
-  /** The result of an earlier `generatePassword` call. By default, a new password is generated. */
+  /** The new password, which must come from `generatePassword`. If omitted, one is generated. */
   readonly password?: string;
 }
 
@@ -129,7 +169,10 @@ export interface RotationOptions {
 export interface PreparedRotation {
   /** The new network password. It must be kept secret. */
   readonly password: string;
-  /** The state after the rotation. Save it before `apply`, so that a crash cannot lose the key. */
+  /**
+   * The membership state after the rotation. Save it to disk before calling `apply`, so that the
+   * new CA key is not lost in a crash.
+   */
   readonly state: StoredMembershipState;
   /** Performs the rotation. Call this in the same turn of the event loop as `prepareRotation`. */
   apply(): void;

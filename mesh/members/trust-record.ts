@@ -10,8 +10,10 @@
  *   rule, route   version 6 ‖ flags 1 ‖ author 6 ‖ length 1 ‖ text
  *   link          former CA key 32 ‖ next CA key 32 ‖ signature by the former key 64
  *
- * An author is the peer name of an admin. All admins share one CA key, so an author is shown to the
- * user but never used for a decision. Each entry has its own author, which a snapshot preserves.
+ * The `author` field is the peer name of the admin host that made the change. All admin hosts share
+ * one CA key, so this field cannot be verified and is only informational. Each entry has its own
+ * `author` field, so that the original author is preserved when a password rotation copies all
+ * entries into a single record (a snapshot).
  *
  * Source: docs/protocol.md 5.1.
  */
@@ -36,7 +38,10 @@ import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { SignatureVerifier } from './keyring.js';
 
-/** The largest possible snapshot is about 1.6 MB. */
+/**
+ * Maximum size of a trust record. The largest valid record, a snapshot of the complete membership
+ * state, is about 1.6 MB.
+ */
 const MAX_RECORD_BYTES = 2 * 1024 * 1024;
 /** Maximum number of entries in a record, which bounds the time needed to parse it. */
 const MAX_ENTRIES = 32_768;
@@ -49,7 +54,7 @@ const RECORD_ID_BYTES = 16;
 const NO_TOKEN = '00'.repeat(8);
 const ENTRY_TYPE = { certificate: 1, revocation: 2, rule: 3, route: 4, link: 5 } as const;
 
-/** Makes a host key a member of the network under a peer name. */
+/** A certificate that binds a host's public key to a peer name and makes the host a member. */
 export interface HostCertificate {
   readonly type: 'certificate';
   readonly name: PeerName;
@@ -62,14 +67,19 @@ export interface HostCertificate {
   readonly author: PeerName;
 }
 
-/** Ends the membership of a host key permanently. */
+/**
+ * An entry that permanently revokes a host key, so that the key can no longer be used to connect.
+ */
 export interface KeyRevocation {
   readonly type: 'revocation';
-  /** The peer name that the key had. It is only shown to the user. */
+  /** The peer name of the host whose key was revoked. It is only informational. */
   readonly name: PeerName;
-  /** The revoked key (see `computeHostKeyId`). */
+  /** The ID of the revoked key (see `computeHostKeyId`). */
   readonly keyId: string;
-  /** `removed` means that an operator removed the host, and `replaced` that it was reinstalled. */
+  /**
+   * Why the key was revoked: an operator removed the host (`removed`), or the host was reinstalled
+   * with a new key (`replaced`).
+   */
   readonly reason: 'removed' | 'replaced';
   readonly author: PeerName;
 }
@@ -77,7 +87,7 @@ export interface KeyRevocation {
 /** Adds or removes an access rule or a route approval. This module does not interpret the text. */
 export interface PolicyEntry {
   readonly type: 'rule' | 'route';
-  /** At most 255 bytes of UTF-8. */
+  /** The access rule or route approval in text form, as at most 255 bytes of UTF-8. */
   readonly text: string;
   /**
    * A change counter. If two entries have the same text, the entry with the higher version applies.
@@ -88,7 +98,10 @@ export interface PolicyEntry {
   readonly author: PeerName;
 }
 
-/** A statement, signed with a former CA key, that names the key's successor. Keys are in hex. */
+/**
+ * A link in the chain of CA keys. It states that the key `to` replaces the key `from`, and is
+ * signed with `from`. Both public keys are hex-encoded.
+ */
 export interface CaKeyLink {
   readonly type: 'link';
   readonly from: string;
@@ -99,7 +112,10 @@ export interface CaKeyLink {
 export type TrustEntry = HostCertificate | KeyRevocation | PolicyEntry | CaKeyLink;
 
 export interface TrustRecordContent {
-  /** Whether the record holds the complete state with which a new CA key starts. */
+  /**
+   * Whether this record is a snapshot. A snapshot is the first record that is signed with the new
+   * CA key in a password rotation, and contains all entries that the rotation keeps.
+   */
   readonly isSnapshot: boolean;
   readonly author: PeerName;
   readonly entries: readonly TrustEntry[];
@@ -117,8 +133,9 @@ export interface TrustRecord extends TrustRecordContent {
 }
 
 /**
- * Returns the ID under which a host key is revoked: the first 16 bytes of its X25519 public key, in
- * hex. That is the half of the key which the handshake authenticates.
+ * Returns the ID that identifies a host key in revocations: the first 16 bytes of its X25519 public
+ * key, in hex. A host key also includes a signing key, but the handshake authenticates only the
+ * X25519 key.
  */
 export const computeHostKeyId = (publicKey: Uint8Array): string =>
   toHex(extractX25519PublicKey(publicKey).subarray(0, KEY_ID_BYTES));
@@ -134,7 +151,7 @@ export function signTrustRecord(caKey: SigningKey, content: TrustRecordContent):
   return decodeTrustRecord(concatBytes(unsigned, caKey.sign(RECORD_LABEL, unsigned)));
 }
 
-/** Returns whether the 32-byte public key `caKey` signed the record. */
+/** Verifies the record's signature against the 32-byte public key `caKey`. */
 export function isTrustRecordSignedBy(
   caKey: Uint8Array,
   { bytes }: TrustRecord,
@@ -144,7 +161,10 @@ export function isTrustRecordSignedBy(
   return isSigned(caKey, bytes.subarray(end), RECORD_LABEL, bytes.subarray(0, end));
 }
 
-/** Creates a link from the CA key `former` to the public key `to`, which is given in hex. */
+/**
+ * Uses the old CA key `former` to sign a statement that the hex-encoded public key `to` replaces
+ * it.
+ */
 export function signCaKeyLink(former: SigningKey, to: string): CaKeyLink {
   const signature = former.sign(LINK_LABEL, former.publicKey, fromHex(to));
   return { type: 'link', from: toHex(former.publicKey), to, signature };
@@ -205,8 +225,8 @@ export function decodeTrustRecordList(payload: Uint8Array): TrustRecord[] {
 }
 
 /**
- * Splits records into lists that each fit in one message.
- * @param maxBytes A list ends as soon as it has reached this size.
+ * Splits trust records into batches that each fit in one message.
+ * @param maxBytes A new batch is started once the current batch has reached this size.
  */
 export function* batchTrustRecords(
   records: Iterable<TrustRecord>,
@@ -250,7 +270,10 @@ function encodeEntry(entry: TrustEntry): Uint8Array {
   return writer.finish();
 }
 
-/** Returns null if the type is unknown. Trailing bytes are reserved for later versions. */
+/**
+ * Decodes one entry of a trust record, or returns null if its type is unknown. Trailing bytes are
+ * ignored, so that later versions can add fields.
+ */
 function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
   switch (type) {
     case ENTRY_TYPE.certificate: {
@@ -271,7 +294,8 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
     case ENTRY_TYPE.route: {
       const [version, isActive, author] = [reader.u48be(), readFlag(reader), readName(reader)];
       const text = decodeUtf8(reader.bytes(reader.u8()));
-      // Invalid UTF-8 can grow when it is decoded, and would then not fit in a snapshot.
+      // Decoding replaces invalid UTF-8 bytes with three-byte replacement characters. The text
+      // could then be too long to encode again during a password rotation.
       if (Buffer.byteLength(text) > 255) throw invalid('a rule or route is not valid UTF-8');
       return { type: type === ENTRY_TYPE.rule ? 'rule' : 'route', text, version, isActive, author };
     }

@@ -3,10 +3,10 @@
  * members, rules and routes from them. `receive` is the only method through which data from a peer
  * changes the store. It maintains two invariants:
  *
- * 1. A record is accepted only if the current CA key signed it, and the store moves to another CA
- *    key only if the current key signed that change.
- * 2. No record makes the store accept a host key that it has seen revoked, or return to a former CA
- *    key.
+ * 1. A record is accepted only if it is signed with the current CA key. A change of CA key must
+ *    also be signed with the current key.
+ * 2. No record can make the store accept a host key that was revoked earlier, or revert to a
+ *    previous CA key.
  *
  * The records form a grow-only set, so hosts with the same CA key converge regardless of the order
  * in which records arrive.
@@ -26,21 +26,34 @@ import {
 } from './trust-record.js';
 
 /**
- * Maximum number and total size of the stored records. Only admins can create records, and they
- * stop well below these limits. A rotation replaces all records with one snapshot.
+ * Maximum number and total size of the stored trust records. Only admin hosts can create records,
+ * and they refuse to create more well before these limits are reached. A password rotation frees
+ * space by compacting all records into one.
  */
 export const TRUST_STORE_LIMITS = { records: 32_000, bytes: 32 * 1024 * 1024 } as const;
-/** Maximum size of the denylist and of the set of retired CA keys. The oldest keys are evicted. */
+/**
+ * Maximum number of revoked host keys to remember. The same limit applies to retired CA keys. The
+ * oldest keys are evicted first.
+ */
 const MAX_REMEMBERED_KEYS = 100_000;
-/** Maximum number of links in a snapshot, which is the number of rotations a host may miss. */
+/**
+ * Maximum number of past CA key changes that a snapshot record lists. An offline host can miss this
+ * many password rotations and still verify the current CA key.
+ */
 export const MAX_CA_KEY_LINKS = 1024;
-/** Maximum number of links with invalid signatures that one search for a CA key may check. */
+/**
+ * The search for a chain of signatures from the trusted CA key to a new CA key is aborted after
+ * this many invalid signatures.
+ */
 const MAX_INVALID_LINKS = 8;
 
-/** All certificates for one host key under one peer name, merged into one. */
+/** The result of merging all certificates that have the same host key and peer name. */
 export interface CertifiedHostKey extends HostCertificate {
   readonly keyId: string;
-  /** The records that contain the certificates, oldest first. Snapshots are not included. */
+  /**
+   * The trust records that contain this key's certificates, oldest first. The snapshot records that
+   * password rotations create are not included.
+   */
   readonly records: readonly TrustRecord[];
 }
 
@@ -60,26 +73,38 @@ export interface TrustStoreContent {
 export interface TrustStoreUpdate {
   /** The records that were new and have been stored. */
   readonly added: readonly TrustRecord[];
-  /** Whether a record or a link claimed to come from the trusted CA key, but did not. */
+  /** Whether any of the received records or CA key changes had an invalid signature. */
   readonly isForged: boolean;
 }
 
 export class TrustStore {
-  /** The IDs of all host keys that this host has seen revoked, under any CA key. Never sent. */
+  /**
+   * The IDs of all host keys that this host knows to be revoked, including keys that were revoked
+   * before a password rotation. This set is never sent to peers.
+   */
   readonly denylist: Set<string>;
-  /** The CA keys that are known to have a successor. Never sent. */
+  /** The CA keys that password rotations have replaced. This set is never sent to peers. */
   readonly retiredCaKeys: Set<string>;
-  /** The records that the current CA key has signed, by record ID, in order of arrival. */
+  /** The records signed with the current CA key, in order of arrival and keyed by record ID. */
   readonly records = new Map<string, TrustRecord>();
-  /** The certified keys of each peer name, including revoked keys, with the lowest key first. */
+  /** The host keys certified for each peer name, including revoked keys, sorted in byte order. */
   readonly certificates = new Map<PeerName, CertifiedHostKey[]>();
-  /** The revocations by key ID, in order of arrival. */
+  /** The revocations in order of arrival, indexed by the ID of the revoked host key. */
   readonly revocations = new Map<string, StoredKeyRevocation>();
-  /** The latest entry for each rule and route, including removed ones, by `formatPolicyKey`. */
+  /**
+   * The latest entry for each access rule and route approval, including those that have been
+   * removed. The keys are the strings returned by `formatPolicyKey`.
+   */
   readonly policies = new Map<string, PolicyEntry>();
-  /** The snapshots, and the other records that contain links. A host needs them to catch up. */
+  /**
+   * The records that a host needs in order to catch up after missing a password rotation: the
+   * snapshots, and any other records that contain a signed CA key change.
+   */
   readonly rotationRecords: TrustRecord[] = [];
-  /** The certificates by peer name and key ID. If several match, an admin's is preferred. */
+  /**
+   * The certificates, indexed by peer name and key ID. If several certificates have the same name
+   * and ID, one that grants the admin role is preferred.
+   */
   readonly #certificatesByKeyId = new Map<string, CertifiedHostKey>();
   readonly #isSigned: SignatureVerifier;
   #caKey: string;
@@ -105,15 +130,16 @@ export class TrustStore {
     return this.#bytes;
   }
 
-  /** Whether the store has reached a limit, and accepts no more records until a rotation. */
+  /** Whether the store is full. If so, it accepts no more records until the password is rotated. */
   get isFull(): boolean {
     const { records, bytes } = TRUST_STORE_LIMITS;
     return this.records.size >= records || this.#bytes >= bytes;
   }
 
   /**
-   * Follows a rotation if the records prove one, and then stores the records that the current CA
-   * key has signed. It does not matter who sent them. Processing stops at the first forged record.
+   * Verifies and stores trust records. If the records contain a correctly signed password rotation,
+   * the store first switches to the new CA key. The sender does not need to be trusted, because
+   * only records signed with the CA key are stored. Processing stops at the first forged record.
    */
   receive(records: readonly TrustRecord[]): TrustStoreUpdate {
     if (this.#followRotation(records) === 'forged') return { added: [], isForged: true };
@@ -135,8 +161,9 @@ export class TrustStore {
   }
 
   /**
-   * Trusts a CA key that root on this host has chosen, and resets the denylist. Returns false,
-   * without changing anything, if the key is retired. No message from a peer may lead to this call.
+   * Switches to a CA key that the local operator has chosen, and forgets revocations made with
+   * other CA keys. Returns false, without changing anything, if a password rotation has already
+   * replaced that key. A message from a peer must never trigger this call.
    */
   pin(caKey: string): boolean {
     if (caKey !== this.#caKey) {
@@ -148,14 +175,15 @@ export class TrustStore {
     return true;
   }
 
-  /** Returns the keys of a peer name that the current CA key has not revoked, lowest key first. */
+  /** Returns the unrevoked host keys that are certified for a peer name, sorted in byte order. */
   unrevokedKeysOf(name: PeerName): readonly CertifiedHostKey[] {
     return (this.certificates.get(name) ?? []).filter(({ keyId }) => !this.revocations.has(keyId));
   }
 
   /**
-   * Returns the key that holds a peer name according to the current records, or null if there is
-   * none. The key can be on the denylist, if it was revoked under a former CA key.
+   * Returns the host key that is entitled to use a peer name, or null if there is none. If several
+   * unrevoked keys are certified for the name, the first in byte order wins. This method does not
+   * check the denylist, so it may return a key that was revoked before a password rotation.
    */
   holderOf(name: PeerName): CertifiedHostKey | null {
     return this.certificates.get(name)?.find(({ keyId }) => !this.revocations.has(keyId)) ?? null;
@@ -174,12 +202,15 @@ export class TrustStore {
     return found !== undefined && equalBytes(found.publicKey, publicKey) ? found : null;
   }
 
-  /** Returns the certificate that a revocation names, or null if the current records have none. */
+  /** Returns the certificate of a revoked key, or null if the store has no such certificate. */
   findRevokedCertificate({ name, keyId }: KeyRevocation): CertifiedHostKey | null {
     return this.#certificatesByKeyId.get(`${name} ${keyId}`) ?? null;
   }
 
-  /** Returns the newest links that have valid signatures, for inclusion in a snapshot. */
+  /**
+   * Returns the most recent CA key changes that have valid signatures. A password rotation copies
+   * them into its snapshot record.
+   */
   validLinks(): CaKeyLink[] {
     return listCaKeyLinks(this.rotationRecords)
       .slice(-MAX_CA_KEY_LINKS)
@@ -187,8 +218,9 @@ export class TrustStore {
   }
 
   /**
-   * Moves to the CA key of a snapshot if links lead there. An honest message has records of only
-   * one CA key, so only the first candidate is checked, which limits the work for each message.
+   * Switches to a new CA key if the records contain a snapshot signed with that key, and a chain of
+   * signatures from the current key to the new key. Only the first candidate snapshot is checked,
+   * to limit the work per message. A legitimate message never mixes records from several CA keys.
    */
   #followRotation(records: readonly TrustRecord[]): 'followed' | 'ignored' | 'forged' {
     const snapshot = records.find(
@@ -209,8 +241,9 @@ export class TrustStore {
   }
 
   /**
-   * Searches for a chain of valid links from the current CA key to `target`. The search runs
-   * forward from the current key, so a sender that has only former keys causes little work.
+   * Searches for a chain of signed key changes from the current CA key to `target`. The search
+   * starts at the current key, so an attacker who has only old CA keys cannot make this host verify
+   * a long chain.
    */
   #findChainTo(target: string, links: readonly CaKeyLink[]): 'found' | 'missing' | 'forged' {
     const byFormerKey = new Map<string, CaKeyLink[]>();
@@ -262,7 +295,9 @@ export class TrustStore {
     if (record.isSnapshot) this.rotationRecords.unshift(record);
     else if (links.length > 0) this.rotationRecords.push(record);
     for (const link of links.slice(0, MAX_CA_KEY_LINKS + 1)) {
-      // An unverified link would let a hostile CA retire the honest one, and so prevent a rejoin.
+      // Verify the signature before marking the previous CA key as retired. Otherwise, a malicious
+      // CA could mark the legitimate CA key as retired, and this host could never rejoin its
+      // network.
       if (this.retiredCaKeys.has(link.from) || !isCaKeyLinkValid(link, this.#isSigned)) continue;
       remember(this.retiredCaKeys, link.from);
     }
@@ -271,7 +306,8 @@ export class TrustStore {
 
   #addCertificate(entry: HostCertificate, record: TrustRecord): void {
     const known = this.findCertificate(entry.name, entry.publicKey);
-    // An admin also certifies itself. Keep the certificate that says who admitted the host.
+    // An admin host can have both a self-issued certificate and one from the host that admitted it.
+    // Prefer the latter, because it records which host that was.
     const isMoreInformative =
       known === null || (known.author === known.name && !isSelfIssued(entry));
     const records = known?.records ?? [];
@@ -312,8 +348,8 @@ export const formatPolicyKey = ({ type, text }: Pick<PolicyEntry, 'type' | 'text
   `${type} ${text}`;
 
 /**
- * Returns the index at which a key is, or would be inserted, in a sorted list. The search is binary
- * because a stolen admin can certify thousands of keys for one name.
+ * Returns the index of a key in a sorted list, or the index at which to insert it. This uses binary
+ * search, because a compromised admin host could certify thousands of keys for one peer name.
  */
 function findSortedPosition(keys: readonly CertifiedHostKey[], publicKey: Uint8Array): number {
   let [low, high] = [0, keys.length];
@@ -328,7 +364,11 @@ function findSortedPosition(keys: readonly CertifiedHostKey[], publicKey: Uint8A
 
 const isSelfIssued = ({ author, name }: HostCertificate): boolean => author === name;
 
-/** Ranks two revocations of one key. A removal under the current CA key ranks highest. */
+/**
+ * Returns the priority of a revocation, which decides between several revocations of the same key.
+ * From lowest to highest, the order is: a key replacement, a host removal recorded in a password
+ * rotation's snapshot, and a host removal since that rotation.
+ */
 const severityOf = ({ reason, record }: StoredKeyRevocation): number =>
   reason === 'replaced' ? 0 : record.isSnapshot ? 1 : 2;
 

@@ -336,8 +336,9 @@ export class Dialer {
       const longestMs = Math.max(MAX_UNREACHABLE_BACKOFF_MS, spreadMs);
       target.retryLater(reason, this.#random.float(), nowMs, longestMs);
     }
-    // A failed attempt changes neither the topology nor the connections. A new topology scan is
-    // therefore only needed if a former neighbour is due to be forgotten.
+    // A failed dial changes neither the topology nor the connections, so the full topology scan in
+    // `refresh` can usually be skipped. However, that scan also removes neighbours that have been
+    // absent for too long, so run it if one of them has expired.
     if (nowMs > this.#known.forgetAtMs) this.refresh(nowMs);
     else this.#reconcile(nowMs);
   }

@@ -2,8 +2,8 @@
  * Tracks which peers are absent, and whether their absence is expected.
  *
  * Each host publishes two records. The first says whether the host is running, was stopped or has
- * left permanently. The second lists the absent hosts that its operator has forgotten or removed.
- * Peers stop dialling those hosts until they return.
+ * left permanently. The second lists the absent hosts for which its operator has run `weave forget`
+ * or `weave rmpeer`. Peers stop dialling those hosts until they return.
  *
  * The records have the following fields, with sizes in bytes:
  *
@@ -35,7 +35,7 @@ export type PeerDepartureKind = (typeof DISMISSALS)[number];
 /** How long a cleanly stopped router may stay away before it is reported as missing. */
 const GRACE_MS = 3600_000;
 /**
- * Maximum number of hosts in the list of forgotten and removed hosts that each router publishes.
+ * Maximum number of hosts that each router lists as dropped with `weave forget` or `weave rmpeer`.
  * The most recent entries are kept.
  */
 const MAX_DISMISSED = 256;
@@ -62,7 +62,10 @@ export interface PeerStateTrackerDeps {
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   /** Returns the host's UID in the topology, or 0 if the host is absent. */
   readonly uidOf: (host: PeerName) => bigint;
-  /** Returns whether a peer may make other hosts stop dialling an absent host. */
+  /**
+   * Returns whether the host has the admin role. Only admin hosts may instruct other hosts to stop
+   * dialling an absent peer.
+   */
   readonly isAdmin: (host: PeerName) => boolean;
   readonly nowMs: () => number;
   /**
@@ -74,13 +77,13 @@ export interface PeerStateTrackerDeps {
 export class PeerStateTracker {
   readonly #deps: PeerStateTrackerDeps;
   /**
-   * The latest state (running, stopped or left) that each peer has announced. The size of the map
-   * is limited by the number of hosts in the record store.
+   * The latest state (running, stopped or left) that each peer has announced. The map has at most
+   * one entry per host in the record store.
    */
   readonly #hosts = new Map<PeerName, HostStateRecord>();
   /**
-   * The hosts that each peer has reported as forgotten or removed, keyed by the reporting peer. The
-   * size of the map is limited by the number of hosts in the record store.
+   * The hosts that each peer has dropped with `weave forget` or `weave rmpeer`, keyed by that peer.
+   * The map has at most one entry per host in the record store.
    */
   readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, Dismissed>>();
 
@@ -138,7 +141,9 @@ export class PeerStateTracker {
     records.publish(HOST_RECORD_TYPE.host, 0, content.finish());
   }
 
-  /** Records that the local operator has forgotten or removed an absent host. */
+  /**
+   * Records that the local operator has run `weave forget` or `weave rmpeer` for an absent host.
+   */
   dismiss(host: PeerName, what: PeerDepartureKind): void {
     const version = this.#hosts.get(host)?.version ?? 0;
     const others = [...this.#localDismissals].filter(([name]) => name !== host);

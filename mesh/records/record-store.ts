@@ -54,22 +54,24 @@ const WAITING_MS = 30_000;
  * age. With host keys, they are kept for as long as the host is a member.
  */
 const KEEP_MS = 7 * 24 * 3600_000;
-/** Interval between two passes over the queued records. */
+/** Interval between attempts to verify the queued records. */
 const RETRY_MS = 500;
 /**
- * Maximum number of queued records to verify, or of departed hosts to expire, in one step. It keeps
- * the event loop responsive when thousands of hosts appear or disappear together.
+ * Maximum number of items to process before yielding to the event loop, when verifying queued
+ * records or expiring the records of departed hosts. The limit keeps the router responsive when
+ * thousands of hosts join or leave together.
  */
 const BATCH_SIZE = 32;
-/** Pause between two batches. */
+/** How long to yield to the event loop after processing BATCH_SIZE records or hosts. */
 const PAUSE_MS = 5;
 /** Debounce delay for topology and membership changes, which arrive in bursts. */
 const DEBOUNCE_MS = 50;
 const REPEAT_MS = 1_000;
 /**
- * Per-neighbour limit on signature checks: a burst of 1,000, then 1,000 per second. A host's first
- * valid record of each type (number 0) is not counted, because a starting router needs all of these
- * records, and a member can have only 256 of them.
+ * Per-neighbour rate limit for signature checks: a burst of 1,000, then 1,000 per second.
+ *
+ * Each host's first valid record of each type (record number 0) is exempt, because a router needs
+ * all of these records at startup. The exemption is bounded, since there are only 256 record types.
  */
 const SIGNATURE_CHECK_RATE = { capacity: 1_000, refillMs: 1 } as const;
 const MAX_NEIGHBOURS = 1_024;
@@ -85,18 +87,19 @@ const MAX_ORIGIN_BYTES = 16 * 1024 * 1024;
  */
 const MAX_BYTES = 128 * 1024 * 1024;
 /**
- * Maximum number of records in an update that is sent to neighbours unrequested. For a larger
- * update, digests are compared instead, because the neighbours probably receive the same records
- * from other peers.
+ * Maximum number of records to push to neighbours in one update. A larger update triggers a digest
+ * comparison instead, because the neighbours have probably received the same records from other
+ * peers.
  */
 const MAX_PUSHED_RECORDS = 8;
 /**
- * Rate limit for relaying messages that hold the maximum number of records. Exceeding it indicates
- * a bulk transfer of state, whose records the other neighbours usually have. Digests are compared
- * instead, REPEAT_MS after the transfer has ended.
+ * Rate limit for relaying full messages, which contain the maximum number of records. A higher rate
+ * means that this router is receiving a bulk transfer of records that its other neighbours probably
+ * have already. The router then stops relaying, and compares digests with its neighbours REPEAT_MS
+ * after the transfer ends.
  */
 const FULL_MESSAGE_RELAY_RATE = { capacity: 16, refillMs: 1_000 } as const;
-/** Maximum time for which an ongoing state transfer can postpone a digest comparison. */
+/** Maximum time to postpone a digest comparison while a bulk transfer of records is arriving. */
 const MAX_TRANSFER_MS = 10_000;
 /** Approximate memory overhead of a record, excluding its content. */
 const RECORD_OVERHEAD_BYTES = 400;
@@ -145,7 +148,7 @@ interface Waiting {
   readonly sinceMs: number;
 }
 
-/** A pass over the queued records, which is carried out in batches. */
+/** The progress of one scan of the queue of unverified records. The scan runs in batches. */
 interface RetryPass {
   readonly cursor: Iterator<[string, Waiting]>;
   readonly accepted: Set<Slot>;
@@ -166,14 +169,14 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NOOP_GOSSIP_SENDER;
   readonly #deps: RecordStoreDeps;
-  /** Subscribers by record type. The size of the map is limited by the number of record types. */
+  /** The subscriber for each record type. */
   readonly #subscribers = new Map<number, RecordSubscriber<unknown>>();
   /**
-   * The stored records, grouped by the host that published them. The size of the map is limited by
-   * the number of peers and members.
+   * The stored records, grouped by the host that published them. The map has at most one entry per
+   * known peer or member.
    */
   readonly #origins = new Map<PeerName, Origin>();
-  /** The XOR of the record digests of each host that has records. */
+  /** One combined digest per host, calculated by XORing the digests of all that host's records. */
   readonly #digests = new Map<PeerName, bigint>();
   #bytes = 0;
   /** The version of the most recently published local record. */
@@ -193,9 +196,15 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #reviewAtMs: number | null = null;
   #repeatAtMs: number | null = null;
   #fullMessageRelays: TokenBucket | null = null;
-  /** The state transfer whose records have not been announced to the other neighbours yet. */
+  /**
+   * The start time of an incoming bulk transfer of records, and the time at which to compare
+   * digests with the neighbours. Null if there is no such transfer.
+   */
   #transfer: { readonly startMs: number; readonly compareAtMs: number } | null = null;
-  /** The records of that transfer, which legacy neighbours need in place of a digest comparison. */
+  /**
+   * The records from a bulk transfer that have not been relayed yet. They are later sent to
+   * Weave Net 2 neighbours, which do not support digest comparison.
+   */
   readonly #unrelayed = new Set<Slot>();
 
   constructor(deps: RecordStoreDeps) {
@@ -383,7 +392,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const { self, keys, isPresent, wallMs } = this.#deps;
     if (origin === self || isPresent(origin)) return true;
     if (recordType < FIRST_PERSISTENT_RECORD_TYPE) return false;
-    // Without host keys there are no members, so expire records by age instead.
+    // A network without host keys does not track membership, so expire its records by age.
     return keys !== null || (version > wallMs() - KEEP_MS && this.#origins.size < MAX_PEERS);
   }
 
@@ -503,8 +512,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (origin.slots.size === 0 && (origin.goneMs !== null || !origin.isRefused)) {
       this.#origins.delete(name);
     }
-    // Keep the dropped records in the retry queue for a while, in case their host comes back.
-    // Neighbours would not resend the records when it does.
+    // Keep the dropped records in the retry queue for a while. If their host comes back, the
+    // neighbours will not send these records again.
     for (const { record } of gone) this.#enqueue({ record, sender: name, sinceMs: nowMs });
   }
 
@@ -572,8 +581,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   /**
-   * Retries one batch of queued records. The accepted records are returned only at the end of the
-   * pass, because an earlier digest comparison would fetch the rest of the queue a second time.
+   * Tries again to verify one batch of queued records. Accepted records are returned for relaying
+   * only after the whole queue has been scanned. Relaying them earlier could trigger a digest
+   * comparison, which would download the records that are still queued a second time.
    */
   #retry(nowMs: number): GossipData | null {
     if (this.#retryPass === null) {
@@ -587,7 +597,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       if (next.done) {
         this.#retryPass = null;
         if (this.#waiting.size > 0) this.#retryBy(nowMs + RETRY_MS);
-        // A record may have been dropped again since it was accepted.
+        // Skip any records that have been removed from the store since this scan accepted them.
         return toUpdate([...accepted].filter((slot) => this.#find(slot.record) === slot));
       }
       const [id, { record, sender, sinceMs }] = next.value;
@@ -611,7 +621,7 @@ const sizeOf = ({ content }: SignedRecord): number => RECORD_OVERHEAD_BYTES + co
  * latest versions.
  */
 class RecordUpdate implements GossipData {
-  /** The records to send. The size of the set is limited by the size of the store. */
+  /** The records to send. The set is never larger than the record store. */
   readonly #slots: ReadonlySet<Slot>;
   /** Whether neighbours should compare digests instead of receiving the records. */
   readonly isBulk: boolean;

@@ -1,14 +1,14 @@
 /**
  * Steers traffic away from links that work, but are much worse than a path through relays.
  *
- * Weave Net 2 routes by hop count, and routers that disagree about the metric create loops. Costs
- * therefore never enter the route calculation. Instead, this router announces a bad link as not
- * established for as long as a better path exists, which every version understands.
+ * Weave Net 2 routes by hop count, and mixing routing metrics would create loops. Link costs are
+ * therefore not used in the route calculation. Instead, this router advertises a bad link as "not
+ * established" for as long as a better path exists. Routers of all versions then route around it.
  *
- * A link is only avoided in favour of a path whose links are all cheaper, with ties broken by peer
- * name. The links of the minimum spanning tree thus stay in use once all hosts know the same costs.
- * Until then, two hosts may each avoid a link that the other relies on. Both restore their links
- * when the topology update arrives.
+ * A link is avoided only if every link on the alternative path is cheaper, with ties broken by peer
+ * name. Once all hosts know the same costs, the minimum spanning tree therefore stays in use, and
+ * the network stays connected. Until then, two hosts may each avoid a link that the other relies
+ * on. Each host restores its link when it receives the other's topology update.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -26,12 +26,18 @@ import type { Topology } from './topology.js';
  */
 const LEAVE_RATIO = 2;
 const RETURN_RATIO = 1.25;
-/** A cost that is too high to be explained by distance alone. */
+/**
+ * A link cost at or above this value indicates a fault, such as packet loss, because propagation
+ * delay alone is unlikely to be this high.
+ */
 const FAULTY_COST_MS = 400;
 const DEBOUNCE_MS = 50;
 /** Rate limit for publishing costs, because every host must verify and relay each new record. */
 const PUBLISH_RATE = { capacity: 10, refillMs: 2_000 } as const;
-/** Maximum number of links that one review examines, which takes a few milliseconds. */
+/**
+ * Maximum number of links to visit during the path searches in one call to `review`. Visiting this
+ * many takes a few milliseconds.
+ */
 const MAX_SEARCH_STEPS = 50_000;
 
 export interface LinkAvoidanceDeps {
@@ -39,9 +45,12 @@ export interface LinkAvoidanceDeps {
   readonly records: RecordPubSub;
   readonly log: RateLimitedLog;
   readonly nowMs: () => number;
-  /** Returns the peers that have a hole-punched link, which is not part of the topology. */
+  /**
+   * Returns the peers that this host reaches through NAT hole punching. Such links are not
+   * advertised in the topology.
+   */
   readonly directPeers: () => Iterable<PeerName>;
-  /** Called when a link becomes avoided or is used again. */
+  /** Called when the router starts or stops routing around a link. */
   readonly onChange: () => void;
 }
 
@@ -49,9 +58,9 @@ export class LinkAvoidance {
   readonly #self: PeerName;
   readonly #deps: LinkAvoidanceDeps;
   readonly #costs: LinkCostTable;
-  /** Neighbours whose link carries data. The size is limited by the number of sessions. */
+  /** The neighbours that have a working data link. There is at most one entry per connection. */
   readonly #working = new Set<PeerName>();
-  /** The costs of open hole-punched links. The size is limited by the number of links. */
+  /** The cost of each open link that was set up by NAT hole punching, keyed by peer. */
   readonly #directCosts = new Map<PeerName, LinkCost>();
   readonly #publishLimit = new TokenBucket(PUBLISH_RATE, 0);
   #avoided: ReadonlyMap<PeerName, string> = new Map();
@@ -65,16 +74,20 @@ export class LinkAvoidance {
     this.#costs = new LinkCostTable(self, deps.records, () => this.#reviewSoon(deps.nowMs()));
   }
 
-  /** The peers whose link is currently avoided, each with a reason such as `30% packet loss`. */
+  /**
+   * The peers whose direct link the router is currently routing around. Each value is the reason,
+   * such as `30% packet loss`.
+   */
   get avoided(): ReadonlyMap<PeerName, string> {
     return this.#avoided;
   }
 
-  /** Records whether a session's link carries data in both directions, and updates the topology. */
+  /** Records whether the data link to a neighbour works both ways, and updates the topology. */
   setWorking(peer: PeerName, works: boolean, nowMs: number): void {
     if (works) this.#working.add(peer);
     else this.#working.delete(peer);
-    // Review first, so that a link that is known to be bad is not announced even briefly.
+    // Decide which links to avoid before updating the topology, so that a link that is known to be
+    // bad is not advertised even briefly.
     if (works) this.review(nowMs);
     else if (this.#avoided.has(peer)) this.#reviewSoon(nowMs);
     this.#deps.topology.linkEstablished(peer, works && !this.#avoided.has(peer), nowMs);
@@ -87,9 +100,9 @@ export class LinkAvoidance {
   }
 
   /**
-   * Sets the cost of a hole-punched link, or clears it if `cost` is null. The cost is published
-   * only if it indicates a fault, which the other end may have missed. Lower costs come from delay,
-   * which both ends measure.
+   * Sets the cost of a link that was set up by NAT hole punching, or clears it if `cost` is null.
+   * The cost is published only if it is high enough to indicate a fault, which the peer may not
+   * have detected. A lower cost only reflects the RTT, which the peer measures itself.
    */
   setDirectCost(peer: PeerName, cost: LinkCost | null, nowMs: number): void {
     if (cost === null) this.#directCosts.delete(peer);
@@ -104,7 +117,7 @@ export class LinkAvoidance {
     if (this.#costs.delete(peer) || this.#avoided.has(peer)) this.#reviewSoon(nowMs);
   }
 
-  /** Reviews the links if the routes have been recalculated after a change to any link. */
+  /** Re-evaluates which links to avoid, if the routing table has changed since the last check. */
   settle(nowMs: number): void {
     if (this.#reviewedRoutes !== this.#deps.topology.routes.routes) this.review(nowMs);
   }
@@ -155,7 +168,8 @@ export class LinkAvoidance {
         const limitMs = ms / (this.#avoided.has(peer) ? RETURN_RATIO : LEAVE_RATIO);
         return { peer, ms, reason, limitMs };
       })
-      // A relayed path has at least two links.
+      // Skip links that are too cheap for a relayed path to beat. Such a path costs at least as
+      // much as two good links.
       .filter(({ limitMs }) => limitMs > 2 * GOOD_LINK_COST_MS)
       .sort((a, b) => a.ms - b.ms || a.peer - b.peer);
     const avoided = new Map<PeerName, string>();
@@ -175,9 +189,11 @@ export class LinkAvoidance {
   }
 
   /**
-   * Returns a lower bound for the cost of the route that traffic takes if the hole-punched link to
-   * `peer` is avoided. That route is chosen by hop count, so it may not be the cheapest path. The
-   * cheapest path may also be idle, in which case its costs can be several minutes old.
+   * Returns a lower bound for the cost of reaching `peer` through the next hop in the routing
+   * table. Traffic takes that route if the hole-punched link to `peer` is avoided.
+   *
+   * Checking only the cheapest path is not enough. Routes are chosen by hop count, so traffic may
+   * not take that path. If that path is idle, its costs can also be several minutes old.
    */
   #minRelayedCostMs(peer: PeerName): number {
     const relay = this.#deps.topology.routes.routes.unicast.get(peer);
@@ -189,16 +205,19 @@ export class LinkAvoidance {
   }
 
   /**
-   * Returns true if keeping the link to `peer` could make this host the relay between `peer` and
-   * one of the `kept` neighbours, although they have a much better path. Routing by hop count would
-   * otherwise be free to choose a relay whose links are all bad.
+   * Returns true if advertising the link to `peer` could attract transit traffic that has a much
+   * better path elsewhere. The traffic in question is between `peer` and the neighbours in `kept`.
+   * Routing considers only the hop count, so it could choose this host as their relay even if all
+   * of this host's links are bad.
    */
   #attractsTransit(peer: PeerName, kept: PeerName[], costMs: number, limitMs: number): boolean {
     if (!this.#working.has(peer)) return false;
     const connections = this.#deps.topology.table.peers.get(peer)?.connections;
     const relayed = kept
       .filter((other) => !this.#isInUse(peer, other))
-      // Most hosts in a large network are not connected, and a distant host should keep its links.
+      // Unless the link is faulty, consider only neighbours that have a connection to `peer`. In a
+      // large network, most pairs of hosts have no connection, so a host would otherwise give up
+      // its links merely because it is far away.
       .filter((other) => costMs >= FAULTY_COST_MS || connections?.has(other) === true);
     if (relayed.length === 0) return false;
     const paths = this.#findPathCosts(peer, limitMs);

@@ -1,6 +1,7 @@
 /**
- * Replicates the costs of lossy, unstable and slow links. Each host publishes one record, which
- * lists only the links that cost more than a good link. An entry has these fields:
+ * Shares the costs of lossy, unstable and slow links with all hosts. Each host publishes one
+ * record, which lists its links that cost more than the default, GOOD_LINK_COST_MS. Each entry in
+ * the record has these fields:
  *
  *   peer name u48 ‖ cost in milliseconds u16 ‖ length u8 ‖ reason in printable ASCII
  */
@@ -10,7 +11,10 @@ import type { PeerName } from '../../core/peer-name.js';
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/record.js';
 
-/** These two limits keep the record within the size limit of the record store. */
+/**
+ * Limits on the number of links in a link cost record, and on the length of each reason string.
+ * Together they keep the record below the maximum record size.
+ */
 const MAX_PUBLISHED_LINKS = 400;
 const MAX_REASON_BYTES = 64;
 const MAX_COST_MS = 0xffff;
@@ -21,7 +25,7 @@ type CostsByPeer = ReadonlyMap<PeerName, LinkCost>;
 export class LinkCostTable {
   readonly #self: PeerName;
   readonly #records: RecordPubSub;
-  /** The costs of this host's links. The size of the map is limited by the number of links. */
+  /** The costs of this host's own links, keyed by peer. There is at most one entry per link. */
   readonly #local = new Map<PeerName, Partial<Record<LinkCostSource, LinkCost | null>>>();
   /** The costs that other hosts have published. The record store limits their total size. */
   readonly #remote = new Map<PeerName, CostsByPeer>();
@@ -42,12 +46,14 @@ export class LinkCostTable {
     });
   }
 
-  /** Whether every link in the network is good. */
+  /**
+   * Whether the table is empty, which means that no host reports a lossy, unstable or slow link.
+   */
   get isEmpty(): boolean {
     return this.#local.size + this.#remote.size === 0;
   }
 
-  /** Whether the published record has the current local costs. */
+  /** Whether the latest changes to this host's link costs have been published. */
   get isPublished(): boolean {
     return this.#isPublished;
   }
@@ -57,7 +63,10 @@ export class LinkCostTable {
     return higher(this.#reportedBy(a, b), this.#reportedBy(b, a));
   }
 
-  /** Sets the cost of a local link. A null cost means that the source considers the link good. */
+  /**
+   * Sets the cost of the link to `peer`, as reported by `source` (the quality probes or the
+   * transport). A null cost means that this source has found no problem with the link.
+   */
   set(peer: PeerName, source: LinkCostSource, cost: LinkCost | null): void {
     if ((this.#local.get(peer)?.[source] ?? null) === cost) return;
     const costs = { ...this.#local.get(peer), [source]: cost };

@@ -1,6 +1,7 @@
 /**
- * Decides what a removal or a password rotation keeps and what it drops. The preview and the change
- * itself use the same plan, so they cannot disagree.
+ * Plans the removal of hosts from the network, or a rotation of the network password. The plan
+ * lists which hosts, access rules and route approvals are kept and which are dropped. The same code
+ * plans both the preview that the user sees and the actual change, so that the two are consistent.
  */
 import type { ListedEntry, ListedHost, MembersChangeSummary } from '../../api/members.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -14,16 +15,28 @@ import {
   readMemberDirectory,
 } from './member-directory.js';
 
-/** The hosts, rules and routes that a rotation keeps, by `formatEntryId`. */
+/**
+ * The hosts, access rules and route approvals that remain valid after a password rotation. The keys
+ * are the strings returned by `formatEntryId`.
+ */
 export type KeptEntries = ReadonlyMap<string, ListedEntry>;
 
 export interface ChangeIntent {
   readonly remove: ReadonlySet<PeerName>;
-  /** Whether to rotate the password even if all removed hosts are workers. */
+  /**
+   * Whether to force a password rotation. Removing only worker hosts does not normally need one,
+   * because workers do not know the password.
+   */
   readonly mustRotate: boolean;
-  /** Entries first seen after this Unix time are dropped. It is infinite if none are. */
+  /**
+   * A cutoff, as a Unix time in milliseconds. Hosts, rules and route approvals that were first seen
+   * after this time are dropped. Infinity means that there is no cutoff.
+   */
   readonly sinceMs: number;
-  /** The entries that the user has agreed to keep, or null if there was no preview. */
+  /**
+   * The hosts, rules and route approvals that the user agreed to keep when previewing the change,
+   * or null if there was no preview.
+   */
   readonly approved: KeptEntries | null;
 }
 
@@ -35,9 +48,12 @@ export interface ChangePlanDeps extends MemberDirectoryDeps {
 export interface ChangePlan {
   readonly summary: MembersChangeSummary;
   readonly kept: KeptEntries;
-  /** The peer names that lose all of their keys, and the removed Weave Net 2 hosts. */
+  /**
+   * The peer names of all hosts that this change removes: members that are left without a valid
+   * key, and removed Weave Net 2 hosts, which never had a key.
+   */
   readonly removedNames: readonly PeerName[];
-  /** The hosts that stay, except for this host. */
+  /** The other hosts that are still members of the network after the change. */
   readonly remaining: ReadonlyMap<PeerName, ListedHost>;
 }
 
@@ -46,7 +62,10 @@ type Fate = 'kept' | 'removed' | 'departed' | 'too-new' | 'unapproved' | 'shadow
 
 const isHost = (entry: Entry): entry is MemberSummary => 'keyId' in entry;
 
-/** Identifies an entry. An admin can certify one key under several names, so both are included. */
+/**
+ * Returns a unique ID for a host, rule or route approval. A host's ID includes both its peer name
+ * and its key, because the same key can be certified for several peer names.
+ */
 export const formatEntryId = (entry: Entry): string =>
   isHost(entry)
     ? `host ${entry.name} ${Buffer.from(entry.publicKey).toString('base64')}`
@@ -56,7 +75,8 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   const { members, mesh, nodeOf } = deps;
   const { remove, approved } = intent;
   const directory = readMemberDirectory(deps);
-  // A host that never had a certificate can only have connected with the password.
+  // Find the hosts to remove that never had a certificate. They must have authenticated with the
+  // network password, so removing them requires a password rotation.
   const revoked = new Set(members.revocations().map(({ name }) => name));
   const keyless = [...remove].filter(
     (name) =>
@@ -74,7 +94,8 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   const keptNames = new Set<PeerName>();
   const decide = (entry: Entry): Fate => {
     if (isHost(entry) && remove.has(entry.name)) return 'removed';
-    // An admin that has left still knows the password, so only a rotation can remove it.
+    // An admin host that has left the network still knows the password, so it can only be removed
+    // by rotating the password.
     const hasLeft = isHost(entry) && mesh.hasLeftPermanently(entry.name);
     if (hasLeft && (rotates || !members.needsRotationToRemove([entry.name]))) return 'departed';
     if (isHost(entry) && keptNames.has(entry.name)) return 'shadowed';
@@ -82,7 +103,8 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
     if (rotates && approved?.has(formatEntryId(entry)) === false) return 'unapproved';
     return 'kept';
   };
-  // The keys of a name are listed lowest first, so the lowest acceptable key keeps the name.
+  // If several host keys have the same peer name, only the first acceptable key is kept. The keys
+  // for each name are already sorted in byte order, which is their order of precedence.
   for (const entry of [...keys, ...policies]) {
     fates.set(entry, decide(entry));
     if (isHost(entry) && fates.get(entry) === 'kept') keptNames.add(entry.name);

@@ -1,6 +1,6 @@
 /**
- * Combines the trust store with the mesh topology, to describe hosts in the report, in events and
- * in the output of commands.
+ * Builds a list of the known hosts and their display names from the trust store and the mesh
+ * topology. The list is used in the status report, in events and in command output.
  */
 import { createHostLabeler, type HostLabeler } from '../../api/host-labels.js';
 import { computeHostId, formatFingerprint } from '../../core/crypto/host-key.js';
@@ -14,7 +14,9 @@ import type { PolicyEntry } from '../../mesh/members/trust-record.js';
 import type { RemovePeerDeps } from './remove-peer.js';
 import type { PeersState } from './state.js';
 
-/** Matches the text of a route approval: a network, the gateway's peer name and its key ID. */
+/**
+ * Matches the text of a route approval: a CIDR, the gateway's peer name and the gateway's key ID.
+ */
 const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 
 export interface MemberDirectoryDeps extends Pick<RemovePeerDeps, 'ipam'> {
@@ -25,19 +27,24 @@ export interface MemberDirectoryDeps extends Pick<RemovePeerDeps, 'ipam'> {
 
 /** The known hosts at one point in time. */
 export interface MemberDirectory {
-  /** Every key that has a certificate and no revocation. */
+  /** All host keys that have a certificate and have not been revoked. */
   readonly keys: readonly MemberSummary[];
-  /** The peers that have no certificate. Weave Net 2 routers take part with the password alone. */
+  /**
+   * The peers that have no certificate. They are assumed to be Weave Net 2 routers, which
+   * authenticate using only the network password.
+   */
   readonly legacyPeers: readonly PeerName[];
   /** Returns the host's unescaped nickname, or an empty string if it is unknown. */
   nicknameOf(name: PeerName): string;
-  /** Returns a name for the host that is safe to print and that no other host can imitate. */
+  /**
+   * Returns a display name for the host that is safe to print and that other hosts cannot spoof.
+   */
   labelOf(name: PeerName): string;
 }
 
 /**
- * Lists the known hosts, which takes time proportional to their number. It also saves their
- * nicknames, so that these remain available while a host is offline and after it is removed.
+ * Lists the known hosts, in O(n) time. Also saves each host's nickname, so that the nickname can
+ * still be shown when the host is offline or has been removed.
  */
 export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory {
   const { members, mesh, ipam, store } = deps;
@@ -49,13 +56,15 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
   const keys = members.list();
   const certified = new Set([members.name, ...keys.map(({ name }) => name)]);
   const revoked = new Set([...members.store.revocations.values()].map(({ name }) => name));
-  // A Weave Net 2 host that is offline is known only by the addresses that it owns.
+  // An offline Weave Net 2 host has no certificate and is not in the topology. It can only be found
+  // among the owners of IPAM address ranges.
   const offline = protocolMinVersion === 3 ? [] : owners.filter(({ name }) => !revoked.has(name));
   const legacyPeers = [...new Set([...peers, ...offline].map(({ name }) => name))].filter(
     (name) => !certified.has(name),
   );
 
-  // A refused peer can claim any name and nickname, so only admitted connections count.
+  // Take nicknames only from accepted connections, because a rejected peer could have sent any peer
+  // name and nickname.
   const neighbours = connections.flatMap(({ peer, state }) =>
     peer !== null && (state === 'established' || state === 'pending') ? [peer] : [],
   );
@@ -92,8 +101,9 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
 const RULE_TEXT = /^(\S+) \[(\S+)\](?::([\d-]+)\/(\w+))?$/;
 
 /**
- * Formats a rule as `weave allow` lists it, and a route approval as `NETWORK via HOST`. Text in any
- * other format is only escaped.
+ * Formats a policy entry for display. An access rule uses the output format of `weave allow`, and a
+ * route approval is shown as `NETWORK via HOST`. Unrecognised text is returned with its unprintable
+ * characters escaped.
  */
 export function formatPolicyText(
   { type, text }: Pick<PolicyEntry, 'type' | 'text'>,
@@ -107,7 +117,7 @@ export function formatPolicyText(
   return escapeUnprintable(`${from} -> ${to}${service}`);
 }
 
-/** Caches fingerprints, because every report contains one for each member. */
+/** A cache of host key fingerprints. Every status report needs the fingerprint of every member. */
 const fingerprints = new WeakMap<Uint8Array, { name: PeerName; text: string }>();
 
 export function fingerprintOf({ name, publicKey }: AuthenticatedHost): string {

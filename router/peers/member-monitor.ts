@@ -1,9 +1,10 @@
 /**
- * Turns changes of the trust store into health warnings and events. It compares the complete state
- * with that of the previous poll, so it does nothing unless the store has changed.
+ * Generates health warnings and events when members, access rules or route approvals change. If the
+ * trust store has changed, the monitor compares its contents with those at the previous poll.
  *
- * The first state is the one that was loaded from disk. A restart therefore repeats no events, and
- * the changes that this host missed while it was off are reported when they arrive.
+ * The first comparison is against the state that was loaded from disk. Events are therefore not
+ * repeated after a restart, and changes made while this host was offline are reported when it
+ * receives them.
  */
 import { joinLabels } from '../../api/host-labels.js';
 import type { NetworkEvent } from '../../api/overview.js';
@@ -20,13 +21,24 @@ import {
 } from './member-directory.js';
 import { listMembershipWarnings } from './warnings.js';
 
-/** Maximum number of changes of one kind to report individually. More get one summary event. */
+/**
+ * Maximum number of membership changes of one kind to report as individual events. If a poll finds
+ * more changes than this, they are reported in a single summary event.
+ */
 const MAX_EVENTS_PER_KIND = 10;
-/** How long to collect changes after a summary event, so that a long sync causes few events. */
+/**
+ * How long to hold back further events after emitting a summary event. Changes are batched during
+ * this time, so that a long synchronisation does not flood the event log.
+ */
 const SUMMARY_PAUSE_MS = 10_000;
-/** How long to delay the event for a new member, so that it can connect and send its nickname. */
+/**
+ * Maximum time to delay the event that announces a new member. The delay lets the member connect
+ * and send its nickname, which the event includes.
+ */
 const NICKNAME_WAIT_MS = 10_000;
-/** Maximum number of events that wait for `takeEvents`. The oldest ones are dropped. */
+/**
+ * Maximum number of events to queue between calls to `takeEvents`. The oldest are dropped first.
+ */
 const MAX_QUEUED_EVENTS = 200;
 const MAX_NAMED_AUTHORS = 3;
 
@@ -41,14 +53,14 @@ export interface MembershipMonitorDeps extends MemberDirectoryDeps {
 
 interface TrustState {
   readonly caKey: string;
-  /** The unrevoked keys, indexed by the result of `identify`. */
+  /** The host keys that have not been revoked, indexed by peer name and key ID (see `identify`). */
   readonly keys: ReadonlyMap<string, MemberSummary>;
   readonly revocations: ReadonlyMap<string, KeyRevocation>;
   readonly policies: ReadonlyMap<string, PolicyEntry>;
 }
 
 interface Change {
-  /** The host with which the event's sentence starts. */
+  /** The host that the event is about. Its name is displayed in front of `text`. */
   readonly subject: PeerName;
   readonly text: string;
   readonly author: PeerName;
@@ -56,7 +68,7 @@ interface Change {
 
 export class MembershipMonitor {
   readonly #deps: MembershipMonitorDeps;
-  /** The state that has already been reported as events. */
+  /** The contents of the trust store when events were last generated. */
   #reported: TrustState;
   #events: NetworkEvent[] = [];
   #hasUnreportedChanges = false;
@@ -74,7 +86,7 @@ export class MembershipMonitor {
     });
   }
 
-  /** Processes the changes since the last call. Call this about once a second. */
+  /** Generates events and warnings for new membership changes. Call this about once a second. */
   poll(): void {
     const isPaused = this.#deps.env.clock.nowMs() < this.#pausedUntilMs;
     const hasEvents = this.#hasUnreportedChanges && !isPaused;
@@ -143,7 +155,10 @@ export class MembershipMonitor {
   }
 }
 
-/** Identifies a certificate. A stolen admin can certify one key under several peer names. */
+/**
+ * Returns a unique ID for a certificate. The ID includes the peer name, because a compromised admin
+ * host could certify the same key for several peer names.
+ */
 const identify = ({ name, keyId }: MemberSummary): string => `${name} ${keyId}`;
 
 function readTrustState(members: NetworkMembership, keys: readonly MemberSummary[]): TrustState {
@@ -159,7 +174,7 @@ interface Comparison extends Pick<MemberDirectory, 'labelOf'> {
   readonly before: TrustState;
   readonly now: TrustState;
   readonly members: NetworkMembership;
-  /** The admin that created the current CA key, or this host if that is unknown. */
+  /** The admin host that last rotated the password. Defaults to the local host if unknown. */
   readonly rotatedBy: PeerName;
 }
 
@@ -174,7 +189,8 @@ function findAdmissions({ before, now, members, rotatedBy, labelOf }: Comparison
           : `was admitted as ${isAdmin ? 'an admin' : 'a worker'} by ${labelOf(admittedBy)}`;
       return { subject: name, text, author: admittedBy };
     }
-    // A snapshot lists even its author as a worker, and that host then certifies itself again.
+    // Do not report a promotion for the host that rotated the password. A rotation records every
+    // host as a worker, and the rotating host then issues itself a new admin certificate.
     if (!isAdmin || known.isAdmin || name === rotatedBy) return [];
     const author = findPromoter(key, members);
     const text =
@@ -185,7 +201,7 @@ function findAdmissions({ before, now, members, rotatedBy, labelOf }: Comparison
   });
 }
 
-/** Returns the admin that issued a key's admin certificate. */
+/** Returns the peer name of the host that granted the admin role to this member. */
 function findPromoter({ name, publicKey }: MemberSummary, members: NetworkMembership): PeerName {
   const records = members.store.findCertificate(name, publicKey)?.records ?? [];
   const promotion = records
@@ -215,8 +231,8 @@ function findPolicyChanges(type: PolicyEntry['type'], comparison: Comparison): C
   const describe = (entry: PolicyEntry): string => `${type} ${formatPolicyText(entry, labelOf)}`;
   const changed = [...now.policies].flatMap(([key, entry]) => {
     const known = before.policies.get(key);
-    // Versions restart at zero in a snapshot. Any other new version is a change, even if the entry
-    // was changed back before this poll.
+    // A password rotation resets all versions to zero, which does not count as a change. Any other
+    // new version is reported, even if the entry was changed and then reverted between two polls.
     const isChanged =
       entry.isActive !== (known?.isActive ?? false) ||
       (entry.version !== 0 && entry.version !== known?.version);

@@ -5,9 +5,9 @@ import type { RouterConfig } from '../options/router-config.js';
 /**
  * Returns the value of `--min-protocol-version`, or its default.
  *
- * Weave Net 2 peers don't sign their messages, so a network that accepts them also accepts unsigned
- * messages that a compromised worker invents. A network that was founded with a generated password
- * did not start out on Weave Net 2, and therefore refuses such peers by default. Kubernetes is the
+ * Weave Net 2 peers don't sign their messages, so accepting such peers also lets a compromised
+ * worker host forge messages. A network that was created with a generated password cannot have been
+ * upgraded from Weave Net 2, so it refuses Weave Net 2 peers by default. Kubernetes is the
  * exception, because a cluster may be upgraded from Weave Net 2 one node at a time.
  * @param psk The network's pre-shared key, or null if the network is not encrypted.
  */

@@ -5,7 +5,10 @@ import { deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { chooseMinProtocolVersion } from './min-protocol-version.js';
 
-/** @param psk The network's pre-shared key, or null if the network is not encrypted. */
+/**
+ * Returns the router options that a joining host must copy from this host.
+ * @param psk The network's pre-shared key, or null if the network is not encrypted.
+ */
 export function collectNetworkOptions(
   config: RouterConfig,
   psk: Uint8Array | null,

@@ -1,4 +1,7 @@
-/** Provides the membership operations that a Kubernetes node needs to follow its Secret. */
+/**
+ * Provides the membership operations that a Kubernetes node uses to keep its network password in
+ * sync with the password Secret.
+ */
 import { encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import { parsePeerName } from '../../core/peer-name.js';
@@ -6,7 +9,7 @@ import type { RouterMembershipOperations } from '../../kubernetes/index.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { ConnectionStatus } from '../../mesh/status.js';
 
-/** The close codes which suggest that this host or its peer has missed a rotation. */
+/** Connection error codes that suggest that this host or its peer missed a password rotation. */
 const OTHER_CA_KEY_CODES: ReadonlySet<string> = new Set([
   'other-ca',
   'new-password',

@@ -1,7 +1,8 @@
 /**
- * Redeems join tokens for this host while its router is running. `weave join` uses this to make a
- * worker an admin, or to bring back a host that was removed or that trusts another CA key. The
- * clone of a worker also uses it, without being asked, to get a certificate for its new key.
+ * Exchanges a join token for a certificate while this host's router is running. `weave join` uses
+ * this service to promote a worker host to an admin, or to readmit a host that was removed or that
+ * trusts a different CA key. A VM that was cloned from a worker also uses the service
+ * automatically, to get a certificate for its new host key.
  */
 import { readHostKey } from '../../api/io/host-key-file.js';
 import {
@@ -26,14 +27,14 @@ import type { NetworkMembership } from '../../mesh/members/members.js';
 import { decodeTrustRecord } from '../../mesh/members/trust-record.js';
 import type { MembersStore } from './members-store.js';
 
-/** How long a clone waits before it tries again to reach the issuer of its token. */
+/** How long a cloned VM waits before retrying a failed request for a certificate. */
 const CLONE_RETRY_MS = 15_000;
 /** The delay before a restart, which lets the reply to `weave join` reach the CLI. */
 const RESTART_DELAY_MS = 100;
 
 export interface RejoinServiceOptions {
   readonly dbPrefix: string;
-  /** The port on which this router listens, and which it dials by default. */
+  /** The port on which this router listens. It is also the default port for dialling peers. */
   readonly port: number;
   /** Whether the peer name is set by the `name` option. */
   readonly isNameConfigured: boolean;
@@ -45,7 +46,7 @@ export interface RejoinServiceDeps {
   readonly store: MembersStore;
   /** Adds a connection target, and immediately retries all connections that have failed. */
   readonly connect: (peer: string) => Promise<void>;
-  /** Restarts the router, which then takes the host key and the peer name of the join. */
+  /** Restarts the router, so that it uses the host key and peer name stored in `join`. */
   readonly restart: (join: PendingJoin) => void;
 }
 
@@ -127,8 +128,9 @@ export class RejoinService {
   }
 
   /**
-   * Requests a certificate if this host is a worker that lacks one, and has a reusable token. Call
-   * this periodically. The returned promise never rejects.
+   * Requests a certificate if this host has none, as happens when a worker VM is cloned. Does
+   * nothing unless a reusable join token is stored. Call this periodically. The returned promise
+   * never rejects.
    */
   async certifyClone(): Promise<void> {
     const { env, store } = this.#deps;
@@ -139,7 +141,8 @@ export class RejoinService {
     try {
       await this.#redeemReusableToken(reusableToken, members);
     } catch (error) {
-      // Keep the token even if it was refused, because the refusal is not authenticated.
+      // Keep the join token even if it was rejected. Rejections are not authenticated, so an
+      // attacker could have forged this one.
       const fields = { code: errorCode(error), error: errorText(error) };
       env.log.warn('failed to get a certificate with the stored join token; retrying', fields);
     }
@@ -154,8 +157,8 @@ export class RejoinService {
     const identity = { name, hostKey, runningNetwork: { psk } };
     const { grant } = await requestJoin(stored.peer, token, identity, env.random);
     if (this.#isStopped) return;
-    // Root has not asked for this join, so it must not change which CA key this host trusts. The
-    // certificate is treated like any record from a peer.
+    // This join is automatic rather than requested by the operator, so it must not change which CA
+    // key this host trusts. The certificate is verified like any record received from a peer.
     if (grant?.caKey !== members.caKey) {
       throw new WeaveError('join-invalid', `${stored.peer} trusts another network password`);
     }
@@ -164,7 +167,7 @@ export class RejoinService {
     await this.#connect(stored.peer);
   }
 
-  /** Connects to the issuer on the port at which the token was redeemed. */
+  /** Connects to the host that issued the join token, on the same port as the join request. */
   #connect(peer: string): Promise<void> {
     const port = getTargetPortOrDefault(parseTargetAddress(peer), DEFAULT_MESH_PORT);
     return this.#deps.connect(port === this.#options.port ? peer : replaceTargetPort(peer, port));

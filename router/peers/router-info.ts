@@ -61,7 +61,7 @@ export class RouterInfoExchange {
     return new Map([...this.#others, [this.#self, this.#localInfo]]);
   }
 
-  /** Returns the version and uptime of each router, for the report. */
+  /** Returns the version and uptime of each router, for the status report. */
   report(): NonNullable<ExtendedStatusReport['Routers']> {
     const nowSeconds = Math.floor(this.#clock.wallMs() / 1000);
     return [...this.all].map(([peer, { version, startedSeconds }]) => ({

@@ -1,4 +1,7 @@
-/** Connects the `RejoinService` to the router: its API route, its timer and the mesh. */
+/**
+ * Creates the `RejoinService`, which lets a running router join the network with a token, and sets
+ * up its API route and its periodic certificate check.
+ */
 import * as z from 'zod';
 import type { RouterFeature } from '../../api/feature.js';
 import { JOIN_ENDPOINT } from '../../api/join-token-request.js';

@@ -14,9 +14,11 @@ const V8_FLAGS = [
   // Stop the young generation from growing. On Node 24, a burst of handshakes would otherwise
   // expand it to more than 100 MB.
   '--semi-space-growth-factor=1',
-  // A young generation this small is cheaper to collect without waking helper threads.
+  // The young generation is so small that collecting it on one thread is cheaper than waking helper
+  // threads.
   '--no-parallel-scavenge',
-  // Collect the old generation when it has grown by a fifth. By default, it may quadruple first.
+  // Collect the old generation when it has grown by 20%. By default, V8 may let it grow to four
+  // times its size between collections.
   '--heap-growing-percent=20',
 ];
 
@@ -24,8 +26,8 @@ const V8_FLAGS = [
 const MALLOC_ARENAS = 2;
 
 /**
- * How often free malloc pages are returned to the kernel. V8's parser and compilers leave several
- * megabytes of them behind whenever new code runs.
+ * How often to return free malloc pages to the kernel. V8's parser and compilers leave several
+ * megabytes of freed memory behind whenever they process new code.
  */
 const RELEASE_INTERVAL_MS = 5_000;
 

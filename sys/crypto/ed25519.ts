@@ -13,25 +13,32 @@ import {
 } from '../../core/crypto/host-key.js';
 import { LIBSODIUM_SONAMES } from './secretbox.js';
 
-/** Signatures of the message "test" by the private scalar 7, each written as R and S. */
+/**
+ * Test vectors for checking an Ed25519 library. Each is a signature of the message "test", made
+ * with the private scalar 7. The first line of each signature is R, and the second is S.
+ */
 const SELF_TEST = {
   publicKey: 'b862409fb5c4c4123df2abf7462b88f041ad36dd6864ce872fd5472be363c5b1',
   valid:
     'c0f1225584444ec730446e231390781ffdd2f256e9fcbeb2f40dddc2c2233d7f' +
     '7c0ec3dc2eae6019b88cbfe37f1ad773b8fc3a249fa1cbaf3d4d45c70819c705',
-  /** The group order L has been added to S. */
+  /** A non-canonical signature that must be rejected: the group order L has been added to S. */
   unreduced:
     'c0f1225584444ec730446e231390781ffdd2f256e9fcbeb2f40dddc2c2233d7f' +
     '69e2b839491173718e29b7865e14b688b8fc3a249fa1cbaf3d4d45c70819c715',
-  /** A point of order 2 has been added to R, so only the cofactored equation holds. */
+  /**
+   * A signature that must be rejected: a point of order 2 has been added to R. Only libraries that
+   * use the cofactored verification equation accept it.
+   */
   cofactored:
     '2d0eddaa7bbbb138cfbb91dcec6f87e0022d0da91603414d0bf2223d3ddcc280' +
     'a41049d35c316bc84323dba07d9a494760eab245014589c49d68c4033bb4d906',
 } as const;
 
 /**
- * Returns the first backend that is installed and passes the self-test, or else node:crypto. RFC
- * 8032 lets libraries differ on crafted signatures, which could make hosts disagree.
+ * Returns the first Ed25519 library that is installed and passes the self-test, and falls back to
+ * node:crypto. The self-test is needed because RFC 8032 lets libraries treat some specially crafted
+ * signatures differently. Hosts could then disagree about whether a signature is valid.
  */
 export async function loadEd25519Backend(
   loaders: readonly (() => Promise<Ed25519Backend | null> | Ed25519Backend | null)[] = [
