@@ -135,9 +135,6 @@ export interface AddressesReply {
 /** The placeholder container ID under which the host's own overlay addresses are listed. */
 export const EXPOSE_PSEUDO_CONTAINER_ID = 'weave:expose';
 
-/** The placeholder container ID under which the DNS names of hosts are registered. */
-export const HOST_DNS_PSEUDO_CONTAINER_ID = 'weave:host';
-
 /** A workload that is attached to the bridge, as listed by `GET /attachments`. */
 export interface WorkloadAttachmentInfo {
   /**

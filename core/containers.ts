@@ -9,6 +9,9 @@ export const isContainerId = (text: string): boolean => /^[0-9a-f]{64}$/.test(te
 /** The placeholder container ID of DNS records that the user added without naming a container. */
 export const EXTERNAL_ADDRESS_ID = 'weave:extern';
 
+/** The placeholder container ID under which the DNS names of hosts are registered. */
+export const HOST_DNS_PSEUDO_CONTAINER_ID = 'weave:host';
+
 /** Default paths of Unix sockets that serve the Docker API. */
 export const DEFAULT_CONTAINER_ENGINE_SOCKETS = ['/var/run/docker.sock', '/run/podman/podman.sock'];
 

@@ -18,11 +18,8 @@ import {
   type WorkloadSummary,
 } from '../api/overview.js';
 import type { MembershipReport, PeerStatusReport, RouterStatusReport } from '../api/report.js';
-import {
-  EXPOSE_PSEUDO_CONTAINER_ID,
-  HOST_DNS_PSEUDO_CONTAINER_ID,
-  type WorkloadAttachmentInfo,
-} from '../api/workloads.js';
+import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/workloads.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/containers.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../host/linux/interface-names.js';
 import { buildMulticastStatusRows } from '../multicast/index.js';
 import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-texts.js';

@@ -4,7 +4,9 @@
  * (NXDOMAIN) from names that have no records of the queried type (NODATA).
  * Source: docs/reference/weavedns.md 7, 8, 13; RFC 1034 4.3, RFC 2308, RFC 8020, RFC 8482.
  */
+
 import type { Answer } from 'dns-packet';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/containers.js';
 import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../core/ip.js';
 import { withoutDerivedRecords } from './derived-records.js';
@@ -149,7 +151,10 @@ export class LocalDnsZone {
   }
 
   #resolveReverse(name: string, type: string): DnsZoneLookupResult {
-    const [first] = [...this.#deps.table.lookUpReverse(name)].sort(compareNameEntriesForDisplay);
+    const entries = [...this.#deps.table.lookUpReverse(name)].sort(compareNameEntriesForDisplay);
+    // Prefer a name from `weave expose -h` to the one that the host registers automatically.
+    const first =
+      entries.find(({ containerId }) => containerId !== HOST_DNS_PSEUDO_CONTAINER_ID) ?? entries[0];
     const zone = this.#reverseZone(name);
     if (first !== undefined) {
       const record = { owner: null, type: 'PTR', data: first.hostname, ...this.#common() };

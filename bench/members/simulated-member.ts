@@ -1,7 +1,8 @@
 /** Defines the identity, addresses, names and signed records of each simulated member. */
+
 import { createHash } from 'node:crypto';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
 import { HostKey } from '../../core/crypto/host-key.js';
 import { readPackageVersion } from '../../core/io/package-file.js';
 import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';

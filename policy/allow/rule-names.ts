@@ -11,9 +11,8 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import * as z from 'zod';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
-import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
 import { DecodeError } from '../../core/errors.js';
 import type { HealthTracker } from '../../core/health.js';
 import { type Ip, parseIpOrNull } from '../../core/ip.js';

@@ -16,8 +16,8 @@ import type {
   RuleFileRequest,
   RuleTargetProbeResult,
 } from '../../api/rules.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
 import { RequestError } from '../../core/errors.js';
 import {
   type Cidr,

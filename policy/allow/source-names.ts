@@ -4,8 +4,7 @@
  * therefore remembers who held each source name first: a particular host, or workloads. An operator
  * can always add another holder with `weave dns-add`.
  */
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
-import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';

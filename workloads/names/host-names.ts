@@ -3,7 +3,7 @@
  * `p1.weave.local`. If two hosts have the same nickname, one of them gets a suffix so that each
  * name resolves to a single host.
  */
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
 import { canonicalizeDomainName, isValidHostnameLabel } from '../../core/domain-name.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';

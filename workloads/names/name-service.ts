@@ -7,8 +7,11 @@
  *                         └──> DNS server ── external names ──> upstream resolvers
  */
 
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
-import { isContainerId } from '../../core/containers.js';
+import {
+  EXTERNAL_ADDRESS_ID,
+  HOST_DNS_PSEUDO_CONTAINER_ID,
+  isContainerId,
+} from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { formatHostsLine } from '../../core/etc-hosts-of-host.js';
@@ -457,6 +460,11 @@ export class NameService implements DnsNameOperations {
     if (id !== undefined && id !== containerId) {
       this.#names.remove({ ...filter, containerId: id });
     }
+    if (filter.record?.type !== 'A' || containerId === EXTERNAL_ADDRESS_ID) return;
+    // Remove the workload's derived IPv6 address too, or the name would now resolve to that.
+    const [, derived] = this.#withDerivedIpv6([`${filter.record.data}/32`]).map(stripPrefixLength);
+    if (derived !== undefined)
+      await this.remove({ ...filter, record: parseAddressRecord(derived) });
   }
 
   #withDerivedIpv6(cidrs: readonly string[]): readonly string[] {

@@ -77,6 +77,8 @@ e2e(
     await h2.weaveOk('dns-remove', v6, '-h', 'web.weave.local');
     assert.equal(await h1.weaveOk('detach', web.netns), `${v4}\n`);
     assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), '');
+    await h2.weaveOk('dns-remove', app.address, app.netns, '-h', 'app.weave.local');
+    assert.equal(await resolves(app, 'app.weave.local', 'ANY'), '');
   },
 );
 

@@ -1,4 +1,4 @@
-/** Tests DNS responses for names that have thousands of addresses. */
+/** Tests DNS responses for names with thousands of addresses, and addresses with several names. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { decode, encode } from 'dns-packet';
@@ -65,4 +65,18 @@ test('a reverse DNS lookup of a workload returns only a PTR record', () => {
     return answer.records.map((record) => record.type);
   };
   assert.deepEqual(['PTR', 'ANY', 'A', 'TXT'].map(typesIn), [['PTR'], ['PTR'], [], []]);
+});
+
+test("a reverse lookup prefers a name that the user chose to the host's automatic name", () => {
+  const table = new DnsNameTable();
+  table.merge([
+    entry({ hostname: 'a.weave.local.', containerId: 'weave:host', data: '10.32.0.1' }),
+    entry({ hostname: 'b.weave.local.', containerId: 'weave:expose', data: '10.32.0.1' }),
+  ]);
+  const zone = new LocalDnsZone(
+    { domain: 'weave.local.', ttlSeconds: 1 },
+    { table, overlayNetworks: () => [] },
+  );
+  const answer = zone.resolve('1.0.32.10.in-addr.arpa.', 'PTR');
+  assert.equal(answer.kind === 'answer' && answer.records[0]?.data, 'b.weave.local.');
 });

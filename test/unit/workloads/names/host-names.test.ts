@@ -1,7 +1,8 @@
 /** Tests that each host gets a unique DNS name derived from its nickname. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../api/workloads.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../core/containers.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DnsNameRegistry } from '../../../../dns/names.js';
