@@ -57,11 +57,11 @@ export const advertisementSchema = z.object({
 const networkList = z.array(z.string()).max(MAX_ROUTES);
 const recordSchema = advertisementSchema.extend({
   /** The advertised networks to which this host already has its own route. */
-  keeps: networkList,
+  locallyRouted: networkList,
   /** The advertised networks whose gateway is in none of this host's overlay subnets. */
-  lacks: networkList,
+  unreachable: networkList,
   /** The advertised networks that this host has declined, or has not accepted yet. */
-  declines: networkList,
+  notAccepted: networkList,
   /** False if this host uses routes, but does not forward its workloads' packets. */
   isForwarding: z.boolean(),
 });
@@ -70,9 +70,9 @@ export type RouteRecord = z.infer<typeof recordSchema>;
 export const EMPTY_RECORD: RouteRecord = {
   addresses: [],
   offers: [],
-  keeps: [],
-  lacks: [],
-  declines: [],
+  locallyRouted: [],
+  unreachable: [],
+  notAccepted: [],
   isForwarding: true,
 };
 

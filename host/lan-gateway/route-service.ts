@@ -360,11 +360,11 @@ export class LanRouteService {
       const record = this.#records.get(name) ?? EMPTY_RECORD;
       if (!recordStore.isOrigin(name))
         return `${nickname} runs Weave Net 2, which does not support this route`;
-      if (record.keeps.includes(network))
+      if (record.locallyRouted.includes(network))
         return `${nickname} uses its own route to ${network} instead`;
-      if (record.declines.includes(network))
+      if (record.notAccepted.includes(network))
         return `${nickname} has not accepted this route; to use it, ${accept}`;
-      if (record.lacks.includes(network))
+      if (record.unreachable.includes(network))
         return `${nickname} has no overlay address in the gateway's subnet; run 'weave expose' on that host`;
       if (record.isForwarding) return [];
       return `${nickname} has IP forwarding disabled, so its workloads cannot use this route; ${accept}`;
@@ -447,9 +447,9 @@ export class LanRouteService {
     if (isSynced || this.#serviceRanges().length > 0) await this.#applyServiceRules();
     this.#publish({
       ...own,
-      keeps: networksWhere('local'),
-      lacks: networksWhere('no-address'),
-      declines: networksWhere('declined', 'public'),
+      locallyRouted: networksWhere('local'),
+      unreachable: networksWhere('no-address'),
+      notAccepted: networksWhere('declined', 'public'),
       isForwarding: networksWhere('routed').length === 0 || this.#isForwarding(),
     });
   }

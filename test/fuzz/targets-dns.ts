@@ -196,7 +196,7 @@ const rulePages: FuzzTarget = {
       })),
     ),
     Buffer.from(
-      '{"addresses":["10.32.0.1"],"offers":[{"network":"192.168.1.0/24","rank":1,"site":null,"sameLan":[],"isActive":true,"nic":null,"probeTargets":[]}],"keeps":[],"lacks":[],"declines":[],"isForwarding":true}',
+      '{"addresses":["10.32.0.1"],"offers":[{"network":"192.168.1.0/24","rank":1,"site":null,"sameLan":[],"isActive":true,"nic":null,"probeTargets":[]}],"locallyRouted":[],"unreachable":[],"notAccepted":[],"isForwarding":true}',
     ),
   ],
   run(input) {
