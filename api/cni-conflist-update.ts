@@ -82,7 +82,8 @@ export function findConflistProblems(text: string, { hairpin }: ConflistSettings
   const plugins = conflistSchema.safeParse(parseObject(text)).data?.plugins ?? [];
   const weave = plugins.find(({ type }) => type === 'weave-net');
   const problems: string[] = [];
-  if (weave === undefined) problems.push('it is invalid or does not list the weave-net plugin');
+  if (weave === undefined)
+    problems.push('the file is invalid or does not list the weave-net plugin');
   else {
     if (weave.hairpinMode !== hairpin) {
       problems.push(`HAIRPIN_MODE=${hairpin} is ignored, because "hairpinMode" is ${!hairpin}`);

@@ -207,25 +207,28 @@ const FAULTS = {
     fix: rejoinThisHost,
   },
   'name-held': {
-    text: "a peer says that another key holds this host's peer name",
+    text: "a peer says that this host's peer name is registered to a different host key",
     fix: rejoinThisHost,
   },
   'missed-password': {
-    text: 'the peer uses a former network password and is not a member',
+    text: 'the peer uses an old network password and is not a member',
     fix: (host, port) => mergeNetworks(host, port, 'connected'),
   },
   'peer-uncertified': {
     text: 'the peer has no certificate for this network',
     fix: rejoinRemoteHost,
   },
-  'peer-name-held': { text: "another key holds the peer's name", fix: rejoinRemoteHost },
+  'peer-name-held': {
+    text: "the peer's name is registered to a different host key",
+    fix: rejoinRemoteHost,
+  },
   'other-ca': {
-    text: 'the peer trusts another network password',
+    text: 'the peer uses a different network password',
     fix: (host) =>
       `if you trust ${host}, merge the two sides: run 'weave join-token --admin' on an admin of this side, and the printed command on an admin of the other side`,
   },
   'legacy-needs-admin': {
-    text: 'the peer runs Weave Net 2, which a worker can reach only through an admin',
+    text: 'the peer runs Weave Net 2, so only admin hosts can connect to it directly',
     fix: (host) => `run 'weave connect ${host}' on an admin, and keep that admin running`,
   },
   'legacy-over-ipv6': {
@@ -317,7 +320,7 @@ const LOCAL_MEMBER_FAULTS = {
   removed: 'this host was removed from the network',
   replaced: "this host's key was revoked because another host took over its peer name",
   uncertified: 'this host has no certificate for the network',
-  shadowed: "another key holds this host's peer name",
+  shadowed: "this host's peer name is registered to a different host key",
 } as const;
 
 /** Returns why this host is not a member and a suggested fix, or null if it is a member. */

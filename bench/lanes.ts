@@ -37,8 +37,8 @@ const ROWS = {
   resent: 'retransmitted TCP segments, %',
   share: 'load on the least busy thread, relative to the mean (target: at least 0.25)',
   alone: 'UDP send rate, Gbit/s (target ratio: at least 1.2)',
-  closed: 'TCP stall after extra UDP ports are blocked, s (target: 3)',
-  move: 'TCP stall after a workload moves, s (target ratio: 1)',
+  closed: 'TCP stall in seconds after the additional UDP ports are blocked (target: 3)',
+  move: 'TCP stall in seconds after a workload moves (target ratio: 1)',
 };
 type Measurements = Partial<Record<keyof typeof ROWS, number>>;
 

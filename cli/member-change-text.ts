@@ -48,16 +48,16 @@ function formatRotationPreview(
   const { isNewCa, kept, tooNew, unknownEntries, demoted, disconnected } = rotation;
   const admins = removed.filter(({ role }) => role === 'admin');
   const reason = isNewCa
-    ? 'This host is a worker. It will become the only admin of a new password, and will be disconnected from all other hosts until they join again.'
+    ? 'This host is a worker. It will generate a new password and become the only admin. It will be disconnected from all other hosts until they join again.'
     : admins.length === 0
       ? 'The password will change.'
       : `${listLabels(admins)} ${inflect(admins, 'is an admin', 'are admins')}, so the password will change.`;
   return [
     reason,
-    ...section('These are newer than the --since time, and will be dropped:', tooNew),
+    ...section('These entries are newer than the --since time, and will be dropped:', tooNew),
     ...(kept.length === 0
-      ? ['No other host, rule or route stays.']
-      : section('These stay, newest first:', kept)),
+      ? ['No other hosts, rules or routes will be kept.']
+      : section('These entries will be kept (newest first):', kept)),
     ...(unknownEntries === 0
       ? []
       : [
@@ -101,12 +101,12 @@ function formatRotationResult(
   const { isNewCa, addedAfterPreview, removedAfterPreview, unknownEntries, demoted } = rotation;
   const nextStep = isNewCa
     ? [
-        "For each other host, run 'weave join-token' here, then run 'weave stop' and the printed command there.",
+        "Every other host must rejoin. For each one, run 'weave join-token' on this host to get a join command. On the other host, run 'weave stop' and then the join command.",
       ]
     : sentence(
         demoted,
         (names) =>
-          `${names} ${inflect(demoted, 'is now a worker', 'are now workers')}. To make a worker an admin again, run 'weave join-token --admin' here and the printed command there.`,
+          `${names} ${inflect(demoted, 'is now a worker', 'are now workers')}. To make a worker an admin again, run 'weave join-token --admin' on this host, then run the printed command on the worker.`,
       );
   return [
     ...(passwordFile === null
@@ -115,9 +115,12 @@ function formatRotationResult(
           `    ${password}`,
         ]
       : [`The new password is in ${passwordFile}. Save a copy in a safe place.`]),
-    ...section('Warning: these were added after the preview, and were dropped:', addedAfterPreview),
     ...section(
-      'Warning: these were removed elsewhere after the preview. Add them again if you need them:',
+      'Warning: these entries were added after the preview, and were dropped:',
+      addedAfterPreview,
+    ),
+    ...section(
+      'Warning: these entries were removed on another host after the preview. Add them again if you need them:',
       removedAfterPreview,
     ),
     ...(unknownEntries === 0 ? [] : [`Dropped ${formatUnknownEntries(unknownEntries)}.`]),
@@ -135,8 +138,8 @@ const formatUnknownEntries = (count: number): string =>
 function formatUnreachable(hosts: readonly ListedHost[], isRotation: boolean): string[] {
   const admins = hosts.filter(({ role }) => role === 'admin');
   const risk = isRotation
-    ? 'Changes made there before then will be lost, and changing the password there would split the network.'
-    : 'Join tokens issued there stay valid until then, even for a removed host.';
+    ? 'Changes made on an admin host before it reconnects will be lost, and changing the password on it would split the network.'
+    : 'Until an admin host reconnects, the join tokens that it issued stay valid, and a removed host could use them.';
   return [
     ...sentence(
       hosts,

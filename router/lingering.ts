@@ -90,7 +90,7 @@ export class Linger {
       rmSync(path, { force: true });
       await once(server.listen(path), 'listening');
       releaseLock();
-      this.#log.info('released the state; forwarding until the new router is ready');
+      this.#log.info('released the state lock; forwarding until the new router is ready');
       this.#isAbandoned = await new Promise<boolean>((resolve, reject) => {
         // If the new router is still connected when the timer fires, it is slow rather than dead,
         // so the handover does not count as abandoned.

@@ -86,7 +86,7 @@ export function savePendingJoin(dbPrefix: string, join: PendingJoin): void {
   if (join.grant !== null && state?.retiredCaKeys.includes(join.grant.caKey)) {
     throw new WeaveError(
       'ca-key-retired',
-      'the host that issued the token still uses a former network password; use a token from an admin that has the current password',
+      'the host that issued the token still uses an old network password; use a token from an admin that has the current password',
     );
   }
   pendingJoinFile(dbPrefix).replaceSync(join);

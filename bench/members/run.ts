@@ -71,12 +71,24 @@ for (const size of sizes) {
   };
   check('the time to the first address', firstAddressMs / 1000, TARGET_FIRST_ADDRESS_SECONDS, 's');
   for (const { event, cpuSeconds, cpuStall, differences } of costs) {
-    check(`the CPU time of the ${event}`, cpuSeconds, TARGET_CPU_SECONDS[event] ?? Infinity, 's');
-    check(`the longest stall of the ${event}`, cpuStall.cpuMs, TARGET_STALL_MS, 'ms of CPU time');
+    check(
+      `the CPU time used during the ${event}`,
+      cpuSeconds,
+      TARGET_CPU_SECONDS[event] ?? Infinity,
+      's',
+    );
+    check(
+      `the longest event loop stall during the ${event}`,
+      cpuStall.cpuMs,
+      TARGET_STALL_MS,
+      'ms of CPU time',
+    );
     failures.push(
       ...differences.map((text) => `WRONG: after the ${event}, the router has ${text}`),
     );
   }
-  console.log(failures.join('\n') || 'The router learnt the whole network and met all targets.');
+  console.log(
+    failures.join('\n') || 'The router learned the full topology and met all performance targets.',
+  );
   if (failures.length > 0) process.exitCode = 1;
 }

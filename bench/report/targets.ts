@@ -164,7 +164,11 @@ export function evaluatePerformanceTargets(
         computeMedianRatio(samples, `${id}-ipv6`, 'tcp1Mbps', of(id)),
       ),
     ),
-    atLeast('AES, 64-byte frames/s / best competitor', 2, toBestCompetitor('ours-aes', 'smallFps')),
+    atLeast(
+      'AES, 64-byte frame rate relative to the best competitor',
+      2,
+      toBestCompetitor('ours-aes', 'smallFps'),
+    ),
     {
       what: 'AES, flood ping mean / best competitor',
       value: flood,

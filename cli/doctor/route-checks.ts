@@ -36,7 +36,7 @@ async function checkLanRoutes(
     findings.map(async ({ unanswered, ...finding }) => {
       if (unanswered === undefined || report.WeaveNet?.Rules === undefined) return finding;
       const refusals = await Promise.all(unanswered.addresses.map(isRefused));
-      const text = `${unanswered.route}, but was not probed because access rules refuse pings`;
+      const text = `${unanswered.route}, but was not probed because access rules block pings`;
       return refusals.includes(false) ? finding : createOkFinding(finding.subject, text);
     }),
   );

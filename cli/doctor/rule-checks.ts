@@ -41,7 +41,7 @@ export async function checkRuleTargets(
     results.filter(({ outcome }) => outcome === wanted);
   const [accepted, unknown] = [withOutcome('accepted'), withOutcome('unknown')];
   if (results.length > 0 && accepted.length + unknown.length === 0) {
-    const text = `the kernel drops probes that no rule allows to ${listTargets(results)}`;
+    const text = `the kernel correctly drops unauthorised test packets sent to ${listTargets(results)}`;
     return [createOkFinding('rules', text)];
   }
   const faults = accepted.map(({ target, from, to, port }) =>

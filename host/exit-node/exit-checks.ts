@@ -28,6 +28,6 @@ export async function diagnoseExitNode(
   }
   return createFaultFinding(
     EXIT_SUBJECT,
-    `${summary}, but a DNS query to it failed (${failure}); check that it can resolve names and was not launched with --no-dns`,
+    `${summary}, but a DNS query to the exit node failed (${failure}); check that it can resolve names and was not launched with --no-dns`,
   );
 }

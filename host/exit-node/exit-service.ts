@@ -70,7 +70,7 @@ export class ExitNodeService {
     this.#selector = new ExitSelector(via, env.clock.nowMs());
     // A lost state file must not unblock the traffic.
     if (!isChosen && this.#installer.hasTables()) {
-      this.#decision = { via: null, reason: 'the saved choice of exit node was lost' };
+      this.#decision = { via: null, reason: 'the saved exit node setting was lost' };
     }
     host.routes.onNewPeerEndpoint = () => {
       if (this.#decision !== null && !this.#isStopped) host.routes.check();

@@ -28,7 +28,7 @@ export function parseRoutedNetwork(text: string): Cidr {
   if (isIpv6(network.address)) throw invalid('only IPv4 networks are supported');
   if (network.prefixLength < MIN_PREFIX_BITS) {
     throw invalid(
-      `a network this large would override the default route on every host; use a prefix length of at least /${MIN_PREFIX_BITS}, or run 'weave route add default' to make this host an exit`,
+      `a network this large would override the default route on every host; use a prefix length of at least /${MIN_PREFIX_BITS}, or run 'weave route add default' to make this host an exit node`,
     );
   }
   const reserved = cidrsOverlap(network, LINK_LOCAL)

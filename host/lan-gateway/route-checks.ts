@@ -87,7 +87,10 @@ async function probeRoute(
     if (device === host.bridge) continue;
     const actual = device === '' ? 'has no route for it' : `sends it out through ${device}`;
     const text = `traffic to ${network} should go to ${gateway}, but the kernel ${actual}`;
-    return { ...createFaultFinding(SUBJECT, text), fix: "look for a conflict in 'ip rule'" };
+    return {
+      ...createFaultFinding(SUBJECT, text),
+      fix: "run 'ip rule' and look for a conflicting routing rule",
+    };
   }
   const addresses = targets.length > 0 ? targets : [via];
   const replied = await host.ping(addresses);
@@ -97,7 +100,7 @@ async function probeRoute(
     const result =
       targets.length > 0
         ? `${route}, and ${first} replies to a ping`
-        : `${route}, which replies to a ping but knows no machine in that network to probe`;
+        : `${route}, which replies to a ping; no host in that network is known, so none was probed`;
     return createOkFinding(SUBJECT, result);
   }
   const silent = targets.length > 0 ? targets.join(', ') : gateway;

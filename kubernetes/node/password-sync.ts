@@ -166,7 +166,7 @@ export class PasswordSecretSync {
 
   async #writeOrThrow(password: string, rotation: RotationNote): Promise<void> {
     const { read, write, secretName } = this.#deps;
-    let problem = 'another node changed it at the same time; try again in a minute';
+    let problem = 'another node updated the Secret at the same time; try again in a minute';
     try {
       if (await write(password, rotation)) return;
     } catch (error) {
@@ -245,7 +245,10 @@ export class PasswordSecretSync {
     if (canComplete) {
       log.warn('completing an interrupted rotation of the network password');
       members.rotateTo(password, rotation.removed);
-    } else log.warn('switching to the network password in the Secret without its snapshot');
+    } else
+      log.warn(
+        'switching to the network password in the Secret, although the matching membership records have not arrived',
+      );
     await this.#usePassword(password);
   }
 

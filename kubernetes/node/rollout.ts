@@ -127,7 +127,7 @@ export class RolloutCoordinator {
       return null;
     }
     if (shortagesAlone.length > 0) {
-      return `pod ${successor.name} would not fit even in place of this pod (insufficient ${shortagesAlone.join(', ')}); lower its requests, or move a pod to another node`;
+      return `pod ${successor.name} would not fit on the node even if this pod were removed (insufficient ${shortagesAlone.join(', ')}); lower its requests, or move a pod to another node`;
     }
     // Wait if this node has another Weave Net pod, which is about to free its resources. Also wait
     // until the scheduler has examined the successor, which might otherwise never be scheduled.
@@ -203,12 +203,12 @@ export class RolloutCoordinator {
     if (last !== undefined && last.terminated === undefined) {
       const reason = last.waiting?.reason ?? '';
       return /Err|BackOff|Invalid/.test(reason)
-        ? `the trial of pod ${successor.name} cannot start (${reason}); correct the DaemonSet or roll it back`
+        ? `the trial run of the new pod ${successor.name} cannot start (${reason}); correct the DaemonSet or roll it back`
         : null;
     }
     if (last?.terminated?.exitCode !== TRIAL_PASSED_EXIT_CODE) {
       if (trials.length >= MAX_TRIALS) {
-        return `the trial of pod ${successor.name} failed; see "kubectl -n ${own.namespace} logs ${own.name} -c ${last?.name}", then correct the DaemonSet or roll it back`;
+        return `the trial run of the new pod ${successor.name} failed; see "kubectl -n ${own.namespace} logs ${own.name} -c ${last?.name}", then correct the DaemonSet or roll it back`;
       }
       const container = `${prefix}${trials.length + 1}`;
       await this.#api.startTrial(container, own, successor);
@@ -222,7 +222,7 @@ export class RolloutCoordinator {
     if (unfinished !== null) {
       return `the new Weave Net pod on node ${unfinished} is not ready yet; if this persists, check that pod's log`;
     }
-    log.info('the new version passed its trial; this pod will be replaced in place');
+    log.info('the new version passed its trial run; this pod will be replaced in place');
     await this.#api.nominate(successor.name, this.#options.nodeName);
     await this.#api.retire(own.name);
     return null;

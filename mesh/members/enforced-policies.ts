@@ -141,7 +141,10 @@ export class EnforcedPolicies {
     const warnings = unsigned.slice(0, MAX_WARNINGS).map(this.#format.formatWarning);
     const more = unsigned.length - warnings.length;
     if (more === 0) return warnings;
-    return [...warnings, `${more} more ${this.#format.type}s are affected; the log names them`];
+    return [
+      ...warnings,
+      `${more} more ${this.#format.type}s are affected; see the log for the full list`,
+    ];
   }
 
   /** Updates the policy entries from the trust store. Returns early if nothing has changed. */

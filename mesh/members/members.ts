@@ -317,7 +317,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     if (!this.#pin(grant.caKey)) {
       throw new RequestError(
         'ca-key-retired',
-        'the host that issued the token still uses a former network password; connect it to the network first, or use a token from another admin',
+        'the host that issued the token still uses an old network password; connect it to the network first, or use a token from another admin',
         409,
       );
     }

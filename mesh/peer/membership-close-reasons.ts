@@ -23,7 +23,7 @@ function describeRejection(
     case 'other-ca':
       return [
         'other-ca',
-        `${peer} and this host trust different network passwords; one of them must join again`,
+        `${peer} and this host use different network passwords; one of them must join again`,
       ];
     case 'removed':
       return byPeer
@@ -37,7 +37,7 @@ function describeRejection(
           ]
         : [
             'missed-password',
-            `${peer} uses a former network password and is not a member; it must join again`,
+            `${peer} uses an old network password and is not a member; it must join again`,
           ];
     case 'no-certificate':
       return byPeer
@@ -48,7 +48,13 @@ function describeRejection(
         : ['peer-uncertified', `${peer} has no certificate for this network; it must join again`];
     case 'name-held':
       return byPeer
-        ? ['name-held', `${peer} refused this host because another key holds this host's peer name`]
-        : ['peer-name-held', `${peer} was refused because another key holds its peer name`];
+        ? [
+            'name-held',
+            `${peer} refused this host because this host's peer name is registered to a different host key`,
+          ]
+        : [
+            'peer-name-held',
+            `${peer} was refused because its peer name is registered to a different host key`,
+          ];
   }
 }

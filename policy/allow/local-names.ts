@@ -230,7 +230,7 @@ export class LocalNames {
         ? ''
         : `, or run '${formatRemoveCommand({ name, data: address }, domain)}' on its host`;
     this.warnings.push(
-      `${holder} is still protected under its former name ${name}; to end this, remove the rules for ${name}${command}`,
+      `${holder} is still protected under its former name ${name}; to lift this protection, remove the rules for ${name}${command}`,
     );
   }
 }

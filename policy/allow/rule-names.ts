@@ -149,7 +149,7 @@ export class RuleNames {
       ...sources.warnings,
       ...missing.map(
         (record) =>
-          `${record.data} is still protected as ${record.name}, although ${nicknameOf(record.origin)} no longer publishes that name; to end this, run '${formatRemoveCommand(record, names.domain)}' on an admin`,
+          `the access rules for ${record.name} still apply to ${record.data}, although ${nicknameOf(record.origin)} no longer publishes that name; to stop applying them, run '${formatRemoveCommand(record, names.domain)}' on an admin host`,
       ),
     ]);
     const orphans = records.filter(
@@ -413,6 +413,9 @@ function decodeNotices(content: Uint8Array): Notice[] {
       .max(NOTICES_PER_RECORD)
       .parse(JSON.parse(decodeUtf8(content)));
   } catch {
-    throw new DecodeError('record-invalid', 'a peer sent a malformed record of rule names');
+    throw new DecodeError(
+      'record-invalid',
+      'a peer sent a malformed list of DNS names for access rules',
+    );
   }
 }

@@ -166,7 +166,7 @@ function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): R
             formatAllowRule(parseCanonicalRule(text) as AllowRule),
             status === 'signed'
               ? `added by ${authority.nicknameOf(author as PeerName)}`
-              : "unsigned, kept by this host; see 'weave status'",
+              : "unsigned, but still enforced by this host; see 'weave status'",
           ]),
       ),
   };

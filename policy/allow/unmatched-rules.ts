@@ -52,8 +52,8 @@ function explainUnmatchedSource(name: string, evaluator: RuleEvaluator): string 
   const entries = evaluator.entriesOf(name);
   if (entries.length === 0) return `no workload or host is called ${name}`;
   return entries.every(isDnsNameChosenByVm)
-    ? `${name} is a name that a VM chose, so it cannot be a source`
-    : `the name ${name} has a new holder that has not been confirmed`;
+    ? `${name} is a hostname supplied by a VM, so it is not trusted as the source of a rule`
+    : `the name ${name} has moved to a new owner, which an operator has not confirmed`;
 }
 
 /**

@@ -102,7 +102,7 @@ export function parseClusterPolicy(raw: unknown): ObjectParseResult<ClusterPolic
       } catch (error) {
         const { text } = describeParseError(error);
         warnings.push(
-          `the ${field} is unreadable, so the policy ${effect}, ignores its Accept rules and treats Pass as Deny: ${text}`,
+          `the ${field} is invalid, so the policy ${effect}, ignores its Accept rules and treats Pass as Deny: ${text}`,
         );
         canOnlyDeny = true;
         return fallback;

@@ -214,7 +214,7 @@ function findRemovals({ before, now, rotatedBy, labelOf }: Comparison): Change[]
   const revoked = [...now.revocations.values()]
     .filter(({ keyId }) => !before.revocations.has(keyId))
     .map(({ name, reason, author }) => {
-      const action = reason === 'removed' ? 'was removed' : 'had its former key revoked';
+      const action = reason === 'removed' ? 'was removed' : 'had its old key revoked';
       return { subject: name, text: `${action} by ${labelOf(author)}`, author };
     });
   const unlisted = [...before.keys.values()]

@@ -160,7 +160,7 @@ export class RejoinService {
     // This join is automatic rather than requested by the operator, so it must not change which CA
     // key this host trusts. The certificate is verified like any record received from a peer.
     if (grant?.caKey !== members.caKey) {
-      throw new WeaveError('join-invalid', `${stored.peer} trusts another network password`);
+      throw new WeaveError('join-invalid', `${stored.peer} uses a different network password`);
     }
     members.receive([decodeTrustRecord(fromHex(grant.certificate))], 'local');
     env.log.info('received a certificate with the stored join token', { issuer: stored.peer });

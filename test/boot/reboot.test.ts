@@ -106,7 +106,7 @@ const expectOutput = (machine: Machine, command: string, pattern: RegExp) =>
 const fetchFromGuest = (port: number): string =>
   `curl --silent --show-error --max-time 3 http://web1.weave.local:${port}/`;
 
-test('a guest, a rule and a route work after a reboot without any command', async (t) => {
+test('an nspawn container, an access rule and a LAN route work after a reboot without manual intervention', async (t) => {
   const built = requireTool(t, 'busybox') ? await providePackages(t) : null;
   if (built === null) return;
   const [p1, p2] = [await Machine.boot(t, built), await Machine.boot(t, built)];
@@ -125,16 +125,19 @@ test('a guest, a rule and a route work after a reboot without any command', asyn
   await p1.ok('weave launch');
   await p2.ok(await p1.ok('weave join-token'));
 
-  await t.test('the suggested fix for a small path MTU clears the warning', async () => {
-    for (const machine of machines) {
-      await machine.ok('ip netns add old; weave attach old');
-      const advice = await expectOutput(machine, 'weave doctor', /the path MTU.*\n +-> (.*)/);
-      await machine.ok(advice?.[1] ?? 'false');
-      await expectOutput(machine, 'ip -n old link show ethwe', /mtu 1280/);
-      await expectOutput(machine, 'weave doctor', /^(?![\s\S]*MTU)[\s\S]*1 of 1 other hosts/);
-      await machine.ok('weave detach old; ip netns delete old');
-    }
-  });
+  await t.test(
+    'the fix that weave doctor suggests for a small path MTU clears the warning',
+    async () => {
+      for (const machine of machines) {
+        await machine.ok('ip netns add old; weave attach old');
+        const advice = await expectOutput(machine, 'weave doctor', /the path MTU.*\n +-> (.*)/);
+        await machine.ok(advice?.[1] ?? 'false');
+        await expectOutput(machine, 'ip -n old link show ethwe', /mtu 1280/);
+        await expectOutput(machine, 'weave doctor', /^(?![\s\S]*MTU)[\s\S]*1 of 1 other hosts/);
+        await machine.ok('weave detach old; ip netns delete old');
+      }
+    },
+  );
 
   writeFiles(p1, { ...GUEST_FILES, ...OTHER_FILES });
   mkdirSync(p1.fileOf(`${GUEST}/usr/bin`), { recursive: true });
@@ -147,25 +150,31 @@ test('a guest, a rule and a route work after a reboot without any command', asyn
 
   await Promise.all(machines.map((machine) => machine.reboot()));
 
-  await t.test('guests that start at boot find the bridge', async () => {
+  await t.test('containers and VMs that start at boot can attach to the bridge', async () => {
     const { stdout } = await p1.sh('systemctl is-active systemd-nspawn@web1 hypervisor');
     assert.equal(stdout, 'active\nactive\n');
     assert.doesNotMatch(await p1.ok('journalctl --boot --no-pager'), /ordering cycle/);
   });
-  await t.test('the guest is reachable by name, but only as its rule allows', async () => {
-    await expectOutput(p2, fetchFromGuest(80), /hello/);
-    assert.match((await p2.sh(fetchFromGuest(81))).stderr, /timed out|Failed to connect/);
-  });
-  await t.test('the route carries traffic', async () => {
+  await t.test(
+    'after a reboot, the container is reachable by name, but only on the allowed port',
+    async () => {
+      await expectOutput(p2, fetchFromGuest(80), /hello/);
+      assert.match((await p2.sh(fetchFromGuest(81))).stderr, /timed out|Failed to connect/);
+    },
+  );
+  await t.test('the LAN route carries traffic after a reboot', async () => {
     await expectOutput(p2, `ping -c 1 -W 1 ${PRINTER}`, /1 received/);
   });
-  await t.test('the lower MTU persists, and full-size IPv6 packets get through', async () => {
-    assert.equal(await p1.ok('cat /sys/class/net/weave/mtu'), '1280\n');
-    await p1.ok('ip netns add w; weave attach --name w w');
-    const [, ipv6] = / (\S+)\/\d+\s*$/.exec(await p1.ok('weave ps w')) ?? [];
-    await expectOutput(p2, `ping -6 -c 1 -W 1 -M do -s 1232 ${ipv6}`, /1 received/);
-  });
-  await t.test('short names are left to the LAN', async () => {
+  await t.test(
+    'a lowered MTU survives a reboot, and full-size IPv6 packets get through',
+    async () => {
+      assert.equal(await p1.ok('cat /sys/class/net/weave/mtu'), '1280\n');
+      await p1.ok('ip netns add w; weave attach --name w w');
+      const [, ipv6] = / (\S+)\/\d+\s*$/.exec(await p1.ok('weave ps w')) ?? [];
+      await expectOutput(p2, `ping -6 -c 1 -W 1 -M do -s 1232 ${ipv6}`, /1 received/);
+    },
+  );
+  await t.test('the host does not resolve unqualified names to overlay addresses', async () => {
     for (const name of ['web1', 'w']) assert.equal((await p2.sh(`getent hosts ${name}`)).code, 2);
     assert.doesNotMatch(await p2.ok('cat /etc/hosts'), /\sp1\s/);
   });

@@ -147,25 +147,36 @@ test('updating Weave Net on a full node evicts no pod, and a bad update leaves t
       t.diagnostic(`${name}: ${Date.now() - startMs} ms`);
     };
 
-    await step('with room', () => node.replaceRouter(...restart));
+    await step('a rolling update replaces the router on a node with spare capacity', () =>
+      node.replaceRouter(...restart),
+    );
     const log = await cluster.kubectlOk('logs', ...DAEMON_SET);
     assert.match(log, /taking over from the running router/);
 
     for (const resource of ['cpu', 'memory', 'ephemeral-storage', DEVICE, 'pods'] as const) {
       await node.fill(resource);
-      await step(`full: ${resource}`, () => node.replaceRouter(...restart));
+      await step(
+        `a rolling update replaces the router on a node that has run out of ${resource}`,
+        () => node.replaceRouter(...restart),
+      );
     }
 
     const set = (what: string, value: string): string[] => ['set', what, ...DAEMON_SET, value];
     for (const [name, warning, command] of [
-      ['bad image', /trial of pod \S+ cannot start/, set('image', 'weave=weave-net:absent')],
-      ['bad setting', /trial of pod \S+ failed/, set('env', 'WEAVE_MTU=9')],
+      [
+        'bad image',
+        /trial run of the new pod \S+ cannot start/,
+        set('image', 'weave=weave-net:absent'),
+      ],
+      ['bad setting', /trial run of the new pod \S+ failed/, set('env', 'WEAVE_MTU=9')],
       ['excessive request', /would not fit/, set('resources', '--requests=cpu=1000')],
     ] as const) {
       await step(name, () => node.rejectRollout(warning, ...command));
     }
 
     const deletion = ['delete', 'pods', '-n', 'kube-system', '-l', 'name=weave-net'];
-    await step('deleted pod', () => node.replaceRouter(...deletion));
+    await step('the router is replaced when its pod is deleted', () =>
+      node.replaceRouter(...deletion),
+    );
   });
 });

@@ -100,22 +100,28 @@ test('a host outside the cluster reaches Services and resolves their names', asy
     };
     let [hostAddress, workloadAddress] = ['', ''];
 
-    await step("the guide's commands join the host and resolve a Service", async () => {
-      const [createToken = '', check = '', accept = ''] = readGuideCommands();
-      const printed = await cluster.kubectlOk(...createToken.split(' ').slice(1));
-      const command = printed.split('\n').find((line) => line.includes('weave join ')) ?? printed;
-      const { code, output } = await host.type(command.trim());
-      assert.equal(code, 0, output);
-      await expectOutput(check, /Route: +10\.96\.0\.0\/16 .* is translated[\s\S]*^10\.96\.1\.3$/m);
-      hostAddress = /inet ([\d.]+)/.exec(await host.ok('ip -4 addr show weave'))?.[1] ?? '';
-      workloadAddress = (await host.ok('ip netns add client && weave attach client')).trim();
-      await expectOutput('weave status', /weave\s+route\s+accept\s+10\.96\.0\.0\/16/);
-      await host.ok(accept.replace('RANGE', '10.96.0.0/16'));
-      assert.match(await host.ok('weave ps'), new RegExp(`${hostAddress}\\b`));
-    });
+    await step(
+      'the documented commands join an external host to the cluster and resolve a Service name',
+      async () => {
+        const [createToken = '', check = '', accept = ''] = readGuideCommands();
+        const printed = await cluster.kubectlOk(...createToken.split(' ').slice(1));
+        const command = printed.split('\n').find((line) => line.includes('weave join ')) ?? printed;
+        const { code, output } = await host.type(command.trim());
+        assert.equal(code, 0, output);
+        await expectOutput(
+          check,
+          /Route: +10\.96\.0\.0\/16 .* is translated[\s\S]*^10\.96\.1\.3$/m,
+        );
+        hostAddress = /inet ([\d.]+)/.exec(await host.ok('ip -4 addr show weave'))?.[1] ?? '';
+        workloadAddress = (await host.ok('ip netns add client && weave attach client')).trim();
+        await expectOutput('weave status', /weave\s+route\s+accept\s+10\.96\.0\.0\/16/);
+        await host.ok(accept.replace('RANGE', '10.96.0.0/16'));
+        assert.match(await host.ok('weave ps'), new RegExp(`${hostAddress}\\b`));
+      },
+    );
 
     await step(
-      'the host and its workload reach pods on both nodes with their own addresses',
+      'an external host and its workload reach pods on both nodes without source NAT',
       async () => {
         for (const [where, client] of [
           [ON_HOST, hostAddress],
@@ -136,64 +142,84 @@ test('a host outside the cluster reaches Services and resolves their names', asy
       },
     );
 
-    await step('the workload resolves the names of Services and pods', async () => {
-      const address = pods.get('b')?.status.podIP ?? '';
-      const podName = `${address.replaceAll('.', '-')}.default.pod.cluster.local`;
-      await expectOutput(`${IN_WORKLOAD} dig +short ${podName}`, new RegExp(`^${address}$`, 'm'));
-      await expectOutput(
-        `${IN_WORKLOAD} dig +short a.default.svc.cluster.local`,
-        /^10\.96\.1\.1$/m,
-      );
-      const throughService = `${IN_WORKLOAD} dig +short @10.96.0.10 b.default.svc.cluster.local`;
-      await expectOutput(throughService, /^10\.96\.1\.2$/m);
-    });
+    await step(
+      'a workload outside the cluster resolves the names of Services and pods',
+      async () => {
+        const address = pods.get('b')?.status.podIP ?? '';
+        const podName = `${address.replaceAll('.', '-')}.default.pod.cluster.local`;
+        await expectOutput(`${IN_WORKLOAD} dig +short ${podName}`, new RegExp(`^${address}$`, 'm'));
+        await expectOutput(
+          `${IN_WORKLOAD} dig +short a.default.svc.cluster.local`,
+          /^10\.96\.1\.1$/m,
+        );
+        const throughService = `${IN_WORKLOAD} dig +short @10.96.0.10 b.default.svc.cluster.local`;
+        await expectOutput(throughService, /^10\.96\.1\.2$/m);
+      },
+    );
 
-    await step('a policy admits an outside client by its own address only', async () => {
-      await cluster.apply([allowOnly('clients', ['198.51.100.0/24', `${hostAddress}/32`])]);
-      for (const pod of ['a', 'b'] as const) {
-        await expectOutput(request(IN_WORKLOAD, SERVICES[pod]), /failed/);
-        await expectOutput(request(ON_HOST, SERVICES[pod]), seenAs(pod, hostAddress));
-      }
-      await cluster.kubectlOk('delete', 'networkpolicy', 'clients');
-    });
+    await step(
+      'a network policy matches a client outside the cluster by its real source address',
+      async () => {
+        await cluster.apply([allowOnly('clients', ['198.51.100.0/24', `${hostAddress}/32`])]);
+        for (const pod of ['a', 'b'] as const) {
+          await expectOutput(request(IN_WORKLOAD, SERVICES[pod]), /failed/);
+          await expectOutput(request(ON_HOST, SERVICES[pod]), seenAs(pod, hostAddress));
+        }
+        await cluster.kubectlOk('delete', 'networkpolicy', 'clients');
+      },
+    );
 
-    await step('the range is withdrawn while it overlaps a network of the host', async () => {
-      await host.ok('ip route add 10.96.7.0/24 dev eth0');
-      await expectOutput('weave status', /overlaps\s+10\.96\.7\.0\/24/);
-      await expectOutput('nft list table ip weave-services', /No such file/);
-      assert.match(await host.ok(`ip route get ${SERVICES.a}`), /dev eth0/);
-      await host.ok('ip route del 10.96.7.0/24 dev eth0');
-      await expectOutput(request(ON_HOST, SERVICES.a), seenAs('a', hostAddress));
-    });
+    await step(
+      "the Service range is not routed while it overlaps one of the host's local networks",
+      async () => {
+        await host.ok('ip route add 10.96.7.0/24 dev eth0');
+        await expectOutput('weave status', /overlaps\s+10\.96\.7\.0\/24/);
+        await expectOutput('nft list table ip weave-services', /No such file/);
+        assert.match(await host.ok(`ip route get ${SERVICES.a}`), /dev eth0/);
+        await host.ok('ip route del 10.96.7.0/24 dev eth0');
+        await expectOutput(request(ON_HOST, SERVICES.a), seenAs('a', hostAddress));
+      },
+    );
 
-    await step("the mesh's ports are not routed into the Service range", async () => {
-      assert.match(await host.ok(`ip route get ${SERVICES.a} ipproto tcp dport 80`), /dev weave/);
-      assert.match(await host.ok(`ip route get ${SERVICES.a} ipproto tcp dport 6783`), /dev eth0/);
-    });
+    await step(
+      "traffic to the router's port bypasses the overlay even if its destination is in the Service range",
+      async () => {
+        assert.match(await host.ok(`ip route get ${SERVICES.a} ipproto tcp dport 80`), /dev weave/);
+        assert.match(
+          await host.ok(`ip route get ${SERVICES.a} ipproto tcp dport 6783`),
+          /dev eth0/,
+        );
+      },
+    );
 
-    await step('Services work and are updated after the preferred publisher fails', async () => {
-      const peers = await host.ok('weave status peers');
-      const [lowest = ''] = (peers.match(/([\da-f]{2}:){5}[\da-f]{2}\(node-\d\)/g) ?? []).sort();
-      assert.notEqual(lowest, '', peers);
-      const [lost, pod] = lowest.includes(first.name)
-        ? [first, 'b' as const]
-        : [second, 'a' as const];
-      const isDnsOnBoth = async (): Promise<boolean> => {
-        const servers = (await cluster.pods('kube-system', 'k8s-app=kube-dns')).filter(isReady);
-        return new Set(servers.map(({ spec }) => spec.nodeName)).size === 2;
-      };
-      await waitFor('a DNS pod on each node', LIMIT_MS, isDnsOnBoth, KUBECTL_INTERVAL_MS);
-      await lost.powerOff();
-      assert.match(await host.ok(request(ON_HOST, SERVICES[pod])), seenAs(pod, hostAddress));
-      await cluster.apply([webService('late', { clusterIP: '10.96.1.4', selector: { app: pod } })]);
-      await expectOutput(request(IN_WORKLOAD, '10.96.1.4'), seenAs(pod, workloadAddress));
-      await expectOutput(
-        `${IN_WORKLOAD} dig +short late.default.svc.cluster.local`,
-        /^10\.96\.1\.4$/m,
-      );
-    });
+    await step(
+      'Services stay reachable and up to date after the node that publishes them fails',
+      async () => {
+        const peers = await host.ok('weave status peers');
+        const [lowest = ''] = (peers.match(/([\da-f]{2}:){5}[\da-f]{2}\(node-\d\)/g) ?? []).sort();
+        assert.notEqual(lowest, '', peers);
+        const [lost, pod] = lowest.includes(first.name)
+          ? [first, 'b' as const]
+          : [second, 'a' as const];
+        const isDnsOnBoth = async (): Promise<boolean> => {
+          const servers = (await cluster.pods('kube-system', 'k8s-app=kube-dns')).filter(isReady);
+          return new Set(servers.map(({ spec }) => spec.nodeName)).size === 2;
+        };
+        await waitFor('a DNS pod on each node', LIMIT_MS, isDnsOnBoth, KUBECTL_INTERVAL_MS);
+        await lost.powerOff();
+        assert.match(await host.ok(request(ON_HOST, SERVICES[pod])), seenAs(pod, hostAddress));
+        await cluster.apply([
+          webService('late', { clusterIP: '10.96.1.4', selector: { app: pod } }),
+        ]);
+        await expectOutput(request(IN_WORKLOAD, '10.96.1.4'), seenAs(pod, workloadAddress));
+        await expectOutput(
+          `${IN_WORKLOAD} dig +short late.default.svc.cluster.local`,
+          /^10\.96\.1\.4$/m,
+        );
+      },
+    );
 
-    await step('weave reset removes the rules and the route', async () => {
+    await step('weave reset removes the nftables rules and the route for Services', async () => {
       await host.ok('weave reset --force');
       assert.doesNotMatch(
         await host.ok('nft list tables; ip route show table all'),

@@ -51,8 +51,9 @@ test('the cluster passes the ClusterNetworkPolicy conformance tests', async (t) 
         ],
         'conformance',
       );
-      await t.test('all nodes together record one event for an AdminNetworkPolicy', () =>
-        checkUnenforcedKind(cluster),
+      await t.test(
+        'an unsupported AdminNetworkPolicy produces one Kubernetes event for the whole cluster',
+        () => checkUnenforcedKind(cluster),
       );
       await run.ended;
       checkResults(t, parseGoTestLog(readFileSync(run.logPath, 'utf8')));

@@ -197,7 +197,7 @@ test('Prometheus monitors a cluster that was installed with the Helm chart', asy
     await t.test('every node has every metric that the alerts and the dashboard use', () =>
       checkAllMetricsAreScraped(cluster),
     );
-    await t.test('every panel has data, and all alerts are evaluated and none fires', () =>
+    await t.test('on a healthy cluster, every dashboard panel has data and no alert fires', () =>
       checkDashboardAndAlerts(cluster),
     );
     await t.test('port 6782 serves only metrics, and port 6781 only the policy metrics', () =>

@@ -106,31 +106,34 @@ interop(
   },
 );
 
-interop('a legacy peer relays certificates, rules and the snapshot of a rotation', async (lab) => {
-  const [h1, relay, h3] = switchedHosts(lab, 3, { kinds: [v3, legacy, v3] }).hosts as ThreeHosts;
-  h1.block(h3);
-  h3.block(h1);
-  const rotate = await startAdmin(h1);
-  await restart(relay, PASSWORD, h1);
-  await restart(h3, PASSWORD, relay);
-  const [w1, w3] = [plug(h1, 1), plug(h3, 3)];
-  await waitFor('both certificates', DEADLINE_MS, async () => {
-    const keys = await Promise.all([keysOf(h1, h3), keysOf(h3, h1)]);
-    return keys.every(({ length }) => length === 1);
-  });
-  await waitForReply(w1, w3);
-  await assertRuleSpreads(h1, h3, '10.51.0.0/24');
+interop(
+  'a legacy peer relays certificates, access rules and password rotations between v3 peers',
+  async (lab) => {
+    const [h1, relay, h3] = switchedHosts(lab, 3, { kinds: [v3, legacy, v3] }).hosts as ThreeHosts;
+    h1.block(h3);
+    h3.block(h1);
+    const rotate = await startAdmin(h1);
+    await restart(relay, PASSWORD, h1);
+    await restart(h3, PASSWORD, relay);
+    const [w1, w3] = [plug(h1, 1), plug(h3, 3)];
+    await waitFor('both certificates', DEADLINE_MS, async () => {
+      const keys = await Promise.all([keysOf(h1, h3), keysOf(h3, h1)]);
+      return keys.every(({ length }) => length === 1);
+    });
+    await waitForReply(w1, w3);
+    await assertRuleSpreads(h1, h3, '10.51.0.0/24');
 
-  // h3 is stopped, so it can learn the second rule only from the snapshot.
-  await h3.stopRouter();
-  await h1.weaveOk('allow', '--yes', '10.50.0.0/24', '10.52.0.0/24');
-  const password = await rotate();
-  await restart(relay, password, h1);
-  await h1.waitEstablished(relay);
-  await restart(h3, password, relay);
-  await waitForRule(h3, '10.52.0.0/24');
-  await waitForReply(w3, w1);
-});
+    // h3 is stopped, so it can learn the second rule only from the snapshot.
+    await h3.stopRouter();
+    await h1.weaveOk('allow', '--yes', '10.50.0.0/24', '10.52.0.0/24');
+    const password = await rotate();
+    await restart(relay, password, h1);
+    await h1.waitEstablished(relay);
+    await restart(h3, password, relay);
+    await waitForRule(h3, '10.52.0.0/24');
+    await waitForReply(w3, w1);
+  },
+);
 
 interop('a host can be rolled back to Weave Net 2 and upgraded again', async (lab) => {
   let current = v3;

@@ -135,7 +135,7 @@ test('a member that impersonates other hosts cannot take their addresses or name
   forSeeds(430_000, searchSize(3, 200), runAttack);
 });
 
-test('a forged ring cannot take a donated range before the recipient has acknowledged it', () => {
+test('a forged IPAM update cannot steal an address range that is being transferred between two peers', () => {
   // With this seed, a partition separates the donor from the recipient just after a donation.
   forSeeds(430_006, 1, runAttack);
   // With this seed, the forged ring reaches the other hosts before the recipient's range claim.

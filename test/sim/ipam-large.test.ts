@@ -51,7 +51,7 @@ function makeWorld(random: SeededRandom, options: Partial<IpamWorldOptions> = {}
 const earlyAllocations = ({ allocator }: IpamHost): number =>
   allocator?.counters['ipam-allocations-confirmed-by-donor'] ?? 0;
 
-test('a new host gets its first address although a peer does not answer', () => {
+test('a new host allocates its first address even if one peer is unresponsive', () => {
   const world = makeWorld(new SeededRandom(1));
   (world.hosts[0] as IpamHost).isMute = true;
   const newcomer = world.join(100 as PeerName);
@@ -61,7 +61,7 @@ test('a new host gets its first address although a peer does not answer', () => 
   assert.equal(newcomer.status().pauseReason, 'checking');
 });
 
-test('a restarted host uses one donation, and not its stored ranges, while a peer does not answer', () => {
+test('while a peer is unresponsive, a restarted host requests one new address range instead of using its saved ranges', () => {
   const world = makeWorld(new SeededRandom(2));
   const [silent, host] = world.hosts as [IpamHost, IpamHost];
   const stored = host.ownRanges(host.status());
@@ -76,7 +76,7 @@ test('a restarted host uses one donation, and not its stored ranges, while a pee
   assert.equal(host.allocator?.counters['ipam-space-requests-sent'], 1);
 });
 
-test('a donated range is not used while a peer that the donor did not list is unchecked', () => {
+test('allocation from a newly received range pauses until a reconnected peer has been checked for address conflicts', () => {
   const world = makeWorld(new SeededRandom(3));
   const [silent, late] = world.hosts as [IpamHost, IpamHost];
   silent.isMute = true;
@@ -94,7 +94,7 @@ test('a donated range is not used while a peer that the donor did not list is un
   assert.equal(earlyAllocations(newcomer), 2);
 });
 
-test('a donor does not list a peer whose handshake timed out', () => {
+test('a new host does not claim an address that an unresponsive peer is using, even if other hosts have stopped waiting for that peer', () => {
   const world = makeWorld(new SeededRandom(4), { hosts: 5, tuning: SLOW_HANDSHAKES });
   const [silent, owner] = world.hosts as [IpamHost, IpamHost];
   world.stop(silent);
@@ -113,7 +113,7 @@ test('a donor does not list a peer whose handshake timed out', () => {
   assert.equal(newcomer.workloads.size, 0);
 });
 
-test('the wait for a silent peer times out although the ring keeps changing', () => {
+test('continuous IPAM ring updates do not extend the timeout for an unresponsive peer', () => {
   const world = makeWorld(new SeededRandom(5), { hosts: 4, tuning: SLOW_HANDSHAKES });
   const [, attacker, host] = world.hosts as [IpamHost, IpamHost, IpamHost];
   const [payload] = attacker.allocator?.completeState().encode() ?? [];
@@ -135,7 +135,7 @@ test('the wait for a silent peer times out although the ring keeps changing', ()
   assert.equal(host.workloads.size, 1);
 });
 
-test('early allocation stays consistent through joins, stale disks and forced takeovers', () => {
+test('allocating before all peers have replied causes no duplicate addresses during joins, disk restores and forced takeovers', () => {
   let early = 0;
   forSeeds(500_000, SEEDS, (random) => {
     const world = makeWorld(random, {

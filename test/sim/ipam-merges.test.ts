@@ -371,7 +371,7 @@ simulate(
   },
 );
 
-test('the IPAM simulation detects duplicate addresses if the check of range ownership between peers is disabled', () => {
+test('the IPAM simulation detects duplicate addresses when range ownership checks are disabled', () => {
   const silent = { ...DEFAULT_IPAM_TUNING, handshakeEnabled: false };
   forSeeds(130_000, 5, (random) => {
     const world = makeWorld(random, { hosts: 2, targets: () => 0, tuning: silent });

@@ -203,7 +203,7 @@ for (const [name, layout] of Object.entries({
   });
 }
 
-scenario('a link that relapses must stay clean for longer before it is used again', {}, (s) => {
+scenario('a link that becomes lossy repeatedly is avoided for longer each time', {}, (s) => {
   for (const seconds of [15, 45, 75]) {
     s.impair(1, 2, s.loss(30));
     s.ping(20);
@@ -214,7 +214,7 @@ scenario('a link that relapses must stay clean for longer before it is used agai
   }
 });
 
-scenario('a new session remembers that the link is lossy', {}, (s) => {
+scenario('a lossy link is still avoided after its peers reconnect', {}, (s) => {
   s.impair(1, 2, s.loss(30));
   s.ping(10);
   const { node, path } = s.host(1);
@@ -247,21 +247,25 @@ scenario('routes settle if all links of a host are equally lossy', { hosts: 4 },
   assert.ok(loss < 0.45 && changes <= 1, `${loss} loss, ${changes} changes`);
 });
 
-scenario('a host with only last-resort links is not chosen as the relay', { hosts: 4 }, (s) => {
-  const { node, path } = s.host(3);
-  const cost = { ms: LAST_RESORT_COST_MS, reason: 'test' };
-  for (const connId of node.sockets.keys()) {
-    path.onEvent({ type: 'cost', connId, source: 'transport', cost });
-  }
-  s.ping(5);
-  for (const other of [1, 2, 4]) assert.equal(s.nextHop(3, other), other);
-  s.impair(1, 2, s.loss(30));
-  s.ping(10);
-  s.assertCleanVia(4);
-  assert.notEqual(s.nextHop(3, 2), undefined);
-});
+scenario(
+  'a host whose links all have a very high cost is not chosen as a relay',
+  { hosts: 4 },
+  (s) => {
+    const { node, path } = s.host(3);
+    const cost = { ms: LAST_RESORT_COST_MS, reason: 'test' };
+    for (const connId of node.sockets.keys()) {
+      path.onEvent({ type: 'cost', connId, source: 'transport', cost });
+    }
+    s.ping(5);
+    for (const other of [1, 2, 4]) assert.equal(s.nextHop(3, other), other);
+    s.impair(1, 2, s.loss(30));
+    s.ping(10);
+    s.assertCleanVia(4);
+    assert.notEqual(s.nextHop(3, 2), undefined);
+  },
+);
 
-scenario('an avoided link is used again as soon as the relay dies', {}, (s) => {
+scenario('traffic returns to a lossy direct link as soon as the relay fails', {}, (s) => {
   s.impair(1, 2, s.loss(10));
   s.ping(15);
   assert.equal(s.nextHop(), 3);
@@ -274,17 +278,22 @@ scenario('an avoided link is used again as soon as the relay dies', {}, (s) => {
   assert.equal(s.nextHop(), 2);
 });
 
-scenario('a slow link stays in use when an equally distant host joins', { hosts: 2 }, (s) => {
-  s.network.underlay.delayMs = 125;
-  s.ping(15);
-  addWorkloadHost(s.network, { name: 3 as PeerName, password: encodeUtf8('secret') }).node.connect([
-    s.host(1).node,
-  ]);
-  assert.equal(s.ping(20).changes, 0);
-  assert.equal(s.nextHop(2, 3), 3);
-});
+scenario(
+  'a high-latency link stays in use when a host with the same latency joins',
+  { hosts: 2 },
+  (s) => {
+    s.network.underlay.delayMs = 125;
+    s.ping(15);
+    addWorkloadHost(s.network, {
+      name: 3 as PeerName,
+      password: encodeUtf8('secret'),
+    }).node.connect([s.host(1).node]);
+    assert.equal(s.ping(20).changes, 0);
+    assert.equal(s.nextHop(2, 3), 3);
+  },
+);
 
-scenario('a cost that changes constantly is published at a limited rate', {}, (s) => {
+scenario('link cost updates are rate-limited when the cost changes constantly', {}, (s) => {
   const { node, path } = s.host(1);
   const [connId] = [...node.sockets.keys()] as [number];
   const received = () =>
@@ -309,19 +318,23 @@ scenario('the delay of a hole-punched link is not published', { isBehindNat: tru
   assert.deepEqual(mesh.records.recordsFrom(name, HOST_RECORD_TYPE.linkCosts), []);
 });
 
-scenario('links are restored if both neighbours of a host avoid it at the same time', {}, (s) => {
-  const cost = { ms: 5_000, reason: 'test' };
-  for (const { node, path } of [s.host(1), s.host(2)]) {
-    // The oldest socket leads to host 3.
-    const connId = Math.min(...node.sockets.keys());
-    path.onEvent({ type: 'cost', connId, source: 'transport', cost });
-  }
-  s.ping(1);
-  for (let i = 0; i < 50; i++) {
-    assert.deepEqual([s.nextHop(1, 3), s.nextHop(2, 3)], [3, 3]);
-    s.ping(0.1);
-  }
-});
+scenario(
+  'a host stays reachable if both of its neighbours start avoiding their links to it at the same time',
+  {},
+  (s) => {
+    const cost = { ms: 5_000, reason: 'test' };
+    for (const { node, path } of [s.host(1), s.host(2)]) {
+      // The oldest socket leads to host 3.
+      const connId = Math.min(...node.sockets.keys());
+      path.onEvent({ type: 'cost', connId, source: 'transport', cost });
+    }
+    s.ping(1);
+    for (let i = 0; i < 50; i++) {
+      assert.deepEqual([s.nextHop(1, 3), s.nextHop(2, 3)], [3, 3]);
+      s.ping(0.1);
+    }
+  },
+);
 
 scenario('a single outage does not keep traffic away from a link', {}, (s) => {
   s.impair(1, 2, s.outages(3, 1_000));

@@ -45,7 +45,7 @@ function separate(world: MembersWorld, left: MemberNode[], right: MemberNode[]):
 }
 
 scenario(
-  'refuses the key of a removed worker, and a new key without a certificate',
+  'members refuse a removed worker, whether it uses its old key or a new key without a certificate',
   1,
   (world, hosts) => {
     const [a, b, c, stolen] = hosts;
@@ -60,18 +60,22 @@ scenario(
   },
 );
 
-scenario('refuses a removed admin, and any new host that has its password', 2, (world, hosts) => {
-  const [a, stolen, c, d] = hosts;
-  removeHosts(a.members, [stolen.name]);
-  world.awaitMesh([a, c, d], 5_000);
-  world.assertRefused(world.reboot(stolen), [a, c, d], 'removed');
-  world.assertRefused(world.launch(9), [a, c, d], 'new-password');
-  assert.notEqual(stolen.members.caKey, a.members.caKey);
-  assert.equal(c.members.setPassword(networkPassword(encodeUtf8(world.firstPassword))), false);
-});
+scenario(
+  'members refuse a removed admin, and any new host that uses the old password',
+  2,
+  (world, hosts) => {
+    const [a, stolen, c, d] = hosts;
+    removeHosts(a.members, [stolen.name]);
+    world.awaitMesh([a, c, d], 5_000);
+    world.assertRefused(world.reboot(stolen), [a, c, d], 'removed');
+    world.assertRefused(world.launch(9), [a, c, d], 'new-password');
+    assert.notEqual(stolen.members.caKey, a.members.caKey);
+    assert.equal(c.members.setPassword(networkPassword(encodeUtf8(world.firstPassword))), false);
+  },
+);
 
 scenario(
-  'any member updates a host that missed 40 rotations, which returns as a worker',
+  'an admin that missed 40 password rotations catches up from any member and becomes a worker',
   2,
   (world, hosts) => {
     const [a, off, c, removed] = hosts;
@@ -92,7 +96,7 @@ scenario(
 );
 
 scenario(
-  'an admin that is restored from a backup with a former password becomes a worker',
+  'an admin that is restored from a backup with an old password becomes a worker',
   2,
   (world, hosts) => {
     const [a, b, c, d] = hosts;
@@ -108,7 +112,7 @@ scenario(
 );
 
 scenario(
-  'an attacker with a former password captures only a stale host, which can rejoin',
+  'an attacker with an old password can hijack only a host that missed the rotation, and that host can rejoin',
   2,
   (world, hosts) => {
     const [a, stolen, c, off] = hosts;
@@ -130,7 +134,7 @@ scenario(
 );
 
 scenario(
-  'a forced rotation and rejoins recover a network that a stolen admin has rotated',
+  'after a compromised admin changes the password, forcing a rotation and rejoining the hosts recovers the network',
   2,
   (world, hosts) => {
     const [a, stolen, c, d] = hosts;
@@ -150,7 +154,7 @@ scenario(
 );
 
 scenario(
-  'a rotation shows what a stolen admin added, and an overlooked host stays a worker',
+  'hosts and rules added by a compromised admin are attributed to it, and a password rotation demotes any such host that is kept',
   2,
   (world, hosts) => {
     const [a, stolen, c, d] = hosts;
@@ -179,7 +183,7 @@ scenario(
 );
 
 scenario(
-  'concurrent rotations split the network, and one join by admin token merges it',
+  'concurrent password rotations split the network, and one join with an admin token merges it again',
   2,
   (world, hosts) => {
     const [a, b, c, d] = hosts;
@@ -199,7 +203,7 @@ scenario(
 );
 
 scenario(
-  'a host or rule is lost if an admin adds it after missing a rotation',
+  'a host or rule is lost if it is added by an admin that missed a password rotation',
   2,
   (world, hosts) => {
     const [a, stale, c, d] = hosts;
@@ -220,7 +224,7 @@ scenario(
 );
 
 scenario(
-  'hosts keep refusing a host whose removal a concurrent rotation has missed',
+  'hosts that saw a removal keep refusing the removed host even if a concurrent password rotation retains it',
   2,
   (world, hosts) => {
     const [a, stale, witness, removed] = hosts;
@@ -242,7 +246,7 @@ scenario(
 );
 
 scenario(
-  'reports an exposed password when a removed worker presents an admin certificate',
+  'the password is reported as leaked when a removed worker presents an admin certificate',
   1,
   (world, hosts) => {
     const [a, b, c, stolen] = hosts;
@@ -278,7 +282,7 @@ scenario(
 );
 
 scenario(
-  'a token works only at an issuer that missed the removal, and adds a visible worker',
+  'a join token stays valid until its issuer learns of a host removal, and a worker that joins with it can be removed',
   2,
   (world, hosts) => {
     const [a, issuer, c, stolen] = hosts;
@@ -299,7 +303,7 @@ scenario(
 );
 
 scenario(
-  "an unconfirmed change is lost with the only admin's disk, and a confirmed one survives",
+  "a rule change survives the loss of the only admin's disk only if another host has acknowledged it",
   1,
   (world, hosts) => {
     const [a, ...workers] = hosts;
@@ -321,7 +325,7 @@ scenario(
 );
 
 scenario(
-  'workers restart and reconnect while all admins are off, but cannot make changes',
+  'workers can restart and reconnect while all admins are offline, but cannot change rules or membership',
   1,
   (world, hosts) => {
     const [a, ...before] = hosts;

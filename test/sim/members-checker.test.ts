@@ -95,7 +95,7 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
   },
 };
 
-test('random histories keep the membership invariants, converge and can be repaired', (t) => {
+test('membership keeps its invariants, converges and is recoverable under random sequences of operations', (t) => {
   const counts = new Map<string, number>();
   const count = (event: string): void => void counts.set(event, (counts.get(event) ?? 0) + 1);
   forSeeds(1, searchSize(120, 1_000), (random) => {
@@ -105,7 +105,7 @@ test('random histories keep the membership invariants, converge and can be repai
 });
 
 for (const [title, { patches, violation, firstSeed = 1 }] of Object.entries(BUGS)) {
-  test(`the checker finds the planted bug "${title}"`, async (t) => {
+  test(`the membership invariant checker finds the injected bug "${title}"`, async (t) => {
     const code = await loadPatchedCode(patches);
     for (let seed = firstSeed; seed < firstSeed + MAX_SEARCH; seed++) {
       try {

@@ -54,63 +54,66 @@ function connectAs(
   return [peer, hello];
 }
 
-scenario('rotations cause no lost session or route between the remaining members', (world) => {
-  const admin = world.launch(1, { discovery: false });
-  const nodes = [admin];
-  for (let name = 2; name <= 8; name++) {
-    const node = world.join(name, admin, { isAdmin: name === 8, discovery: false });
-    node.connect([world.random.pick(nodes), world.random.pick(nodes)]);
-    nodes.push(node);
-  }
-  converge(world, nodes, MINUTE);
-  world.run(15_000);
-  const removed = nodes.pop() as MemberNode;
-  const countLinks = (): number[] =>
-    nodes.map(({ mesh }) => Number(mesh.topology.self.connections.has(removed.name)));
-  const expected = countEndedSessions(nodes).map((count, i) => count + (countLinks()[i] ?? 0));
-  removeHosts(admin.members, [removed.name]);
-  for (let step = 0; step < 400; step++) {
-    // Some rotations overtake the previous one while it is still spreading.
-    if (step < 40 && world.random.chance(0.2)) admin.members.prepareRotation().apply();
-    world.run(25);
-    for (const from of nodes) {
-      for (const to of nodes) assert.ok(from === to || from.mesh.routes.unicast.has(to.name));
+scenario(
+  'password rotations do not interrupt sessions or routes between the remaining members',
+  (world) => {
+    const admin = world.launch(1, { discovery: false });
+    const nodes = [admin];
+    for (let name = 2; name <= 8; name++) {
+      const node = world.join(name, admin, { isAdmin: name === 8, discovery: false });
+      node.connect([world.random.pick(nodes), world.random.pick(nodes)]);
+      nodes.push(node);
     }
-  }
-  assert.deepEqual(countEndedSessions(nodes), expected);
-  assert.ok(haveSameRecords(nodes));
-});
-
-scenario('disconnects a member that does not follow a rotation within five seconds', (world) => {
-  const admin = world.launch(1);
-  const worker = world.join(2, admin);
-  const [peer, hello] = connectAs(world, worker, admin);
-  admin.members.prepareRotation().apply();
-  for (let second = 0; second < 4; second++) {
-    world.run(1_200);
-    // Repeating the former CA key does not extend the deadline.
-    peer.send(hello, { kind: 'accept' });
-  }
-  assert.ok(peer.receivedRecords.some(({ isSnapshot }) => isSnapshot));
-  assert.equal(peer.isClosed, false);
-  world.run(300);
-  assert.deepEqual(listCloseCodes(admin), ['members-timeout']);
-});
+    converge(world, nodes, MINUTE);
+    world.run(15_000);
+    const removed = nodes.pop() as MemberNode;
+    const countLinks = (): number[] =>
+      nodes.map(({ mesh }) => Number(mesh.topology.self.connections.has(removed.name)));
+    const expected = countEndedSessions(nodes).map((count, i) => count + (countLinks()[i] ?? 0));
+    removeHosts(admin.members, [removed.name]);
+    for (let step = 0; step < 400; step++) {
+      // Some rotations overtake the previous one while it is still spreading.
+      if (step < 40 && world.random.chance(0.2)) admin.members.prepareRotation().apply();
+      world.run(25);
+      for (const from of nodes) {
+        for (const to of nodes) assert.ok(from === to || from.mesh.routes.unicast.has(to.name));
+      }
+    }
+    assert.deepEqual(countEndedSessions(nodes), expected);
+    assert.ok(haveSameRecords(nodes));
+  },
+);
 
 scenario(
-  'a removed host gains nothing by announcing the next CA key in its open session',
+  'a member is disconnected if it does not adopt the new CA key within five seconds of a rotation',
   (world) => {
     const admin = world.launch(1);
     const worker = world.join(2, admin);
     const [peer, hello] = connectAs(world, worker, admin);
-    const rotation = admin.members.prepareRotation({ keepsMember: () => false });
-    peer.send({ ...hello, caKey: rotation.state.caKey });
-    rotation.apply();
-    world.run(1);
-    assert.equal(peer.isClosed, true);
-    assert.ok(peer.receivedRecords.every(({ isSnapshot }) => !isSnapshot));
+    admin.members.prepareRotation().apply();
+    for (let second = 0; second < 4; second++) {
+      world.run(1_200);
+      // Repeating the former CA key does not extend the deadline.
+      peer.send(hello, { kind: 'accept' });
+    }
+    assert.ok(peer.receivedRecords.some(({ isSnapshot }) => isSnapshot));
+    assert.equal(peer.isClosed, false);
+    world.run(300);
+    assert.deepEqual(listCloseCodes(admin), ['members-timeout']);
   },
 );
+
+scenario('a removed host cannot keep its session open by announcing the new CA key', (world) => {
+  const admin = world.launch(1);
+  const worker = world.join(2, admin);
+  const [peer, hello] = connectAs(world, worker, admin);
+  const rotation = admin.members.prepareRotation({ keepsMember: () => false });
+  peer.send({ ...hello, caKey: rotation.state.caKey });
+  rotation.apply();
+  world.run(1);
+  assert.equal(peer.isClosed, true);
+  assert.ok(peer.receivedRecords.every(({ isSnapshot }) => !isSnapshot));
+});
 
 scenario('a worker that poses as a legacy peer cannot make a host give up its name', (world) => {
   const admin = world.launch(1);
@@ -131,45 +134,55 @@ scenario('a worker that poses as a legacy peer cannot make a host give up its na
 
 for (const order of ['lower', 'higher'] as const) {
   for (const role of ['admin', 'worker'] as const) {
-    scenario(`a reinstalled ${role} with a ${order} key takes over its name`, (world) => {
-      const [a, old, c] = world.build(role === 'admin' ? 2 : 1, role === 'admin' ? 1 : 2) as Hosts;
-      if (world.random.chance(0.5)) old.kill();
-      else old.losePower();
-      const hostKey = world.newKeyRelativeTo(old, order);
-      const fresh = role === 'admin' ? world.launch(2, { hostKey }) : world.join(2, a, { hostKey });
-      fresh.connect([c]);
-      world.awaitMesh([a, fresh, c], 15_000);
-      assert.deepEqual(a.members.keyOf(old.name), hostKey.publicKey);
-      assert.deepEqual(
-        c.members.revocations().map(({ name, reason }) => [name, reason]),
-        [[old.name, 'replaced']],
-      );
+    scenario(
+      `a reinstalled ${role} reclaims its peer name when its new key sorts ${order} than its old key`,
+      (world) => {
+        const [a, old, c] = world.build(
+          role === 'admin' ? 2 : 1,
+          role === 'admin' ? 1 : 2,
+        ) as Hosts;
+        if (world.random.chance(0.5)) old.kill();
+        else old.losePower();
+        const hostKey = world.newKeyRelativeTo(old, order);
+        const fresh =
+          role === 'admin' ? world.launch(2, { hostKey }) : world.join(2, a, { hostKey });
+        fresh.connect([c]);
+        world.awaitMesh([a, fresh, c], 15_000);
+        assert.deepEqual(a.members.keyOf(old.name), hostKey.publicKey);
+        assert.deepEqual(
+          c.members.revocations().map(({ name, reason }) => [name, reason]),
+          [[old.name, 'replaced']],
+        );
 
-      // The replaced disk is treated like a clone if it returns.
-      const returned = world.reboot(old, { ip: OTHER_IP });
-      returned.connect([c]);
-      world.runUntil(() => returned.lostTo !== null, 15_000, 'the old disk to give up the name');
-      assert.equal(fresh.lostTo, null);
-      world.awaitMesh([a, fresh, c], 1_000);
-    });
+        // The replaced disk is treated like a clone if it returns.
+        const returned = world.reboot(old, { ip: OTHER_IP });
+        returned.connect([c]);
+        world.runUntil(() => returned.lostTo !== null, 15_000, 'the old disk to give up the name');
+        assert.equal(fresh.lostTo, null);
+        world.awaitMesh([a, fresh, c], 1_000);
+      },
+    );
   }
 
-  scenario(`a new admin with a ${order} key does not take the name of a running host`, (world) => {
-    const nodes = world.build(1, 2) as Hosts;
-    const [a, holder, c] = nodes;
-    const before = countEndedSessions(nodes);
-    const hostKey = world.newKeyRelativeTo(holder, order);
-    const rival = world.launch(holder.name, { hostKey, ip: OTHER_IP });
-    rival.connect([world.random.pick([a, holder, c])]);
-    world.runUntil(() => rival.lostTo !== null, 30_000, 'the newcomer to give up the name');
-    rival.kill();
-    const renamed = world.launch(9, { state: rival.members.state(), ip: OTHER_IP });
-    renamed.connect([c]);
-    world.awaitMesh([...nodes, renamed]);
-    assert.deepEqual(countEndedSessions(nodes), before);
-    assert.deepEqual(a.members.keyOf(holder.name), holder.members.hostKey.publicKey);
-    assert.equal(a.members.list().length, 4);
-  });
+  scenario(
+    `a new admin cannot take the peer name of a running host when its key sorts ${order}`,
+    (world) => {
+      const nodes = world.build(1, 2) as Hosts;
+      const [a, holder, c] = nodes;
+      const before = countEndedSessions(nodes);
+      const hostKey = world.newKeyRelativeTo(holder, order);
+      const rival = world.launch(holder.name, { hostKey, ip: OTHER_IP });
+      rival.connect([world.random.pick([a, holder, c])]);
+      world.runUntil(() => rival.lostTo !== null, 30_000, 'the newcomer to give up the name');
+      rival.kill();
+      const renamed = world.launch(9, { state: rival.members.state(), ip: OTHER_IP });
+      renamed.connect([c]);
+      world.awaitMesh([...nodes, renamed]);
+      assert.deepEqual(countEndedSessions(nodes), before);
+      assert.deepEqual(a.members.keyOf(holder.name), holder.members.hostKey.publicKey);
+      assert.equal(a.members.list().length, 4);
+    },
+  );
 }
 
 for (const role of ['admin', 'worker'] as const) {
@@ -198,15 +211,18 @@ for (const role of ['admin', 'worker'] as const) {
   });
 }
 
-scenario('a clone keeps the name and the key if the original is not running', (world) => {
-  const [a, original, c] = world.build(1, 2) as Hosts;
-  original.losePower();
-  const { hostKey } = original.members;
-  const clone = world.start(2, { hostKey, state: original.members.state(), ip: OTHER_IP });
-  clone.connect([a, c]);
-  world.awaitMesh([a, clone, c], 15_000);
-  assert.deepEqual(a.members.revocations(), []);
-});
+scenario(
+  'a cloned host keeps its peer name and key if the original host is not running',
+  (world) => {
+    const [a, original, c] = world.build(1, 2) as Hosts;
+    original.losePower();
+    const { hostKey } = original.members;
+    const clone = world.start(2, { hostKey, state: original.members.state(), ip: OTHER_IP });
+    clone.connect([a, c]);
+    world.awaitMesh([a, clone, c], 15_000);
+    assert.deepEqual(a.members.revocations(), []);
+  },
+);
 
 scenario('a host can be rolled back to Weave Net 2 and upgraded again', (world) => {
   const [a, upgraded, worker] = world.build(2, 1) as Hosts;
@@ -263,7 +279,7 @@ scenario('certificates, rules and removals reach members through legacy peers', 
   converge(world, [left, ...relays, right], 5_000);
 });
 
-scenario('a rotation disconnects a legacy peer until it has the new password', (world) => {
+scenario('a password rotation disconnects a legacy peer until it has the new password', (world) => {
   const [a, b, c] = world.build(2, 1) as Hosts;
   const legacy = world.launch(4, LEGACY);
   legacy.connect([a, b]);

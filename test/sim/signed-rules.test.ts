@@ -120,48 +120,57 @@ scenario('a worker cannot change rules, even by publishing unsigned records', (h
   assert.equal(h2.source.describeOrigins()['web -> db'], 'added by host1');
 });
 
-scenario('a rule that a rotation drops is logged, without a warning', (h1, h2, run) => {
-  const keepsPolicy = ({ text }: { text: string }): boolean => text !== 'app [db]';
-  h1.node.input(() => h1.members.prepareRotation({ keepsPolicy }).apply());
-  run(10);
-  for (const host of [h1, h2]) {
-    assert.deepEqual([host.rules, host.warnings], ['web [db]', '']);
-    assert.deepEqual(host.logged, ['policy entry dropped by a password rotation: app [db]']);
-  }
-});
+scenario(
+  'an access rule dropped by a password rotation is logged but raises no health warning',
+  (h1, h2, run) => {
+    const keepsPolicy = ({ text }: { text: string }): boolean => text !== 'app [db]';
+    h1.node.input(() => h1.members.prepareRotation({ keepsPolicy }).apply());
+    run(10);
+    for (const host of [h1, h2]) {
+      assert.deepEqual([host.rules, host.warnings], ['web [db]', '']);
+      assert.deepEqual(host.logged, ['policy entry dropped by a password rotation: app [db]']);
+    }
+  },
+);
 
-scenario('a host that has lost its records enforces its rules throughout', (h1, h2, run) => {
-  h2.start(POLICY_PASSWORD);
-  h2.source.check();
-  assert.match(h2.warnings, /web -> db is not signed .* still enforces it/);
-  h2.node.connect([h1.node]);
-  run();
-  assert.deepEqual([[...h2.history], h2.warnings], [[BOTH], '']);
-});
+scenario(
+  'a host keeps enforcing access rules after losing its membership records',
+  (h1, h2, run) => {
+    h2.start(POLICY_PASSWORD);
+    h2.source.check();
+    assert.match(h2.warnings, /web -> db is not signed .* still enforces it/);
+    h2.node.connect([h1.node]);
+    run();
+    assert.deepEqual([[...h2.history], h2.warnings], [[BOTH], '']);
+  },
+);
 
-scenario('a new password on all hosts keeps the rules until an admin decides', (h1, h2, run) => {
-  h1.set('nobody [nas]');
-  run(5);
-  h1.start(NEW_PASSWORD);
-  h2.start(NEW_PASSWORD, [h1]);
-  run();
-  assert.ok(h2.node.mesh.isMembershipSynced());
-  assert.deepEqual([...h2.history], ['app [db], nobody [nas], web [db]']);
-  assert.match(h2.warnings, /restore it on an admin with 'weave allow web db'/);
+scenario(
+  'after the password is replaced on all hosts, access rules stay in force until an admin changes them',
+  (h1, h2, run) => {
+    h1.set('nobody [nas]');
+    run(5);
+    h1.start(NEW_PASSWORD);
+    h2.start(NEW_PASSWORD, [h1]);
+    run();
+    assert.ok(h2.node.mesh.isMembershipSynced());
+    assert.deepEqual([...h2.history], ['app [db], nobody [nas], web [db]']);
+    assert.match(h2.warnings, /restore it on an admin with 'weave allow web db'/);
 
-  // A rule for another target leaves the kept rules alone.
-  h1.set('any [www]');
-  run();
-  assert.equal(h2.rules, 'any [www], app [db], nobody [nas], web [db]');
-  h1.set('web [db]');
-  h1.set('nobody [nas]', false);
-  run();
-  assert.equal(h2.rules, 'any [www], web [db]');
-  assert.match(h2.warnings, /^the rule app -> db was lost .* 'weave allow app db'[^\n]*$/);
-  h1.set('app [db]');
-  run();
-  assert.deepEqual([h1.warnings, h2.warnings], ['', '']);
-});
+    // A rule for another target leaves the kept rules alone.
+    h1.set('any [www]');
+    run();
+    assert.equal(h2.rules, 'any [www], app [db], nobody [nas], web [db]');
+    h1.set('web [db]');
+    h1.set('nobody [nas]', false);
+    run();
+    assert.equal(h2.rules, 'any [www], web [db]');
+    assert.match(h2.warnings, /^the rule app -> db was lost .* 'weave allow app db'[^\n]*$/);
+    h1.set('app [db]');
+    run();
+    assert.deepEqual([h1.warnings, h2.warnings], ['', '']);
+  },
+);
 
 scenario("a host that joins another network adopts that network's rules", (h1, h2, run) => {
   h1.store.update(allowRulesStateSchema.parse({}));
@@ -188,11 +197,14 @@ scenario('rules stay in force when a host loses or gains its password', (_, h2, 
   }
 });
 
-scenario('a signed rule from a newer release is reported until it is removed', (h1, h2, run) => {
-  for (const isActive of [true, false]) {
-    const text = 'web [b] on Mondays';
-    h1.node.input(() => h1.members.setPolicies([{ type: 'rule', text, isActive }]));
-    run(5);
-    assert.deepEqual([h2.source.hasUnparsableRules, h2.rules], [isActive, BOTH]);
-  }
-});
+scenario(
+  'an unparsable access rule from a newer release is reported until it is removed',
+  (h1, h2, run) => {
+    for (const isActive of [true, false]) {
+      const text = 'web [b] on Mondays';
+      h1.node.input(() => h1.members.setPolicies([{ type: 'rule', text, isActive }]));
+      run(5);
+      assert.deepEqual([h2.source.hasUnparsableRules, h2.rules], [isActive, BOTH]);
+    }
+  },
+);

@@ -313,7 +313,7 @@ const SURFACES = [
 ];
 
 for (const [title, run] of SURFACES) {
-  test(`an unadmitted peer changes and learns nothing through ${title}`, () => {
+  test(`an unauthorised peer cannot read or change any state through ${title}`, () => {
     const fixture = new Fixture();
     const { world, target, stolen } = fixture;
     world.journal = [];
@@ -334,7 +334,7 @@ for (const [title, run] of SURFACES) {
   });
 }
 
-test('an unadmitted peer at a dialled address cannot make the dialer drop that address', () => {
+test('an unauthorised peer at a configured address cannot stop the router from redialling that address', () => {
   const fixture = new Fixture();
   const { world, target, stolen } = fixture;
   // The dialer drops a configured address if the peer there was removed with `weave rmpeer`.

@@ -43,10 +43,8 @@ export const dnsMetrics: readonly MetricFamily<RouterStatusReport>[] = [
     'Failed queries to upstream resolvers, by reason.',
     ({ WeaveNet: extras }) => buildLabelledSamples('reason', extras?.Dns?.UpstreamFailures),
   ),
-  counter(
-    'weave_dns_events_total',
-    'Events in the table of DNS names, by type.',
-    ({ WeaveNet: extras }) => buildLabelledSamples('event', extras?.Dns?.Events),
+  counter('weave_dns_events_total', 'DNS name table events, by type.', ({ WeaveNet: extras }) =>
+    buildLabelledSamples('event', extras?.Dns?.Events),
   ),
   gauge(
     'weave_dns_known_entries',

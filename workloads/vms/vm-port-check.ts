@@ -94,7 +94,7 @@ async function checkPort(
   }
   const rejected = dhcp?.rejectedMacOn(index) ?? null;
   if (rejected !== null && macs.length === 0) {
-    const text = `the VM gets no address, because its MAC address ${formatMac(rejected)} belongs to another VM; give it a different MAC address`;
+    const text = `the VM cannot get an address, because its MAC address ${formatMac(rejected)} belongs to another VM; give it a different MAC address`;
     return createFaultFinding(subject, text);
   }
   const isWaiting = macs.some((mac) => vms.releasedAddressOf(mac) === null);
@@ -104,7 +104,7 @@ async function checkPort(
   const result =
     addresses.length === 0
       ? 'no VM on this port is using an overlay address'
-      : `the VM answers at ${answered.join(', ')}`;
+      : `the VM answers ARP requests for ${answered.join(', ')}`;
   if (typeof delivery === 'string') {
     return createSkippedFinding(subject, `${result}; DHCP was not checked: ${delivery}`);
   }

@@ -78,7 +78,7 @@ async function createFixture(t: TestContext) {
 
 const canRun = (t: TestContext): boolean => requireNetns(t) && requireTool(t, 'nft');
 
-test('translates packets from the host and the bridge, but not forged ones from the LAN', async (t) => {
+test('Service DNAT applies to packets from the host and its workloads, but not to spoofed packets from the LAN', async (t) => {
   if (!canRun(t)) return;
   const { host, lan, startRouter, send } = await createFixture(t);
   await (await startRouter())([service(SERVICE, [POD])]);
@@ -89,14 +89,14 @@ test('translates packets from the host and the bridge, but not forged ones from 
   assert.equal(await send(lan), 2);
 });
 
-test("ignores endpoints on the host itself or outside the host's subnets", async (t) => {
+test("the Service proxy ignores endpoints on the host itself or outside the host's subnets", async (t) => {
   if (!canRun(t)) return;
   const { startRouter, list } = await createFixture(t);
   await (await startRouter())([service(SERVICE, [HOST, POD, '10.33.0.5'])]);
   assert.deepEqual((await list()).match(/(?<=dnat to )[\d.]+/g), [POD]);
 });
 
-test('updates only the Services that have changed, and repairs a deleted table', async (t) => {
+test('the Service proxy updates only changed Services, and restores its nftables table if it is deleted', async (t) => {
   if (!canRun(t)) return;
   const { startRouter, list, waitForRules, deleteTable } = await createFixture(t);
   const apply = await startRouter();
@@ -111,7 +111,7 @@ test('updates only the Services that have changed, and repairs a deleted table',
   await waitForRules(/dnat to 10\.32\.0\.7/);
 });
 
-test("keeps the previous router's rules until the Services are known", async (t) => {
+test('a restarted router keeps the existing DNAT rules until it receives the list of Services', async (t) => {
   if (!canRun(t)) return;
   const { host, startRouter, send, list, waitForRules, deleteTable } = await createFixture(t);
   await (await startRouter())([service(SERVICE, [POD])]);

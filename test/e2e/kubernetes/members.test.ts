@@ -126,7 +126,7 @@ e2e('rotations go through the Secret, and an outside worker survives them', [], 
   await h2.weaveOk('remove', '--yes', h3.name);
   await h3.weaveOk('stop');
   for (const pod of pods) {
-    assert.equal(countInLog(pod, 'without its snapshot'), 0);
+    assert.equal(countInLog(pod, 'membership records have not arrived'), 0);
     for (const password of [first, second, third]) assert.equal(countInLog(pod, password), 0);
   }
 });
@@ -161,7 +161,7 @@ e2e(
       LIMIT_MS,
       async () => !(await h1.weaveOk('status', 'connections')).includes('established'),
     );
-    assert.equal(countInLog(pods[1], 'without its snapshot'), 0);
+    assert.equal(countInLog(pods[1], 'membership records have not arrived'), 0);
 
     putNode(api, 'node-b', h2.address);
     await waitFor('its return', LIMIT_MS, async () =>

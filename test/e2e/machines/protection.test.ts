@@ -57,7 +57,7 @@ async function resolve(host: Host, name: string): Promise<string> {
 const waitForName = (host: Host, name: string, address: string) =>
   waitFor(`the name ${name}`, 15_000, async () => (await resolve(host, name)) === address);
 
-e2e("DHCP takes a client's identity from its bridge port", [], async (lab, t) => {
+e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
   const args = [...ARGS, '--ipalloc-init', 'consensus=2'];
@@ -76,11 +76,11 @@ e2e("DHCP takes a client's identity from its bridge port", [], async (lab, t) =>
     ...[near, far].map(({ netns, mac }) => ({ netns, device: 'eth0', mac })),
   ];
 
-  await t.test('a VM gets its name from the client FQDN option', async () => {
+  await t.test('a VM gets its DNS name from the DHCP client FQDN option', async () => {
     await waitForName(h2, 'web21', nearAddress);
   });
 
-  await t.test('a request for a lease from another network gets a NAK', async () => {
+  await t.test('a DHCP request for a lease from another network gets a NAK', async () => {
     const vm = new VirtualMachine(h1, 'roaming', 3);
     for (const wanted of ['192.168.122.7', address, farAddress]) {
       assert.equal((await ask(vm, { type: Type.request, wanted })).type, Type.nak, wanted);
@@ -105,12 +105,15 @@ e2e("DHCP takes a client's identity from its bridge port", [], async (lab, t) =>
     assert.equal(await lease(vm, {}), current);
   });
 
-  await t.test('a VM that asks for a name in use gets a different name', async () => {
-    await lease(near, { hostName: 'db' });
-    await waitForName(h2, 'db-0001', nearAddress);
-    assert.equal(await resolve(h2, 'db'), address);
-    assert.match(await h1.weaveOk('ps'), new RegExp(`^db-0001 ${near.mac}`, 'm'));
-  });
+  await t.test(
+    'a VM that requests a hostname that is already in use gets a different name',
+    async () => {
+      await lease(near, { hostName: 'db' });
+      await waitForName(h2, 'db-0001', nearAddress);
+      assert.equal(await resolve(h2, 'db'), address);
+      assert.match(await h1.weaveOk('ps'), new RegExp(`^db-0001 ${near.mac}`, 'm'));
+    },
+  );
 
   const attack = async (): Promise<void> => {
     for (const type of [Type.discover, Type.request, Type.inform, Type.decline, Type.release]) {
@@ -126,23 +129,29 @@ e2e("DHCP takes a client's identity from its bridge port", [], async (lab, t) =>
       assert.deepEqual([await resolve(host, 'db'), await resolve(host, 'x')], [address, '']);
     }
   };
-  await t.test('forged messages change nothing for another VM', attack);
+  await t.test("spoofed DHCP messages cannot change another VM's address or name", attack);
 
-  await t.test('a silent VM keeps its port and name across a router restart', async () => {
-    await h1.stopRouter();
-    await h1.startRouter({ args, peers: [h2.address] });
-    await h1.waitEstablished(h2);
-    await ask(near, { type: Type.discover });
-    await waitForName(h2, 'db', address);
-    await attack();
-  });
+  await t.test(
+    'an idle VM keeps its bridge port binding and DNS name across a router restart',
+    async () => {
+      await h1.stopRouter();
+      await h1.startRouter({ args, peers: [h2.address] });
+      await h1.waitEstablished(h2);
+      await ask(near, { type: Type.discover });
+      await waitForName(h2, 'db', address);
+      await attack();
+    },
+  );
 
-  await t.test('a protected VM keeps its address and name after releasing its lease', async () => {
-    await h1.weaveOk('allow', 'far', 'db');
-    await ask(db, { type: Type.request, wanted: address });
-    send(db.netns, 'eth0', { type: Type.release, mac: db.mac, current: address });
-    await attack();
-  });
+  await t.test(
+    'a VM protected by access rules keeps its address and name after releasing its DHCP lease',
+    async () => {
+      await h1.weaveOk('allow', 'far', 'db');
+      await ask(db, { type: Type.request, wanted: address });
+      send(db.netns, 'eth0', { type: Type.release, mac: db.mac, current: address });
+      await attack();
+    },
+  );
 });
 
 e2e('weave doctor finds broken VM ports, and its fixes work', [], async (lab) => {
@@ -172,7 +181,10 @@ e2e('weave doctor finds broken VM ports, and its fixes work', [], async (lab) =>
     ['weave hide', /this host has no overlay address/],
     ['ip link set tap1 down', /the port is down/],
   ];
-  assert.match((await diagnose())[0]?.text ?? '', new RegExp(`the VM answers at ${address};`));
+  assert.match(
+    (await diagnose())[0]?.text ?? '',
+    new RegExp(`the VM answers ARP requests for ${address};`),
+  );
   for (const [command, expected] of faults) {
     await shell(command);
     const findings = await diagnose();

@@ -87,7 +87,7 @@ function cloneDisk(from: Host, to: Host): void {
 }
 
 e2e(
-  'a worker stays encrypted without a password, and can be promoted while it runs',
+  'a worker uses encryption without storing the password, and can be promoted to admin without a restart',
   [],
   async (lab) => {
     const [h1, h2] = await foundNetwork(lab);
@@ -141,7 +141,7 @@ e2e('a worker with corrupt state refuses to start until it joins again', [], asy
 });
 
 e2e(
-  'a removed host rejoins with a new key while it runs, and keeps its workloads',
+  'a removed host rejoins with a new key without being stopped, and keeps its workloads',
   [],
   async (lab) => {
     const [h1, h2] = await foundNetwork(lab);
@@ -162,7 +162,7 @@ e2e(
 );
 
 e2e(
-  'a demoted admin ignores its old password, and a reload with the new one promotes it',
+  'a demoted admin ignores its old password, and becomes an admin again when it reloads with the new password',
   [],
   async (lab) => {
     const [h1, h2] = await foundNetwork(lab);
@@ -207,7 +207,7 @@ e2e(
 );
 
 e2e(
-  'a reinstalled host keeps its name with a single-use token, but not with a reusable one',
+  'a reinstalled host keeps its peer name if it joins with a single-use token, but not with a reusable token',
   [],
   async (lab) => {
     const [h1, h2] = await foundNetwork(lab);
@@ -229,7 +229,7 @@ e2e(
 );
 
 e2e(
-  'the clone of a worker gets a certificate with the reusable token of the original',
+  "a cloned worker obtains its own certificate with the original host's reusable join token",
   [],
   async (lab) => {
     const [h1, h2, h3] = await foundNetwork(lab);
@@ -244,7 +244,7 @@ e2e(
 );
 
 e2e(
-  'the clone of a worker without a reusable token must join, whether it is running or not',
+  'a cloned worker without a reusable token needs weave join, which works whether its router is running or stopped',
   [],
   async (lab) => {
     const [h1, h2, h3] = await foundNetwork(lab);
@@ -282,16 +282,20 @@ e2e(
   },
 );
 
-e2e('a running host refuses a token for another network without using it up', [], async (lab) => {
-  const [h1, h2] = await foundNetwork(lab);
-  writeFileSync(passwordFile(h2), 'the password of another network\n', { mode: 0o600 });
-  await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE);
-  const token = await issueToken(h1);
-  const { code, stderr } = await h2.weave('join', h1.address, token);
-  assert.equal(code, 1);
-  assert.match(stderr, /in another network; run 'weave stop' first/);
-  assert.equal(passwordOf(h2), 'the password of another network');
-  await h2.weaveOk('stop');
-  await joinWith(h2, h1, token);
-  assert.equal(await isAdmin(h2), false);
-});
+e2e(
+  'a running host rejects a join token for another network without consuming the token',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    writeFileSync(passwordFile(h2), 'the password of another network\n', { mode: 0o600 });
+    await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE);
+    const token = await issueToken(h1);
+    const { code, stderr } = await h2.weave('join', h1.address, token);
+    assert.equal(code, 1);
+    assert.match(stderr, /in another network; run 'weave stop' first/);
+    assert.equal(passwordOf(h2), 'the password of another network');
+    await h2.weaveOk('stop');
+    await joinWith(h2, h1, token);
+    assert.equal(await isAdmin(h2), false);
+  },
+);

@@ -235,7 +235,7 @@ function forgeTakeovers(attacker: Attacker, current: string): TrustRecord[] {
 const presentAccomplice = (attacker: Attacker, target: Host, accomplice: ForgedIdentity) =>
   attacker.present(target, accomplice, [attacker.sign([attacker.certificate(accomplice)])]);
 
-e2e('a removed admin cannot get back in with the former password', [], async (lab) => {
+e2e('a removed admin cannot reconnect with the old password', [], async (lab) => {
   const { h1, h2, stolen, attacker } = await stealAdmin(lab);
   const newcomer = inventIdentity('7a:00:00:00:00:66', 'newcomer');
   const legacy = attacker.connectAsLegacyPeer(h1, newcomer, FIRST_PASSWORD);
@@ -283,7 +283,7 @@ e2e('a removed admin cannot get back in with the former password', [], async (la
   assert.equal(passwordOf(h1), password);
 });
 
-e2e('a stolen admin cannot hide a second machine from weave remove', [], async (lab) => {
+e2e('a compromised admin cannot hide a host that it added from weave remove', [], async (lab) => {
   const { h1, h2, stolen, attacker } = await stealAdmin(lab);
   const second = inventIdentity('7a:00:00:00:00:66', 'second');
   const sleeper = inventIdentity('7a:00:00:00:00:67', 'sleeper');
@@ -334,21 +334,25 @@ e2e('a stolen admin cannot hide a second machine from weave remove', [], async (
   await waitOnlyEachOther(h1, h2);
 });
 
-e2e('a stolen admin cannot avoid the rotation by revoking its own key', [], async (lab) => {
-  const { h1, stolen, attacker } = await stealAdmin(lab);
-  const { name, hostKey } = attacker.identity;
-  const session = await attacker.present(h1);
-  session.publish(
-    attacker.sign([revocation(attacker, { name, publicKey: hostKey.publicKey }, 'replaced')]),
-  );
-  await waitForOutput(h1, 'status members', /host3.* replaced by host3/);
-  await remove(h1, stolen.nickname);
-  const second = inventIdentity('7a:00:00:00:00:66', 'second');
-  assert.equal(await (await presentAccomplice(attacker, h1, second)).outcome(), 'retired-ca');
-});
+e2e(
+  'a compromised admin cannot prevent a password rotation by revoking its own key',
+  [],
+  async (lab) => {
+    const { h1, stolen, attacker } = await stealAdmin(lab);
+    const { name, hostKey } = attacker.identity;
+    const session = await attacker.present(h1);
+    session.publish(
+      attacker.sign([revocation(attacker, { name, publicKey: hostKey.publicKey }, 'replaced')]),
+    );
+    await waitForOutput(h1, 'status members', /host3.* replaced by host3/);
+    await remove(h1, stolen.nickname);
+    const second = inventIdentity('7a:00:00:00:00:66', 'second');
+    assert.equal(await (await presentAccomplice(attacker, h1, second)).outcome(), 'retired-ca');
+  },
+);
 
 e2e(
-  'a stolen admin that rotates the password first keeps the network until the operator recovers it',
+  'an operator can recover the network after a compromised admin takes control by rotating the password',
   [],
   async (lab) => {
     const { h1, h2, stolen, attacker } = await stealAdmin(lab);
@@ -378,7 +382,7 @@ e2e(
 );
 
 e2e(
-  'a removed admin cannot open the database through a host that missed the removal',
+  'a removed admin cannot gain access to a protected workload through a host that missed the removal',
   [],
   async (lab) => {
     const { h1, h2: stale, stolen, attacker } = await stealAdmin(lab);
@@ -404,7 +408,7 @@ e2e(
 );
 
 e2e(
-  'weave remove lists the rules that a stolen admin added, and --since drops them',
+  'weave remove lists the rules that a compromised admin added, and --since drops them',
   [],
   async (lab) => {
     const { h1, h2, stolen, attacker } = await stealAdmin(lab);
@@ -430,74 +434,78 @@ e2e(
   },
 );
 
-e2e('root on a worker cannot administer the network, and its removal is final', [], async (lab) => {
-  const { h1, h2, stolen, attacker, token } = await stealWorker(lab);
-  const database = await Database.start(h1, h2);
-  const { caSeed } = parseNetworkPassword(encodeUtf8(FIRST_PASSWORD));
-  const secrets = [caSeed, encodeUtf8(FIRST_PASSWORD)];
-  const files = readdirSync(stolen.folder, { withFileTypes: true }).filter((one) => one.isFile());
-  const disk = Buffer.concat(files.map(({ name }) => readFileSync(join(stolen.folder, name))));
-  assert.ok(disk.includes(attacker.state.psk));
-  for (const secret of secrets) {
-    assert.ok(!disk.includes(Buffer.from(secret)) && !disk.includes(toHex(secret)));
-  }
+e2e(
+  'an attacker with root on a worker cannot administer the network, or reconnect after the worker is removed',
+  [],
+  async (lab) => {
+    const { h1, h2, stolen, attacker, token } = await stealWorker(lab);
+    const database = await Database.start(h1, h2);
+    const { caSeed } = parseNetworkPassword(encodeUtf8(FIRST_PASSWORD));
+    const secrets = [caSeed, encodeUtf8(FIRST_PASSWORD)];
+    const files = readdirSync(stolen.folder, { withFileTypes: true }).filter((one) => one.isFile());
+    const disk = Buffer.concat(files.map(({ name }) => readFileSync(join(stolen.folder, name))));
+    assert.ok(disk.includes(attacker.state.psk));
+    for (const secret of secrets) {
+      assert.ok(!disk.includes(Buffer.from(secret)) && !disk.includes(toHex(secret)));
+    }
 
-  // The worker's certificate is valid only for its own name and key.
-  const { identity } = attacker;
-  const second = inventIdentity('7a:00:00:00:00:66', 'second');
-  const impostors = [
-    { ...identity, name: parsePeerName(h2.name) },
-    { ...identity, name: second.name },
-    { ...identity, hostKey: second.hostKey },
-  ];
-  for (const impostor of impostors) {
-    const attempt = await attacker.present(h1, impostor, attacker.certificatesOf(identity.name));
-    assert.equal(await attempt.outcome(), 'no-certificate');
-  }
+    // The worker's certificate is valid only for its own name and key.
+    const { identity } = attacker;
+    const second = inventIdentity('7a:00:00:00:00:66', 'second');
+    const impostors = [
+      { ...identity, name: parsePeerName(h2.name) },
+      { ...identity, name: second.name },
+      { ...identity, hostKey: second.hostKey },
+    ];
+    for (const impostor of impostors) {
+      const attempt = await attacker.present(h1, impostor, attacker.certificatesOf(identity.name));
+      assert.equal(await attempt.outcome(), 'no-certificate');
+    }
 
-  const session = await attacker.present(h1);
-  assert.equal(await session.outcome(), 'admitted');
-  const { caKey } = session;
-  const admins = attacker.records
-    .flatMap(({ entries }) => entries)
-    .flatMap((entry) => (entry.type === 'certificate' && entry.isAdmin ? [entry] : []));
-  assert.equal(admins.length, 2);
-  const changes = attacker.sign([
-    ...admins.map((admin) => revocation(attacker, admin, 'removed')),
-    attacker.certificate(identity, true),
-    attacker.certificate(second),
-    policy(attacker, 'rule', OPEN_RULE),
-    policy(attacker, 'route', `8.0.0.0/8 ${stolen.name} ${attacker.state.keyId}`),
-  ]);
-  session.publish(changes, relabelRecord(changes, caKey), ...forgeTakeovers(attacker, caKey));
-  // Without a password, rules travel as host records, which a worker can sign.
-  const text = encodeUtf8(OPEN_RULE);
-  const content = new ByteWriter().u48be(Date.now()).u8(1).u8(text.length).bytes(text).finish();
-  const recordType = HOST_RECORD_TYPE.rules;
-  const record = { origin: identity.name, recordType, number: 0, version: Date.now(), content };
-  const signature = signRecord(identity.hostKey, record);
-  for (const payload of encodeSignedRecords([{ ...record, signature }])) {
-    session.gossip('records', payload);
-  }
-  await session.sync();
-  await database.assertStaysClosed();
-  assert.equal(session.caKey, caKey);
-  assert.deepEqual(await neighboursOf(h2), [h1.name]);
-  assert.match(await membersOf(h1), /7a:00:00:00:00:03.* worker/);
-  assert.doesNotMatch(await membersOf(h1), /7a:00:00:00:00:66|removed/);
-  const report = JSON.stringify(await h1.report()) + (await h1.weaveOk('route'));
-  assert.doesNotMatch(report, /8\.0\.0\.0\/8/);
-  for (const secret of secrets) assert.ok(!session.hasReceived(secret));
+    const session = await attacker.present(h1);
+    assert.equal(await session.outcome(), 'admitted');
+    const { caKey } = session;
+    const admins = attacker.records
+      .flatMap(({ entries }) => entries)
+      .flatMap((entry) => (entry.type === 'certificate' && entry.isAdmin ? [entry] : []));
+    assert.equal(admins.length, 2);
+    const changes = attacker.sign([
+      ...admins.map((admin) => revocation(attacker, admin, 'removed')),
+      attacker.certificate(identity, true),
+      attacker.certificate(second),
+      policy(attacker, 'rule', OPEN_RULE),
+      policy(attacker, 'route', `8.0.0.0/8 ${stolen.name} ${attacker.state.keyId}`),
+    ]);
+    session.publish(changes, relabelRecord(changes, caKey), ...forgeTakeovers(attacker, caKey));
+    // Without a password, rules travel as host records, which a worker can sign.
+    const text = encodeUtf8(OPEN_RULE);
+    const content = new ByteWriter().u48be(Date.now()).u8(1).u8(text.length).bytes(text).finish();
+    const recordType = HOST_RECORD_TYPE.rules;
+    const record = { origin: identity.name, recordType, number: 0, version: Date.now(), content };
+    const signature = signRecord(identity.hostKey, record);
+    for (const payload of encodeSignedRecords([{ ...record, signature }])) {
+      session.gossip('records', payload);
+    }
+    await session.sync();
+    await database.assertStaysClosed();
+    assert.equal(session.caKey, caKey);
+    assert.deepEqual(await neighboursOf(h2), [h1.name]);
+    assert.match(await membersOf(h1), /7a:00:00:00:00:03.* worker/);
+    assert.doesNotMatch(await membersOf(h1), /7a:00:00:00:00:66|removed/);
+    const report = JSON.stringify(await h1.report()) + (await h1.weaveOk('route'));
+    assert.doesNotMatch(report, /8\.0\.0\.0\/8/);
+    for (const secret of secrets) assert.ok(!session.hasReceived(secret));
 
-  await remove(h1, stolen.name);
-  assert.equal(await session.ended(), 'removed');
-  assert.equal(passwordOf(h1), FIRST_PASSWORD);
-  await waitForOutput(h2, 'events', /host3.* removed by host1/);
-  for (const host of [h1, h2]) {
-    assert.equal(await (await attacker.present(host)).outcome(), 'removed');
-  }
-  const rejoin = await joinWith(stolen, h1, token);
-  assert.equal(rejoin.code, 1);
-  assert.match(rejoin.stderr, /token/);
-  await waitOnlyEachOther(h1, h2);
-});
+    await remove(h1, stolen.name);
+    assert.equal(await session.ended(), 'removed');
+    assert.equal(passwordOf(h1), FIRST_PASSWORD);
+    await waitForOutput(h2, 'events', /host3.* removed by host1/);
+    for (const host of [h1, h2]) {
+      assert.equal(await (await attacker.present(host)).outcome(), 'removed');
+    }
+    const rejoin = await joinWith(stolen, h1, token);
+    assert.equal(rejoin.code, 1);
+    assert.match(rejoin.stderr, /token/);
+    await waitOnlyEachOther(h1, h2);
+  },
+);

@@ -12,18 +12,22 @@ const PASSWORD = `weave3-${PSK}A${'b'.repeat(42)}`;
 /** A password with the same pre-shared key, but another CA key. */
 const OTHER_PASSWORD = `weave3-${PSK}A${'c'.repeat(42)}`;
 
-e2e('the minimal client exchanges a frame only if it has the current password', [], async (lab) => {
-  const [host, client] = switchedHosts(lab, 2, { underlay: '4' }).hosts as [Host, Host];
-  await host.startRouter({ password: PASSWORD });
-  const workload = await Workload.attach(host, 'w1', '10.40.0.1/16');
-  const argv = [process.execPath, CLIENT, host.address, '10.40.0.2', workload.address];
-  const run = (password: string) =>
-    lab.exec(client.netns, argv, { env: { WEAVE_PASSWORD: password }, timeoutMs: 30_000 });
+e2e(
+  'an independent protocol client can exchange frames with a router only if it has the current password',
+  [],
+  async (lab) => {
+    const [host, client] = switchedHosts(lab, 2, { underlay: '4' }).hosts as [Host, Host];
+    await host.startRouter({ password: PASSWORD });
+    const workload = await Workload.attach(host, 'w1', '10.40.0.1/16');
+    const argv = [process.execPath, CLIENT, host.address, '10.40.0.2', workload.address];
+    const run = (password: string) =>
+      lab.exec(client.netns, argv, { env: { WEAVE_PASSWORD: password }, timeoutMs: 30_000 });
 
-  assert.match((await run(OTHER_PASSWORD)).stderr, /refused with reason 0/);
+    assert.match((await run(OTHER_PASSWORD)).stderr, /refused with reason 0/);
 
-  const { code, stdout, stderr } = await run(PASSWORD);
-  assert.equal(code, 0, stderr);
-  const links = (await workload.exec(['ip', 'link'])).stdout.replaceAll(':', '');
-  assert.ok(links.includes(`link/ether ${stdout.trim()} `), `${stdout} is not in ${links}`);
-});
+    const { code, stdout, stderr } = await run(PASSWORD);
+    assert.equal(code, 0, stderr);
+    const links = (await workload.exec(['ip', 'link'])).stdout.replaceAll(':', '');
+    assert.ok(links.includes(`link/ether ${stdout.trim()} `), `${stdout} is not in ${links}`);
+  },
+);

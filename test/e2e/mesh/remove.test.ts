@@ -112,7 +112,10 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   await waitNeighbours(h1, [h1, h2, stolen]);
   const { code, stdout, stderr } = await h1.weave('remove', '--yes', stolen.nickname);
   assert.equal(code, 0, stderr);
-  assert.match(stderr, /These stay, newest first:\n.*\n.* host4 .*\n.* host2 .*\n/);
+  assert.match(
+    stderr,
+    /These entries will be kept (newest first):\n.*\n.* host4 .*\n.* host2 .*\n/,
+  );
   assert.ok(
     stdout.startsWith(`Removed host3.\nThe new password is in ${passwordFile(h1)}.`),
     stdout,
@@ -190,7 +193,7 @@ e2e('--since drops a second host that an attacker joined with the password', [],
   await waitForOutput(h1, 'events', /host4 became an admin by using the password/);
   const { code, stderr } = await h1.weave('remove', '--yes', '--since', since, stolen.nickname);
   assert.equal(code, 0, stderr);
-  assert.match(stderr, /will be dropped:\n.*\n.* host4 .*\nThese stay/);
+  assert.match(stderr, /will be dropped:\n.*\n.* host4 .*\nThese entries will be kept/);
   for (const host of [h1, h2]) await waitNeighbours(host, [h1, h2]);
   assert.match(await h2.weaveOk('status', 'members'), /host4\) .* revoked +removed by host1$/m);
 });
@@ -212,7 +215,8 @@ e2e('after concurrent rotations, one join by admin token merges the two sides', 
   await promote(h2, h1);
   for (const host of hosts) await waitNeighbours(host, hosts, 60_000);
   assert.equal(passwordOf(h2), passwordOf(h1));
-  for (const host of hosts) assert.doesNotMatch(await host.weaveOk('status'), /another network/);
+  for (const host of hosts)
+    assert.doesNotMatch(await host.weaveOk('status'), /(another|different) network/);
 });
 
 e2e(

@@ -45,7 +45,7 @@ function sendInBatches(size: number): number[][] {
   return arrivals.map(({ numbers }) => numbers);
 }
 
-test('the same packets are lost and reordered whether or not they are sent with GSO', () => {
+test('the link emulator drops and reorders the same packets with and without GSO', () => {
   const batched = sendInBatches(50);
   assert.deepEqual(
     batched.map(({ length }) => Math.round((100 * length) / PACKETS)),

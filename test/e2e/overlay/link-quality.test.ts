@@ -38,49 +38,61 @@ function listGaps(answered: readonly number[]): number[] {
 }
 
 for (const percent of [30, 60]) {
-  e2eOnBothPaths(`traffic leaves a link with ${percent}% loss within 10 s`, [], async (lab, t) => {
-    const { h1, h2, stream } = await startTraffic(lab);
-    h1.lose(percent, h2);
-    h2.lose(percent, h1);
-    await holdFor(10_000);
-    const before = stream.answered().length;
-    await waitFor('replies', 10_000, () => stream.answered().length > before + 200);
-    const lost = listGaps(stream.answered().slice(before)).reduce((sum, gap) => sum + gap, 0);
-    t.diagnostic(`${lost} of 200 pings lost`);
-    assert.ok(lost < 2, `${lost} of 200 pings were lost`);
-    const explanation = /direct link is avoided because of (\d+% packet loss|repeated outages)/;
-    await waitFor('explanation', 20_000, async () =>
-      explanation.test(await h1.weaveOk('status', 'connections')),
-    );
-    if (percent === 30) assert.match((await h1.weave('doctor')).stdout, explanation);
-  });
+  e2eOnBothPaths(
+    `traffic is rerouted around a link with ${percent}% loss within 10 s`,
+    [],
+    async (lab, t) => {
+      const { h1, h2, stream } = await startTraffic(lab);
+      h1.lose(percent, h2);
+      h2.lose(percent, h1);
+      await holdFor(10_000);
+      const before = stream.answered().length;
+      await waitFor('replies', 10_000, () => stream.answered().length > before + 200);
+      const lost = listGaps(stream.answered().slice(before)).reduce((sum, gap) => sum + gap, 0);
+      t.diagnostic(`${lost} of 200 pings lost`);
+      assert.ok(lost < 2, `${lost} of 200 pings were lost`);
+      const explanation = /direct link is avoided because of (\d+% packet loss|repeated outages)/;
+      await waitFor('explanation', 20_000, async () =>
+        explanation.test(await h1.weaveOk('status', 'connections')),
+      );
+      if (percent === 30) assert.match((await h1.weave('doctor')).stdout, explanation);
+    },
+  );
 }
 
-e2eOnBothPaths('a link that fails every 6 s causes at most three pauses', [], async (lab, t) => {
-  const { h1, h2, stream } = await startTraffic(lab);
-  for (let cycle = 0; cycle < 6; cycle++) {
-    h1.block(h2);
-    h2.block(h1);
-    await holdFor(3_000);
-    h1.heal();
-    h2.heal();
-    await holdFor(3_000);
-  }
-  assert.ok(stream.countSince(Date.now() - 2_000) > 0, 'traffic has stopped');
-  const pauses = listGaps(stream.answered()).filter((gap) => gap >= 5);
-  t.diagnostic(`pings lost in each pause: ${pauses.join(', ')}`);
-  assert.ok(pauses.length <= 3, `${pauses.length} pauses`);
-});
+e2eOnBothPaths(
+  'a link that fails every 6 s interrupts traffic at most three times',
+  [],
+  async (lab, t) => {
+    const { h1, h2, stream } = await startTraffic(lab);
+    for (let cycle = 0; cycle < 6; cycle++) {
+      h1.block(h2);
+      h2.block(h1);
+      await holdFor(3_000);
+      h1.heal();
+      h2.heal();
+      await holdFor(3_000);
+    }
+    assert.ok(stream.countSince(Date.now() - 2_000) > 0, 'traffic has stopped');
+    const pauses = listGaps(stream.answered()).filter((gap) => gap >= 5);
+    t.diagnostic(`pings lost in each pause: ${pauses.join(', ')}`);
+    assert.ok(pauses.length <= 3, `${pauses.length} pauses`);
+  },
+);
 
-e2eOnBothPaths('a clean link stays in use under a UDP flood', ['iperf3'], async (lab, t) => {
-  const { h1, h2, w1, w2, stream } = await startTraffic(lab);
-  lab.start(w2.netns, ['iperf3', '-s'], { label: 'iperf3' });
-  const shape = 'tc qdisc add dev eth0 root tbf rate 10mbit burst 16k latency 50ms';
-  await lab.exec(h1.netns, shape.split(' '));
-  await holdFor(500);
-  const flood = `iperf3 -c ${w2.address} -u -b 20M -l 1200 -t 12`;
-  const { stdout } = await lab.exec(w1.netns, flood.split(' '));
-  assert.match(stdout, /\([2-9]\d%\) +receiver/, 'the flood did not saturate the link');
-  t.diagnostic(`${listGaps(stream.answered()).length} runs of lost pings`);
-  for (const host of [h1, h2]) assert.deepEqual((await host.report()).WeaveNet?.AvoidedLinks, []);
-});
+e2eOnBothPaths(
+  'a healthy link stays in use while a UDP flood saturates it',
+  ['iperf3'],
+  async (lab, t) => {
+    const { h1, h2, w1, w2, stream } = await startTraffic(lab);
+    lab.start(w2.netns, ['iperf3', '-s'], { label: 'iperf3' });
+    const shape = 'tc qdisc add dev eth0 root tbf rate 10mbit burst 16k latency 50ms';
+    await lab.exec(h1.netns, shape.split(' '));
+    await holdFor(500);
+    const flood = `iperf3 -c ${w2.address} -u -b 20M -l 1200 -t 12`;
+    const { stdout } = await lab.exec(w1.netns, flood.split(' '));
+    assert.match(stdout, /\([2-9]\d%\) +receiver/, 'the flood did not saturate the link');
+    t.diagnostic(`${listGaps(stream.answered()).length} runs of lost pings`);
+    for (const host of [h1, h2]) assert.deepEqual((await host.report()).WeaveNet?.AvoidedLinks, []);
+  },
+);

@@ -96,7 +96,7 @@ function startStream(from: Workload, to: Workload): () => Promise<void> {
 }
 
 e2eOnBothPaths(
-  'traffic uses TCP only while UDP is blocked, and connections survive each move',
+  'traffic falls back to TCP only while UDP is blocked, and workload connections survive each switch',
   ['dig', 'socat'],
   async (lab, t) => {
     lab.hasDns = true;

@@ -54,7 +54,7 @@ async function setUp(lab: Lab) {
 }
 
 e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes', setUp, {
-  'an outbound connection that is older than the router stops sending': async ({
+  'an outbound connection opened before the router started cannot bypass the exit node': async ({
     server,
     outbound,
   }) => {
@@ -63,13 +63,17 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
     assert.equal(server.accepted[0]?.bytesRead, 1);
   },
 
-  'old and new inbound connections to high ports work': async ({ h1, server, inbound }) => {
+  'existing and new inbound connections to high ports work while an exit node is in use': async ({
+    h1,
+    server,
+    inbound,
+  }) => {
     await expectEcho(inbound);
     Member.of(h1, [LATER_HIGH_PORT]);
     await expectEcho(server.connect(h1.address, LATER_HIGH_PORT));
   },
 
-  "a neighbour on the uplink cannot enter the overlay with a host's access": async (
+  "a neighbour on the uplink cannot use a host's permissions to reach the overlay": async (
     { internet, h1, h2, server, web, db },
     lab,
   ) => {
@@ -87,7 +91,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
     assert.deepEqual(entered, []);
   },
 
-  'the uplink stays closed after "weave route use none", because forwarding stays enabled': async ({
+  'traffic from the uplink to the overlay stays blocked after "weave route use none"': async ({
     h1,
     server,
     db,
@@ -98,7 +102,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
     await h1.weaveOk('route', 'use', 'host2');
   },
 
-  'an uplink that is routed with --no-masquerade can enter the overlay': async (
+  'an uplink subnet that is advertised with --no-masquerade can reach the overlay': async (
     { internet, h1, server },
     lab,
   ) => {

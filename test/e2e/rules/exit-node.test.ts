@@ -208,101 +208,119 @@ e2e(
       assert.match((await h3.weave('route', 'use', 'host2')).stderr, /is an exit node itself/);
     });
 
-    await scenario("the exit node's LAN and metadata service stay closed", async () => {
-      for (const address of [EXIT_NEIGHBOUR, AZURE_METADATA]) {
-        assert.ok(await Member.of(h2).reaches(address, HTTPS, 5000));
-        assert.equal(await client.reaches(address, HTTPS), false, address);
-      }
-    });
+    await scenario(
+      "clients cannot reach the exit node's LAN or cloud metadata service",
+      async () => {
+        for (const address of [EXIT_NEIGHBOUR, AZURE_METADATA]) {
+          assert.ok(await Member.of(h2).reaches(address, HTTPS, 5000));
+          assert.equal(await client.reaches(address, HTTPS), false, address);
+        }
+      },
+    );
 
-    await scenario('published ports and protected workloads keep working', async () => {
-      lab.nft(
-        h1.netns,
-        `table ip published {
+    await scenario(
+      'published ports and workloads with access rules keep working while an exit node is in use',
+      async () => {
+        lab.nft(
+          h1.netns,
+          `table ip published {
       chain ports {
         type nat hook prerouting priority -100; iif eth0 tcp dport ${PUBLISHED} dnat to ${web.ipv4}
       }
     }`,
-      );
-      assert.ok(await server.reaches(h1.address, PUBLISHED, 5000));
-      // All later scenarios run with strict reverse path filtering and with these rules.
-      lab.sysctl(h1.netns, 'net/ipv4/conf/all/rp_filter', '1');
-      for (const target of ['web', 'host2'])
-        await h1.weaveOk('allow', 'host3', `${target}:1`, '--yes');
-      for (const isFiltered of ['1', '0']) {
-        lab.sysctl(h1.netns, 'net/bridge/bridge-nf-call-iptables', isFiltered);
-        await leavesThrough(h2);
-        assert.equal(await resolve(web, HOME_RESOLVER), EXIT_ANSWER);
-      }
-    });
+        );
+        assert.ok(await server.reaches(h1.address, PUBLISHED, 5000));
+        // All later scenarios run with strict reverse path filtering and with these rules.
+        lab.sysctl(h1.netns, 'net/ipv4/conf/all/rp_filter', '1');
+        for (const target of ['web', 'host2'])
+          await h1.weaveOk('allow', 'host3', `${target}:1`, '--yes');
+        for (const isFiltered of ['1', '0']) {
+          lab.sysctl(h1.netns, 'net/bridge/bridge-nf-call-iptables', isFiltered);
+          await leavesThrough(h2);
+          assert.equal(await resolve(web, HOME_RESOLVER), EXIT_ANSWER);
+        }
+      },
+    );
 
     for (const [role, host] of [
       ['exit node', h2],
       ['client', h1],
     ] as const) {
-      await scenario(`the router of the ${role} is stopped, killed and upgraded`, async () => {
-        for (const signal of ['SIGTERM', 'SIGKILL'] as const) {
-          await host.stopRouter(signal);
-          await isBlocked();
-          await start(host);
-          await leavesThrough(h2);
-        }
-        const socket = web.connect(SERVER, HTTPS).resume();
-        await waitFor('the connection', WAIT_MS, () => !socket.connecting);
-        const old = host.router;
-        host.spawnRouter(optionsOf(host, '--take-over'));
-        await waitFor('the exit of the old router', WAIT_MS, () => old?.running() === false);
-        socket.write('x');
-        await waitFor('an echo after the upgrade', WAIT_MS, () => socket.bytesRead > 0);
-        socket.resetAndDestroy();
-        await waitFullMesh([h1, h2, h3]);
-        assert.doesNotMatch(
-          await shell('ss -Htn dport 443 or dport 6783 | grep -v 203.0'),
-          /10\.36\./,
-        );
-      });
+      await scenario(
+        `no traffic leaks when the router of the ${role} is stopped, killed or upgraded`,
+        async () => {
+          for (const signal of ['SIGTERM', 'SIGKILL'] as const) {
+            await host.stopRouter(signal);
+            await isBlocked();
+            await start(host);
+            await leavesThrough(h2);
+          }
+          const socket = web.connect(SERVER, HTTPS).resume();
+          await waitFor('the connection', WAIT_MS, () => !socket.connecting);
+          const old = host.router;
+          host.spawnRouter(optionsOf(host, '--take-over'));
+          await waitFor('the exit of the old router', WAIT_MS, () => old?.running() === false);
+          socket.write('x');
+          await waitFor('an echo after the upgrade', WAIT_MS, () => socket.bytesRead > 0);
+          socket.resetAndDestroy();
+          await waitFullMesh([h1, h2, h3]);
+          assert.doesNotMatch(
+            await shell('ss -Htn dport 443 or dport 6783 | grep -v 203.0'),
+            /10\.36\./,
+          );
+        },
+      );
     }
 
     const FLUSH_RULES = 'for v in -4 -6; do ip $v rule flush protocol 87; done';
     const FLUSH_ROUTES =
       'for v in -4 -6; do for n in 22353 22354; do ip $v route flush table $n; done; done';
     for (const script of ['nft flush ruleset', FLUSH_RULES, FLUSH_ROUTES]) {
-      await scenario(`another program runs "${script}"`, async () => {
-        const read = async () =>
-          (await readKernel())
-            .match(/.*(2235[34]|weave-exit).*/g)
-            ?.sort()
-            .join();
-        const installed = await read();
-        // Suspend the router, so that the remaining protection has to work without a repair.
-        h1.router?.kill('SIGSTOP');
-        await shell(script);
-        assert.notEqual(await read(), installed);
-        await setTimeout(500);
-        h1.router?.kill('SIGCONT');
-        await waitFor('the repair', WAIT_MS, async () => (await read()) === installed);
-        await leavesThrough(h2);
-      });
+      await scenario(
+        `exit node routing is restored without leaks after another process runs "${script}"`,
+        async () => {
+          const read = async () =>
+            (await readKernel())
+              .match(/.*(2235[34]|weave-exit).*/g)
+              ?.sort()
+              .join();
+          const installed = await read();
+          // Suspend the router, so that the remaining protection has to work without a repair.
+          h1.router?.kill('SIGSTOP');
+          await shell(script);
+          assert.notEqual(await read(), installed);
+          await setTimeout(500);
+          h1.router?.kill('SIGCONT');
+          await waitFor('the repair', WAIT_MS, async () => (await read()) === installed);
+          await leavesThrough(h2);
+        },
+      );
     }
 
-    await scenario('neither a route from DHCP nor a routing rule can bypass it', async () => {
-      lab.ip(h1.netns, [`route add ${SERVER} via ${HOME_RESOLVER}`]);
-      await leavesThrough(h2);
-      lab.ip(h1.netns, ['rule add lookup main priority 10']);
-      await isBlocked();
-      await shows('route', /FAULT: .*another routing rule/);
-      lab.ip(h1.netns, ['rule del priority 10']);
-    });
+    await scenario(
+      'neither a route from DHCP nor a routing rule can bypass the exit node',
+      async () => {
+        lab.ip(h1.netns, [`route add ${SERVER} via ${HOME_RESOLVER}`]);
+        await leavesThrough(h2);
+        lab.ip(h1.netns, ['rule add lookup main priority 10']);
+        await isBlocked();
+        await shows('route', /FAULT: .*another routing rule/);
+        lab.ip(h1.netns, ['rule del priority 10']);
+      },
+    );
 
-    await scenario('after a reboot, traffic is protected once the router is ready', async () => {
-      await h1.stopRouter('SIGKILL');
-      await shell(`nft flush ruleset; ${FLUSH_RULES}; ${FLUSH_ROUTES}`);
-      await start(h1);
-      assert.notDeepEqual(await takeLeaks(), []);
-      await leavesThrough(h2);
-    });
+    await scenario(
+      'after a reboot, traffic uses the exit node as soon as the router is ready',
+      async () => {
+        await h1.stopRouter('SIGKILL');
+        await shell(`nft flush ruleset; ${FLUSH_RULES}; ${FLUSH_ROUTES}`);
+        await start(h1);
+        assert.notDeepEqual(await takeLeaks(), []);
+        await leavesThrough(h2);
+      },
+    );
 
-    await scenario('traffic is blocked if encryption is turned off', async () => {
+    await scenario('traffic to the exit node is blocked if encryption is disabled', async () => {
       await h1.stopRouter();
       await start(h1, '--trusted-subnets', '198.18.0.0/16');
       await shows('status', /blocked.*--trusted-subnets/);
@@ -311,48 +329,60 @@ e2e(
       await start(h1, '--trusted-subnets=');
     });
 
-    await scenario('the choice follows the host when another host takes its nickname', async () => {
-      for (const [host, nickname] of [
-        [h2, 'renamed'],
-        [h3, 'host2'],
-      ] as const) {
-        await host.stopRouter();
-        await start(host, '--nickname', nickname);
-      }
-      await shows('route', /host2 is an exit node.*:03\n.*through exit node renamed/s);
-      await leavesThrough(h2);
-    });
+    await scenario(
+      "a client keeps its exit node when another host takes that node's nickname",
+      async () => {
+        for (const [host, nickname] of [
+          [h2, 'renamed'],
+          [h3, 'host2'],
+        ] as const) {
+          await host.stopRouter();
+          await start(host, '--nickname', nickname);
+        }
+        await shows('route', /host2 is an exit node.*:03\n.*through exit node renamed/s);
+        await leavesThrough(h2);
+      },
+    );
 
-    await scenario('the exit node withdraws its offer, and is removed', async () => {
-      await h2.weaveOk('route', 'remove', 'default');
-      await shows('status', /blocked.*it is no longer an exit node/);
-      await isBlocked();
-      await h2.weaveOk('route', 'add', 'default');
-      await leavesThrough(h2);
-      await h1.weaveOk('remove', h2.name, '--yes');
-      await shows('doctor', /FAULT +exit node: .*removed from the network/);
-      await isBlocked();
-      await h1.weaveOk('route', 'use', h3.name);
-      await leavesThrough(h3);
-    });
+    await scenario(
+      'Internet traffic is blocked when the exit node is disabled or removed from the network',
+      async () => {
+        await h2.weaveOk('route', 'remove', 'default');
+        await shows('status', /blocked.*it is no longer an exit node/);
+        await isBlocked();
+        await h2.weaveOk('route', 'add', 'default');
+        await leavesThrough(h2);
+        await h1.weaveOk('remove', h2.name, '--yes');
+        await shows('doctor', /FAULT +exit node: .*removed from the network/);
+        await isBlocked();
+        await h1.weaveOk('route', 'use', h3.name);
+        await leavesThrough(h3);
+      },
+    );
 
-    await scenario('traffic stays blocked if the state file is lost', async () => {
-      await h1.stopRouter();
-      rmSync(join(h1.folder, 'dbstate.json'));
-      await start(h1);
-      await shows('status', /blocked.*was lost.*weave route use none/);
-      await isBlocked();
-    });
+    await scenario(
+      'Internet traffic stays blocked if the exit node client loses its state file',
+      async () => {
+        await h1.stopRouter();
+        rmSync(join(h1.folder, 'dbstate.json'));
+        await start(h1);
+        await shows('status', /blocked.*was lost.*weave route use none/);
+        await isBlocked();
+      },
+    );
 
-    await t.test('"weave route use none" and "weave reset" remove everything', async () => {
-      await h1.weaveOk('route', 'use', 'none');
-      assert.doesNotMatch(await readKernel(), /2235[134]|weave-exit/);
-      assert.equal(await resolve(client, STUB), HOME_ANSWER);
-      await leavesThrough(h1);
-      await waitFor('the exit node', WAIT_MS, () => h1.weaveOk('route', 'use', h3.name));
-      await h1.weaveOk('reset', '--force');
-      assert.equal(await readKernel(), pristine);
-    });
+    await t.test(
+      '"weave route use none" and "weave reset" remove all exit node routes and firewall rules',
+      async () => {
+        await h1.weaveOk('route', 'use', 'none');
+        assert.doesNotMatch(await readKernel(), /2235[134]|weave-exit/);
+        assert.equal(await resolve(client, STUB), HOME_ANSWER);
+        await leavesThrough(h1);
+        await waitFor('the exit node', WAIT_MS, () => h1.weaveOk('route', 'use', h3.name));
+        await h1.weaveOk('reset', '--force');
+        assert.equal(await readKernel(), pristine);
+      },
+    );
   },
 );
 

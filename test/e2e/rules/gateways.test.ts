@@ -48,7 +48,7 @@ const reaches = (from: NamespaceSockets, address: string) =>
   waitFor(`a connection to ${address}`, 15_000, () => from.reaches(address, IPP));
 
 e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', setUp, {
-  'a host routes for its own workloads, but for other hosts only to what it offers': async (
+  'a host forwards traffic from other hosts only to the subnets that it advertises': async (
     { h1, h2, office },
     lab,
   ) => {
@@ -89,7 +89,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     assert.deepEqual(await reachable(), [PRINTER]);
   },
 
-  'a host that does not forward is told so, and the printed fix works': async (fixture) => {
+  'disabled IP forwarding is reported, and the printed fix works': async (fixture) => {
     const { h1, web, waitForOutput } = fixture;
     await waitForOutput('route', /host1 has IP forwarding disabled/);
     const { stdout: trace } = await h1.weave('trace', 'web', PRINTER, `${IPP}`);
@@ -113,7 +113,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     assert.match(stdout, /FAULT +routes: .*192\.168\.1\.9 did not reply; the cause is unknown/);
 
     await h1.weaveOk('allow', 'web', `${PRINTER}/32:${IPP}`);
-    await waitForOutput('route', /not probed because access rules refuse pings/);
+    await waitForOutput('route', /not probed because access rules block pings/);
     await h1.weaveOk('allow', '--remove', 'web', `${PRINTER}/32:${IPP}`);
   },
 
@@ -158,32 +158,30 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     lab.ip(h1.netns, ['link del docker0']);
   },
 
-  'a restart of the gateway keeps connections, and an outage does not lead to another site': async (
-    { h2, h3, branch, web, pathTo, waitForPath, waitForOutput },
-    lab,
-  ) => {
-    await h3.weaveOk('route', 'add', LAN);
-    await waitForOutput('route', /host3 is not used, because it may lead to a different LAN/);
-    const socket = web.connect(PRINTER, IPP).resume();
-    const paths = new Set<string>();
-    const timer = setInterval(() => {
-      socket.write('x');
-      void pathTo(PRINTER).then((path) => paths.add(path));
-    }, 200);
-    lab.onClose(() => clearInterval(timer));
-    await waitFor('an echo', 5000, () => socket.bytesRead > 0);
-    await h2.stopRouter();
-    // A reboot would also disable forwarding.
-    lab.sysctl(h2.netns, FORWARDING, '0');
-    await h2.startRouter({ args: NAMED_ARGS });
-    const sent = socket.bytesWritten;
-    await waitFor('an echo after the restart', 30_000, () => socket.bytesRead > sent);
-    await h2.stopRouter('SIGKILL');
-    await waitForPath(PRINTER, 'blocked');
-    clearInterval(timer);
-    assert.ok(!paths.has('eth0'), 'packets left by the default route');
-    assert.deepEqual(branch.callers, []);
-  },
+  'connections survive a gateway restart, and an outage does not divert traffic to another site':
+    async ({ h2, h3, branch, web, pathTo, waitForPath, waitForOutput }, lab) => {
+      await h3.weaveOk('route', 'add', LAN);
+      await waitForOutput('route', /host3 is not used, because it may lead to a different LAN/);
+      const socket = web.connect(PRINTER, IPP).resume();
+      const paths = new Set<string>();
+      const timer = setInterval(() => {
+        socket.write('x');
+        void pathTo(PRINTER).then((path) => paths.add(path));
+      }, 200);
+      lab.onClose(() => clearInterval(timer));
+      await waitFor('an echo', 5000, () => socket.bytesRead > 0);
+      await h2.stopRouter();
+      // A reboot would also disable forwarding.
+      lab.sysctl(h2.netns, FORWARDING, '0');
+      await h2.startRouter({ args: NAMED_ARGS });
+      const sent = socket.bytesWritten;
+      await waitFor('an echo after the restart', 30_000, () => socket.bytesRead > sent);
+      await h2.stopRouter('SIGKILL');
+      await waitForPath(PRINTER, 'blocked');
+      clearInterval(timer);
+      assert.ok(!paths.has('eth0'), 'packets left by the default route');
+      assert.deepEqual(branch.callers, []);
+    },
 
   'weave reset disables forwarding again if a route enabled it': async ({ h3, shell }) => {
     assert.equal(await shell(h3, `cat /proc/sys/${FORWARDING}`), '1\n');
@@ -194,7 +192,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
 
 for (const [topology, count, secret] of [
   ['the only gateway', 1, { password: PASSWORD }],
-  ['the only gateway without a password', 1, {}],
+  ['the only gateway of an unencrypted network', 1, {}],
   ['one of two gateways', 2, { password: PASSWORD }],
 ] as const) {
   e2e(`upgrading ${topology} keeps a TCP connection and leaks no packet`, [], async (lab) => {

@@ -56,165 +56,172 @@ const waitForOutput = (host: Host, words: string, pattern: RegExp): Promise<RegE
     return pattern.exec(text) as RegExpExecArray;
   });
 
-e2e('no packet reaches a protected target, however its name changes', [], async (lab, t) => {
-  const { hosts } = switchedHosts(lab, 4);
-  const [h1, h2, h3, h4] = hosts as [Host, Host, Host, Host];
-  const lan = lab.addNetns('lan');
-  lab.ip(lan, ['link add lan type bridge', `addr add ${PRINTER}/24 dev lan`, 'link set lan up']);
-  for (const { label, netns } of [h2, h4]) {
-    lab.addVethPair({ netns: lan, device: label }, { netns, device: 'lan' }, 1500);
-    lab.ip(lan, [`link set ${label} master lan`]);
-    lab.ip(netns, [`addr add 192.168.1.${label.slice(1)}/24 dev lan`]);
-    lab.sysctl(netns, 'net/ipv4/ip_forward', '1');
-  }
-  const options = { args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] };
-  await startNamed([h1, h2, h3, h4], { password: PASSWORD });
-  for (const gateway of [h2, h4]) await gateway.weaveOk('route', 'add', LAN);
-  const lateGatewayMac = Member.of(h4).mac;
-  await h4.stopRouter();
+e2e(
+  'access rules keep blocking an attacker when the target is renamed or loses its DNS name',
+  [],
+  async (lab, t) => {
+    const { hosts } = switchedHosts(lab, 4);
+    const [h1, h2, h3, h4] = hosts as [Host, Host, Host, Host];
+    const lan = lab.addNetns('lan');
+    lab.ip(lan, ['link add lan type bridge', `addr add ${PRINTER}/24 dev lan`, 'link set lan up']);
+    for (const { label, netns } of [h2, h4]) {
+      lab.addVethPair({ netns: lan, device: label }, { netns, device: 'lan' }, 1500);
+      lab.ip(lan, [`link set ${label} master lan`]);
+      lab.ip(netns, [`addr add 192.168.1.${label.slice(1)}/24 dev lan`]);
+      lab.sysctl(netns, 'net/ipv4/ip_forward', '1');
+    }
+    const options = { args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] };
+    await startNamed([h1, h2, h3, h4], { password: PASSWORD });
+    for (const gateway of [h2, h4]) await gateway.weaveOk('route', 'add', LAN);
+    const lateGatewayMac = Member.of(h4).mac;
+    await h4.stopRouter();
 
-  /** Restarts h2's router in a UTS namespace of its own, where it follows the hostname. */
-  const restartH2 = async (hostname: string, ...args: string[]): Promise<void> => {
-    await h2.stopRouter();
-    const all = { ...options, args: [...NAMED_ARGS, '--nickname', '', ...args] };
-    const wrapper = ['unshare', '--uts', 'sh', '-c', `hostname ${hostname}; exec "$@"`, 'sh'];
-    h2.router = lab.start(h2.netns, [...wrapper, ...ownRouter.argv(h2, all)], {
-      label: h2.label,
-      cwd: h2.folder,
-      env: { WEAVE_LANES: '0', ...ownRouter.env(h2, all) },
-    });
-    await waitForOutput(h2, 'status', new RegExp(`${hostname}\\.`));
-  };
-  const setHostname = (name: string) =>
-    runSync(['nsenter', '--uts', '--target', `${h2.router?.pid}`, 'hostname', name]);
-  await restartH2('host2');
+    /** Restarts h2's router in a UTS namespace of its own, where it follows the hostname. */
+    const restartH2 = async (hostname: string, ...args: string[]): Promise<void> => {
+      await h2.stopRouter();
+      const all = { ...options, args: [...NAMED_ARGS, '--nickname', '', ...args] };
+      const wrapper = ['unshare', '--uts', 'sh', '-c', `hostname ${hostname}; exec "$@"`, 'sh'];
+      h2.router = lab.start(h2.netns, [...wrapper, ...ownRouter.argv(h2, all)], {
+        label: h2.label,
+        cwd: h2.folder,
+        env: { WEAVE_LANES: '0', ...ownRouter.env(h2, all) },
+      });
+      await waitForOutput(h2, 'status', new RegExp(`${hostname}\\.`));
+    };
+    const setHostname = (name: string) =>
+      runSync(['nsenter', '--uts', '--target', `${h2.router?.pid}`, 'hostname', name]);
+    await restartH2('host2');
 
-  const [web, evil] = [await Member.attach(h1, ['web']), await Member.attach(h1, ['evil'])];
-  const db = await Member.attach(h2, ['first'], [PORT]);
-  const cache = await Member.attach(h2, ['second'], [PORT]);
-  const queue = await Member.attach(h2, ['third'], [PORT]);
-  const vm = new VirtualMachine(h2, 'vm', 2);
-  await waitFor(
-    'a lease',
-    30_000,
-    async () => (await vm.requestLease('udhcpc', 'ledger')) !== null,
-  );
-  const printer = new NamespaceSockets(lab, lan, [PORT], 'lan');
-  const host = toTarget(Member.of(h2, [PORT]));
-  const vmTarget = {
-    sockets: new NamespaceSockets(lab, vm.netns, [PORT], 'eth0'),
-    address: (await vm.address()) as string,
-    mac: vm.mac,
-  };
-  const workloads = { db: toTarget(db), cache: toTarget(cache), queue: toTarget(queue) };
-  const targets: Record<string, Target> = {
-    ...workloads,
-    host2: host,
-    ledger: vmTarget,
-    printer: { sockets: printer, address: PRINTER, mac: host.mac },
-  };
-  await h2.weaveOk('dns-add', db.netns, '-h', 'db.weave.local');
-  await h3.weaveOk('dns-add', cache.ipv4, '-h', 'cache.weave.local');
-  await h3.weaveOk('dns-add', '--cname', 'third.weave.local', '-h', 'queue.weave.local');
-  await h3.weaveOk('dns-add', PRINTER, '-h', 'printer.weave.local');
-  await waitForOutput(h2, 'status dns', /printer/);
-  await changeRule(h2, 'any public');
-  for (const name of Object.keys(targets)) await changeRule(h2, `web ${name}`);
-
-  let round = 0;
-  const waitForDelivery = (from: Member, target: Target, name: string): Promise<boolean> => {
-    const text = `allowed ${++round}`;
-    return waitFor(`a datagram to ${name}`, 30_000, () => {
-      send(from, target, text);
-      return target.sockets.heard.has(text);
-    });
-  };
-  const attack = setInterval(() => {
-    for (const target of Object.values(targets)) send(evil, target, 'intrusion');
-  }, 10).unref();
-  lab.onClose(() => clearInterval(attack));
-
-  const changes: Record<string, () => Promise<unknown>> = {
-    'the hostname changes': async () => {
-      setHostname('nas');
-      await waitForOutput(h1, 'allow', /host nas is still protected under its former name host2/);
-      assert.match((await h1.weave('trace', 'evil', 'nas', `${PORT}`)).stdout, /is refused/);
-    },
-    'the host takes the name of a public server': () => {
-      setHostname('public');
-      return waitForOutput(h2, 'status', /existing rules for public do not apply/);
-    },
-    'the VM asks for another name': async () => {
-      await vm.requestLease('udhcpc', 'other');
-      await waitForOutput(h1, 'allow', /asked to be named other, but keeps the name ledger/);
-    },
-    "a second VM asks for the first VM's name": async () => {
-      await new VirtualMachine(h2, 'clone', 1).requestLease('udhcpc', 'ledger');
-      await waitForOutput(h2, 'status dns', /ledger-0001/);
-    },
-    'the VM asks for the name of a public server': async () => {
-      await vm.requestLease('udhcpc', 'public');
-      await waitForOutput(h2, 'allow', /asked to be named public/);
-    },
-    'the VM takes that name with a second MAC address': async () => {
-      lab.ip(vm.netns, ['link set eth0 address 52:54:00:00:00:03']);
-      await vm.requestLease('udhcpc', 'public');
-      await waitForOutput(h2, 'status dns', /public-0003/);
-      lab.ip(vm.netns, [`link set eth0 address ${vm.mac}`]);
-    },
-    'a password rotation demotes the host that published names': () =>
-      demoteOtherAdmins(h1, [h2, h3]),
-    'that host stops': async () => {
-      await h3.stopRouter();
-      await waitForOutput(h2, 'allow', /still protected as printer/);
-    },
-    'that host is removed': () => h1.weaveOk('remove', '--yes', 'host3'),
-    'a gateway that was off all this time returns': async () => {
-      await h4.startRouter(options);
-      await waitForOutput(h4, 'allow', /still protected as printer/);
-      targets['printer behind h4'] = { sockets: printer, address: PRINTER, mac: lateGatewayMac };
-    },
-    'the router restarts with another hostname and DNS domain, and then with the former domain':
-      async () => {
-        await restartH2('storage', '--dns-domain', 'other.local.');
-        await waitForOutput(h2, 'allow', /still protected under its former name db/);
-        await restartH2('storage');
-      },
-    'the VM migrates': async () => {
-      vm.moveTo(h4);
-      await waitForOutput(h4, 'ps', new RegExp(vm.mac));
-    },
-    'the host reboots': async () => {
-      await h2.stopRouter('SIGKILL');
-      const links = 'ip -br link | grep -o "^\\(weave\\|vethwe[^@ ]*\\)" | xargs -n1 ip link del';
-      await lab.exec(h2.netns, ['sh', '-c', `${links}; nft flush ruleset`]);
-      for (const name of Object.keys(workloads)) delete targets[name];
-      await restartH2('rebooted');
-    },
-  };
-  for (const [title, change] of Object.entries(changes)) {
-    t.diagnostic(title);
-    await change();
-    // The allowed source shows that the attacker's packets have a path to each target.
-    for (const [name, target] of Object.entries(targets)) await waitForDelivery(web, target, name);
-    await holdFor(600);
-    const reached = Object.entries(targets).filter(([, one]) => one.sockets.heard.has('intrusion'));
-    assert.deepEqual(
-      reached.map(([name]) => name),
-      [],
-      `after ${title}`,
+    const [web, evil] = [await Member.attach(h1, ['web']), await Member.attach(h1, ['evil'])];
+    const db = await Member.attach(h2, ['first'], [PORT]);
+    const cache = await Member.attach(h2, ['second'], [PORT]);
+    const queue = await Member.attach(h2, ['third'], [PORT]);
+    const vm = new VirtualMachine(h2, 'vm', 2);
+    await waitFor(
+      'a lease',
+      30_000,
+      async () => (await vm.requestLease('udhcpc', 'ledger')) !== null,
     );
-  }
+    const printer = new NamespaceSockets(lab, lan, [PORT], 'lan');
+    const host = toTarget(Member.of(h2, [PORT]));
+    const vmTarget = {
+      sockets: new NamespaceSockets(lab, vm.netns, [PORT], 'eth0'),
+      address: (await vm.address()) as string,
+      mac: vm.mac,
+    };
+    const workloads = { db: toTarget(db), cache: toTarget(cache), queue: toTarget(queue) };
+    const targets: Record<string, Target> = {
+      ...workloads,
+      host2: host,
+      ledger: vmTarget,
+      printer: { sockets: printer, address: PRINTER, mac: host.mac },
+    };
+    await h2.weaveOk('dns-add', db.netns, '-h', 'db.weave.local');
+    await h3.weaveOk('dns-add', cache.ipv4, '-h', 'cache.weave.local');
+    await h3.weaveOk('dns-add', '--cname', 'third.weave.local', '-h', 'queue.weave.local');
+    await h3.weaveOk('dns-add', PRINTER, '-h', 'printer.weave.local');
+    await waitForOutput(h2, 'status dns', /printer/);
+    await changeRule(h2, 'any public');
+    for (const name of Object.keys(targets)) await changeRule(h2, `web ${name}`);
 
-  // The commands in the warnings end the protection.
-  for (const [place, name] of [
-    [h2, 'host2'],
-    [h1, 'printer'],
-  ] as const) {
-    const pattern = new RegExp(`'weave (dns-remove \\S+ -h ${name}\\.weave\\.local)'`);
-    const [, command = ''] = await waitForOutput(place, 'allow', pattern);
-    await place.weaveOk(...command.split(' '));
-  }
-  for (const name of ['host2', 'printer', 'printer behind h4'])
-    await waitForDelivery(evil, targets[name] as Target, name);
-});
+    let round = 0;
+    const waitForDelivery = (from: Member, target: Target, name: string): Promise<boolean> => {
+      const text = `allowed ${++round}`;
+      return waitFor(`a datagram to ${name}`, 30_000, () => {
+        send(from, target, text);
+        return target.sockets.heard.has(text);
+      });
+    };
+    const attack = setInterval(() => {
+      for (const target of Object.values(targets)) send(evil, target, 'intrusion');
+    }, 10).unref();
+    lab.onClose(() => clearInterval(attack));
+
+    const changes: Record<string, () => Promise<unknown>> = {
+      'the hostname changes': async () => {
+        setHostname('nas');
+        await waitForOutput(h1, 'allow', /host nas is still protected under its former name host2/);
+        assert.match((await h1.weave('trace', 'evil', 'nas', `${PORT}`)).stdout, /is refused/);
+      },
+      'the host takes the name of a public server': () => {
+        setHostname('public');
+        return waitForOutput(h2, 'status', /existing rules for public do not apply/);
+      },
+      'the VM asks for another name': async () => {
+        await vm.requestLease('udhcpc', 'other');
+        await waitForOutput(h1, 'allow', /asked to be named other, but keeps the name ledger/);
+      },
+      "a second VM asks for the first VM's name": async () => {
+        await new VirtualMachine(h2, 'clone', 1).requestLease('udhcpc', 'ledger');
+        await waitForOutput(h2, 'status dns', /ledger-0001/);
+      },
+      'the VM asks for the name of a public server': async () => {
+        await vm.requestLease('udhcpc', 'public');
+        await waitForOutput(h2, 'allow', /asked to be named public/);
+      },
+      'the VM takes that name with a second MAC address': async () => {
+        lab.ip(vm.netns, ['link set eth0 address 52:54:00:00:00:03']);
+        await vm.requestLease('udhcpc', 'public');
+        await waitForOutput(h2, 'status dns', /public-0003/);
+        lab.ip(vm.netns, [`link set eth0 address ${vm.mac}`]);
+      },
+      'a password rotation demotes the host that published names': () =>
+        demoteOtherAdmins(h1, [h2, h3]),
+      'that host stops': async () => {
+        await h3.stopRouter();
+        await waitForOutput(h2, 'allow', /access rules for printer\S* still apply/);
+      },
+      'that host is removed': () => h1.weaveOk('remove', '--yes', 'host3'),
+      'a gateway that was off all this time returns': async () => {
+        await h4.startRouter(options);
+        await waitForOutput(h4, 'allow', /access rules for printer\S* still apply/);
+        targets['printer behind h4'] = { sockets: printer, address: PRINTER, mac: lateGatewayMac };
+      },
+      'the router restarts with another hostname and DNS domain, and then with the former domain':
+        async () => {
+          await restartH2('storage', '--dns-domain', 'other.local.');
+          await waitForOutput(h2, 'allow', /still protected under its former name db/);
+          await restartH2('storage');
+        },
+      'the VM migrates': async () => {
+        vm.moveTo(h4);
+        await waitForOutput(h4, 'ps', new RegExp(vm.mac));
+      },
+      'the host reboots': async () => {
+        await h2.stopRouter('SIGKILL');
+        const links = 'ip -br link | grep -o "^\\(weave\\|vethwe[^@ ]*\\)" | xargs -n1 ip link del';
+        await lab.exec(h2.netns, ['sh', '-c', `${links}; nft flush ruleset`]);
+        for (const name of Object.keys(workloads)) delete targets[name];
+        await restartH2('rebooted');
+      },
+    };
+    for (const [title, change] of Object.entries(changes)) {
+      t.diagnostic(title);
+      await change();
+      // The allowed source shows that the attacker's packets have a path to each target.
+      for (const [name, target] of Object.entries(targets))
+        await waitForDelivery(web, target, name);
+      await holdFor(600);
+      const reached = Object.entries(targets).filter(([, one]) =>
+        one.sockets.heard.has('intrusion'),
+      );
+      assert.deepEqual(
+        reached.map(([name]) => name),
+        [],
+        `after ${title}`,
+      );
+    }
+
+    // The commands in the warnings end the protection.
+    for (const [place, name] of [
+      [h2, 'host2'],
+      [h1, 'printer'],
+    ] as const) {
+      const pattern = new RegExp(`'weave (dns-remove \\S+ -h ${name}\\.weave\\.local)'`);
+      const [, command = ''] = await waitForOutput(place, 'allow', pattern);
+      await place.weaveOk(...command.split(' '));
+    }
+    for (const name of ['host2', 'printer', 'printer behind h4'])
+      await waitForDelivery(evil, targets[name] as Target, name);
+  },
+);

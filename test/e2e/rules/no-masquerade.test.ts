@@ -94,20 +94,16 @@ const forgeSource = (lab: Lab, netns: string, source: string) =>
   );
 
 e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquerading', setUp, {
-  'unusable arguments are refused, and an unapproved gateway admits no LAN machine': async ({
-    h2,
-    neighbour,
-    db,
-    open,
-  }) => {
-    const refusal = async (...args: string[]) =>
-      (await h2.weave('route', ...args, '--no-masquerade')).stderr;
-    assert.match(await refusal('add', 'default'), /must masquerade/);
-    assert.match(await refusal('add', 'fd00:1::/64'), /only IPv4/);
-    assert.match(await refusal('remove', LAN), /only applies to 'add/);
-    await h2.weaveOk('route', 'add', LAN, '--no-masquerade');
-    await expectDropped('before the approval', neighbour, db, open);
-  },
+  'invalid route arguments are rejected, and an unapproved gateway forwards no LAN traffic':
+    async ({ h2, neighbour, db, open }) => {
+      const refusal = async (...args: string[]) =>
+        (await h2.weave('route', ...args, '--no-masquerade')).stderr;
+      assert.match(await refusal('add', 'default'), /must masquerade/);
+      assert.match(await refusal('add', 'fd00:1::/64'), /only IPv4/);
+      assert.match(await refusal('remove', LAN), /only applies to 'add/);
+      await h2.weaveOk('route', 'add', LAN, '--no-masquerade');
+      await expectDropped('before the approval', neighbour, db, open);
+    },
 
   'doctor reports a missing return route, and the printed command adds it': async (
     { h1, h2, laptop, neighbour, db, open },
@@ -160,7 +156,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     lab.nft(h3.netns, 'delete table inet forge');
   },
 
-  'a host that is not a gateway does not admit its LAN to its own workloads': async (
+  'a host that is not a gateway blocks traffic from its LAN to its workloads': async (
     { h3, laptop, neighbour },
     lab,
   ) => {
@@ -170,7 +166,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     await expectDropped('through another host', neighbour, replica, laptop);
   },
 
-  'a LAN machine cannot enter with an overlay address, a foreign address or IPv6': async (
+  'a LAN machine cannot reach the overlay with a spoofed source address or over IPv6': async (
     { h2, laptop, neighbour, db, open },
     lab,
   ) => {
@@ -188,7 +184,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     await expectDropped('IPv6', neighbour, open, db, open.ipv6);
   },
 
-  'a workload whose default route avoids the overlay has a return route while it needs one': async (
+  'a workload whose default route bypasses the overlay gets a return route to the LAN': async (
     { h1, h2, laptop },
     lab,
   ) => {
@@ -210,7 +206,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     assert.doesNotMatch((await lab.exec(container.netns, ['ip', 'rule'])).stdout, /22352/);
   },
 
-  'the option survives a restart that loses the firewall rules': async (
+  '--no-masquerade survives a restart that loses the firewall rules': async (
     { h2, laptop, db },
     lab,
   ) => {

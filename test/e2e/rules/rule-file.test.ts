@@ -26,48 +26,52 @@ function runWithFile(host: Host, text: string, ...options: string[]) {
 const waitForEvent = (host: Host, text: string): Promise<boolean> =>
   waitFor(text, 10_000, async () => (await host.weaveOk('events')).includes(text));
 
-e2e('a rule file replaces the rules atomically, and a worker can check it', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 2);
-  const [h1, h2] = hosts as [Host, Host];
-  await startNamed(hosts, { password: PASSWORD });
-  await demoteOtherAdmins(h1, [h2]);
-  const [web, db] = [await Member.attach(h1, ['web']), await Member.attach(h2, ['db'], [PORT])];
-  const evil = await Member.attach(h2, ['evil']);
+e2e(
+  'a rule file replaces all access rules atomically, and a worker can compare it with --check',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2);
+    const [h1, h2] = hosts as [Host, Host];
+    await startNamed(hosts, { password: PASSWORD });
+    await demoteOtherAdmins(h1, [h2]);
+    const [web, db] = [await Member.attach(h1, ['web']), await Member.attach(h2, ['db'], [PORT])];
+    const evil = await Member.attach(h2, ['evil']);
 
-  const first = '# The database\nnobody db\n';
-  const check = await runWithFile(h2, first, '--check');
-  assert.deepEqual([check.code, check.stdout], [1, '+ nobody db\n']);
-  assert.match((await runWithFile(h2, first)).stderr, /host2 is a worker/);
-  assert.equal((await runWithFile(h1, first)).code, 0);
-  await waitFor(
-    'the rule',
-    10_000,
-    async () => (await runWithFile(h2, first, '--check')).code === 0,
-  );
-  await waitFor('a refusal', 10_000, async () => !(await evil.reaches(db.ipv4, PORT)));
+    const first = '# The database\nnobody db\n';
+    const check = await runWithFile(h2, first, '--check');
+    assert.deepEqual([check.code, check.stdout], [1, '+ nobody db\n']);
+    assert.match((await runWithFile(h2, first)).stderr, /host2 is a worker/);
+    assert.equal((await runWithFile(h1, first)).code, 0);
+    await waitFor(
+      'the rule',
+      10_000,
+      async () => (await runWithFile(h2, first, '--check')).code === 0,
+    );
+    await waitFor('a refusal', 10_000, async () => !(await evil.reaches(db.ipv4, PORT)));
 
-  const timer = setInterval(() => evil.send(db.ipv4, PORT, 'intrusion'), 2).unref();
-  const invalid = await runWithFile(h1, 'any db\nweb api.example.com:443\n');
-  assert.equal(invalid.code, 2);
-  assert.match(invalid.stderr, /\n {2}line 2: api\.example\.com is not a workload/);
-  assert.match((await runWithFile(h1, 'any db\nweb host2:22\n')).stderr, /to host2 .*add --yes/s);
-  assert.match((await runWithFile(h1, '')).stderr, /contains no rules.*add --yes/s);
-  const second = await runWithFile(h1, `web db:${PORT}\n`);
-  assert.equal(
-    second.stdout,
-    '- nobody db\n+ web db:5432\nThe rules now match the file (1 rule).\n',
-  );
-  await waitFor('the allowed source', 10_000, () => web.reaches(db.ipv4, PORT));
-  clearInterval(timer);
-  assert.ok(![...db.heard].includes('intrusion'));
+    const timer = setInterval(() => evil.send(db.ipv4, PORT, 'intrusion'), 2).unref();
+    const invalid = await runWithFile(h1, 'any db\nweb api.example.com:443\n');
+    assert.equal(invalid.code, 2);
+    assert.match(invalid.stderr, /\n {2}line 2: api\.example\.com is not a workload/);
+    assert.match((await runWithFile(h1, 'any db\nweb host2:22\n')).stderr, /to host2 .*add --yes/s);
+    assert.match((await runWithFile(h1, '')).stderr, /contains no rules.*add --yes/s);
+    const second = await runWithFile(h1, `web db:${PORT}\n`);
+    assert.equal(
+      second.stdout,
+      '- nobody db\n+ web db:5432\nThe rules now match the file (1 rule).\n',
+    );
+    await waitFor('the allowed source', 10_000, () => web.reaches(db.ipv4, PORT));
+    clearInterval(timer);
+    assert.ok(![...db.heard].includes('intrusion'));
 
-  const exported = await h2.weaveOk('allow', '--export');
-  assert.match((await runWithFile(h1, exported)).stdout, /^The rules already match/);
-  await waitForEvent(h2, 'host1 added rule web -> db tcp/5432\n');
-});
+    const exported = await h2.weaveOk('allow', '--export');
+    assert.match((await runWithFile(h1, exported)).stdout, /^The rules already match/);
+    await waitForEvent(h2, 'host1 added rule web -> db tcp/5432\n');
+  },
+);
 
 e2e(
-  'ineffective rules are reported, and changes are logged without a password',
+  'access rules that have no effect are reported, and rule changes are logged even in an unencrypted network',
   [],
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2);
@@ -98,7 +102,7 @@ e2e(
     assert.match(doctor, /^warning +rules: the rule web -> bd protects nothing/m);
     assert.match(
       doctor,
-      /^ok +rules: the kernel drops probes .* to 192\.168\.1\.9\/32, db, host2$/m,
+      /^ok +rules: the kernel correctly drops .* to 192\.168\.1\.9\/32, db, host2$/m,
     );
     // The list must also show that the probes are not counted as denied traffic.
     assert.match(

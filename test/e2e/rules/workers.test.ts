@@ -81,38 +81,42 @@ e2e("a worker cannot change rules or rename another host's workload", [], async 
   await waitFor("the admin's name", 10_000, () => evil.reaches(db.ipv4, PORT));
 });
 
-e2e('rules stay in force after corrupt membership records or a new password', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 2);
-  const [h1, h2] = hosts as [Host, Host];
-  await startNamed(hosts, { password: PASSWORD });
-  const [web, db] = [await Member.attach(h1, ['web']), await Member.attach(h2, ['db'], [PORT])];
-  const evil = await Member.attach(h2, ['evil']);
-  await changeRule(h1, 'web db');
-  await waitForRefusal(evil, db);
-  const stopProbing = startProbing(evil, [db]);
-  await h1.stopRouter();
-  assert.match((await h2.weave('allow', 'nobody', 'nas')).stderr, /no other host has confirmed/);
-  await changeRule(h2, 'nobody nas', 'remove');
+e2e(
+  'access rules stay in force after the membership records are corrupted or the password is replaced',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2);
+    const [h1, h2] = hosts as [Host, Host];
+    await startNamed(hosts, { password: PASSWORD });
+    const [web, db] = [await Member.attach(h1, ['web']), await Member.attach(h2, ['db'], [PORT])];
+    const evil = await Member.attach(h2, ['evil']);
+    await changeRule(h1, 'web db');
+    await waitForRefusal(evil, db);
+    const stopProbing = startProbing(evil, [db]);
+    await h1.stopRouter();
+    assert.match((await h2.weave('allow', 'nobody', 'nas')).stderr, /no other host has confirmed/);
+    await changeRule(h2, 'nobody nas', 'remove');
 
-  const options = { args: NAMED_ARGS, password: PASSWORD };
-  const waitForWarning = (host: Host, isExpected: boolean) =>
-    waitFor('the status', 20_000, async () => {
-      return (await host.weaveOk('status')).includes("'weave allow web db'") === isExpected;
-    });
-  await h2.stopRouter();
-  writeFileSync(`${h2.folder}/db${StateFileName.members}`, 'corrupt');
-  await h2.startRouter(options);
-  await waitForWarning(h2, true);
+    const options = { args: NAMED_ARGS, password: PASSWORD };
+    const waitForWarning = (host: Host, isExpected: boolean) =>
+      waitFor('the status', 20_000, async () => {
+        return (await host.weaveOk('status')).includes("'weave allow web db'") === isExpected;
+      });
+    await h2.stopRouter();
+    writeFileSync(`${h2.folder}/db${StateFileName.members}`, 'corrupt');
+    await h2.startRouter(options);
+    await waitForWarning(h2, true);
 
-  await h2.stopRouter();
-  const changed = { ...options, password: `new-${PASSWORD}` };
-  await h1.startRouter(changed);
-  await h2.startRouter({ ...changed, peers: [h1.address] });
-  await waitFor('the allowed source', 20_000, () => web.reaches(db.ipv4, PORT));
-  await holdFor(3000);
-  await waitForWarning(h1, true);
-  await h1.weaveOk('allow', 'web', 'db');
-  for (const host of hosts) await waitForWarning(host, false);
-  stopProbing();
-  assert.deepEqual([...db.heard], []);
-});
+    await h2.stopRouter();
+    const changed = { ...options, password: `new-${PASSWORD}` };
+    await h1.startRouter(changed);
+    await h2.startRouter({ ...changed, peers: [h1.address] });
+    await waitFor('the allowed source', 20_000, () => web.reaches(db.ipv4, PORT));
+    await holdFor(3000);
+    await waitForWarning(h1, true);
+    await h1.weaveOk('allow', 'web', 'db');
+    for (const host of hosts) await waitForWarning(host, false);
+    stopProbing();
+    assert.deepEqual([...db.heard], []);
+  },
+);

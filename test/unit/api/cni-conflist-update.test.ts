@@ -43,13 +43,13 @@ test('an edited CNI configuration is never changed', () => {
   }
 });
 
-test('each setting that an edited CNI configuration disables is reported', () => {
+test('a warning is reported when manual edits to the CNI configuration disable a feature', () => {
   const cases: readonly (readonly [string, RegExp])[] = [
     [conflist(WEAVE, PORTMAP), /bandwidth annotations of pods are ignored/],
     [conflist(LIMITING_WEAVE), /host ports of pods are ignored/],
     [conflist(LIMITING_WEAVE, PORTMAP, BANDWIDTH), /several plugins have the "bandwidth"/],
     [conflist({ ...LIMITING_WEAVE, hairpinMode: false }, PORTMAP), /HAIRPIN_MODE=true is ignored/],
-    ['{', /it is invalid/],
+    ['{', /the file is invalid/],
   ];
   for (const [text, expected] of cases) {
     assert.match(findConflistProblems(text, SETTINGS) ?? '', expected);

@@ -65,7 +65,7 @@ test('removing an admin lists everything that stays, even with --yes', async (t)
     ' FIRST SEEN ADDED BY TYPE ENTRY',
     ` TIME host2 admin KEY host2 (${peerOf(2)})`,
     'host2 is an admin, so the password will change.',
-    'These stay, newest first:',
+    'These entries will be kept (newest first):',
     ' FIRST SEEN ADDED BY TYPE ENTRY',
     ` TIME host5 admin KEY host5 (${peerOf(5)})`,
     ' TIME host1 rule web -> db',
@@ -76,7 +76,7 @@ test('removing an admin lists everything that stays, even with --yes', async (t)
   assert.deepEqual(linesOf(stdout), [
     'Removed host2.',
     'The new password is in /etc/weave/password. Save a copy in a safe place.',
-    "host5 is now a worker. To make a worker an admin again, run 'weave join-token --admin' here and the printed command there.",
+    "host5 is now a worker. To make a worker an admin again, run 'weave join-token --admin' on this host, then run the printed command on the worker.",
   ]);
 });
 
@@ -159,7 +159,10 @@ test('--since accepts a time or a duration, and rejects anything else', async (t
   await run('password', 'rotate', '--yes', '--since', '2h');
   assert.deepEqual(rig.acceptedHosts(), [1, 2, 3, 4]);
   const { stderr } = await run('password', 'rotate', '--yes', '--since', '2020-01-01 01:30Z');
-  assert.match(stderr, /will be dropped:\n.*\n.* web -> db\n.* host4 .*\nThese stay/);
+  assert.match(
+    stderr,
+    /will be dropped:\n.*\n.* web -> db\n.* host4 .*\nThese entries will be kept/,
+  );
   assert.deepEqual([rig.acceptedHosts(), rig.activeRules()], [[1, 2, 3], []]);
 });
 
@@ -171,6 +174,6 @@ test('on a worker, the commands name the admins, and --force explains its effect
   assert.equal(refused.code, EXIT_CODES.failed);
   assert.match(refused.stderr, /host1 is a worker\. Run this command on an admin: host2\./);
   const { stdout, stderr } = await run('password', 'rotate', '--yes', '--force');
-  assert.match(stderr, /will become the only admin of a new password/);
-  assert.match(stdout, /For each other host, run 'weave join-token' here/);
+  assert.match(stderr, /will generate a new password and become the only admin/);
+  assert.match(stdout, /For each one, run 'weave join-token' on this host/);
 });

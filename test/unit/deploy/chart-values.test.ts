@@ -121,7 +121,7 @@ const EXAMPLES: Values = {
   extraInitContainers: [{ name: 'prepare', image: MARKER }],
 };
 
-chartTest('every value in the schema changes the rendered objects', (render) => {
+chartTest('every value in the Helm chart schema affects the rendered manifests', (render) => {
   assert.deepEqual(Object.keys(EXAMPLES).sort(), pathsOf(SCHEMA, 'leaves').sort());
   const [defaults, allObjects] = [render({}), render(ALL_OBJECTS)];
   for (const [path, value] of Object.entries(EXAMPLES)) {
@@ -135,7 +135,7 @@ chartTest('every value in the schema changes the rendered objects', (render) => 
   }
 });
 
-chartTest('a misspelled key is rejected at every level except under global', (render) => {
+chartTest('the Helm chart rejects a misspelled key anywhere except under "global"', (render) => {
   const objects = pathsOf(SCHEMA, 'objects').filter((path) => path !== 'global');
   for (const path of ['typo', ...objects.map((object) => `${object}.typo`), 'affinity.typo']) {
     assert.throws(() => render(withValue({}, path, 'a')), /typo/, path);
@@ -145,7 +145,7 @@ chartTest('a misspelled key is rejected at every level except under global', (re
   }
 });
 
-chartTest('contradictory values are rejected with an explanation', (render) => {
+chartTest('the Helm chart rejects contradictory values with an explanation', (render) => {
   const loopback = { WEAVE_METRICS_ADDR: '127.0.0.1:6782' };
   const rejected: readonly (readonly [object, RegExp])[] = [
     [{ podLabels: { name: 'other' } }, /propertyName|podLabels/],
@@ -160,49 +160,58 @@ chartTest('contradictory values are rejected with an explanation', (render) => {
   for (const [values, reason] of rejected) assert.throws(() => render(values), reason);
 });
 
-chartTest('numbers and booleans become strings where Kubernetes requires strings', (render) => {
-  const { env, pod, container } = daemonSetOf(
-    render({
-      image: { tag: 20261226 },
-      env: { CONN_LIMIT: 1_000_000, HAIRPIN_MODE: false, NO_MASQ_LOCAL: 0 },
-      extraEnv: [{ name: 'WEAVE_LANES', value: 0 }],
-      podLabels: { tier: 1, critical: true },
-    }),
-  );
-  const { CONN_LIMIT, HAIRPIN_MODE, NO_MASQ_LOCAL, WEAVE_LANES } = env;
-  assert.deepEqual(
-    [CONN_LIMIT, HAIRPIN_MODE, NO_MASQ_LOCAL, WEAVE_LANES],
-    ['1000000', 'false', '0', '0'],
-  );
-  assert.deepEqual(pod.metadata?.labels, {
-    name: 'weave-net',
-    'weave-net/exclusive': 'true',
-    tier: '1',
-    critical: 'true',
-  });
-  assert.equal(container?.image, 'weave-net:20261226');
-});
+chartTest(
+  'the Helm chart converts numbers and booleans to strings where Kubernetes requires strings',
+  (render) => {
+    const { env, pod, container } = daemonSetOf(
+      render({
+        image: { tag: 20261226 },
+        env: { CONN_LIMIT: 1_000_000, HAIRPIN_MODE: false, NO_MASQ_LOCAL: 0 },
+        extraEnv: [{ name: 'WEAVE_LANES', value: 0 }],
+        podLabels: { tier: 1, critical: true },
+      }),
+    );
+    const { CONN_LIMIT, HAIRPIN_MODE, NO_MASQ_LOCAL, WEAVE_LANES } = env;
+    assert.deepEqual(
+      [CONN_LIMIT, HAIRPIN_MODE, NO_MASQ_LOCAL, WEAVE_LANES],
+      ['1000000', 'false', '0', '0'],
+    );
+    assert.deepEqual(pod.metadata?.labels, {
+      name: 'weave-net',
+      'weave-net/exclusive': 'true',
+      tier: '1',
+      critical: 'true',
+    });
+    assert.equal(container?.image, 'weave-net:20261226');
+  },
+);
 
-chartTest('a partial update strategy is completed to one that Kubernetes accepts', (render) => {
-  const limitsOf = (rollingUpdate: object) =>
-    daemonSetOf(render({ updateStrategy: { rollingUpdate } })).updateStrategy?.rollingUpdate;
-  assert.deepEqual(limitsOf({ maxUnavailable: 2 }), { maxSurge: 0, maxUnavailable: 2 });
-  assert.deepEqual(limitsOf({ maxSurge: '10%' }), { maxSurge: '10%', maxUnavailable: 0 });
-  assert.deepEqual(limitsOf({ maxSurge: 0 }), { maxSurge: 0, maxUnavailable: 1 });
-  assert.deepEqual(limitsOf({ maxUnavailable: 0 }), { maxSurge: 1, maxUnavailable: 0 });
-});
+chartTest(
+  'the Helm chart fills in valid defaults for a partially specified updateStrategy',
+  (render) => {
+    const limitsOf = (rollingUpdate: object) =>
+      daemonSetOf(render({ updateStrategy: { rollingUpdate } })).updateStrategy?.rollingUpdate;
+    assert.deepEqual(limitsOf({ maxUnavailable: 2 }), { maxSurge: 0, maxUnavailable: 2 });
+    assert.deepEqual(limitsOf({ maxSurge: '10%' }), { maxSurge: '10%', maxUnavailable: 0 });
+    assert.deepEqual(limitsOf({ maxSurge: 0 }), { maxSurge: 0, maxUnavailable: 1 });
+    assert.deepEqual(limitsOf({ maxUnavailable: 0 }), { maxSurge: 1, maxUnavailable: 0 });
+  },
+);
 
-chartTest('overridden names and namespaces are used by every reference', (render) => {
-  for (const secondNetwork of [false, true]) {
-    const overrides = { fullnameOverride: 'net', namespaceOverride: 'other' };
-    const values = { ...overrides, secondNetwork, serviceAccount: { name: 'account' } };
-    const text = JSON.stringify(render(values, { namespace: 'release' }));
-    assert.doesNotMatch(text, /"release"|release\/|:release:/);
-    assert.doesNotMatch(text, /"kind":"\w+",("metadata":\{)?"name":"weave-net|Name":"weave-net/);
-    const accounts = text.match(/(?<="ServiceAccount","name":"|serviceaccount:other:)[\w-]+/g);
-    assert.deepEqual(new Set(accounts), new Set(['account']));
-  }
-});
+chartTest(
+  'the Helm chart applies name and namespace overrides to every object reference',
+  (render) => {
+    for (const secondNetwork of [false, true]) {
+      const overrides = { fullnameOverride: 'net', namespaceOverride: 'other' };
+      const values = { ...overrides, secondNetwork, serviceAccount: { name: 'account' } };
+      const text = JSON.stringify(render(values, { namespace: 'release' }));
+      assert.doesNotMatch(text, /"release"|release\/|:release:/);
+      assert.doesNotMatch(text, /"kind":"\w+",("metadata":\{)?"name":"weave-net|Name":"weave-net/);
+      const accounts = text.match(/(?<="ServiceAccount","name":"|serviceaccount:other:)[\w-]+/g);
+      assert.deepEqual(new Set(accounts), new Set(['account']));
+    }
+  },
+);
 
 chartTest("the chart works as a subchart and uses its parent's global values", (render, t) => {
   const chart = mkdtempSync(join(tmpdir(), 'parent-chart-'));
@@ -219,7 +228,7 @@ chartTest("the chart works as a subchart and uses its parent's global values", (
   assert.deepEqual(pod.spec?.imagePullSecrets, own.imagePullSecrets);
 });
 
-chartTest('the scrape annotations follow the metrics listener', (render) => {
+chartTest('the Prometheus scrape annotations match the configured metrics port', (render) => {
   const portOf = (values: object) =>
     daemonSetOf(render(values)).pod.metadata?.annotations?.['prometheus.io/port'];
   assert.equal(portOf({}), '6782');
@@ -231,11 +240,14 @@ chartTest('the scrape annotations follow the metrics listener', (render) => {
   assert.equal(portOf(ALL_OBJECTS), undefined, 'the PodMonitor replaces the annotations');
 });
 
-chartTest('the PrometheusRule and the dashboard ConfigMap contain the shipped files', (render) => {
-  const objects = render(ALL_OBJECTS);
-  const find = (kind: string) => objects.find((object) => object.kind === kind);
-  assert.deepEqual(find('PrometheusRule')?.['spec'], parse(chartFile('monitoring/alerts.yaml')));
-  assert.deepEqual(find('ConfigMap')?.['data'], {
-    'weave-net.json': chartFile('monitoring/dashboard.json'),
-  });
-});
+chartTest(
+  'the Helm chart embeds the bundled alerts in the PrometheusRule and the dashboard in a ConfigMap',
+  (render) => {
+    const objects = render(ALL_OBJECTS);
+    const find = (kind: string) => objects.find((object) => object.kind === kind);
+    assert.deepEqual(find('PrometheusRule')?.['spec'], parse(chartFile('monitoring/alerts.yaml')));
+    assert.deepEqual(find('ConfigMap')?.['data'], {
+      'weave-net.json': chartFile('monitoring/dashboard.json'),
+    });
+  },
+);

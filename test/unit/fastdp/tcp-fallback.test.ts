@@ -34,7 +34,7 @@ const states = ({ network }: DataPlanePair): string[] =>
     return line.includes('UDP') ? 'tcp' : 'udp';
   });
 
-test('a link without UDP stays up over TCP, rekeys, and moves to UDP without loss', () => {
+test('a link stays up and rekeys over TCP while UDP is blocked, and returns to UDP without packet loss', () => {
   const planes = connect(1);
   const { network, a, aId } = planes;
   network.run(180_000);
@@ -80,7 +80,7 @@ test('a link does not use TCP unless the fallback was negotiated', () => {
   assert.deepEqual(states(planes), ['held', 'held']);
 });
 
-test("a datagram is accepted only once, and only from its sender's session", () => {
+test("a datagram sent over TCP is rejected if it is replayed or arrives on another peer's session", () => {
   const { network, a, b, bId } = connect(1);
   const frame = udp(100, true);
   network.capture(a, frame);
@@ -95,7 +95,7 @@ test("a datagram is accepted only once, and only from its sender's session", () 
   assert.deepEqual(delivered, [0, 1, 0]);
 });
 
-test('the backlog between the threads drops datagrams until the receiver catches up', () => {
+test('the inter-thread queue for TCP fallback drops datagrams while it is full', () => {
   const sender = new TcpBacklog();
   const receiver = new TcpBacklog(sender.buffer);
   const empty = new Uint8Array(0);

@@ -10,7 +10,7 @@ const VIA = parseIp('10.32.0.2');
 const PRESENT = { isSameHost: true, offered: [VIA], overlay: [parseCidr('10.32.0.1/12')] };
 const ABSENT = { ...PRESENT, offered: null };
 
-test('an absent exit node keeps its route only for the grace period', () => {
+test('the route through an unreachable exit node is kept only until the grace period expires', () => {
   const selector = new ExitSelector(null, 0);
   assert.equal(selector.decide(ABSENT, 0).via, null);
   assert.equal(selector.decide(PRESENT, 1000).via, VIA);
@@ -18,7 +18,7 @@ test('an absent exit node keeps its route only for the grace period', () => {
   assert.equal(selector.decide(ABSENT, 1000 + EXIT_GRACE_MS).via, null);
 });
 
-test('another host key, a withdrawal or an unusable address blocks traffic immediately', () => {
+test('traffic is blocked immediately if the exit node changes its key, is withdrawn or has no usable address', () => {
   const unusable = ['192.168.1.1', '10.32.0.1'].map(parseIp);
   for (const change of [{ isSameHost: false }, { offered: [] }, { offered: unusable }]) {
     const selector = new ExitSelector(VIA, 0);
@@ -28,7 +28,7 @@ test('another host key, a withdrawal or an unusable address blocks traffic immed
   }
 });
 
-test('an exit node record may have trailing bytes, but not be truncated or oversized', () => {
+test('the decoder for exit node advertisements ignores trailing bytes, but rejects truncated or oversized input', () => {
   assert.deepEqual([...encodeExitRecord([VIA])], [1, 10, 32, 0, 2]);
   assert.deepEqual(decodeExitRecord(Uint8Array.of(1, 10, 32, 0, 2, 99)), [VIA]);
   for (const bytes of [

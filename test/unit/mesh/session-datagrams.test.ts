@@ -16,7 +16,7 @@ function fill(queues: SessionDatagramQueues, connId: number): number {
   return bytes;
 }
 
-test('blocked sessions use bounded memory and do not hold up a writable session', () => {
+test('datagram queues for stalled TCP sessions use bounded memory and do not block other sessions', () => {
   const queues = new SessionDatagramQueues();
   const accepted = Array.from({ length: 50 }, (_, connId) => fill(queues, connId));
   assert.ok(Math.max(...accepted) <= MAX_SESSION_QUEUE_BYTES);
@@ -30,7 +30,7 @@ test('blocked sessions use bounded memory and do not hold up a writable session'
   assert.equal(fill(queues, 50), accepted[0]);
 });
 
-test('a queue drops new datagrams while its oldest datagram is overdue', () => {
+test('a TCP session queue drops new datagrams while its oldest datagram exceeds the queueing delay limit', () => {
   const queues = new SessionDatagramQueues();
   assert.deepEqual(
     [0, 40, 60].map((nowMs) => queues.add(1, DATAGRAM, nowMs)),

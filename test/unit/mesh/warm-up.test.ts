@@ -5,7 +5,7 @@ import { systemClock } from '../../../core/clock.js';
 import { warmUpMesh } from '../../../mesh/warm-up.js';
 import { systemRandom } from '../../../sys/random.js';
 
-test('the warm-up runs until both meshes have a route to each other', () => {
+test('the startup warm-up connects two in-memory peers until each has a route to the other', () => {
   const deps = { random: systemRandom, clock: systemClock };
   const [first, second] = warmUpMesh({ ciphers: ['aes-256-gcm'] }, deps);
   assert.ok(first && second);

@@ -18,7 +18,7 @@ const B = 2 as PeerName;
 const G = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
 const G6 = readMulticastGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
 
-test("a host's multicast subscriptions are ignored if their UID differs from the host's current UID", () => {
+test('multicast subscriptions that a host published before it restarted are ignored', () => {
   let uid: bigint | null = 20n;
   let reader = null as RecordSubscriber<unknown> | null;
   const records = {

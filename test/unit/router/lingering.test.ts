@@ -35,7 +35,7 @@ async function startLingering(t: TestContext, limitMs: number) {
   return { path, steps, linger, ended };
 }
 
-test('the old router closes its data plane after the successor has loaded the state', async (t) => {
+test('during a handover, the old router keeps forwarding until the new router has loaded the state', async (t) => {
   const { path, steps, linger, ended } = await startLingering(t, LONG_LIMIT_MS);
   const old = await LingeringRouter.find(path);
   assert.ok(old !== null);
@@ -50,7 +50,7 @@ test('the old router closes its data plane after the successor has loaded the st
   assert.equal(await LingeringRouter.find(path), null);
 });
 
-test('the handover is abandoned as soon as the successor dies', async (t) => {
+test('a handover is aborted as soon as the new router process dies', async (t) => {
   const { path, linger, ended } = await startLingering(t, LONG_LIMIT_MS);
   const socket = connect(`${path}.old`);
   await once(socket, 'connect');
@@ -59,13 +59,13 @@ test('the handover is abandoned as soon as the successor dies', async (t) => {
   assert.equal(linger.isAbandoned, true);
 });
 
-test('the handover is abandoned if no successor connects within the time limit', async (t) => {
+test('a handover is aborted if the new router does not connect before the timeout', async (t) => {
   const { linger, ended } = await startLingering(t, SHORT_LIMIT_MS);
   await ended;
   assert.equal(linger.isAbandoned, true);
 });
 
-test('a slow successor can still take over after the time limit', async (t) => {
+test('a new router that has connected can still complete the handover after the timeout', async (t) => {
   const { path, steps, linger, ended } = await startLingering(t, SHORT_LIMIT_MS);
   const old = await LingeringRouter.find(path);
   assert.ok(old !== null);

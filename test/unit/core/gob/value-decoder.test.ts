@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { createGobValueDecoder, GobDecoder, GobEncoder, gob } from '../../../../core/gob/index.js';
 
-test('the value decoder agrees with the stream decoder on intact, altered and truncated input', () => {
+test('the single-value and streaming gob decoders agree on valid, corrupted and truncated input', () => {
   const schema = gob.struct('Sample', { Name: gob.string, Ports: gob.slice(gob.uint16, 'Ports') });
   const bytes = new GobEncoder().encode(schema, { Name: 'web', Ports: [80, 443] }).finish();
   const decode = createGobValueDecoder(schema);

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { splitReportJson } from '../../../../core/exact-json.js';
 import { mapInTimeSlices } from '../../../../core/io/time-slices.js';
 
-test('other callbacks run between slow items', async () => {
+test('mapInTimeSlices yields to the event loop when processing an item takes too long', async () => {
   let hasRun = false;
   setImmediate(() => {
     hasRun = true;
@@ -16,7 +16,7 @@ test('other callbacks run between slow items', async () => {
   assert.deepEqual(seen, [false, true]);
 });
 
-test('long, nested lists are serialised in small pieces that add up to the same JSON', () => {
+test('a large report is serialised in small chunks that concatenate to the output of JSON.stringify', () => {
   const numbers = Array.from({ length: 65 }, (_, index) => index);
   const value = { before: 1, rows: numbers.map((id) => ({ id, numbers })), after: 2 };
   const pieces = [...splitReportJson(value, 4)];

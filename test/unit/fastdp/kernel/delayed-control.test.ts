@@ -5,7 +5,7 @@ import { parseIp } from '../../../../core/ip.js';
 import { FastPathControlMessageType } from '../../../../fastdp/kernel/heartbeat-frame.js';
 import { VxlanTunnelStateMachine } from '../../../../fastdp/kernel/path-lifecycle.js';
 
-test('an idle path sends a heartbeat when the peer replies late to a silence report', () => {
+test('an idle VXLAN tunnel sends a heartbeat when a delayed liveness reply arrives from the peer', () => {
   const remoteIp = parseIp('192.0.2.2');
   const path = new VxlanTunnelStateMachine({ remoteIp, maxFrameBytes: 1280 });
   path.confirm(0);

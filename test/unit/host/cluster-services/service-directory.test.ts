@@ -74,7 +74,7 @@ function createFixture(clusterServices: SavedServices | null = null) {
   return { directory, store, down, left, publish, deliver };
 }
 
-test("ignores a worker's Services and DNS domain", () => {
+test('Kubernetes Services and DNS domains are ignored if a non-admin host publishes them', () => {
   const { directory, publish } = createFixture();
   publish(WORKER, { domain: 'example.com' });
   assert.equal(directory.select(), null);
@@ -87,13 +87,13 @@ test("ignores a worker's Services and DNS domain", () => {
   });
 });
 
-test('ignores a table until all of its records have arrived', () => {
+test('a Kubernetes Service table is not used until all of its records have arrived', () => {
   const { directory, publish } = createFixture();
   publish(2, {}, 5);
   assert.equal(directory.select(), null);
 });
 
-test('ignores endpoints and DNS servers outside the overlay', () => {
+test('Service endpoints and cluster DNS servers outside the overlay are ignored', () => {
   const { directory, publish } = createFixture();
   const addresses = ['127.0.0.1', '10.32.0.5', '192.168.1.1'];
   publish(2, { ports: [servicePort('10.96.0.7', addresses)], nameServers: addresses.map(parseIp) });
@@ -101,7 +101,7 @@ test('ignores endpoints and DNS servers outside the overlay', () => {
   assert.deepEqual(directory.dns?.servers, ['10.32.0.5']);
 });
 
-test('prefers an up-to-date publisher, and keeps the last table until its publisher has left', () => {
+test('a host prefers an up-to-date Service table, and keeps its cached table until the node that sent it leaves the network', () => {
   const { directory, down, left, publish } = createFixture();
   publish(2, { domain: 'two', isStale: true });
   publish(3, { domain: 'three' });
@@ -114,7 +114,7 @@ test('prefers an up-to-date publisher, and keeps the last table until its publis
   assert.equal(directory.select(), null);
 });
 
-test('remembers the ranges and DNS settings after a restart, until the publisher has left', () => {
+test('Service ranges and cluster DNS settings persist across restarts until the node that sent them leaves the network', () => {
   const first = createFixture();
   first.publish(2, { nameServers: [parseIp('10.32.0.5')], ports: [servicePort('10.96.0.7', [])] });
   first.directory.select();
@@ -128,7 +128,7 @@ test('remembers the ranges and DNS settings after a restart, until the publisher
   assert.equal(untrusted.directory.select(), null);
 });
 
-test("does not assemble a worker's table", () => {
+test('Service records from a non-admin host are ignored without being read', () => {
   const { directory, deliver } = createFixture();
   const record = {
     get summary(): never {
@@ -139,7 +139,7 @@ test("does not assemble a worker's table", () => {
   assert.equal(directory.select(), null);
 });
 
-test('rejects a record that could inject nftables commands', () => {
+test('a Service record that could inject nftables commands is rejected', () => {
   const port = { ...servicePort('10.96.0.7', []), protocol: 'TCP; flush ruleset' };
   assert.throws(
     () => decodeServiceRecord(encodeUtf8(JSON.stringify([port])), { number: 1 }),
@@ -147,7 +147,7 @@ test('rejects a record that could inject nftables commands', () => {
   );
 });
 
-test('counts the Service ports that do not fit into the records', () => {
+test('the Service encoder reports how many ports it omitted because of the record size limit', () => {
   const ports = Array.from({ length: 15_000 }, (_, n) =>
     servicePort(`10.96.${n >> 8}.${n & 255}`, ['10.32.0.5']),
   );
@@ -177,14 +177,14 @@ const REFUSALS: Readonly<Record<string, [string, Partial<ServiceRangeHost>, RegE
   'would replace the default route': ['0.0.0.0/0', {}, /cannot route/],
 };
 for (const [condition, [range, host, expected]] of Object.entries(REFUSALS)) {
-  test(`does not install a Service range that ${condition}, and warns about it`, () => {
+  test(`a host warns about, and does not route, a Service range that ${condition}`, () => {
     const { installed, warning } = planServiceRange(range, { ...HOST, ...host });
     assert.equal(installed, null);
     assert.match(warning ?? '', expected);
   });
 }
 
-test('installs a private Service range unless the host has declined it', () => {
+test('a host routes a private Service range unless the operator has declined it', () => {
   assert.deepEqual(planServiceRange(RANGE, HOST).installed, parseCidr(RANGE));
   const { installed, warning } = planServiceRange(RANGE, {
     ...HOST,

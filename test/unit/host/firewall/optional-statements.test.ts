@@ -21,7 +21,7 @@ function refusing(word: string) {
   return { applier, scripts };
 }
 
-test('a refused optional statement is left out, and the rest of its rule is kept', async () => {
+test('if the kernel rejects an optional nftables statement, the rule is applied without it', async () => {
   for (const statement of [
     'ether daddr set ff:ff:ff:ff:ff:ff',
     'tcp option maxseg size set 1336',
@@ -40,14 +40,14 @@ test('a refused optional statement is left out, and the rest of its rule is kept
   }
 });
 
-test('a refused required rule fails the script and disables no optional statement', async () => {
+test('if the kernel rejects a required nftables rule, the update fails and optional statements stay enabled', async () => {
   const { applier, scripts } = refusing('@missing');
   await assert.rejects(applier.apply('ip saddr @missing log group 86 drop\n'), /Could not process/);
   await applier.apply('log group 86\n');
   assert.equal(scripts.at(-1), 'log group 86\n');
 });
 
-test('the bridge port table can be installed in a user namespace', async (t) => {
+test('the nftables rules for bridge port security can be installed in a user namespace', async (t) => {
   if (!requireTool(t, 'nft')) return;
   const unshare = (command: string, input = '') =>
     spawnSync('unshare', ['-Urn', 'sh', '-c', command], { input, encoding: 'utf8' });

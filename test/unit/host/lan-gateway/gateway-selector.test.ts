@@ -76,7 +76,7 @@ const FAILOVERS: Readonly<Record<string, [Partial<Offer>, Partial<Offer>, 2 | 'b
 };
 for (const [condition, [first, second, expected]] of Object.entries(FAILOVERS)) {
   const outcome = expected === 'blocked' ? 'blocks the traffic' : 'fails over';
-  test(`${outcome} if the first gateway is lost and the two gateways ${condition}`, () => {
+  test(`a host ${outcome} if the first gateway is lost and the two gateways ${condition}`, () => {
     const client = new Client();
     client.offer(1, first);
     client.offer(2, second);
@@ -89,7 +89,7 @@ for (const [condition, [first, second, expected]] of Object.entries(FAILOVERS)) 
   });
 }
 
-test('keeps the gateway while its router restarts, and does not switch back after a failover', () => {
+test('a host does not fail over during a brief gateway restart, and does not fail back after a failover', () => {
   const client = new Client();
   for (const host of [1, 2]) client.offer(host, { site: 'office' });
   assert.equal(client.gatewayAfter(), 1);
@@ -104,7 +104,7 @@ test('keeps the gateway while its router restarts, and does not switch back afte
   assert.equal(client.gatewayAfter(), 2);
 });
 
-test('a later offer from another site does not take over, even with a lower peer name', () => {
+test('a host keeps its gateway when a gateway at another site later advertises the same subnet', () => {
   const client = new Client();
   client.offer(2, { rank: 1 });
   client.offer(1, { rank: 2 });
@@ -113,7 +113,7 @@ test('a later offer from another site does not take over, even with a lower peer
   assert.equal(client.gatewayAfter(), 2);
 });
 
-test('forgets an offer once it is withdrawn, or its gateway has left or was reinstalled', () => {
+test('a route is removed when its gateway withdraws it, leaves the network or is reinstalled', () => {
   const endings: readonly ((client: Client) => unknown)[] = [
     (client) => client.records.set(1 as PeerName, EMPTY_RECORD),
     (client) => client.left.add(1),
@@ -128,7 +128,7 @@ test('forgets an offer once it is withdrawn, or its gateway has left or was rein
   }
 });
 
-test('uses a public range only if accepted, and a private range unless declined', () => {
+test('advertised routes are opt-in for public ranges and opt-out for private ranges', () => {
   const decide = (choices: Parameters<typeof decideRoute>[0], ...networks: string[]) =>
     networks.map((network) => decideRoute(choices, parseCidr(network)));
   assert.deepEqual(decide({}, LAN, '198.0.0.0/8', '192.0.0.0/8'), ['used', 'public', 'public']);

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { OfferEventTracker } from '../../../../host/lan-gateway/offer-events.js';
 
-test('a changed offer is an event, but a restart of the gateway is not', () => {
+test('an event is emitted when a gateway changes its advertised routes, but not when it restarts', () => {
   let [offers, isReachable] = [['10.1.0.0/24'], true];
   const tracker = new OfferEventTracker({
     listOffers: () => new Map(offers.length === 0 ? [] : [[1 as PeerName, offers]]),

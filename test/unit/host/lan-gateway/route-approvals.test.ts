@@ -40,7 +40,7 @@ function adminWithWorker() {
   return { admin, admit };
 }
 
-test('approves a gateway for one network until the approval is revoked', () => {
+test('a route approval covers only the given subnet, and lasts until it is revoked', () => {
   const { approvals } = open(authorityOf(adminWithWorker().admin));
   const approver = () => approvals.describe(LAN, [GATEWAY]).map(({ approvedBy }) => approvedBy);
   assert.deepEqual(approver(), [null]);
@@ -55,7 +55,7 @@ test('approves a gateway for one network until the approval is revoked', () => {
   assert.throws(() => approvals.approve(LAN, 'host9'), /no member is called host9/);
 });
 
-test('an approval does not pass to a later host with the peer name of a removed host', () => {
+test("a new host that reuses a removed gateway's peer name does not inherit its route approval", () => {
   const { admin, admit } = adminWithWorker();
   const { approvals, health } = open(authorityOf(admin));
   approvals.approve(LAN, 'host2');
@@ -81,7 +81,7 @@ test('a worker can neither approve nor revoke a route', () => {
   assert.deepEqual([approvals.has(LAN, GATEWAY), approvals.networks()], [true, [LAN]]);
 });
 
-test('after a new password, an approved network stays blocked and its gateway is not used', () => {
+test('after the network password is replaced, traffic to a routed subnet is blocked until its route is approved again', () => {
   const before = open(authorityOf(adminWithWorker().admin));
   before.approvals.approve(LAN, 'host2');
   const password = encodeUtf8('another password of the policy tests');
@@ -95,7 +95,7 @@ test('after a new password, an approved network stays blocked and its gateway is
   assert.deepEqual([approvals.has(LAN, GATEWAY), health.all], [true, []]);
 });
 
-test('shows the peer name of a gateway whose nickname is ambiguous or unsafe in a shell', () => {
+test('a gateway is listed by peer name if its nickname is ambiguous or contains shell metacharacters', () => {
   for (const nickname of ['host1', 'x;reboot']) {
     const nicknameOf = (name: PeerName): string => (name === GATEWAY ? nickname : 'host1');
     const { approvals } = open({ ...authorityOf(adminWithWorker().admin), nicknameOf });

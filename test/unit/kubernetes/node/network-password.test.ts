@@ -57,14 +57,14 @@ test('two nodes that start concurrently agree on one password', async () => {
   assert.deepEqual(found, { password: 'of the other node', source: 'stored' });
 });
 
-test('does not generate a password for a cluster that already runs unencrypted', async () => {
+test('a node does not generate a password for a cluster that already runs unencrypted', async () => {
   const secret = new FakeSecret();
   const found = await loadOrGeneratePassword(secret.deps(true));
   assert.deepEqual(found, { password: '', source: 'none' });
   assert.equal(secret.password, null);
 });
 
-test('fails instead of starting unencrypted when the password Secret is missing', async () => {
+test('a node fails instead of starting unencrypted when the password Secret is missing', async () => {
   const deps = { ...new FakeSecret().deps(), read: async () => null };
   await assert.rejects(
     loadOrGeneratePassword(deps),
@@ -72,7 +72,7 @@ test('fails instead of starting unencrypted when the password Secret is missing'
   );
 });
 
-test('rejects a password Secret that contains NUL bytes or invalid UTF-8', async () => {
+test('a node rejects a password Secret that contains NUL bytes or invalid UTF-8', async () => {
   const secret = new FakeSecret();
   for (const bytes of [
     [0, 0x61],
@@ -86,7 +86,7 @@ test('rejects a password Secret that contains NUL bytes or invalid UTF-8', async
   }
 });
 
-test('does not fill an emptied Secret while other routers are using a password', async () => {
+test('a node does not generate a new password if the Secret is emptied while encrypted routers are running', async () => {
   const secret = new FakeSecret();
   const deps = { ...secret.deps(), isEncryptedRouterRunning: async () => true };
   await assert.rejects(loadOrGeneratePassword(deps), { code: 'password-secret-emptied' });

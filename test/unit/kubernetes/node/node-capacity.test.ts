@@ -13,7 +13,7 @@ const pod = (spec: object, status: object = {}) =>
 const requesting = (requests: object) => pod({ containers: [container(requests)] });
 const NODE = { pods: '110', cpu: '2', memory: '1Gi', 'example.com/device': '1' };
 
-test('a pod fits exactly up to the allocatable amount, in every quantity notation', () => {
+test('a pod fits on a node only if its requests do not exceed the free capacity, whatever units they use', () => {
   for (const [resource, used, fits, exceeds] of [
     ['cpu', '1950m', '50m', '51m'],
     ['cpu', '1.5', '5e-1', '501e-3'],
@@ -28,7 +28,7 @@ test('a pod fits exactly up to the allocatable amount, in every quantity notatio
   }
 });
 
-test('init containers, sidecars, overhead, pod-level requests and resizes count as in the scheduler', () => {
+test('pod resource totals include init containers, sidecars, overhead, pod-level requests and resizes', () => {
   const half = { cpu: '500m' };
   const sidecar = container(half, { restartPolicy: 'Always' });
   const usingOneCpu = [
@@ -46,7 +46,7 @@ test('init containers, sidecars, overhead, pod-level requests and resizes count 
   }
 });
 
-test('the pod limit and host ports apply to a pod without requests', () => {
+test("the node's pod limit and host port conflicts are checked even for a pod without resource requests", () => {
   const listener = (protocol: string) =>
     pod({ containers: [container({}, { ports: [{ hostPort: 6782, protocol }] })] });
   assert.deepEqual(findShortages(listener('TCP'), [listener('UDP')], { pods: '2' }), []);

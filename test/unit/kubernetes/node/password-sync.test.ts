@@ -152,7 +152,7 @@ class TestCluster {
   }
 }
 
-test('all nodes are admins again within seconds of a rotation', async () => {
+test('all nodes regain the admin role within seconds of a password rotation', async () => {
   const cluster = await TestCluster.start();
   await cluster.nodes[0].sync.rotate([DELETED]);
   await cluster.run(3);
@@ -161,7 +161,7 @@ test('all nodes are admins again within seconds of a rotation', async () => {
   assert.equal(cluster.secret?.rotation, null);
 });
 
-test('a node that reads the new password before the snapshot arrives keeps its records', async () => {
+test('a node that finds a new password in the Secret waits for the matching membership records before switching to it', async () => {
   const cluster = await TestCluster.start();
   const [first, second] = cluster.nodes;
   cluster.deliversRecords = false;
@@ -178,14 +178,14 @@ test('a node that reads the new password before the snapshot arrives keeps its r
   cluster.assertRemovedWithoutPause();
 });
 
-test('a node uses an unknown password if its snapshot never arrives', async () => {
+test('a node eventually adopts a new password from the Secret even if the matching membership records never arrive', async () => {
   const cluster = await TestCluster.start();
   cluster.secret = { password: cluster.nodes[0].members.generatePassword(), rotation: null };
   await cluster.run(120);
   cluster.assertInSync();
 });
 
-test('another node completes a rotation whose author crashed after storing the password', async () => {
+test('if a node crashes after writing a new password to the Secret, another node completes the rotation', async () => {
   const cluster = await TestCluster.start();
   const [first] = cluster.nodes;
   await first.sync.storeNewPassword(first.members.generatePassword(), [DELETED], false);
@@ -194,7 +194,7 @@ test('another node completes a rotation whose author crashed after storing the p
   cluster.assertRemovedWithoutPause();
 });
 
-test('a node that was offline during a rotation does not bring back a removed rule', async () => {
+test('a node that was offline during a password rotation does not restore a deleted access rule', async () => {
   const cluster = await TestCluster.start();
   const [first] = cluster.nodes;
   const rule = { type: 'rule', text: 'any db' } as const;
@@ -213,7 +213,7 @@ test('a node that was offline during a rotation does not bring back a removed ru
   assert.deepEqual(first.members.policies('rule'), []);
 });
 
-test('only one of two concurrent rotations succeeds', async () => {
+test('only one of two concurrent password rotations succeeds', async () => {
   const cluster = await TestCluster.start();
   const [first, second, third] = cluster.nodes;
   const results = await Promise.allSettled(
@@ -225,7 +225,7 @@ test('only one of two concurrent rotations succeeds', async () => {
   cluster.assertRemovedWithoutPause();
 });
 
-test('nothing is published if the Secret cannot be written', async () => {
+test('a password rotation fails without side effects if the Secret cannot be written', async () => {
   const cluster = await TestCluster.start();
   cluster.writes = 'forbidden';
   await assert.rejects(
@@ -237,7 +237,7 @@ test('nothing is published if the Secret cannot be written', async () => {
   assert.equal(cluster.secret?.password, FIRST_PASSWORD);
 });
 
-test('a rotation continues if the reply to its write was lost', async () => {
+test('a password rotation succeeds even if the response to the Secret update is lost', async () => {
   const cluster = await TestCluster.start();
   cluster.writes = 'reply-lost';
   await cluster.nodes[0].sync.rotate([DELETED]);
@@ -245,7 +245,7 @@ test('a rotation continues if the reply to its write was lost', async () => {
   cluster.assertRemovedWithoutPause();
 });
 
-test('a rotation whose write could not be confirmed is completed after the outage', async () => {
+test('a password rotation interrupted by an API server outage completes after the outage', async () => {
   const cluster = await TestCluster.start();
   cluster.writes = 'reply-lost-then-down';
   await assert.rejects(cluster.nodes[0].sync.rotate([DELETED]), /was not confirmed/);
@@ -271,7 +271,7 @@ for (const [content, password] of [
   });
 }
 
-test('a Secret that never supplied the password is neither filled nor used for a rotation', async () => {
+test('a node whose password did not come from the Secret leaves the Secret empty and refuses to rotate the password', async () => {
   for (const password of [null, '']) {
     const cluster = new TestCluster();
     cluster.secret = { password, rotation: null };
@@ -282,7 +282,7 @@ test('a Secret that never supplied the password is neither filled nor used for a
   }
 });
 
-test('a password with another pre-shared key is reported, and is neither used nor overwritten', async () => {
+test("if the Secret contains another network's password, nodes warn and neither use nor overwrite it", async () => {
   const cluster = await TestCluster.start();
   const password = generateNetworkPassword(new SeededRandom(2000));
   cluster.secret = { password, rotation: null };
@@ -295,7 +295,7 @@ test('a password with another pre-shared key is reported, and is neither used no
   }
 });
 
-test('a node rotates without a link if no node has had the current password for a minute', async () => {
+test('a node can force a password rotation once the cluster has been without the current password for a minute', async () => {
   const cluster = await TestCluster.start();
   const [first] = cluster.nodes;
   cluster.outside.prepareRotation().apply();
@@ -321,7 +321,7 @@ test('a node that starts with an outdated password switches to the current one i
   cluster.assertInSync();
 });
 
-test('refused connections cause a read within seconds, and then only a few reads per minute', async () => {
+test('a node whose peer connections are refused rereads the password Secret within seconds, and then backs off', async () => {
   const cluster = await TestCluster.start();
   cluster.nodes.splice(1);
   cluster.claimedSize = 50;
@@ -333,7 +333,7 @@ test('refused connections cause a read within seconds, and then only a few reads
   assert.ok(cluster.reads - reads < 60, `${cluster.reads - reads} reads`);
 });
 
-test('the nodes of a large cluster spread their reads after a rotation', async () => {
+test('the nodes of a large cluster stagger their reads of the Secret after a password rotation', async () => {
   const cluster = await TestCluster.start();
   while (cluster.nodes.length < 20) cluster.addNode(FIRST_PASSWORD);
   await cluster.run(5);
@@ -345,7 +345,7 @@ test('the nodes of a large cluster spread their reads after a rotation', async (
   cluster.assertInSync();
 });
 
-test('a cluster of 1,000 nodes reads its Secret rarely, but refills it within five minutes', async () => {
+test('a 1,000-node cluster polls the password Secret infrequently, but restores a deleted password within five minutes', async () => {
   const count = 1000;
   const admin = membersOf(parsePeerName(DELETED), encodeUtf8(FIRST_PASSWORD)) as NetworkMembership;
   const members = createNodeMembership({ members: admin, connections: () => [], rotateTo() {} });

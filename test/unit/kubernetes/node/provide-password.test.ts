@@ -10,7 +10,7 @@ for (const [family, host, address] of [
   [4, '127.0.0.1', '127.0.0.1'],
   [6, '::1', '[::1]'],
 ] as const) {
-  test(`detects a running router on a node with an IPv${family} address`, async (t) => {
+  test(`the startup probe detects a running router on a node with an IPv${family} address`, async (t) => {
     if (!requireIpv6(t, family)) return;
     const server = createServer((socket) => socket.destroy()).listen(0, host);
     t.after(() => server.close());

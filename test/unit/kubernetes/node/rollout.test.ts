@@ -86,20 +86,20 @@ async function pollOnce(...args: Parameters<typeof setUp>) {
 const ADMITTED = ['new nominated', 'new exclusive:null', 'old exclusive:null'];
 const RETIRED = { writes: ['new nominated', 'old Ready'], warning: '' };
 
-test('the successor may start alongside the running pod if the node has room for both', async () => {
+test('during a rolling update, the new pod may start alongside the old pod if the node has room for both', async () => {
   assert.deepEqual(await pollOnce(2, [router('old'), successor()]), {
     writes: ADMITTED,
     warning: '',
   });
 });
 
-test("another node's pending pod is ignored, and a scheduled successor gets its label back", async () => {
+test('a router restores the anti-affinity label on its scheduled replacement pod, and ignores pods for other nodes', async () => {
   const admitted = router('next', { isExclusive: false });
   const { writes } = await pollOnce(2, [router('old'), admitted, successor({ node: 'node-2' })]);
   assert.deepEqual(writes, ['next exclusive:true']);
 });
 
-test('on a full node, the running pod retires only after a trial of the successor has passed', async () => {
+test('on a full node, the old router pod is replaced only after a trial run of the new version succeeds', async () => {
   for (const [trials, writes, warning] of [
     [[], ['old trial-new-1'], /^$/],
     [[{ running: {} }], [], /^$/],
@@ -114,14 +114,14 @@ test('on a full node, the running pod retires only after a trial of the successo
   }
 });
 
-test('the running pod stays if the successor could not be scheduled in its place', async () => {
+test('the old router pod keeps running if its replacement could not be scheduled on the node', async () => {
   const { writes, warning } = await pollOnce(2, [TESTED, successor({ cpu: '2' })]);
   assert.deepEqual(writes, []);
   assert.match(warning, /would not fit .*insufficient cpu/);
   assert.deepEqual((await pollOnce(1, [TESTED, successor({ conditions: [] })])).writes, []);
 });
 
-test('a pod is not replaced in place while the new revision has left a live node without a router', async () => {
+test('a rolling update pauses on a full node while the new version has left another live node without a router', async () => {
   const broken = router('other', { revision: 'new', node: 'node-2', conditions: [] });
   const pods = [TESTED, successor(), broken];
   const { writes, warning } = await pollOnce(1, pods);
@@ -131,7 +131,7 @@ test('a pod is not replaced in place while the new revision has left a live node
   assert.deepEqual(await pollOnce(1, [...pods, router('serving', { node: 'node-2' })]), RETIRED);
 });
 
-test('a terminating pod waits for its successor only if the node has room for both', async () => {
+test('a terminating router pod waits for its replacement only if the node has room for both', async () => {
   for (const [maxPods, isWaiting, expected] of [
     [2, true, ADMITTED],
     [1, false, ['new nominated']],

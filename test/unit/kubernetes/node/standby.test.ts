@@ -20,7 +20,7 @@ function runFor(
   return null;
 }
 
-test('an upgrade is not rolled back once the new router has been ready, even if only briefly', () => {
+test('an upgrade is not rolled back once the new router has become ready, even if only briefly', () => {
   assert.equal(
     runFor(600, (second) => (second === 58 ? 'ready' : 'not-ready')),
     null,

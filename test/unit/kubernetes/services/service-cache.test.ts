@@ -27,7 +27,7 @@ function build(...lists: readonly (readonly object[])[]) {
   return cache.build('cluster.local');
 }
 
-test("lists only the ready endpoints in the Service's namespace, with their named port", () => {
+test("the Service table lists only ready endpoints in the Service's namespace, and resolves named ports", () => {
   const slices = [
     slice('shop', { '10.32.0.5': true, '10.32.0.6': false }),
     slice('other', { '10.32.0.7': true }),
@@ -39,7 +39,7 @@ test("lists only the ready endpoints in the Service's namespace, with their name
   );
 });
 
-test('omits headless, IPv6, SCTP and node-local Services', () => {
+test('the Service table omits headless, IPv6, SCTP and node-local Services', () => {
   const services = [
     service('headless', 'None'),
     service('ipv6', 'fd00::7'),
@@ -49,7 +49,7 @@ test('omits headless, IPv6, SCTP and node-local Services', () => {
   assert.deepEqual(build(services).ports, []);
 });
 
-test('takes the ranges from ServiceCIDRs, or else derives one from the cluster IPs', () => {
+test('Service ranges come from ServiceCIDR objects, or are inferred from cluster IPs if there are none', () => {
   const services = [service('a', '10.96.0.1'), service('b', '10.96.9.1')];
   const declared = {
     metadata: { name: 'kubernetes' },
@@ -59,7 +59,7 @@ test('takes the ranges from ServiceCIDRs, or else derives one from the cluster I
   assert.deepEqual(build(services).ranges, ['10.96.0.0/20']);
 });
 
-test("a tenant's huge Service causes bounded work and does not displace other Services", () => {
+test('a Service with thousands of ports is truncated and does not crowd out other Services', () => {
   const ports = Array.from({ length: 10_000 }, (_, n) => ({ name: `p${n}`, port: n + 1 }));
   const pods = Array.from({ length: 1_000 }, (_, n) => [`10.32.${n >> 8}.${n & 255}`, true]);
   // Both cluster IPs belong to the same record, and the tenant's namespace sorts first.

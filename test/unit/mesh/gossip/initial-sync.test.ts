@@ -49,7 +49,7 @@ function startDownload() {
   return { gossip, sender, receive };
 }
 
-test('during a download, only legacy peers get updates, and digests are compared afterwards', () => {
+test('during the initial gossip sync, updates are relayed only to legacy peers and digest exchanges are deferred', () => {
   const { gossip, sender, receive } = startDownload();
   receive(100);
   sender.compare(null);
@@ -61,7 +61,7 @@ test('during a download, only legacy peers get updates, and digests are compared
   assert.equal(gossip.nextTimeout(600), null);
 });
 
-test('an endless flood suspends relaying for only half a minute', () => {
+test('gossip relaying resumes after 30 seconds even if the initial sync never finishes', () => {
   const { gossip, receive } = startDownload();
   for (let nowMs = 0; nowMs < 31_000; nowMs += 10) receive(nowMs);
   assert.deepEqual(
@@ -70,7 +70,7 @@ test('an endless flood suspends relaying for only half a minute', () => {
   );
 });
 
-test('an urgent update is sent during a download', () => {
+test('an urgent gossip update is sent without waiting for the initial sync to finish', () => {
   const { gossip, sender } = startDownload();
   sender.neighbours({ ...update, isUrgent: true });
   assert.equal(gossip.next(OTHER)?.channel, 'state');

@@ -45,7 +45,7 @@ const decodeWithEntries = (entries: Uint8Array): TrustRecord =>
 /** Encodes entries of an unknown type that have no content. */
 const emptyEntries = (count: number): Uint8Array => new Uint8Array(3 * count);
 
-test('decodes every type of entry to the value that was signed', () => {
+test('every type of trust record entry survives an encoding round trip', () => {
   assert.deepEqual(record.entries, ENTRIES);
   assert.deepEqual(
     [record.caKey, record.isSnapshot, record.author],
@@ -53,7 +53,7 @@ test('decodes every type of entry to the value that was signed', () => {
   );
 });
 
-test('the signature covers every byte of a record', () => {
+test('changing any byte of a trust record invalidates its signature', () => {
   assert.ok(isTrustRecordSignedBy(ca.publicKey, record, isSignedBy));
   for (let at = 0; at < record.bytes.length; at++) {
     const bytes = record.bytes.map((byte, i) => (i === at ? byte ^ 1 : byte));
@@ -61,13 +61,13 @@ test('the signature covers every byte of a record', () => {
   }
 });
 
-test('a link is valid only for the two keys that it was signed for', () => {
+test('a signed CA key rollover is invalid if its new key is altered or its old and new keys are swapped', () => {
   assert.ok(isCaKeyLinkValid(link, isSignedBy));
   assert.ok(!isCaKeyLinkValid({ ...link, to: '23'.repeat(32) }, isSignedBy));
   assert.ok(!isCaKeyLinkValid({ ...link, from: link.to, to: link.from }, isSignedBy));
 });
 
-test('counts entries of an unknown type, and ignores trailing bytes in a known entry', () => {
+test('the trust record decoder counts entries of unknown types, and ignores trailing bytes in known entries', () => {
   const rule = [3, 0, 17, ...new Uint8Array(13), 1, 0x61, 0xff, 0xff];
   const decoded = decodeWithEntries(Uint8Array.of(99, 0, 1, 7, ...rule));
   assert.equal(decoded.unknownEntries, 1);
@@ -76,7 +76,7 @@ test('counts entries of an unknown type, and ignores trailing bytes in a known e
   ]);
 });
 
-test('rejects a truncated entry, and a rule that would not fit in a snapshot', () => {
+test('the trust record decoder rejects truncated entries and rules with invalid UTF-8', () => {
   for (const type of [1, 2, 3, 4, 5]) {
     assert.throws(() => decodeWithEntries(Uint8Array.of(type, 0, 2, 0, 0)), DecodeError);
   }
@@ -86,7 +86,7 @@ test('rejects a truncated entry, and a rule that would not fit in a snapshot', (
   assert.throws(() => decodeWithEntries(Uint8Array.from(invalidText)), /not valid UTF-8/);
 });
 
-test('limits the size of a record, its entries, and the records and entries in a message', () => {
+test('the trust record decoder enforces limits on record size, entry count and records per message', () => {
   assert.throws(() => decodeTrustRecord(new Uint8Array(2 * 1024 * 1024 + 1)), /2097153 bytes/);
   assert.throws(() => decodeWithEntries(emptyEntries(32_769)), /too many entries/);
   const full = decodeWithEntries(emptyEntries(32_768));
@@ -97,7 +97,7 @@ test('limits the size of a record, its entries, and the records and entries in a
   assert.throws(() => decodeCopies(full, 3), /too many records or entries/);
 });
 
-test('splits records into batches that the decoder accepts', () => {
+test('a long list of trust records is split into batches that stay within the message limits', () => {
   const full = decodeWithEntries(emptyEntries(32_768));
   const records = [...Array(20).fill(record), full, full, full, record];
   const batches = [...batchTrustRecords(records)].map(encodeTrustRecordList);
@@ -107,7 +107,7 @@ test('splits records into batches that the decoder accepts', () => {
   );
 });
 
-test('decodes every membership message to the value that was encoded', () => {
+test('every membership message survives an encoding round trip', () => {
   const { caKey, id: recordId } = record;
   const messages: MembershipMessage[] = [
     { kind: 'hello', caKey, hasSnapshot: true, hasPassword: false, records: [record] },

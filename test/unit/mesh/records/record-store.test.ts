@@ -332,7 +332,7 @@ function addHosts(world: SharedState, count: number): SignedRecord[] {
   });
 }
 
-test("only a host's first valid record of a type is exempt from the limit on signature checks", () => {
+test("signature checks are rate-limited, except for each host's first valid record of each type", () => {
   const [alice, bob, world] = hosts();
   bob.receive(...encodeSignedRecords(addHosts(world, 1_100)));
   assert.equal(bob.pages().length, 1_100);
@@ -344,7 +344,7 @@ test("only a host's first valid record of a type is exempt from the limit on sig
   assert.match(bob.of(ALICE), / 510$/);
 });
 
-test('the records of many hosts are accepted and expired in batches, but revoked in one step', () => {
+test('the record store adds and expires records in batches, but drops all records with revoked keys immediately', () => {
   const [, bob, world] = hosts();
   const records = addHosts(world, 100);
   const countsOver = (...steps: readonly number[]): number[] =>
@@ -365,7 +365,7 @@ test('the records of many hosts are accepted and expired in batches, but revoked
   assert.deepEqual(countsOver(50), [0]);
 });
 
-test('a long state transfer is announced by one digest comparison instead of being relayed', () => {
+test('after receiving records in bulk, a host prompts its neighbours to sync instead of relaying every record', () => {
   const [alice, bob, world] = hosts();
   const isRelayed = (payload: Uint8Array) =>
     bob.book.onGossip(payload, ALICE, world.nowMs) !== null;
@@ -378,7 +378,7 @@ test('a long state transfer is announced by one digest comparison instead of bei
   assert.deepEqual(announced, [true]);
 });
 
-test('legacy neighbours, which cannot compare digests, get the rest of a state transfer', () => {
+test('records received in bulk are still relayed to legacy neighbours, which cannot sync by digest', () => {
   const [, bob, world] = hosts();
   const records = addHosts(world, 160);
   bob.receive(...encodeSignedRecords(records));

@@ -18,7 +18,7 @@ const WEB: DnsNameEntry = {
   tombstone: 0,
 };
 
-test('a flood of names postpones new remote workloads, but no change that restricts access', () => {
+test('during a burst of DNS updates, rule updates are deferred for new remote workloads, but never for changes that restrict access', () => {
   const [table, batcher] = [new DnsNameTable(LOCAL), new NameChangeBatcher()];
   let isPostponed = false;
   table.onChange = (added) => {

@@ -20,7 +20,7 @@ test('a rule file may have comments, blank lines, duplicates, a byte order mark 
   assert.deepEqual(parse(text).map(formatAllowRule), ['web -> db tcp/5432']);
 });
 
-test('an exported file yields the same rules on a host that knows none of the names', () => {
+test('an exported rule file parses to the same rules even if none of its DNS names resolve', () => {
   const rules = parse(`
     any db.known:53/udp
     nobody db.new.weave.local
@@ -32,7 +32,7 @@ test('an exported file yields the same rules on a host that knows none of the na
   assert.match(exported, /^any db\.known\.weave\.local:53\/udp$/m);
 });
 
-test('the error for an invalid file names each invalid line', () => {
+test('the error for an invalid rule file lists the invalid lines', () => {
   assert.throws(
     () => parse('web db\nweb -> db\n\nweb db:0\nweb api.example.com:443\n'),
     /\n {2}line 2: expected FROM.*\n {2}line 4: expected a port.*\n {2}line 5: api\S+ is not/,

@@ -111,7 +111,7 @@ class Router {
   }
 }
 
-test("ignores a worker's address records and CNAMEs for another host's workload", () => {
+test("access rules ignore DNS records that a worker host publishes for another host's workload", () => {
   const router = new Router();
   router.publish(SELF, 'db', DB, CONTAINER);
   router.publish(WORKER, 'public', DB);
@@ -122,7 +122,7 @@ test("ignores a worker's address records and CNAMEs for another host's workload"
   assert.deepEqual([router.targetsAt(DB), router.targetsAt(OTHER)], [['db', 'public'], []]);
 });
 
-test("follows an admin's CNAME despite a worker's decoys, and after the admin has gone", () => {
+test("access rules follow an admin host's CNAME even if a worker publishes conflicting CNAMEs or the admin goes offline", () => {
   const router = new Router();
   for (let count = 0; count < 20; count++) router.publish(WORKER, 'db', `decoy${count}`);
   router.publish(ADMIN, 'db', 'postgres');
@@ -134,7 +134,7 @@ test("follows an admin's CNAME despite a worker's decoys, and after the admin ha
   assert.deepEqual([router.targetsAt(DB), router.targetsAt(OTHER)], [[], ['db']]);
 });
 
-test('keeps the names of a demoted admin across a restart, but ignores its new names', () => {
+test('access rules trust only the DNS names that an admin host published before its demotion, even after a restart', () => {
   const before = new Router();
   before.publish(ADMIN, 'db', DB);
   assert.deepEqual(before.targetsAt(DB), ['db']);
@@ -150,7 +150,7 @@ test('keeps the names of a demoted admin across a restart, but ignores its new n
   assert.deepEqual(router.names.listWarnings(), []);
 });
 
-test('a name that has disappeared cannot open a target that has a current name', () => {
+test('access rules for a vanished DNS alias no longer apply to a workload that has another protected name', () => {
   const router = new Router();
   router.publish(SELF, 'db', DB, CONTAINER);
   router.publish(ADMIN, 'public', DB);
@@ -159,7 +159,7 @@ test('a name that has disappeared cannot open a target that has a current name',
   assert.deepEqual(router.targetsAt(DB), ['db']);
 });
 
-test('only admins can pass on a saved name or delete it for other hosts', () => {
+test('updates to the cached DNS records that access rules use are accepted only from admin hosts', () => {
   const [admin, worker, router] = [new Router(ADMIN), new Router(WORKER), new Router()];
   const gone = 4 as PeerName;
   worker.admins.add(WORKER);
@@ -181,7 +181,7 @@ test('only admins can pass on a saved name or delete it for other hosts', () => 
   assert.deepEqual(router.targetsAt(DB), []);
 });
 
-test('a demoted admin cannot bring back a name that it deleted as an admin', () => {
+test('a demoted admin host cannot make access rules trust a DNS name that it had deleted', () => {
   const [admin, router] = [new Router(ADMIN), new Router()];
   for (const one of [admin, router]) {
     one.publish(ADMIN, 'public', DB);
@@ -196,7 +196,7 @@ test('a demoted admin cannot bring back a name that it deleted as an admin', () 
   assert.deepEqual(router.targetsAt(DB), []);
 });
 
-test('a renamed host keeps its rules, and gains only rules that are added afterwards', () => {
+test('a renamed host keeps the access rules for its old name, and does not inherit existing rules for its new name', () => {
   let router = new Router();
   assert.deepEqual(router.targetsOfHost('db'), ['db']);
   assert.deepEqual(router.targetsOfHost('public'), ['db']);
@@ -209,7 +209,7 @@ test('a renamed host keeps its rules, and gains only rules that are added afterw
   assert.deepEqual(router.targetsOfHost('nas'), ['nas']);
 });
 
-test('a container that restarts without its name stays protected until it is detached', () => {
+test('access rules still protect a container that restarts without its DNS name, until it is detached', () => {
   let router = new Router();
   const formerNames = (index: number): readonly string[] => {
     const workload = { id: CONTAINER, index, addresses: [DB], isRunning: true };
@@ -227,7 +227,7 @@ test('a container that restarts without its name stays protected until it is det
   assert.deepEqual(formerNames(9), []);
 });
 
-test('a protected VM keeps its name until an operator accepts the new one', () => {
+test('a VM protected by access rules cannot change its DNS name without the approval of an operator', () => {
   let router = new Router();
   assert.deepEqual(router.targetsOfVm('x'), []);
   assert.deepEqual(router.targetsOfVm('db'), ['db']);
@@ -238,20 +238,20 @@ test('a protected VM keeps its name until an operator accepts the new one', () =
   assert.deepEqual(router.targetsOfVm('public'), ['public']);
 });
 
-test('a VM that is protected by its address cannot take a name that has rules', () => {
+test('a VM whose address is protected by access rules cannot rename itself to match other rules', () => {
   const router = new Router();
   router.publish(ADMIN, 'db', DB);
   for (const label of ['x', 'y', 'public']) assert.deepEqual(router.targetsOfVm(label), ['db']);
   assert.equal(router.names.local.pinnedVmLabel(VM), 'y');
 });
 
-test('a VM that arrives from another host under a new name stays protected', () => {
+test('access rules still protect a VM that migrates from another host and changes its name', () => {
   const router = new Router();
   router.publish(WORKER, 'db', DB, VM);
   assert.deepEqual(router.targetsOfVm('x'), ['db']);
 });
 
-test("a host that takes a workload's name does not get its access", () => {
+test("a host that takes over a workload's DNS name does not inherit the workload's permissions", () => {
   const router = new Router();
   router.publish(ADMIN, 'web', DB, CONTAINER);
   assert.deepEqual(router.sources(), [DB]);
@@ -264,7 +264,7 @@ test("a host that takes a workload's name does not get its access", () => {
 });
 
 for (const [taker, id] of Object.entries({ host: HOST, container: CONTAINER })) {
-  test(`a ${taker} that takes another host's name does not get its access`, () => {
+  test(`a ${taker} that takes over another host's DNS name does not inherit that host's permissions`, () => {
     const before = new Router();
     before.publish(ADMIN, 'web', DB, HOST);
     assert.deepEqual(before.sources(), [DB]);

@@ -74,7 +74,7 @@ const UNREADABLE_RULES: readonly object[] = [
   { later: true },
 ];
 
-test('an unreadable Deny or Pass rule denies all traffic and produces a warning', () => {
+test('an invalid Deny or Pass rule in a cluster policy denies all traffic and produces a warning', () => {
   for (const action of ['Deny', 'Pass']) {
     for (const fields of [...UNREADABLE_RULES, { action: 'Log' }]) {
       const cluster = createCluster();
@@ -86,7 +86,7 @@ test('an unreadable Deny or Pass rule denies all traffic and produces a warning'
   }
 });
 
-test('an unreadable Accept rule accepts nothing, and the explanation shows its warning', () => {
+test('an invalid Accept rule in a cluster policy matches no traffic and produces a warning', () => {
   for (const fields of UNREADABLE_RULES) {
     const cluster = createCluster();
     const accept = { action: 'Accept', to: [ALL_PODS], ...fields };
@@ -100,7 +100,7 @@ test('an unreadable Accept rule accepts nothing, and the explanation shows its w
   }
 });
 
-test('a policy with an unreadable subject, tier or priority can only deny', () => {
+test('a cluster policy with an invalid subject, tier or priority fails closed', () => {
   const unreadable = [
     { subject: {} },
     { subject: { namespaces: UNKNOWN_SELECTOR } },
@@ -113,7 +113,7 @@ test('a policy with an unreadable subject, tier or priority can only deny', () =
     for (const action of ['Deny', 'Pass']) {
       const cluster = createCluster();
       const ingress = [accept, { action, from: [ALL_PODS], protocols }];
-      assert.match(addPolicy(cluster, 'p', { ...fields, ingress }).join(), /is unreadable/);
+      assert.match(addPolicy(cluster, 'p', { ...fields, ingress }).join(), /is invalid, so/);
       addPolicy(cluster, 'q', { priority: 11, ingress: [accept] });
       assert.equal(explain(cluster).allowed, false, JSON.stringify(fields));
       assert.equal(explain(cluster, SERVER, '81').allowed, true);
@@ -121,7 +121,7 @@ test('a policy with an unreadable subject, tier or priority can only deny', () =
   }
 });
 
-test('an unknown field in the spec produces a warning, and the rules still apply', () => {
+test('a cluster policy with an unknown field in its spec produces a warning but is still enforced', () => {
   const cluster = createCluster();
   assert.deepEqual(addPolicy(cluster, 'p', { later: true, ingress: [DENY_ALL_PODS] }), [
     'the unknown field "later" in spec is ignored',
@@ -162,7 +162,7 @@ test("a rule that denies selected pods also denies the subnet's broadcast addres
   assert.equal(verdict.allowed, null);
 });
 
-test('the explanation warns if dual-stack pods get a different verdict over IPv6', () => {
+test('weave npc explain warns if dual-stack pods get different verdicts over IPv4 and IPv6', () => {
   const cluster = createCluster();
   for (const [key, ipv6] of Object.entries({ 'a/p0': 'fd00::1', 'b/p1': 'fd00::2' })) {
     const pod = cluster.pods.get(key) ?? assert.fail();
@@ -179,7 +179,7 @@ test('the explanation warns if dual-stack pods get a different verdict over IPv6
   assert.equal(lastLineWhenDenying('0.0.0.0/0', '::/0'), 'denied');
 });
 
-test('the explanation names each evaluated policy, and the rule that decides', () => {
+test('weave npc explain lists each evaluated policy and the rule that determines the verdict', () => {
   const cluster = createCluster();
   addPolicy(cluster, 'first', { priority: 9, ingress: [{ action: 'Pass', from: [ALL_PODS] }] });
   addPolicy(cluster, 'skipped', { ingress: [{ action: 'Accept', from: [ALL_PODS] }] });
@@ -199,13 +199,13 @@ test('the explanation names each evaluated policy, and the rule that decides', (
   ]);
 });
 
-test('the explanation gives no verdict for multicast and link-local addresses', () => {
+test('weave npc explain gives no verdict for multicast and link-local addresses', () => {
   const cluster = createCluster();
   assert.equal(explain(cluster, '239.1.2.3').allowed, null);
   assert.equal(explainConnectionBetweenEndpoints(cluster, 'fe80::1', 'fe80::2', '').allowed, null);
 });
 
-test("only cluster policies restrict connections to the pod's own node", () => {
+test('ClusterNetworkPolicy can block connections from a pod to its own node, but NetworkPolicy cannot', () => {
   const cluster = createCluster([{ namespace: 'a', podSelector: {}, policyTypes: ['Egress'] }]);
   assert.equal(explain(cluster, NODE).allowed, true);
   assert.doesNotMatch(renderRuleset(compileNodeRuleset(cluster, 'n0', OPTIONS)), /hook input/);
@@ -232,7 +232,7 @@ test('the drop log names the cluster policy that denied a packet', () => {
   });
 });
 
-test('a new pod changes only set and map elements, however many cluster policies select it', () => {
+test('adding a pod updates only nftables set and map elements, even if 100 cluster policies select it', () => {
   const cluster = createCluster();
   for (let priority = 0; priority < 100; priority++) {
     addPolicy(cluster, `p${priority}`, { priority, ingress: [DENY_ALL_PODS] });

@@ -90,7 +90,7 @@ async function startNode(t: TestContext, api: KubernetesApi, isSecond = false) {
   };
 }
 
-test('ClusterNetworkPolicy is enforced from when its CRD is installed until it is removed', async (t) => {
+test('ClusterNetworkPolicy enforcement starts when the CRD is installed and stops when it is removed', async (t) => {
   const api = startApi(t);
   const node = await startNode(t, api);
   await node.ready();
@@ -132,7 +132,7 @@ const UNENFORCED: readonly (readonly [CustomKind, string, string])[] = [
   [CNP, 'v7', 'ClusterNetworkPolicy'],
 ];
 for (const [resource, version, kind] of UNENFORCED) {
-  test(`${kind} ${version} causes a warning and an event, and explain gives no verdict`, async (t) => {
+  test(`an unsupported ${kind} ${version} produces a warning and an event, and weave npc explain gives no verdict`, async (t) => {
     const api = startApi(t);
     api.installCrd(resource, version);
     const node = await startNode(t, api);
@@ -153,7 +153,7 @@ for (const [resource, version, kind] of UNENFORCED) {
   });
 }
 
-test('a missing permission to list an unenforced kind causes a warning', async (t) => {
+test('a node warns if it lacks RBAC permission to check for unsupported policy kinds', async (t) => {
   const api = startApi(t);
   api.installCrd('adminnetworkpolicies', 'v1alpha1');
   api.forbidden = 'adminnetworkpolicies';
@@ -163,7 +163,7 @@ test('a missing permission to list an unenforced kind causes a warning', async (
   assert.equal((await node.explain()).allowed, null);
 });
 
-test('each unenforced field causes one event, however many nodes report it', async (t) => {
+test('an unenforceable policy field produces one Kubernetes event, even if several nodes report it', async (t) => {
   const api = startApi(t);
   api.installCrd(CNP, 'v1beta1');
   api.put(CNP, clusterPolicy('names', { domainNames: ['example.com'] }));

@@ -19,7 +19,7 @@ function pollWarnings(rig: MemberRig): string {
   return rig.env.health.all.join('\n');
 }
 
-test('admissions, promotions, removals, rules and routes are events with an author', () => {
+test('each change to members, rules or routes emits an event that names the host that made it', () => {
   const rig = new MemberRig();
   const admin = rig.addAdmin(2);
   for (const host of [3, 4]) rig.addWorker(host, null, admin);
@@ -46,7 +46,7 @@ test('admissions, promotions, removals, rules and routes are events with an auth
   assert.deepEqual(pollEvents(rig.monitor), []);
 });
 
-test('a rotation reports only what it changed, including entries that its author had missed', () => {
+test('a password rotation emits events only for the password change and for the hosts and rules that it dropped', () => {
   const rig = new MemberRig();
   rig.addWorker(3);
   rig.addWorker(4);
@@ -64,7 +64,7 @@ test('a rotation reports only what it changed, including entries that its author
   ]);
 });
 
-test('a restart repeats no events', () => {
+test('membership events are not emitted again after a router restart', () => {
   const rig = new MemberRig();
   rig.addWorker(2);
   addRule(rig.members, 'web [db]');
@@ -73,7 +73,7 @@ test('a restart repeats no events', () => {
   assert.deepEqual(pollEvents(restarted), ['host1 added rule web -> mail']);
 });
 
-test('learning many members yields a summary, and further changes wait for the next one', () => {
+test('a burst of new members produces rate-limited summary events instead of one event per host', () => {
   const rig = new MemberRig();
   rig.tickMs = 0;
   const admin = rig.addAdmin(2);
@@ -88,7 +88,7 @@ test('learning many members yields a summary, and further changes wait for the n
   assert.deepEqual(pollEvents(rig.monitor), ['host1 learned of 20 admissions by host2']);
 });
 
-test('the members are listed only by a poll that follows a change', (t) => {
+test('the membership monitor rescans the members only after the membership has changed', (t) => {
   const rig = new MemberRig();
   rig.monitor.poll();
   const list = t.mock.method(rig.members, 'list');
@@ -99,7 +99,7 @@ test('the members are listed only by a poll that follows a change', (t) => {
   assert.ok(list.mock.callCount() <= 2);
 });
 
-test('an admission waits up to ten seconds for the nickname of the new host', () => {
+test('the event for a newly joined host is delayed by up to ten seconds until its nickname is known', () => {
   const rig = new MemberRig();
   for (const host of [2, 3]) rig.members.admit(identityOf(host), WORKER);
   assert.deepEqual(pollEvents(rig.monitor), []);
@@ -121,7 +121,7 @@ test('a nickname that contains " by " or a control character does not garble an 
   ]);
 });
 
-test('warns about a removal that a rotation missed, until the removal is repeated', () => {
+test('if a concurrent password rotation undoes a host removal, a warning is shown until the host is removed again', () => {
   const rig = new MemberRig();
   rig.addWorker(3);
   const admin = rig.addAdmin(2);
@@ -136,7 +136,7 @@ test('warns about a removal that a rotation missed, until the removal is repeate
   assert.equal(pollWarnings(rig), '');
 });
 
-test('warns that a removed worker has the password, until the password is rotated', () => {
+test('if a removed worker knows the password, a warning is shown until the password is rotated', () => {
   const rig = new MemberRig();
   rig.addWorker(2);
   rig.members.removeWorkers([nameOf(2)]);
@@ -147,7 +147,7 @@ test('warns that a removed worker has the password, until the password is rotate
   assert.equal(pollWarnings(rig), '');
 });
 
-test('a host that a rotation made a worker has no warning, but one that was removed has', () => {
+test('a host warns when it is removed from the network, but not when a password rotation demotes it', () => {
   const rig = new MemberRig();
   const admin = rig.addAdmin(2);
   rig.rotateOn(admin);
@@ -160,7 +160,7 @@ test('a host that a rotation made a worker has no warning, but one that was remo
   );
 });
 
-test('warns if this host is uncertified or shadowed, or the member limit is near', () => {
+test('a host warns if it has no certificate, its peer name is taken, or the network is close to the member limit', () => {
   const [key] = new MemberRig().members.list();
   const warn = (status: 'member' | 'uncertified' | 'shadowed', count: number): string =>
     listMembershipWarnings(
@@ -168,12 +168,15 @@ test('warns if this host is uncertified or shadowed, or the member limit is near
       { keys: Array(count).fill(key), labelOf: String },
     ).join();
   assert.match(warn('uncertified', 1), /^this host has no certificate .* 'weave join-token'/);
-  assert.match(warn('shadowed', 1), /^another key holds this host's peer name; run/);
+  assert.match(
+    warn('shadowed', 1),
+    /^this host's peer name is registered to a different host key; run/,
+  );
   assert.equal(warn('member', 9_000), '');
   assert.match(warn('member', 9_001), /over 9000 members, and the limit is 10000/);
 });
 
-test('warns about another CA key, and says how to merge the two sides', () => {
+test('if a peer trusts a different CA key, a warning explains how to merge the split network', () => {
   const failed = (code: string) => connection({ state: 'failed', lastError: { code, text: '' } });
   assert.equal(findForkWarning({ connections: [failed('peer-removed'), connection({})] }), null);
   assert.match(

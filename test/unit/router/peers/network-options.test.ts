@@ -6,7 +6,7 @@ import { deriveDefaultIpv6Range } from '../../../../core/ipv6-mapping.js';
 import type { RouterConfig } from '../../../../router/options/router-config.js';
 import { collectNetworkOptions } from '../../../../router/peers/network-options.js';
 
-test('sends the IPv6 range to a joining host only if it differs from the default', () => {
+test('the IPv6 range is sent to a joining host only if it differs from the default', () => {
   const range = parseCidr('10.40.0.0/16');
   const sharedWith = (ipv6Range: ReturnType<typeof parseCidr> | null): string | undefined => {
     const ipam = { universe: range, defaultSubnet: range, ipv6Range };
@@ -19,7 +19,7 @@ test('sends the IPv6 range to a joining host only if it differs from the default
   assert.equal(sharedWith(null), '');
 });
 
-test('only a network founded with a generated password outside Kubernetes refuses Weave Net 2 by default', () => {
+test('Weave Net 2 peers are refused by default only in non-Kubernetes networks with a generated password', () => {
   const [generated, chosen] = [new Uint8Array(16), new Uint8Array(16).fill(0xff)];
   const inherited = (psk: Uint8Array | null, changes = {}): string | undefined => {
     const defaults = { minProtocolVersion: null, maxProtocolVersion: 3, kubernetes: null };

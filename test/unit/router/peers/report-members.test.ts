@@ -57,7 +57,10 @@ test('weave status members shows shadowed and denied keys', () => {
   const linesOf = (host: string): string[] =>
     memberLines(rig).filter((one) => one.startsWith(host));
   assert.equal(linesOf('host4').length, 2);
-  assert.match(linesOf('host4')[1] ?? '', /refused because another key holds its peer name$/);
+  assert.match(
+    linesOf('host4')[1] ?? '',
+    /refused because its peer name is registered to a different host key$/,
+  );
   rig.members.removeWorkers([nameOf(3)]);
   rig.rotateOn(admin);
   assert.match(linesOf('host3').join(), /worker .* refused by this host, which saw it removed$/);

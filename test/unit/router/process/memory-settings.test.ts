@@ -9,7 +9,7 @@ import { applyMemorySettings } from '../../../../router/process/memory-settings.
 const youngGenerationBytes = (): number =>
   getHeapSpaceStatistics().find(({ space_name }) => space_name === 'new_space')?.space_size ?? NaN;
 
-test('the young generation does not grow when many objects survive, even after a worker has started', async () => {
+test("V8's young generation does not grow under allocation pressure, even after a worker thread has started", async () => {
   applyMemorySettings();
   await once(new Worker('', { eval: true }), 'exit');
   const before = youngGenerationBytes();

@@ -53,7 +53,7 @@ const BACKENDS = {
 
 for (const [name, backend] of Object.entries(BACKENDS)) {
   const skip = backend === null && `${name} is not installed`;
-  test(`a host with ${name} follows the protocol's rule for crafted signatures`, {
+  test(`Ed25519 verification with ${name} accepts only the edge-case signatures that the protocol allows`, {
     skip,
   }, async () => {
     setEd25519Backend(await loadEd25519Backend([() => backend]));
@@ -66,7 +66,7 @@ for (const [name, backend] of Object.entries(BACKENDS)) {
   });
 }
 
-test('a library is used only if it passes the self-test', async () => {
+test('an Ed25519 library is used only if it passes the self-test', async () => {
   const alsoAccepting =
     ([, r, s]: readonly [string, string, string]): Ed25519Backend =>
     (signature, ...rest) =>

@@ -30,7 +30,7 @@ function createFixture(domain = 'weave.local.') {
   return { state, health, splitDns, check };
 }
 
-test('configures a routing domain once for each start of systemd-resolved', async () => {
+test('split DNS is configured once each time systemd-resolved starts', async () => {
   const { state, check } = createFixture();
   const first = await check();
   assert.ok(first.includes('domain weave ~weave.local'));
@@ -42,7 +42,7 @@ test('configures a routing domain once for each start of systemd-resolved', asyn
   assert.deepEqual(await check(), first);
 });
 
-test('reports a failure of resolvectl, and retries after a delay', async () => {
+test('a failed resolvectl command raises a warning and is retried after a delay', async () => {
   const { state, health, check } = createFixture();
   state.isBroken = true;
   await check();
@@ -54,14 +54,14 @@ test('reports a failure of resolvectl, and retries after a delay', async () => {
   assert.deepEqual(health.all, []);
 });
 
-test('does not take over a domain that the name servers of the host already serve', async () => {
+test("split DNS is not configured for a domain that the host's name servers already serve", async () => {
   const taken = createFixture('example.com.');
   assert.deepEqual(await taken.check(), ['revert weave']);
   assert.match(taken.health.all.join(), /already serve example\.com/);
   assert.equal((await createFixture('weave.example.com.').check()).at(-1), `dns weave ${SERVER}`);
 });
 
-test('withdrawing during a change removes the settings last, and permanently', async () => {
+test('split DNS settings are removed on shutdown even if an update is still in progress', async () => {
   const { state, splitDns, check } = createFixture();
   void splitDns.check(SERVER);
   await splitDns.withdraw();
@@ -69,7 +69,7 @@ test('withdrawing during a change removes the settings last, and permanently', a
   assert.equal((await check()).at(-1), 'revert weave');
 });
 
-test("adds a Kubernetes cluster's domains when they appear, and removes them again", async () => {
+test('Kubernetes domains are added to and removed from split DNS as they appear and disappear', async () => {
   const { check } = createFixture();
   await check();
   const added = await check(['svc.cluster.local.']);

@@ -25,16 +25,16 @@ function secondHost(label: string): VmDnsNameRegistrar {
   return new VmDnsNameRegistrar(second);
 }
 
-test('a VM gets a suffix if its name is in use, even if it copies the MAC address', () => {
+test("a VM's DNS name gets a suffix if another VM has that name, even if their MAC addresses match", () => {
   assert.equal(secondHost('db').set(OTHER, 'db', OTHER_ADDRESS), 'db-0001');
   assert.equal(secondHost('db').set(DB, 'db', OTHER_ADDRESS), 'db-0050');
 });
 
-test('a migrated VM keeps its name', () => {
+test('a VM keeps its DNS name when it migrates to another host', () => {
   assert.equal(secondHost('db').set(DB, 'db', DB_ADDRESS), 'db');
 });
 
-test('a VM cannot take a name that is in use by way of its suffix', () => {
+test("a VM's DNS name gets a longer suffix if the name with the short suffix is also taken", () => {
   const names = secondHost('db-0001');
   names.set('mac:52:54:00:00:00:77', 'db', ['10.32.0.9' as Ip]);
   for (let poll = 0; poll < 2; poll++) {
@@ -42,6 +42,6 @@ test('a VM cannot take a name that is in use by way of its suffix', () => {
   }
 });
 
-test('a VM keeps its suffix after a router restart, even if the plain name is not in use yet', () => {
+test('a VM that was renamed after a DNS name conflict keeps the new name across a router restart', () => {
   assert.equal(secondHost('web').set(OTHER, 'db', OTHER_ADDRESS, 'db-0001'), 'db-0001');
 });

@@ -85,7 +85,7 @@ test('a conflict is reported when a VM or LAN device uses an address allocated t
 const addressOf = (index: number): string => `10.33.${index >> 8}.${index & 255}`;
 const macAt = (index: number) => (VM + index) as typeof VM;
 
-test('a VM cannot exhaust the range by spoofing MAC or IP addresses', () => {
+test('a VM cannot exhaust the IPAM range by spoofing MAC or IP addresses', () => {
   const attacks: Readonly<Record<string, (fixture: Fixture, index: number) => void>> = {
     addresses: (fixture, index) => fixture.look(index, ['tap1', addressOf(index)]),
     cards: (fixture, index) => fixture.look(index, ['tap1', addressOf(index), macAt(index)]),
@@ -134,7 +134,7 @@ test('the number of VM NICs tracked per host is limited', () => {
 
 const vmPort = (index: number, isOn = true) => ({ index, key: `port ${index}`, isOn, isVm: true });
 
-test('short-lived VMs evict the oldest stopped DHCP clients, but not running or static VMs', () => {
+test('when the VM limit is reached, the oldest leases of stopped VMs are evicted, but running and statically addressed VMs are kept', () => {
   for (const isPortReused of [false, true]) {
     const fixture = new Fixture();
     fixture.ports.set('static', vmPort(7));
@@ -158,7 +158,7 @@ test('short-lived VMs evict the oldest stopped DHCP clients, but not running or 
   }
 });
 
-test("a port cannot take over another VM's MAC address, even after a router restart", () => {
+test('a VM cannot take over the MAC address of a VM on another bridge port, even after a router restart', () => {
   const fixture = new Fixture();
   fixture.ports.set('tap2', vmPort(7));
   fixture.look(0, ['tap1', '10.32.0.7'], ['tap2', '10.32.0.8', LAN]);
