@@ -21,13 +21,16 @@ export interface ConflistSettings {
  */
 const CNI_VERSION = '0.4.0';
 /**
- * The CNI version in the file that Weave Net 2 writes. Updates keep this version, because Weave Net
- * 2 would not be able to use the file after a rollback otherwise.
+ * The CNI version in the configuration file that Weave Net 2 writes. When such a file is updated,
+ * its CNI version is left unchanged, so that Weave Net 2 can still use the file after a rollback.
  */
 const LEGACY_CNI_VERSION = '0.3.0';
 const CHECKSUM_FIELD = '_checksum';
 const PORTMAP = { type: 'portmap', capabilities: { portMappings: true }, snat: true };
-/** The pod settings that the runtime only passes on if a plugin declares the capability. */
+/**
+ * Maps each CNI capability to a description of the pod settings that depend on it. The container
+ * runtime passes these settings to a plugin only if the plugin declares the capability.
+ */
 const CAPABILITIES = {
   bandwidth: 'the bandwidth annotations of pods',
   portMappings: 'the host ports of pods',

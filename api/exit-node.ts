@@ -1,4 +1,7 @@
-/** The endpoints behind `weave route use`. See host/exit-node/. */
+/**
+ * Defines the API endpoints for `weave route use`, which selects an exit node for this host's
+ * Internet traffic. They are implemented in host/exit-node/.
+ */
 
 import { defineGetEndpoint, definePostEndpoint } from '../core/json-endpoint.js';
 import type { RouteCheckReply } from './route-check.js';
@@ -14,6 +17,9 @@ export interface ExitNodeRequest {
 export const ExitNodeEndpoints = {
   /** Chooses this host's exit node. The reply says where Internet traffic now goes. */
   use: definePostEndpoint<ExitNodeRequest, { readonly summary: string }>('/exit-node'),
-  /** Checks the kernel's routing decision, and sends a DNS query to the exit node. */
+  /**
+   * Checks that the kernel routes Internet traffic to the exit node, and that the exit node answers
+   * DNS queries.
+   */
   check: defineGetEndpoint<RouteCheckReply>('/exit-node/check'),
 };

@@ -1,6 +1,7 @@
 /**
- * Names hosts in messages about membership. Each host chooses its own nickname, so a hostile member
- * can copy another host's nickname, or choose one that looks like part of a message.
+ * Builds unambiguous display names (labels) for hosts, for use in messages about membership. Each
+ * host chooses its own nickname, so a hostile member can copy another host's nickname, or choose
+ * one that looks like part of a message.
  */
 import { truncateText } from '../core/text.js';
 import type { MembershipReport } from './report.js';
@@ -14,7 +15,10 @@ const NEEDS_ESCAPE = /[^ !#-~]/g;
 /** Returns the label of the host with the given peer name. */
 export type HostLabeler = (peer: string) => string;
 
-/** Returns a plain nickname unchanged, and any other nickname as quoted ASCII. */
+/**
+ * Makes a nickname safe to print. A nickname that matches `PLAIN_NICKNAME` is returned unchanged.
+ * Any other nickname is truncated, escaped to ASCII and put in quotes.
+ */
 export function quoteNickname(nickname: string): string {
   if (PLAIN_NICKNAME.test(nickname)) return nickname;
   const escaped = truncateText(nickname, MAX_NICKNAME_CHARS).replace(
@@ -25,8 +29,9 @@ export function quoteNickname(nickname: string): string {
 }
 
 /**
- * Creates labels that differ for all hosts. A label is the nickname alone if that is plain and
- * unique, and otherwise includes the peer name, as in `host2 (82:00:00:00:00:02)`.
+ * Returns a function that gives each host a unique display label. If the host's nickname is unique
+ * and needs no quoting, the label is just the nickname. Otherwise, the label includes the peer
+ * name, as in `host2 (82:00:00:00:00:02)`.
  * @param nicknames The nicknames of all known hosts, by peer name.
  */
 export function createHostLabeler(nicknames: ReadonlyMap<string, string>): HostLabeler {
@@ -44,7 +49,7 @@ export function createHostLabeler(nicknames: ReadonlyMap<string, string>): HostL
   };
 }
 
-/** Creates labels for the current and former members in a report. */
+/** Returns a function that labels the current and removed hosts in a membership report. */
 export function createMemberLabeler({
   Hosts,
   LegacyPeers,
@@ -54,7 +59,10 @@ export function createMemberLabeler({
   return createHostLabeler(new Map(hosts.map(({ Peer, NickName }) => [Peer, NickName])));
 }
 
-/** Describes this host's role. A former admin is also told how to become an admin again. */
+/**
+ * Formats this host's role (admin or worker) for display. If a password change has demoted the host
+ * to a worker, the text also explains how to make it an admin again.
+ */
 export function formatLocalRole(members: MembershipReport): string {
   if (members.DemotedBy === null || members.Status !== 'member') return members.Role;
   const admin = createMemberLabeler(members)(members.DemotedBy);

@@ -43,7 +43,10 @@ export interface JoinRequest {
 
 export interface JoinReply {
   readonly isAdmin: boolean;
-  /** The peer name that this host takes because its own is in use, or null if it keeps its name. */
+  /**
+   * The new peer name that this host will use because another host already has its current name, or
+   * null if the name does not change.
+   */
   readonly newName: string | null;
 }
 

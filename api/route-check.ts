@@ -1,4 +1,7 @@
-/** `GET /routes/check` looks up each route in the kernel, and sends probes along it. */
+/**
+ * Defines the `GET /routes/check` endpoint. For each route to a remote LAN, the endpoint checks the
+ * kernel's routing decision and sends pings along the route.
+ */
 import { defineGetEndpoint } from '../core/json-endpoint.js';
 import type { DiagnosticFinding } from './findings.js';
 
@@ -9,6 +12,6 @@ export interface RouteCheckReply {
 }
 
 export interface RouteFinding extends DiagnosticFinding {
-  /** If pings went unanswered, a description of the route and the addresses that were pinged. */
+  /** The route's description and the pinged addresses. Present only if no ping got a reply. */
   readonly unanswered?: { readonly route: string; readonly addresses: readonly string[] };
 }

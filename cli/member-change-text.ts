@@ -23,7 +23,7 @@ export const listLabels = (hosts: readonly ListedHost[]): string =>
 const inflect = (hosts: readonly ListedHost[], singular: string, plural: string): string =>
   new Set(labelsOf(hosts)).size === 1 ? singular : plural;
 
-/** Formats a sentence about some hosts, or nothing if there are none. */
+/** Builds one output line that names the given hosts. Returns no lines if `hosts` is empty. */
 const sentence = (hosts: readonly ListedHost[], text: (names: string) => string): string[] =>
   hosts.length === 0 ? [] : [text(listLabels(hosts))];
 
@@ -161,7 +161,8 @@ function section(heading: string, entries: readonly ListedEntry[]): string[] {
 }
 
 /**
- * Returns an entry's table row. Text that another host chose comes last, after the fixed columns.
+ * Returns the table cells for one host, rule or route. Untrusted text, such as the host's nickname,
+ * goes in the last column so that it cannot imitate the other columns.
  */
 function entryCells(entry: ListedEntry): string[] {
   const firstSeen = entry.firstSeen === null ? '-' : formatLocalTime(Date.parse(entry.firstSeen));

@@ -60,7 +60,7 @@ export class DnsNameReplicator {
     this.write(names.own());
   }
 
-  /** Republishes the records that contain the changed local names. */
+  /** Republishes each signed record that is affected by the given changes to local DNS names. */
   write(changed: readonly DnsNameEntry[]): void {
     const touched = new Set<number>();
     for (const entry of changed) {

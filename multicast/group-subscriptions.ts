@@ -89,7 +89,7 @@ export class GroupSubscriptionTable {
     return this.#known.get(host) ?? null;
   }
 
-  /** Publishes the groups that this host needs. */
+  /** Publishes this host's multicast subscriptions to the other hosts. */
   write(self: PeerName, needs: MulticastSubscription): void {
     this.#known.set(self, needs);
     const uid = this.#deps.uidOf(self) ?? 0n;

@@ -28,14 +28,18 @@ export type ReusableToken = z.infer<typeof reusableTokenSchema>;
 const pendingJoinSchema = z.object({
   /** The peer name under which this host was admitted, in MAC address format. */
   name: z.string(),
-  /** Whether this host had to choose a new name. Its former addresses must then be discarded. */
+  /**
+   * Whether this host had to choose a new peer name in order to join. If so, the IP addresses that
+   * it allocated under the old name must be discarded.
+   */
   isRenamed: z.boolean(),
-  /** The seed of the host key that was certified, in hex. */
+  /** The hex-encoded seed of the host key with which this host joined. */
   hostKeySeed: hexBytes(32),
   /** The certificate and the network's keys, or null if the network is not encrypted. */
   grant: joinGrantSchema.nullable(),
   /**
-   * The token that this host used, if other hosts can use it too. A clone of this host needs it.
+   * The join token that this host used, or null if the token was single-use. A reusable token is
+   * saved so that a VM cloned from this host can use it to join under a new identity.
    */
   reusableToken: reusableTokenSchema.nullable(),
 });
@@ -59,8 +63,9 @@ const peekMembership = (dbPrefix: string): z.infer<typeof membershipSchema> | nu
   openFile(`${dbPrefix}${StateFileName.members}`, membershipSchema).peek();
 
 /**
- * Returns the role that this host has after a join, or null if the network is not encrypted. An
- * admin that redeems a worker token for the same CA key still knows the password.
+ * Returns the role that this host has after a join, or null if the network is not encrypted. A host
+ * that is already an admin of the network remains one even if it joins with a worker token, because
+ * it still has the current password.
  */
 export function getRoleAfterJoin(
   dbPrefix: string,
@@ -72,14 +77,17 @@ export function getRoleAfterJoin(
   return grant.password !== null || hasPassword ? 'admin' : 'worker';
 }
 
-/** Returns the join that has not been applied yet, or null if there is none or it is unreadable. */
+/**
+ * Reads the saved result of a `weave join` that the router has not applied yet. Returns null if the
+ * file is missing or unreadable.
+ */
 export const readPendingJoin = (dbPrefix: string): PendingJoin | null =>
   pendingJoinFile(dbPrefix).peek();
 
 /**
  * Saves the result of a join, in a file that only root can read.
- * @throws {WeaveError} With code `ca-key-retired` if the issuer uses a password that this host
- *   knows to be retired, or with code `state-unwritable`. Nothing has changed in either case.
+ * @throws {WeaveError} With code `ca-key-retired` if the token's issuer still uses an old network
+ *   password, or with code `state-unwritable`. Nothing has changed in either case.
  */
 export function savePendingJoin(dbPrefix: string, join: PendingJoin): void {
   const state = peekMembership(dbPrefix);
@@ -96,13 +104,14 @@ export function removePendingJoin(dbPrefix: string): void {
   rmSync(pendingJoinFile(dbPrefix).path, { force: true });
 }
 
-/** Returns the paths of the membership state, including copies that were set aside as corrupt. */
+/** Returns the paths of the membership state files, including backups of corrupt files. */
 export const listMembershipFiles = (dbPrefix: string): string[] =>
   listStateFiles(dbPrefix).filter((path) => path.includes(StateFileName.members, dbPrefix.length));
 
 /**
- * Returns whether this host belongs to an encrypted network. Corrupt files count too, because the
- * router must not mistake their loss for permission to run without encryption.
+ * Returns whether this host's state files show that it belongs to an encrypted network. The result
+ * is true even if the membership file is corrupt, so that file corruption cannot cause the router
+ * to start without encryption.
  */
 export function hasStoredMembership(dbPrefix: string): boolean {
   const pending = readPendingJoin(dbPrefix);

@@ -1,6 +1,7 @@
 /**
- * Redeems a join token at the router that issued it. The CLI does this for a host whose router is
- * stopped, and a running router does it for itself. Nothing on this host is changed.
+ * Sends a join token to the router that issued it, and receives the network's credentials in
+ * exchange. This code runs in the local router, or in the CLI if the router is stopped. It does not
+ * modify local state; the caller saves the result.
  */
 import { connect } from 'node:net';
 import * as z from 'zod';
@@ -36,19 +37,26 @@ export interface JoinApplicant {
   readonly isNameConfigured: boolean;
   /** The seed of the stored host key, or null if this host has no key yet. */
   readonly hostKeySeed: Uint8Array | null;
-  /** The pre-shared key that the joining host's router is using, if that router is running. */
+  /**
+   * The network that this host is already in, identified by its pre-shared key. This field is set
+   * only when a running router rejoins its network.
+   */
   readonly runningNetwork?: JoiningIdentity['runningNetwork'];
 }
 
 export interface RedeemedJoinToken {
   readonly join: PendingJoin;
-  /** The router options that the issuer sent. The caller must check their names. */
+  /**
+   * The network-wide router options received from the token's issuer. The option names have not
+   * been validated, so the caller must check them.
+   */
   readonly options: NetworkWideOptions;
 }
 
 /**
- * Asks the issuer to admit this host. If the host key has been revoked, the request is repeated
- * with a new key. If another host has the peer name, it is repeated with a new name and a new key.
+ * Asks the router that issued the token to admit this host to the network. If this host's key has
+ * been revoked, the request is retried with a new key. If another host already uses this host's
+ * peer name, the request is retried with a new name and a new key.
  * @param peer The issuer, as `HOST[:PORT]`.
  * @throws {WeaveError} With the codes of `requestJoin`.
  */
@@ -74,7 +82,8 @@ export async function redeemJoinToken(
       };
       return { join, options };
     } catch (error) {
-      // Each reason is retried only once, so that a faulty issuer cannot cause an endless loop.
+      // Retry only once per error code, so that a faulty remote router cannot cause an endless
+      // loop.
       if (!(error instanceof WeaveError) || !retryable.delete(error.code)) throw error;
       seed = random.bytes(HOST_KEY_SEED_BYTES);
       if (error.code === 'join-key-revoked') continue;
@@ -95,7 +104,7 @@ function generatePeerName(random: Random): PeerName {
 }
 
 /**
- * Runs the join exchange once over TCP.
+ * Connects to the token's issuer over TCP and performs the join handshake, without retrying.
  * @throws {WeaveError} With code `join-timeout`, `join-unreachable`, `join-closed` or
  *   `join-invalid`, or with one of the codes of `JoinExchange.handleBytes`.
  */

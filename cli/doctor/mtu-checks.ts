@@ -9,10 +9,11 @@ import { IPV6_MIN_MTU } from '../../core/limits.js';
 
 /**
  * Returns a warning for each connection that would benefit from a lower bridge MTU. All warnings
- * suggest the same MTU, which suits the narrowest path.
+ * suggest the same MTU, which is based on the smallest path MTU.
  *
- * The suggested MTU is never low enough to disable IPv6. On a narrower path, the data plane clamps
- * the TCP MSS and fragments IPv6 packets, so a bridge MTU of 1280 is not a problem.
+ * If the bridge MTU is at least 1280, the minimum for IPv6, the suggestion never goes below 1280.
+ * On a path with a smaller MTU, the data plane clamps the TCP MSS and fragments IPv6 packets, so a
+ * bridge MTU of 1280 is not a problem.
  */
 export function diagnosePathMtu(
   { Router: router, WeaveNet: local }: RouterStatusReport,

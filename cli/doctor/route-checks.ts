@@ -6,7 +6,10 @@ import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check.js';
 import { AllowRuleEndpoints } from '../../api/rules.js';
 import type { CommandContext } from '../command-interface.js';
 
-/** A port that no rule is likely to name. Rules that refuse this port also refuse pings. */
+/**
+ * A port number that is unlikely to appear in any access rule. It is used to test whether pings are
+ * blocked: if the rules deny traffic to this port, they also deny pings.
+ */
 const UNUSED_PORT = '1';
 
 /** Returns the findings for the LAN routes and the exit node that this host uses. */
@@ -21,7 +24,10 @@ export async function checkRoutes(
   return [...lans, ...(exitNode?.findings ?? [])];
 }
 
-/** Returns the findings for each route. A ping that an access rule refuses is not a fault. */
+/**
+ * Probes the routes to remote LANs, and returns the diagnostic findings. An unanswered ping is not
+ * reported as a failure if the access rules block pings to that address.
+ */
 async function checkLanRoutes(
   router: CommandContext['router'],
   report: RouterStatusReport,

@@ -28,8 +28,9 @@ export function diagnoseRules(report: RouterStatusReport): DiagnosticFinding[] {
 }
 
 /**
- * Asks the router to send each local target a packet that no rule allows, and to verify that the
- * kernel drops it.
+ * Asks the router to test that the access rules are enforced. For each local workload or host that
+ * the rules protect, the router sends a packet that should be denied, and verifies that the kernel
+ * drops it.
  */
 export async function checkRuleTargets(
   sources: DoctorDataSources,

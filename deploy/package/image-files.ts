@@ -1,6 +1,7 @@
 /**
- * Assembles the container image's `/opt/weave-net` for this machine's architecture. It contains the
- * same Node and the same libraries as the packages. The Dockerfile runs this program.
+ * Assembles the container image's `/opt/weave-net` for this machine's architecture. The directory
+ * contains the same Node.js binary and libraries as the release packages. The Dockerfile runs this
+ * program.
  *
  *   node dist/deploy/package/image-files.js --out DIRECTORY
  */

@@ -1,6 +1,7 @@
 /**
- * Chooses which published Service table this host uses. A table decides where this host's
- * connections and DNS queries go, so only an admin's table counts in a network with a password.
+ * Chooses which table of Kubernetes Services this host uses, when several cluster nodes publish
+ * one. The table controls where this host's connections and DNS queries are sent. In a network with
+ * a password, tables are therefore accepted only from admin hosts.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { canonicalizeDomainName } from '../../core/domain-name.js';
@@ -34,15 +35,16 @@ export interface ClusterDns {
 }
 
 export interface SelectedServices extends Omit<ServiceTable, 'ports'> {
-  /** The Service ports, or null if no table has arrived since the router started. */
+  /** The Kubernetes Service ports, or null if none have been received since the router started. */
   readonly ports: readonly ServicePort[] | null;
 }
 
 interface Publication {
   readonly records: readonly ServiceRecord[];
   /**
-   * The assembled table, or null if records are missing. It is computed on first use, so that an
-   * untrusted host cannot make this router process a large table by updating one small record.
+   * The Service table assembled from `records`, or null if some records have not arrived yet. The
+   * table is built lazily, so that an untrusted host cannot force this router to rebuild a large
+   * table by updating one small record.
    */
   table?: ServiceTable | null;
 }
@@ -52,7 +54,10 @@ export class ServiceDirectory {
   readonly #publications = new Map<PeerName, Publication>();
   #chosen: { readonly publisher: PeerName; readonly table: SelectedServices } | null = null;
 
-  /** Creates the directory. Call this before the mesh starts, so that no record is missed. */
+  /**
+   * Subscribes to the Service records that cluster nodes publish. Construct this object before the
+   * mesh starts, so that no record is missed.
+   */
   constructor(deps: ServiceDirectoryDeps) {
     this.#deps = deps;
     deps.records.subscribe(HOST_RECORD_TYPE.services, {
@@ -66,16 +71,19 @@ export class ServiceDirectory {
     if (saved === null) return;
     const { publisher: name, ...summary } = saved;
     const publisher = parsePeerName(name);
-    // The publisher is not trusted if this host has since joined a different network.
+    // Ignore the saved Service settings if the node that published them is no longer trusted, for
+    // example because this host has joined a different network.
     if (!deps.isTrusted(publisher)) return;
     this.#chosen = { publisher, table: { ...summary, isStale: true, ports: null } };
   }
 
   /**
-   * Returns the table to use, or null if there is none. If no publisher is available, the last
-   * table stays in use, because the pods that it lists are probably still running. Its ranges and
-   * DNS settings also survive a restart, so that the cluster's traffic and DNS queries are not sent
-   * to the default gateway and the host's resolvers.
+   * Returns the Kubernetes Service table to use, or null if there is none.
+   *
+   * If none of the nodes that publish a table is reachable, the last table stays in use, because
+   * the pods that it lists are probably still running. The table's Service ranges and DNS settings
+   * are also saved to disk. Otherwise, after a restart, traffic and DNS queries for the cluster
+   * would leak to the default gateway and the host's resolvers.
    */
   select(): SelectedServices | null {
     const { isTrusted, canReach, hasLeft } = this.#deps;
@@ -116,8 +124,9 @@ export class ServiceDirectory {
   }
 
   /**
-   * Returns the DNS settings of the selected table. Only the two subdomains that Kubernetes defines
-   * are included, because a cluster's domain may also be a domain that is in use elsewhere.
+   * Returns the cluster's DNS domains and servers, or null if no Service table is selected. Only
+   * the `svc` and `pod` subdomains are returned, because other names under the cluster's domain may
+   * be served by DNS servers outside the cluster.
    */
   get dns(): ClusterDns | null {
     if (this.#chosen === null) return null;
@@ -128,8 +137,9 @@ export class ServiceDirectory {
 }
 
 /**
- * Removes the addresses outside the overlay. A user of the cluster can write any address into an
- * EndpointSlice, and could otherwise direct this host's traffic to its own LAN.
+ * Returns a copy of the Service table without the endpoints and DNS servers that are outside the
+ * overlay's address range. A cluster user can write any address into an EndpointSlice, and could
+ * otherwise redirect this host's traffic to machines on this host's LAN.
  */
 function restrictToOverlay(table: ServiceTable, range: Cidr): ServiceTable {
   return {

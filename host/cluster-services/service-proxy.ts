@@ -1,4 +1,7 @@
-/** Installs the nftables table that service-rules.ts builds, and repairs it if it is changed. */
+/**
+ * Installs the nftables table that translates Kubernetes cluster IPs to pod addresses, and restores
+ * the table if another program modifies it. The rules are built in service-rules.ts.
+ */
 import { isDeepStrictEqual } from 'node:util';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
@@ -20,15 +23,16 @@ export class ServiceProxy {
   readonly #tables: ManagedNftTables<NftTableSpec | null>;
   readonly #netfilter: BridgeNetfilter;
   #table: NftTableSpec | null = null;
-  /** The input from which the table was built. */
+  /** The input from which `#table` was built. The table is rebuilt only when this changes. */
   #input: ServiceRulesInput | null = null;
-  /** Whether the kernel has been checked for a table that a previous router left behind. */
+  /** Whether we have checked for an nftables table left behind by a previous router process. */
   #hasCheckedKernel = false;
 
   constructor(bridge: string, filter: NftTableManager, deps: HostDeps) {
     this.#bridge = bridge;
     this.#deps = deps;
-    // Loading br_netfilter would subject all of the host's other bridges to its firewall.
+    // Do not load br_netfilter. Loading it would make the host's firewall start filtering the
+    // traffic on all of the host's other bridges.
     this.#netfilter = new BridgeNetfilter(bridge, deps, { loadsModule: false });
     this.#tables = filter.keep({
       tables: [SERVICES_TABLE],
@@ -44,9 +48,12 @@ export class ServiceProxy {
   }
 
   /**
-   * Installs, updates or deletes the table. A failure raises a health warning, and is retried.
-   * While the Service ports are unknown, the previous router's table is left in place. If there is
-   * no such table, as after a reboot, connections to the Service ranges are refused.
+   * Installs, updates or deletes the nftables table for Kubernetes Services. A failure raises a
+   * health warning, and is retried.
+   *
+   * Until the list of Service ports has been received, the table installed by the previous router
+   * process is left in place. If there is no such table, for example after a reboot, connections to
+   * cluster IPs are rejected.
    */
   async apply(input: ServiceRulesInput, isForwarding: boolean): Promise<void> {
     const [range] = input.ranges;
@@ -72,9 +79,11 @@ export class ServiceProxy {
   }
 
   /**
-   * Makes bridged packets traverse conntrack. A pod's reply to a local workload is bridged, and its
-   * source would otherwise not be translated back to the cluster IP. Returns a warning for each
-   * requirement of the workloads that this host does not meet.
+   * Enables netfilter for bridged packets, so that local workloads can use Kubernetes Services. A
+   * pod's reply to a local workload is bridged, and must pass through conntrack to have its source
+   * address translated back to the cluster IP.
+   *
+   * Returns warnings if this host has workloads but lacks bridge netfilter or IP forwarding.
    */
   #prepareForWorkloads(range: Cidr, isForwarding: boolean): string[] {
     const { ip, netns } = this.#deps;
@@ -88,7 +97,7 @@ export class ServiceProxy {
   }
 }
 
-/** Returns a script that changes only the chains and map elements that differ. */
+/** Returns an nft script that updates only the chains and map elements that have changed. */
 function renderUpdate(before: NftTableSpec | null, after: NftTableSpec | null): string {
   if (after === null) return renderDeleteTablesScript([SERVICES_TABLE]);
   return renderTableDiffScript(before && [before], [after]);

@@ -12,7 +12,10 @@ import { parsePeerName } from '../../core/peer-name.js';
 import { createValidatorFromParser } from '../../core/text.js';
 import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/record.js';
 
-/** The number of records that contain Service ports. A publisher always sends all of them. */
+/**
+ * The number of records (shards) into which the list of Service ports is split. A node always
+ * publishes every shard, even an empty one.
+ */
 export const SERVICE_SHARDS = 32;
 export const MAX_SERVICE_RANGES = 32;
 export const MAX_ENDPOINTS_PER_PORT = 64;
@@ -43,12 +46,12 @@ const summarySchema = z.object({
   domain: z.string().refine(createValidatorFromParser(parseHostName)),
   /** The addresses of the cluster's DNS pods. */
   nameServers: z.array(ipv4Schema).max(MAX_NAME_SERVERS),
-  /** Whether the publisher has lost contact with the API server. */
+  /** Whether the node that published this record has lost contact with the API server. */
   isStale: z.boolean(),
 });
 type Summary = z.infer<typeof summarySchema>;
 
-/** The part of the selected table that a host saves, so that it is known after a restart. */
+/** The Service ranges and DNS settings that a host saves to disk for use after a restart. */
 export const savedServicesSchema = summarySchema
   .omit({ isStale: true })
   .extend({ publisher: z.string().refine(createValidatorFromParser(parsePeerName)) });
@@ -61,8 +64,9 @@ export interface ServiceTable extends Summary {
 export type ServiceRecord = { readonly summary: Summary } | { readonly ports: ServicePort[] };
 
 /**
- * Returns the JSON text of each record, indexed by record number, and the number of Service ports
- * that did not fit. If a record is full, the ports that come first in the table are kept.
+ * Splits a Service table into records for publishing. Returns the JSON text of each record, indexed
+ * by record number, and the number of Service ports that were omitted because their record was
+ * full. Ports that appear earlier in the table have priority.
  */
 export function encodeServiceRecords({ ports, ...summary }: ServiceTable): {
   readonly texts: readonly string[];
@@ -90,7 +94,7 @@ export function encodeServiceRecords({ ports, ...summary }: ServiceTable): {
 }
 
 /**
- * Decodes one record.
+ * Decodes a Service record. Record 0 is the summary, and the others list Service ports.
  * @throws {DecodeError} If the content is malformed.
  */
 export function decodeServiceRecord(
@@ -107,7 +111,7 @@ export function decodeServiceRecord(
   }
 }
 
-/** Combines one publisher's records into a table. Returns null unless all of them have arrived. */
+/** Combines the records from one node into a Service table. Returns null if any are missing. */
 export function assembleServiceTable(records: readonly ServiceRecord[]): ServiceTable | null {
   const [summary] = records.flatMap((record) => ('summary' in record ? record.summary : []));
   if (summary === undefined || records.length !== SERVICE_SHARDS + 1) return null;

@@ -12,22 +12,25 @@ import type { ServicePort } from './service-record.js';
 export const SERVICES_TABLE: NftTableName = { family: 'ip', name: SERVICES_NFT_TABLE };
 
 export interface ServiceRulesInput {
-  /** The Service ranges that this host uses. Services outside them are ignored. */
+  /** The cluster IP ranges that this host uses. Services outside these ranges are ignored. */
   readonly ranges: readonly Cidr[];
   /** This host's IPv4 overlay addresses. */
   readonly overlay: readonly Cidr[];
   /**
-   * The networks whose packets are translated. They never include an underlay address, so the
-   * rules cannot affect the mesh's own traffic.
+   * The source networks whose packets to cluster IPs are translated with DNAT. These networks never
+   * include an underlay address, so the rules cannot affect traffic between routers.
    */
   readonly clients: readonly Cidr[];
-  /** The bridges from which forwarded packets are translated. */
+  /** The bridges on which a forwarded packet must arrive for DNAT to apply to it. */
   readonly bridges: readonly string[];
   /** The Service ports, or null if they are not known yet. */
   readonly ports: readonly ServicePort[] | null;
 }
 
-/** Returns the table, or null if no range is in use. */
+/**
+ * Builds the nftables table for Kubernetes Services. Returns null if there are no Service ranges or
+ * no client networks.
+ */
 export function compileServiceTable(input: ServiceRulesInput): NftTableSpec | null {
   const { ranges, clients, bridges } = input;
   if (ranges.length === 0 || clients.length === 0) return null;
@@ -40,8 +43,9 @@ export function compileServiceTable(input: ServiceRulesInput): NftTableSpec | nu
       `${address} . ${PROTOCOL_NUMBERS[protocol]} . ${port} : goto ${name}`,
   );
   const translate = `${toService} ip daddr . meta l4proto . th dport vmap @services`;
-  // A packet that still has a cluster IP as its destination matched no Service with endpoints.
-  // Prefer a TCP reset, because the kernel rate-limits ICMP errors.
+  // If a packet is still addressed to a cluster IP after DNAT, the Service does not exist or has no
+  // endpoints, so reject the packet. Use a reset for TCP, because the kernel rate-limits ICMP
+  // errors.
   const reject = [
     `${toService} meta l4proto ${PROTOCOL_NUMBERS.TCP} counter reject with tcp reset`,
     `${toService} counter reject`,
@@ -68,7 +72,8 @@ export function compileServiceTable(input: ServiceRulesInput): NftTableSpec | nu
  * Returns the Service ports that have a usable endpoint, keyed by chain name. The keys are unique,
  * because a duplicate would make the kernel reject the whole table.
  *
- * A user of the cluster can write any address into an EndpointSlice, so two kinds are ignored:
+ * A user of the cluster can write any address into an EndpointSlice, so the following endpoint
+ * addresses are ignored:
  * - An address of this host. `weave allow` filters traffic to the host before DNAT, so a translated
  *   connection would bypass the rules.
  * - An address outside this host's overlay subnets, which would follow the default route.

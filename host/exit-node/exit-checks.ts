@@ -6,10 +6,16 @@ import { type Ip, parseIp } from '../../core/ip.js';
 import type { HostDeps } from '../linux/host-deps.js';
 
 export const EXIT_SUBJECT = 'exit node';
-/** An address for looking up the route to the Internet (RFC 5737). Nothing is sent to it. */
+/**
+ * A documentation address (RFC 5737), used to ask the kernel how it would route Internet traffic.
+ * No packets are sent to this address.
+ */
 const PUBLIC_ADDRESS = parseIp('203.0.113.255');
 
-/** Checks that the kernel uses the exit node at `via`, and that the exit node resolves names. */
+/**
+ * Checks that the kernel routes Internet traffic to the overlay bridge, and that the exit node
+ * answers DNS queries at its overlay address, `via`.
+ */
 export async function diagnoseExitNode(
   { via, bridge, summary }: { readonly via: Ip; readonly bridge: string; readonly summary: string },
   { ip, netns }: HostDeps,

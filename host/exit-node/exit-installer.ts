@@ -1,4 +1,7 @@
-/** Installs the routes and nftables rules for using an exit node, and repairs them. */
+/**
+ * Installs the routes and nftables rules that send this host's Internet traffic through an exit
+ * node, and restores them if another program changes them.
+ */
 import type { Ip } from '../../core/ip.js';
 import { RouteChangeMonitor } from '../../sys/netlink/route-events.js';
 import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
@@ -18,7 +21,7 @@ export interface ExitInstallerConfig {
   readonly port: number;
 }
 
-/** The parts of `HostNetwork` that this feature uses. */
+/** The parts of `HostNetwork` that the exit node feature uses. */
 export interface ExitHost {
   readonly filter: NftTableManager;
   readonly routes: HostRouteManager;
@@ -33,7 +36,10 @@ export class ExitInstaller {
   #script = '';
   #listeningPorts: readonly number[] | null = null;
   #changes: RouteChangeMonitor | null = null;
-  /** The inputs of the last installation, or an empty string if it failed. */
+  /**
+   * The inputs of the last `install` call as JSON, used to skip redundant updates. The string is
+   * empty if that call failed or nothing is installed.
+   */
   #installed = '';
 
   constructor(config: ExitInstallerConfig, host: ExitHost, deps: HostDeps) {
@@ -102,7 +108,7 @@ export class ExitInstaller {
     await this.#tables.settle();
   }
 
-  /** Stops repairing the routes and rules, and leaves them in place. */
+  /** Stops monitoring the exit node's routes and nftables rules, but leaves them installed. */
   async stop(): Promise<void> {
     this.#changes?.close();
     this.#changes = null;

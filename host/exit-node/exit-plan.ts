@@ -1,4 +1,7 @@
-/** Describes which traffic uses the exit node. The routes and nftables rules share this plan. */
+/**
+ * Defines `ExitPlan`, which describes the traffic that is sent through the exit node. Both the
+ * routes and the nftables rules are generated from it.
+ */
 import { LAN_ROUTING_TABLE } from '../../api/host-resources.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import { type Cidr, type Family, type Ip, networkOf, parseCidr } from '../../core/ip.js';
@@ -7,8 +10,9 @@ import type { HostDeps } from '../linux/host-deps.js';
 import { withNetlink } from '../linux/with-netlink.js';
 
 /**
- * The destinations that keep their usual routes, except for DNS queries. The list is fixed, so that
- * a hostile DHCP server cannot extend it with a route or a netmask (CVE-2024-3661).
+ * The private, link-local, multicast and broadcast networks. Traffic to them bypasses the exit
+ * node, except for DNS queries. The list is hard-coded, so that a hostile DHCP server cannot exempt
+ * more traffic by pushing a route or a netmask (CVE-2024-3661).
  */
 export const DIRECT_NETWORKS: readonly Cidr[] = [
   ...PRIVATE_NETWORKS,
@@ -16,8 +20,9 @@ export const DIRECT_NETWORKS: readonly Cidr[] = [
 ].map(parseCidr);
 
 /**
- * The mark bit for inbound connections. In a packet mark, it bypasses the exit node's routes. In a
- * conntrack mark, it records that the connection began with an inbound SYN.
+ * The mark bit that identifies inbound connections. A packet that has this bit in its fwmark skips
+ * the exit node's routing table. A connection that has this bit in its conntrack mark was opened by
+ * an inbound SYN.
  */
 export const INBOUND_MARK = 0x800;
 
@@ -25,17 +30,20 @@ export interface ExitPlan {
   /** The exit node's overlay address, or null to block Internet traffic. */
   readonly via: Ip | null;
   readonly families: readonly Family[];
-  /** The overlay bridge. Its index is 0 while it is missing or down. */
+  /** The overlay bridge. The interface index is 0 if the bridge is missing or down. */
   readonly bridge: { readonly name: string; readonly index: number; readonly mac: string };
   /** The subnets of the overlay bridge and of Docker's bridges. */
   readonly internal: readonly Cidr[];
-  /** The subnets of all other interfaces. */
+  /** The subnets of all interfaces other than the overlay bridge and Docker's bridges. */
   readonly attached: readonly Cidr[];
   /** The networks that this host reaches through LAN gateways. */
   readonly routed: readonly Cidr[];
 }
 
-/** Reads the host's interfaces and LAN routes, and returns the plan for a next hop. */
+/**
+ * Builds an `ExitPlan` from the host's current interfaces and LAN routes. `via` is the exit node's
+ * overlay address, or null to block Internet traffic.
+ */
 export function readExitPlan(
   via: Ip | null,
   config: { readonly bridge: string; readonly dockerBridges: readonly string[] },

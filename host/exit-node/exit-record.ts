@@ -1,10 +1,13 @@
-/** Defines the record in which a host offers to be an exit node. See docs/protocol.md. */
+/** Encodes and decodes the record that advertises a host as an exit node. See docs/protocol.md. */
 import { DecodeError } from '../../core/errors.js';
 import { type Ip, ipBytes, ipFromBytes } from '../../core/ip.js';
 
 const MAX_ADDRESSES = 32;
 
-/** Encodes an exit node's IPv4 addresses. An empty list withdraws the offer. */
+/**
+ * Encodes an exit node's IPv4 addresses. An empty list means that the host is no longer an exit
+ * node.
+ */
 export function encodeExitRecord(addresses: readonly Ip[]): Uint8Array {
   const listed = addresses.slice(0, MAX_ADDRESSES);
   return Uint8Array.of(listed.length, ...listed.flatMap((address) => [...ipBytes(address)]));

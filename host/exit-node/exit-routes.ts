@@ -28,16 +28,19 @@ import { syncRouteTable } from '../linux/underlay-routes.js';
 import { withNetlink } from '../linux/with-netlink.js';
 import { DIRECT_NETWORKS, type ExitPlan, INBOUND_MARK } from './exit-plan.js';
 
-/** The priority of the routing rules. The rules for the underlay and for LAN routes come first. */
+/**
+ * The `ip rule` priority of the exit node's routing rules. The rules for underlay traffic and for
+ * LAN routes are evaluated before them.
+ */
 const PRIORITY = 32_761;
 const TABLES = [EXIT_ROUTING_TABLE, EXIT_DNS_ROUTING_TABLE];
 const ANY = { 4: parseCidr('0.0.0.0/0'), 6: parseCidr('::/0') };
 const IPV4_HALVES = ['0.0.0.0/1', '128.0.0.0/1'].map(parseCidr);
 
 /**
- * Installs or repairs the routes, and then the routing rules.
- * @param protectMesh Installs the routing rules for the mesh's own traffic. It is called before a
- *   routing rule is added, so that the mesh is never diverted.
+ * Brings the exit node's routing tables up to date, and then adds any missing `ip rule` entries.
+ * @param protectMesh Installs the routing rules that keep traffic between routers on the underlay.
+ *   It is called before any rule is added, so that such traffic is never sent to the exit node.
  */
 export const syncExitRoutes = (netns: NetnsHandle, plan: ExitPlan, protectMesh: () => void): void =>
   withNetlink(netns, (netlink) => {
@@ -88,7 +91,7 @@ export const removeExitRoutes = (netns: NetnsHandle): void =>
     }
   });
 
-/** Returns the next hop of the installed routes, or null if there is none. */
+/** Reads the exit node's address from the kernel's routes. Returns null if no route uses one. */
 export const readExitNextHop = (netns: NetnsHandle): Ip | null =>
   withNetlink(netns, (netlink) => netlink.routes(4, EXIT_ROUTING_TABLE)).find(
     ({ gateway }) => gateway !== null,

@@ -53,7 +53,10 @@ const chain = (name: string, hook: string | null, rules: readonly string[]): str
   '}',
 ];
 
-/** Returns one rule for each network of the family. An nftables set would reject overlaps. */
+/**
+ * Returns one nftables rule for each network in the given address family. A single rule with a set
+ * is not used, because the networks may overlap and nftables rejects overlapping set elements.
+ */
 const perNetwork = (
   family: Family,
   field: 'saddr' | 'daddr',
@@ -84,19 +87,22 @@ function leakFilterChains(family: Family, input: ExitRulesInput): string[] {
       `${TCP_OR_UDP} th dport { 53, 853 } counter drop`,
       ...perNetwork(family, 'daddr', DIRECT_NETWORKS, 'accept'),
       // Conntrack can get the direction wrong if it picks up a connection mid-stream, so the
-      // direction alone does not prove that a packet is a reply. A workload's real replies have
-      // been translated to a host address by now.
+      // direction alone does not prove that a packet is a reply. NAT has already rewritten the
+      // source of a workload's genuine replies to a host address, so drop packets that still have
+      // an internal source.
       ...perNetwork(family, 'saddr', internal, 'counter drop'),
-      // The host's real TCP replies come from a server port, or follow an inbound SYN.
+      // A TCP packet from this host counts as a reply only if its source is a server port, or if
+      // its connection was opened by an inbound SYN.
       `meta iif 0 tcp sport { ${serverPorts} } tcp flags & (syn | ack) != syn accept`,
       `meta iif 0 meta l4proto 6 ct mark & ${INBOUND_MARK} == 0 counter drop`,
       'ct direction reply accept',
-      // DHCP renewal and neighbour discovery can use public addresses.
+      // Allow DHCP renewals and IPv6 neighbour discovery, which may be sent to public addresses.
       `meta iif 0 ${family === 4 ? 'udp sport 68 udp dport 67' : 'icmpv6 type 133-136'} accept`,
       'counter drop',
     ]),
     ...chain('mesh', null, [
-      // The last packets of a closed socket have no owner, and match neither of these rules.
+      // Packets sent after a socket is closed have no UID. They match neither `skuid` rule, and are
+      // therefore accepted.
       `meta skuid != ${routerUid} return`,
       `meta skuid ${routerUid} oifname "${bridge.name}" counter drop`,
       'accept',
@@ -106,8 +112,9 @@ function leakFilterChains(family: Family, input: ExitRulesInput): string[] {
 
 /**
  * Returns a chain that marks inbound TCP connections and replies from published container ports, so
- * that they can use the uplink. It also marks IPv6 packets for this host, because firewalld drops
- * them if their source is unreachable.
+ * that replies can leave through the host's own uplink instead of the exit node. The chain also
+ * marks IPv6 packets addressed to this host, because firewalld's reverse path filter would drop
+ * them if there were no route to their source.
  */
 function inboundChain(family: Family, { bridge }: ExitPlan): string[] {
   const mark = `meta mark set meta mark | ${INBOUND_MARK}`;
@@ -123,7 +130,8 @@ function natChains(input: ExitRulesInput): string[] {
   const isDns = `${TCP_OR_UDP} th dport 53`;
   const nearby = [...DIRECT_NETWORKS, ...attached];
   return [
-    // The exit node cannot reach a resolver on this host's LAN, so it answers such queries itself.
+    // The exit node cannot reach a resolver on this host's LAN, so redirect queries for such
+    // resolvers to the exit node's own DNS server.
     ...chain('redirect-dns', null, [
       'fib daddr type local return',
       ...perNetwork(4, 'daddr', [...internal, ...routed], 'return'),
@@ -140,8 +148,8 @@ function natChains(input: ExitRulesInput): string[] {
       `oifname != "${bridge.name}" return`,
       ...(via === null ? [] : [`ip daddr ${via} ${isDns} ct status dnat masquerade`]),
       ...perNetwork(4, 'daddr', [...internal, ...routed, ...DIRECT_NETWORKS], 'return'),
-      // Keep a workload's address when it connects to the exit node itself. Otherwise, it would gain
-      // the access to the exit node that `weave allow` grants to this host.
+      // Do not masquerade a workload's connections to the exit node itself. Otherwise, the exit
+      // node's access rules would treat the workload as this host.
       ...exitAddresses.map((to) => `ip daddr ${to} iifname "${bridge.name}" snat to ip saddr`),
       'masquerade',
     ]),

@@ -2,15 +2,22 @@
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 
 /**
- * How long the route to an unreachable exit node is kept, so that connections survive its upgrade.
+ * How long to keep the route to an exit node after it becomes unreachable. This grace period lets
+ * connections survive while the exit node's router is upgraded.
  */
 export const EXIT_GRACE_MS = 8000;
 
 /** What this host currently knows about the chosen exit node. */
 export interface ExitNodeObservation {
-  /** Whether the chosen host key is still a member, under the same peer name. */
+  /**
+   * Whether the exit node is still a member of the network, with the same host key and peer name as
+   * when the user selected it.
+   */
   readonly isSameHost: boolean;
-  /** The addresses in the host's offer, or null if it is unreachable or has sent no record. */
+  /**
+   * The addresses that the exit node advertises, or null if it is unreachable or no advertisement
+   * has been received.
+   */
   readonly offered: readonly Ip[] | null;
   /** This host's overlay addresses. */
   readonly overlay: readonly Cidr[];
@@ -23,7 +30,10 @@ export class ExitSelector {
   #via: Ip | null;
   #seenAtMs: number;
 
-  /** @param via The next hop that the previous router left in the kernel, or null. */
+  /**
+   * @param via The exit node address in the routes left by the previous router process, or null if
+   *   there are no such routes.
+   */
   constructor(via: Ip | null, nowMs: number) {
     this.#via = via;
     this.#seenAtMs = nowMs;

@@ -1,4 +1,7 @@
-/** Implements `weave route use`, and publishes this host's own offer to be an exit node. */
+/**
+ * Implements `weave route use`, which selects an exit node for this host. Also advertises this host
+ * to its peers if it is an exit node itself.
+ */
 
 import { NO_EXIT_NODE } from '../../api/exit-node.js';
 import { createFaultFinding, type DiagnosticFinding } from '../../api/findings.js';
@@ -24,7 +27,7 @@ import type { ExitNodeChoice, ExitNodeState } from './state.js';
 
 export interface ExitNodeConfig extends ExitInstallerConfig {
   readonly trustedSubnets: readonly Cidr[];
-  /** The settings of the node, or null if this host is not a Kubernetes node. */
+  /** The Kubernetes settings, or null if this host is not a Kubernetes node. */
   readonly kubernetes: object | null;
 }
 
@@ -45,13 +48,19 @@ export class ExitNodeService {
   readonly #deps: ExitNodeDeps;
   readonly #installer: ExitInstaller;
   readonly #queue = new SerialQueue();
-  /** The addresses that each exit node has published, including this host. */
+  /** The addresses advertised by each exit node (including this host), keyed by peer name. */
   readonly #offers = new Map<PeerName, readonly Ip[]>();
   readonly #endChecks: () => void;
   #selector: ExitSelector;
-  /** The result of the last check, or null if this host uses no exit node. */
+  /**
+   * The latest decision on whether to forward or block Internet traffic, or null if this host uses
+   * no exit node.
+   */
   #decision: ExitDecision | null = null;
-  /** The chosen exit node's last published addresses, which are kept while it restarts. */
+  /**
+   * The addresses that the selected exit node last advertised. They are cached here so that they
+   * remain available while the exit node restarts.
+   */
   #exitAddresses: readonly Ip[] = [];
   #isStopped = false;
 
@@ -68,7 +77,8 @@ export class ExitNodeService {
     const isChosen = store.state.exitNode !== null;
     const via = isChosen ? readExitNextHop(hostDeps.netns.host) : null;
     this.#selector = new ExitSelector(via, env.clock.nowMs());
-    // A lost state file must not unblock the traffic.
+    // If the exit node's nftables tables exist but no exit node is configured, the state file has
+    // been lost. Block Internet traffic, so that it does not leak through the host's own uplink.
     if (!isChosen && this.#installer.hasTables()) {
       this.#decision = { via: null, reason: 'the saved exit node setting was lost' };
     }
@@ -78,7 +88,10 @@ export class ExitNodeService {
     this.#endChecks = env.scheduler.every(500, 'exit node check', () => this.check());
   }
 
-  /** Updates this host's offer, routes and rules. A failure raises a health warning. */
+  /**
+   * Updates this host's exit node advertisement, routes and nftables rules. A failure raises a
+   * health warning.
+   */
   check(): Promise<void> {
     return this.#queue.run('', async () => {
       if (this.#isStopped) return;
@@ -87,7 +100,10 @@ export class ExitNodeService {
     });
   }
 
-  /** Stops the checks. The routes and rules stay in place, so that no traffic leaks. */
+  /**
+   * Stops the periodic checks. The routes and nftables rules stay installed, so that Internet
+   * traffic cannot bypass the exit node while the router is stopped.
+   */
   stop(): Promise<void> {
     this.#isStopped = true;
     this.#endChecks();
@@ -95,7 +111,8 @@ export class ExitNodeService {
   }
 
   /**
-   * Chooses the exit node by nickname or peer name, and returns where Internet traffic now goes.
+   * Selects an exit node by nickname or peer name. Returns a message for the user that describes
+   * how Internet traffic is now routed.
    * @throws {RequestError} If the host cannot be used, or the kernel rejects the configuration.
    */
   use(host: string): Promise<string> {
@@ -142,7 +159,10 @@ export class ExitNodeService {
       : `Internet traffic goes through ${name}`;
   }
 
-  /** Brings the kernel up to date. Returns an error message if that failed, or else null. */
+  /**
+   * Installs the routes and nftables rules for the selected exit node. Returns an error message on
+   * failure, or null on success.
+   */
   async #apply(): Promise<string | null> {
     const { store, env } = this.#deps;
     const { exitNode } = store.state;

@@ -6,15 +6,16 @@ import { createGetRoute, createPostRoute } from '../../core/io/route-helpers.js'
 import { type ExitNodeConfig, type ExitNodeDeps, ExitNodeService } from './exit-service.js';
 
 export interface ExitNodeFeature extends RouterFeature {
-  /** Stops repairing the routes and rules, and leaves them in place. Idempotent. */
+  /** Stops monitoring the routes and nftables rules, but leaves them installed. Idempotent. */
   stop(): Promise<void>;
 }
 
 const useRequest = z.strictObject({ host: z.string().min(1).max(300) });
 
 /**
- * Starts the feature. If this host has chosen an exit node, its traffic is protected once the
- * promise resolves. Call this before the mesh starts, so that the feature receives every offer.
+ * Starts the exit node feature. If this host is configured to use an exit node, the routes and
+ * firewall rules are applied before the promise resolves. Call this before the mesh starts, so that
+ * no exit node advertisement is missed.
  */
 export async function startExitNodeFeature(
   config: ExitNodeConfig,

@@ -5,17 +5,20 @@ import { createValidatorFromParser } from '../../core/text.js';
 
 const choiceSchema = z.object({
   peer: z.string().refine(createValidatorFromParser(parsePeerName)),
-  /** The ID of the host key, so that the choice does not pass to a host with the same name. */
+  /**
+   * The ID of the exit node's host key. It prevents a different host from becoming the exit node by
+   * reusing the peer name.
+   */
   keyId: z.string(),
-  /** The nickname at the time of the choice. It is only shown to the user. */
+  /** The nickname that the exit node had when it was selected. It is used only for display. */
   nickname: z.string(),
 });
 export type ExitNodeChoice = z.infer<typeof choiceSchema>;
 
 export const exitNodeStateSchema = z.object({
-  /** Whether this host forwards other hosts' traffic to public addresses. */
+  /** Whether this host is an exit node, which forwards other hosts' Internet traffic. */
   isExit: z.boolean().default(false),
-  /** The host that was chosen with `weave route use`, or null. */
+  /** The exit node selected with `weave route use`, or null if this host uses none. */
   exitNode: choiceSchema.nullable().default(null),
 });
 export type ExitNodeState = z.infer<typeof exitNodeStateSchema>;

@@ -17,8 +17,8 @@ interface OptionalStatement {
 }
 
 /**
- * The statements that any table can do without. Never add a statement that affects whether a packet
- * is accepted or dropped.
+ * The nftables statements that can safely be omitted if the kernel rejects them. Never add a
+ * statement that affects whether a packet is accepted or dropped.
  */
 const OPTIONAL_STATEMENTS: readonly OptionalStatement[] = [
   { feature: 'hiding multicast queries from the bridge', pattern: /ether daddr set [\da-f:]+/g },
@@ -68,8 +68,8 @@ export class NftScriptApplier {
         errors.set(statement, errorText(error));
       }
     }
-    // Only remember the refusals now. Until the script has succeeded without a statement, the
-    // statement's rule may have failed for another reason.
+    // Record statements as unsupported only after the script has succeeded without them. Before
+    // that point, the error could have been caused by another part of the same rule.
     for (const [statement, error] of errors) {
       this.#refused.add(statement);
       const fields = { feature: statement.feature, error };

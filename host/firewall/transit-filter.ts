@@ -1,4 +1,7 @@
-/** Keeps the nftables tables of transit-rules.ts installed. */
+/**
+ * Installs and maintains the nftables tables that restrict which traffic other hosts may route
+ * through this host. The rules are built in transit-rules.ts.
+ */
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import type { ManagedNftTables, NftTableManager } from './firewall-writer.js';

@@ -1,7 +1,8 @@
 /**
  * Builds the nftables tables that limit transit traffic, which is traffic that arrives from another
  * host over the overlay and that this host would route onwards. A host routes such traffic only to
- * what it offers. Traffic from the host's own workloads is not affected.
+ * the networks that it advertises with `weave route add`. Traffic from the host's own workloads is
+ * not affected.
  *
  * The IP hooks cannot see the bridge port on which a packet arrived, so three steps are needed:
  *
@@ -37,8 +38,9 @@ export const TRANSIT_TABLES: readonly NftTableName[] = (['bridge', 'ip', 'ip6'] 
 );
 
 /**
- * An empty chain that exists if the router has enabled IP forwarding. It tells `weave reset` to
- * disable forwarding again, even if no router is running.
+ * The name of an empty nftables chain that serves as a marker: it exists only if the router enabled
+ * IP forwarding. `weave reset` looks for this chain to decide whether to disable forwarding again,
+ * which works even if the router is not running.
  */
 export const ENABLED_FORWARDING_CHAIN = 'enabled-forwarding';
 
@@ -74,8 +76,9 @@ function bridgeChain({ bridgeMac, overlay, lans }: TransitRulesInput): string[] 
     ...accept(4, 'ip daddr'),
     ...accept(6, 'ip6 daddr'),
     `iifname != "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
-    // The host also accepts frames for the port's own MAC address. Drop them, because the forward
-    // chain would mistake them for bridged frames.
+    // The kernel also routes frames that are addressed to the bridge port's MAC address instead of
+    // the bridge's. Drop these frames, because the forward chain would mistake them for bridged
+    // traffic and accept them.
     `ether daddr != ${bridgeMac} counter drop`,
     `meta mark set ${TRANSIT_MARK}`,
     '}',
@@ -102,7 +105,7 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
     '}',
     'chain record-sender {',
     'update @remote-senders { ether saddr } meta mark set 0 accept',
-    // The previous rule does not match if the set is full.
+    // If the `remote-senders` set is full, the update above fails. Drop the packet in that case.
     'counter drop',
     '}',
     'chain forward {',
@@ -114,7 +117,8 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
     // With br_netfilter, bridged frames also traverse the forward hook.
     `oifname "${bridge}" ether daddr != ${input.bridgeMac} accept`,
     ...[...overlay, ...offered].map((network) => `${ip} daddr ${network} accept`),
-    // DNAT is how an administrator publishes a service: Docker's published ports, Kubernetes
+    // Accept connections that DNAT has translated, because they go to a service that the
+    // administrator has published on purpose. Examples are Docker's published ports, Kubernetes
     // Services, and the service import rules of Weave Net 2.
     ...(usesConntrack ? ['ct direction reply accept', 'ct status dnat accept'] : []),
     ...formatUniqueSubnets(attached).map((network) => `${ip} daddr ${network} counter drop`),
@@ -131,8 +135,9 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
 }
 
 /**
- * Returns a chain that stops machines on the uplinks from using this host as a gateway into the
- * overlay. Their traffic would be masqueraded, so access rules would treat it as this host's own.
+ * Returns a chain that stops machines on the underlay networks (`uplinks`) from using this host as
+ * a gateway into the overlay. Their traffic would be masqueraded, so access rules would treat it as
+ * coming from this host.
  */
 function uplinkChain(bridge: string, uplinks: readonly string[]): string[] {
   if (uplinks.length === 0) return [];

@@ -10,15 +10,20 @@ export interface UnmasqueradedLan {
   readonly network: Cidr;
   /** The interface through which this host reaches the LAN, or null if it has none at present. */
   readonly device: string | null;
-  /** Whether the offer is active and, if the network has a password, approved. */
+  /**
+   * Whether this host currently acts as a gateway for the LAN. The advertised route must be active
+   * and, if the overlay has a password, approved by an admin.
+   */
   readonly isServed: boolean;
 }
 
 /**
- * Returns an IPv4 chain that exempts traffic between the overlay and the LANs from masquerading,
- * including that of other programs. The kernel skips all later NAT chains after a no-op SNAT.
- * @param fromOverlay A match for the source addresses of the overlay.
- * @param offered All networks that this host serves. The most specific offer applies.
+ * Returns an IPv4 chain that exempts traffic between the overlay and the LANs from masquerading.
+ * The chain applies a no-op SNAT, which makes the kernel skip all later NAT chains, including those
+ * of other programs.
+ * @param fromOverlay An nftables expression that matches overlay source addresses.
+ * @param offered All networks for which this host is a gateway. If they overlap, the longest prefix
+ *   determines whether traffic is masqueraded.
  */
 export function renderKeepSourceChain(
   bridge: string,
@@ -49,9 +54,10 @@ export function renderKeepSourceChain(
 }
 
 /**
- * Returns the chains that filter packets from the LANs to the overlay. A packet with any source
- * other than a served LAN must not pass, because it would be masqueraded, and access rules would
- * treat it as this host's own. Routes carry only IPv4, so the IPv6 chains admit no new connections.
+ * Returns the chains that filter packets from the LANs to the overlay. A new connection must come
+ * from a LAN for which this host is a gateway. Any other source address would be masqueraded, so
+ * access rules would treat the traffic as coming from this host. LAN routes support only IPv4, so
+ * the IPv6 chains admit no new connections.
  * @param overlay This host's overlay subnets of the given family, in CIDR notation.
  */
 export function renderLanIngressChains(

@@ -1,14 +1,16 @@
 /**
- * Chooses the gateway for each advertised network.
+ * Chooses the gateway through which this host reaches each remote subnet. A gateway announces a
+ * subnet in a route advertisement, which the code calls an offer.
  *
- * Separate sites often use the same private addresses, so two gateways for a network take over from
- * each other only if they are at the same site. That is the case if both have the same `--site`
- * name, or if each has found the other on its LAN (see lan-survey.ts). A host starts with the
- * earliest offer, and keeps its gateway for as long as possible, because a change of gateway resets
- * masqueraded connections.
+ * Different sites often use the same private subnet, so traffic fails over from one gateway to
+ * another only if both are at the same site. Two gateways are at the same site if they have the
+ * same `--site` name, or if each has detected the other on its LAN (see lan-survey.ts). A host
+ * initially picks the gateway that advertised the subnet first. It keeps that gateway for as long
+ * as possible, because switching gateways resets masqueraded connections.
  *
- * Offers are saved on disk until they are withdrawn or their gateway leaves the network. An outage
- * therefore blocks the traffic instead of sending it to another site or to the default route.
+ * Advertisements are saved on disk until they are withdrawn or the gateway leaves the overlay.
+ * During a gateway outage, traffic to the subnet is therefore blocked instead of being sent to
+ * another site or along the default route.
  */
 import type { Cidr, Ip } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
@@ -16,7 +18,10 @@ import type { StoredState } from '../../core/stored-state.js';
 import { MAX_ROUTES, type Offer, type RouteRecord } from './route-record.js';
 import type { LanGatewayState } from './state.js';
 
-/** How long an unreachable gateway stays in use. This covers a restart of its router. */
+/**
+ * How long to keep using a gateway after it becomes unreachable. The period is long enough for the
+ * gateway's router to restart.
+ */
 export const GATEWAY_GRACE_MS = 8000;
 
 export interface Gateway {
@@ -30,12 +35,12 @@ export interface Gateway {
 export interface GatewaySelection {
   /** The usable gateways of the chosen site. The first is the active gateway. */
   readonly available: readonly Gateway[];
-  /** The other gateways of the chosen site. */
+  /** The gateways at the chosen site that are unreachable or cannot forward at present. */
   readonly unavailable: readonly Gateway[];
   readonly otherSites: readonly Gateway[];
 }
 
-/** A routed network, and the gateways through which its addresses may enter the overlay. */
+/** An external subnet, and the gateways that may forward its packets into the overlay. */
 export interface RoutedNetwork {
   readonly network: Cidr;
   /** The bridge MAC addresses of the chosen site's gateways, in colon-separated form. */
@@ -46,7 +51,7 @@ export interface RoutedNetwork {
 
 export interface GatewaySelectorDeps {
   readonly store: Pick<StoredState<LanGatewayState>, 'state' | 'update'>;
-  /** The current record of each host. */
+  /** The latest route record published by each host, keyed by peer name. */
   readonly records: ReadonlyMap<PeerName, RouteRecord>;
   readonly nowMs: () => number;
   readonly canReach: (peer: PeerName) => boolean;
@@ -59,7 +64,10 @@ export class GatewaySelector {
   readonly #startMs: number;
   /** The last time at which each gateway was reachable and had a published route record. */
   readonly #lastSeenMs = new Map<PeerName, number>();
-  /** The time since which each known gateway has been reachable but has had no route record. */
+  /**
+   * Tracks known gateways that are reachable but have not published a route record. Each value is
+   * the time at which the gateway was first seen in that state.
+   */
   readonly #blankSinceMs = new Map<PeerName, number>();
 
   constructor(deps: GatewaySelectorDeps) {
@@ -67,7 +75,10 @@ export class GatewaySelector {
     this.#startMs = deps.nowMs();
   }
 
-  /** Applies the current records, and saves the known offers and the active gateways. */
+  /**
+   * Processes the latest route records from peers. Saves the advertised routes, and the active
+   * gateway for each subnet, to the state file.
+   */
   update(): void {
     const { store, records } = this.#deps;
     const saved = store.state.knownGateways;
@@ -89,13 +100,17 @@ export class GatewaySelector {
     if (!isEqual(activeGateways, store.state.activeGateways)) store.update({ activeGateways });
   }
 
-  /** Notes whether a gateway is reachable. Returns false if its offers should be forgotten. */
+  /**
+   * Updates a gateway's reachability timestamps. Returns false if its saved routes should be
+   * deleted, because it has left the overlay or no longer publishes a route record.
+   */
   #observe(name: PeerName): boolean {
     const { records, canReach, hasLeft } = this.#deps;
     const nowMs = this.#deps.nowMs();
     const isReachable = canReach(name);
     if (isReachable && records.has(name)) this.#lastSeenMs.set(name, nowMs);
-    // A restarted gateway takes a moment to publish its record. A reinstalled host never does.
+    // A reachable gateway may have no route record because it has just restarted, or because it was
+    // reinstalled and is no longer a gateway. Wait for the grace period to tell the two apart.
     const blankSinceMs = this.#blankSinceMs.get(name) ?? nowMs;
     if (isReachable && !records.has(name)) this.#blankSinceMs.set(name, blankSinceMs);
     else this.#blankSinceMs.delete(name);
@@ -103,17 +118,22 @@ export class GatewaySelector {
     return !isBlank && !hasLeft(name);
   }
 
-  /** Returns the offered networks, whether or not they are approved. */
+  /** Returns all subnets that gateways advertise, whether or not an admin has approved them. */
   networks(): string[] {
     return [...this.#gatewaysByNetwork().keys()].slice(0, MAX_ROUTES);
   }
 
-  /** Returns the gateways that offer a network, approved or not, with the earliest offer first. */
+  /**
+   * Returns all gateways that advertise a subnet, including unapproved ones. The gateway that
+   * advertised it first is listed first.
+   */
   gatewaysOf(network: string): Gateway[] {
     return this.#gatewaysByNetwork().get(network) ?? [];
   }
 
-  /** Returns the selection for each network that has an approved offer. */
+  /**
+   * Selects the gateways for each subnet that has an approved gateway. The map is keyed by CIDR.
+   */
   select(): Map<string, GatewaySelection> {
     const { store, isApproved } = this.#deps;
     const selections = new Map<string, GatewaySelection>();
@@ -122,7 +142,8 @@ export class GatewaySelector {
       const active = store.state.activeGateways[network];
       const first = gateways.find(({ name }) => formatPeerName(name) === active) ?? gateways[0];
       if (first === undefined || selections.size >= MAX_ROUTES) continue;
-      // The loop also visits the gateways that it adds to the set.
+      // Collect all gateways that share a site with `first`, directly or transitively. Iterating
+      // over a Set also visits the elements that are added during the loop.
       const site = new Set([first]);
       for (const member of site) {
         for (const other of gateways) if (isSameSite(member, other)) site.add(other);
@@ -154,7 +175,10 @@ export class GatewaySelector {
   }
 }
 
-/** Compares the site names if both gateways have one, and otherwise their LAN surveys. */
+/**
+ * Returns whether two gateways are at the same site. If both have a `--site` name, the names must
+ * match. Otherwise, each gateway must have detected the other on its LAN.
+ */
 function isSameSite(a: Gateway, b: Gateway): boolean {
   if (a.offer.site !== null && b.offer.site !== null) return a.offer.site === b.offer.site;
   const hasFound = ({ offer }: Gateway, { name }: Gateway): boolean =>

@@ -1,7 +1,10 @@
 /**
- * Examines the LANs that this host offers. Another gateway is on the same LAN if ARP resolves its
- * advertised LAN address to its advertised MAC address. The survey also finds a few machines that
- * reply to pings, so that other hosts can probe the whole route.
+ * Periodically probes (surveys) each LAN for which this host is a gateway, to detect other gateways
+ * on the same LAN. Another gateway is on the same LAN if ARP resolves its advertised IP address to
+ * its advertised MAC address.
+ *
+ * The survey also finds a few LAN machines that reply to pings. Other hosts ping these machines to
+ * test the route end to end.
  */
 import { cidrContains, type Ip, networkOf, parseCidr } from '../../core/ip.js';
 import { formatPeerName } from '../../core/peer-name.js';
@@ -10,31 +13,37 @@ import type { LinkState } from '../linux/link-state.js';
 import type { Gateway } from './gateway-selector.js';
 import { MAX_PROBE_TARGETS, MAX_SAME_LAN } from './route-record.js';
 
-/** After a change, the interval between surveys starts at the minimum and then doubles. */
+/**
+ * The bounds of the interval between LAN probes. The interval doubles after each round, and is
+ * reset to the minimum when the inputs, such as the list of other gateways, change.
+ */
 const MIN_INTERVAL_MS = 1000;
 const MAX_INTERVAL_MS = 30_000;
-/** The number of consecutive surveys that must miss a gateway before it counts as moved. */
+/**
+ * The number of consecutive failed ARP checks after which another gateway is no longer considered
+ * to be on this LAN.
+ */
 const MAX_MISSES = 3;
-/** Maximum number of neighbours that one survey pings in search of probe targets. */
+/** Maximum number of LAN machines to ping in one round when looking for machines that reply. */
 const MAX_CANDIDATES = 8;
 
 export interface LanSurveyInput {
   readonly network: string;
   /** The interface through which this host reaches the network. */
   readonly link: Pick<LinkState, 'name' | 'addresses'>;
-  /** The other gateways that offer the network. */
+  /** The other gateways that advertise a route to the same subnet. */
   readonly others: readonly Gateway[];
-  /** The peer names of the gateways that earlier surveys found on this LAN. */
+  /** The peer names of the gateways that were previously detected on this LAN. */
   readonly sameLan: readonly string[];
 }
 
 interface SurveyState {
-  /** A fingerprint of the inputs of the last survey. */
+  /** The inputs of the last LAN survey as JSON. A change triggers a new survey immediately. */
   readonly inputs: string;
   readonly intervalMs: number;
   readonly dueMs: number;
   readonly probeTargets: Ip[];
-  /** The number of consecutive surveys that missed each gateway, keyed by peer name. */
+  /** The number of consecutive failed ARP checks for each gateway, keyed by peer name. */
   readonly misses: ReadonlyMap<string, number>;
 }
 
@@ -52,7 +61,10 @@ export class LanSurvey {
     return this.#states.get(network)?.probeTargets ?? [];
   }
 
-  /** Surveys a LAN, and returns the gateways that are on it. Returns null if no survey is due. */
+  /**
+   * Probes a LAN, and returns the peer names of the other gateways on it. Returns null without
+   * probing if the next probe is not due yet.
+   */
   async run({ network, link, others, sameLan }: LanSurveyInput): Promise<string[] | null> {
     const last = this.#states.get(network);
     const nics = others.flatMap(({ name, offer: { nic }, isAvailable }) =>
@@ -71,7 +83,7 @@ export class LanSurvey {
     const isUnchanged = last?.inputs === inputs;
     if (isUnchanged && this.#nowMs() < last.dueMs) return null;
 
-    // A ping makes the kernel resolve the address, even if the other gateway does not reply to it.
+    // Ping the other gateways to fill the kernel's ARP cache. This works even if they ignore pings.
     const replied = await this.#prober.ping([...candidates, ...gatewayAddresses]);
     const neighbours = this.#prober.neighbours(link.name);
     const misses = new Map(
@@ -85,7 +97,8 @@ export class LanSurvey {
     const probeTargets = replied.filter(isCandidate).slice(0, MAX_PROBE_TARGETS);
     const dueMs = this.#nowMs() + intervalMs;
     this.#states.set(network, { inputs, intervalMs, dueMs, probeTargets, misses });
-    // An unavailable gateway keeps its earlier result, because failover depends on it.
+    // A gateway that is down is not probed. If it was on this LAN before, it stays in the list,
+    // because hosts fail over only between gateways that are listed as sharing a LAN.
     const isOnLan = (name: string): boolean =>
       misses.get(name) === 0 || (sameLan.includes(name) && (misses.get(name) ?? 0) < MAX_MISSES);
     return others

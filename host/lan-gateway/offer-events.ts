@@ -1,21 +1,28 @@
 /**
- * Turns changes of the gateways' offers into entries for `weave events`. The events for route
- * approvals come from router/peers/member-monitor.ts.
+ * Generates an entry for `weave events` when a gateway starts or stops advertising a route. The
+ * events for route approvals come from router/peers/member-monitor.ts.
  */
 import { quoteNickname } from '../../api/host-labels.js';
 import type { NetworkEvent } from '../../api/overview.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 /**
- * The number of polls for which a change must persist. A gateway that restarts is reachable shortly
- * before its offers arrive, which must not be logged as a withdrawal.
+ * The number of consecutive polls that must see a route change before it is reported. After a
+ * restart, a gateway becomes reachable shortly before its route advertisements arrive, and this gap
+ * must not be reported as a route withdrawal.
  */
 const STABLE_POLLS = 2;
-/** Maximum number of a gateway's offer changes to report individually. More get a summary event. */
+/**
+ * Maximum number of route changes to report individually for one gateway. If there are more, a
+ * single summary event is reported instead.
+ */
 const MAX_EVENTS_PER_GATEWAY = 5;
 
 export interface OfferEventDeps {
-  /** Returns the networks that each gateway offers, or null until the first synchronisation. */
+  /**
+   * Returns the subnets that each gateway advertises, or null if the initial sync with peers has
+   * not finished.
+   */
   readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]> | null;
   /** Returns a host's nickname, or null if the host is unreachable. */
   readonly nicknameOf: (name: PeerName) => string | null;
@@ -26,18 +33,21 @@ export interface OfferEventDeps {
 export class OfferEventTracker {
   readonly #deps: OfferEventDeps;
   /**
-   * The offers that have already been reported as events. An unreachable gateway keeps its entry,
-   * because its outage is logged separately.
+   * The subnets that each gateway advertised when its routes were last reported. The entry for an
+   * unreachable gateway is kept, so that an outage, which has its own event, is not also reported
+   * as a route withdrawal.
    */
   #reported: Map<PeerName, readonly string[]> | null = null;
-  /** The number of polls that have seen an unreported change of route offers, by gateway. */
+  /**
+   * For each gateway, the number of consecutive polls that have seen an unreported route change.
+   */
   #pending = new Map<PeerName, number>();
 
   constructor(deps: OfferEventDeps) {
     this.#deps = deps;
   }
 
-  /** Returns the new events. Call this about once a second. */
+  /** Returns events for the route changes not yet reported. Call this about once a second. */
   poll(): NetworkEvent[] {
     const { listOffers, nicknameOf, hasLeft, wallMs } = this.#deps;
     const offers = listOffers();

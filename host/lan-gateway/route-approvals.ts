@@ -1,11 +1,12 @@
 /**
- * Manages the approvals that let a gateway attract other hosts' traffic. An approval is a `route`
- * entry, signed with the CA key, whose text has this format:
+ * Manages route approvals. Hosts send traffic through a gateway only after an admin has approved
+ * that gateway for the subnet. An approval is a `route` entry, signed with the CA key, whose text
+ * has this format:
  *
  *   NETWORK PEER-NAME KEY-ID
  *
- * The key ID ties the approval to one host key, so that the approval does not pass to a later host
- * with the same peer name.
+ * The key ID ties the approval to one host key, so that another host cannot inherit the approval by
+ * reusing the peer name.
  */
 import type { RouteGatewayInfo } from '../../api/rules.js';
 import type { Env } from '../../core/env.js';
@@ -67,18 +68,21 @@ export class RouteApprovals {
     this.#parseEntries();
   }
 
-  /** Applies the membership changes since the last call, and updates the warnings. */
+  /** Reloads the route approvals from the membership state, and updates the health warnings. */
   update(): void {
     this.#policies.update();
     this.#deps.env.health.set('unsigned routes', this.#policies.warnings);
   }
 
-  /** Returns the approved networks, including those carried over from a former CA key. */
+  /**
+   * Returns the subnets that have an approved route. This includes approvals that were signed with
+   * a previous CA key and are still enforced.
+   */
   networks(): string[] {
     return [...new Set(this.#approvals.filter(isEnforcedPolicy).map(({ network }) => network))];
   }
 
-  /** Returns whether the current CA key has approved this gateway for the network. */
+  /** Returns whether the gateway has an approval for the subnet, signed with the current CA key. */
   has(network: string, gateway: PeerName): boolean {
     return this.#validFor(gateway).some((one) => one.network === network);
   }
@@ -88,7 +92,9 @@ export class RouteApprovals {
     return this.#validFor(gateway).some(({ cidr }) => cidrContains(cidr, address));
   }
 
-  /** Lists the gateways that offer a network or are approved for it. */
+  /**
+   * Lists the gateways that advertise a subnet or are approved for it, with their approval status.
+   */
   describe(network: string, offeredBy: readonly PeerName[]): RouteGatewayInfo[] {
     const { nicknameOf } = this.#deps.authority;
     const signed = this.#approvals.filter(
@@ -99,7 +105,8 @@ export class RouteApprovals {
       const approval = (isOffered ? this.#validFor(name) : signed).find(
         (one) => one.network === network && one.gateway === name,
       );
-      // The result appears in a command for root to paste, and a worker chooses its own nickname.
+      // The gateway's name is printed in a command that the user may paste into a root shell.
+      // Nicknames are untrusted, so use one only if it is shell-safe and unique.
       const nickname = nicknameOf(name);
       const isSafe = /^\w[\w.-]*$/.test(nickname) && this.#membersCalled(nickname).length === 1;
       return {
@@ -111,7 +118,8 @@ export class RouteApprovals {
   }
 
   /**
-   * Approves a gateway, which need not offer the network yet. Always returns true.
+   * Approves a host as a gateway for a subnet, even if the host does not advertise that subnet yet.
+   * Always returns true.
    * @param host The gateway's nickname or peer name.
    * @throws {RequestError} If this host is a worker, or `host` does not identify one member.
    */
@@ -122,8 +130,9 @@ export class RouteApprovals {
   }
 
   /**
-   * Withdraws an approval. Returns whether the change was signed. Root on a worker may discard an
-   * approval that only its own host remembers.
+   * Revokes a gateway's approval for a subnet. On an admin host, this signs the revocation for the
+   * whole network and returns true. A worker host can only discard its local copy of an approval
+   * that is no longer signed, and then the result is false.
    * @throws {RequestError} If there is no such approval, or if withdrawing it needs an admin.
    */
   revoke(network: string, host: string): boolean {
@@ -140,8 +149,8 @@ export class RouteApprovals {
   }
 
   /**
-   * Grants or revokes this host's own approval as a gateway. Does nothing on a worker. Returns
-   * whether a change was signed.
+   * Approves this host as a gateway for a subnet, or revokes that approval. Returns true if a
+   * change was signed. Only admin hosts can sign, so this does nothing on a worker.
    */
   setOwnApproval(network: string, isApproved: boolean): boolean {
     const { isAdmin, name } = this.#deps.authority.members;
@@ -169,7 +178,7 @@ export class RouteApprovals {
     return this.#approvals.filter((one) => one.network === network && one.gateway === gateway);
   }
 
-  /** Returns the signed approvals for the key that currently holds a peer name. */
+  /** Returns the signed route approvals that match the gateway's current host key. */
   #validFor(gateway: PeerName): (Approval & SavedPolicy)[] {
     const keyId = this.#deps.authority.members.store.acceptedKeyOf(gateway)?.keyId;
     return this.#approvals.filter(
@@ -178,8 +187,8 @@ export class RouteApprovals {
   }
 
   /**
-   * Resolves a host argument. A peer name takes precedence over a nickname, because hosts choose
-   * their nicknames.
+   * Resolves a peer name or nickname given by the user. The argument is tried as a peer name first,
+   * because a host could set its nickname to another host's peer name.
    */
   #resolve(host: string): PeerName {
     if (host.includes(':') && createValidatorFromParser(parsePeerName)(host)) {

@@ -15,7 +15,10 @@ interface RoutedUse {
   /** The gateway's overlay address. */
   readonly via: Ip;
   readonly probeTargets: readonly Ip[];
-  /** The route that the LAN needs to the overlay, or null if the gateway masquerades. */
+  /**
+   * The static route that LAN machines need in order to reply to overlay addresses, or null if none
+   * is needed because the gateway masquerades.
+   */
   readonly returnRoute: ReturnRoute | null;
 }
 
@@ -77,7 +80,8 @@ async function probeRoute(
   host: RouteCheckHost,
 ): Promise<RouteFinding> {
   const cidr = parseRoutedNetwork(network);
-  // The host's own routes to parts of the network take precedence on purpose.
+  // Skip addresses that are covered by one of the host's own routes. Those routes are meant to take
+  // precedence over the route through the gateway.
   const isRouted = (address: Ip): boolean =>
     cidrContains(cidr, address) &&
     !host.localRoutes.some((own) => own.prefixLength > 1 && cidrContains(own, address));

@@ -15,8 +15,10 @@ const contains = (outer: Cidr, inner: Cidr): boolean =>
   outer.prefixLength <= inner.prefixLength && cidrContains(outer, inner.address);
 
 /**
- * Applies the most specific choice that covers the network. If there is none, a network that
- * contains a declined network is declined too, so that a larger offer cannot evade the choice.
+ * Decides whether this host uses a route to `network`, based on the user's `weave route accept` and
+ * `weave route decline` settings. The setting with the longest prefix that covers `network`
+ * applies. If there is no such setting, a network that contains a declined subnet is declined too,
+ * so that a gateway cannot bypass the setting by advertising a shorter prefix.
  */
 export function decideRoute(choices: Choices, network: Cidr): 'used' | 'declined' | 'public' {
   const overlapping = Object.entries(choices)
@@ -30,7 +32,8 @@ export function decideRoute(choices: Choices, network: Cidr): 'used' | 'declined
 }
 
 /**
- * Returns `choices` with a new choice added, which replaces any for `network` and its subnets.
+ * Returns a copy of `choices` in which `network` is accepted or declined. Earlier settings for
+ * `network` and its subnets are removed.
  * @throws {RequestError} If there are too many choices.
  */
 export function chooseRoute(choices: Choices, network: Cidr, choice: Choices[string]): Choices {

@@ -25,12 +25,15 @@ export const siteSchema = z
   .string()
   .regex(/^\w[\w.-]{0,31}$/, 'expected up to 32 letters, digits, dots and hyphens');
 
-/** The part of an offer that its gateway saves on disk. */
+/** The fields of a route advertisement (offer) that the gateway saves on disk. */
 export const savedOfferSchema = z.object({
   network: networkSchema,
-  /** The position of this offer among the offers for its network. Earlier offers rank lower. */
+  /**
+   * Orders the gateways that advertise the same subnet. A gateway that advertised it earlier has a
+   * lower number, and is preferred.
+   */
   rank: z.number().min(0),
-  /** The value of `--site`, or null. */
+  /** The site name given with `weave route add --site`, or null if none was given. */
   site: siteSchema.nullable(),
   /** False if the gateway keeps source addresses (`--no-masquerade`). */
   masquerade: z.boolean().default(true),
@@ -58,11 +61,17 @@ const networkList = z.array(z.string()).max(MAX_ROUTES);
 const recordSchema = advertisementSchema.extend({
   /** The advertised networks to which this host already has its own route. */
   locallyRouted: networkList,
-  /** The advertised networks whose gateway is in none of this host's overlay subnets. */
+  /**
+   * The advertised networks that this host cannot use, because it shares no overlay subnet with
+   * their gateway.
+   */
   unreachable: networkList,
   /** The advertised networks that this host has declined, or has not accepted yet. */
   notAccepted: networkList,
-  /** False if this host uses routes, but does not forward its workloads' packets. */
+  /**
+   * False if this host uses LAN routes but has IP forwarding disabled, so that its workloads cannot
+   * use them.
+   */
   isForwarding: z.boolean(),
 });
 export type RouteRecord = z.infer<typeof recordSchema>;

@@ -1,4 +1,7 @@
-/** Decides whether this host uses each Service range of a Kubernetes cluster that it has joined. */
+/**
+ * Decides whether a host outside a Kubernetes cluster installs a route to each of the cluster's
+ * Service ranges (the ranges from which cluster IPs are allocated).
+ */
 import { errorText } from '../../core/errors.js';
 import { type Cidr, cidrsOverlap, formatCidr } from '../../core/ip.js';
 import { parseRoutedNetwork } from './parse-network.js';
@@ -8,14 +11,14 @@ import type { LanGatewayState } from './state.js';
 export interface ServiceRangeUse {
   /** The range to route to the bridge, or null if this host does not use it. */
   readonly installed: Cidr | null;
-  /** The line for `weave status`. */
+  /** A description of the Service range's state, shown by `weave status`. */
   readonly text: string;
   /** A health warning, or null if the range is in use or was declined. */
   readonly warning: string | null;
 }
 
 export interface ServiceRangeHost {
-  /** The networks that this host already reaches, except through a default route. */
+  /** The networks to which this host already has a route, not counting default routes. */
   readonly networks: readonly Cidr[];
   readonly choices: LanGatewayState['routeChoices'];
   readonly hasOverlayAddress: boolean;
@@ -38,7 +41,7 @@ export function planServiceRange(range: string, host: ServiceRangeHost): Service
     const text = `${range} (Kubernetes Services) was declined on this host`;
     return { installed: null, text, warning: null };
   }
-  // VPNs use a pair of routes with a prefix length of 1 as a default route.
+  // Ignore /1 routes, because VPN clients use 0.0.0.0/1 and 128.0.0.0/1 as a default route.
   const conflict = host.networks.find((one) => one.prefixLength > 1 && cidrsOverlap(one, network));
   if (conflict !== undefined) {
     return refuse(

@@ -1,9 +1,11 @@
 /**
- * Gives workloads a return route to the LANs that are routed without masquerading. A Docker
- * container's default route leads to one of Docker's bridges, so its replies to a LAN machine would
- * leave through the wrong interface. The routes lead to this host, which chooses the gateway. They
- * are in a separate routing table (see ../linux/lan-routes.ts), so the workload's own routes and
- * its replies on published ports stay as they are.
+ * Installs routes inside workloads, so that they can reply to LANs that are routed without
+ * masquerading. A Docker container's default route points to one of Docker's bridges, so its
+ * replies to a LAN machine would otherwise leave through the wrong interface.
+ *
+ * The next hop of each route is this host, which forwards the traffic to the LAN's gateway. The
+ * routes are in a separate routing table (see ../linux/lan-routes.ts), so they do not affect the
+ * workload's own routes or its replies on published ports.
  */
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
@@ -13,7 +15,7 @@ import type { HostDeps, LanRoutingPlan } from '../linux/host-deps.js';
 import { NO_SOURCE } from '../linux/lan-routes.js';
 import { type AttachedWorkload, isDefaultRoute, type RouteState } from '../linux/link-state.js';
 
-/** The workloads are scanned again after this many calls, even if no bridge port has changed. */
+/** The number of `sync` calls after which workloads are rescanned even if nothing has changed. */
 const MAX_IDLE_SYNCS = 60;
 
 export interface WorkloadLanRoutesDeps {
@@ -38,8 +40,9 @@ export class WorkloadLanRoutes {
   }
 
   /**
-   * Installs routes to `networks`, and removes the routes to other networks. Call this twice a
-   * second. A failure that repeats raises a health warning.
+   * Installs routes to `networks` in each workload, and removes LAN routes that are no longer
+   * needed. Call this twice a second. Two consecutive failures for a workload raise a health
+   * warning.
    * @param exposed This host's IPv4 overlay addresses.
    */
   async sync(networks: readonly Cidr[], exposed: readonly Cidr[]): Promise<void> {
@@ -66,7 +69,8 @@ export class WorkloadLanRoutes {
         }
       }
     }
-    // A single failure may only mean that the workload is exiting, so it is retried first.
+    // Warn only after a second failure, because the first may just mean that the workload is
+    // exiting.
     const lasting = [...errors].flatMap(([port, text]) =>
       this.#failedPorts.has(port) ? text : [],
     );
@@ -94,7 +98,7 @@ function planRoutes(
   );
   if (hop === undefined || hop.device === defaultDevice) return { routes: [], sources: [] };
   const { device, gateway, subnet } = hop;
-  // As on a host, the workload's own routes take precedence, except for its default route.
+  // The workload's own routes, other than its default route, take precedence over LAN routes.
   const specific = ownRoutes.filter(({ destination }) => destination.prefixLength > 1);
   const routes = networks.flatMap((network) => {
     const own = specific.filter(({ destination }) => cidrsOverlap(destination, network));

@@ -21,9 +21,9 @@ import { runInsideNetns } from './inside-netns.js';
 import { deriveIfbName } from './interface-names.js';
 import { withNetlink } from './with-netlink.js';
 
-/** The queue and the default burst each hold this much traffic at the configured rate. */
+/** The size of the tbf queue and of the default burst, in seconds of traffic at the rate limit. */
 const BUFFER_SECONDS = 0.1;
-/** The smallest buffer, in frames. It holds TCP's initial congestion window. */
+/** The minimum queue size in frames, which is enough for TCP's initial congestion window. */
 const MIN_BUFFER_FRAMES = 10;
 const MAX_BUFFER_BYTES = 64 * 1024 * 1024;
 /** The size of an Ethernet header with a VLAN tag. */
@@ -71,7 +71,7 @@ function sizeBucket({ bitsPerSecond, burstBits }: RateLimit, mtu: number): TbfPa
     Math.max(Math.ceil(bytesPerSecond * BUFFER_SECONDS), MIN_BUFFER_FRAMES * frameBytes),
     MAX_BUFFER_BYTES,
   );
-  // The kernel drops every frame that is larger than the burst.
+  // The burst size must be at least one full frame, because tbf drops frames that exceed it.
   const burstBytes =
     burstBits === null ? queueBytes : Math.max(Math.ceil(burstBits / 8), frameBytes);
   return { bytesPerSecond, burstBytes, queueBytes };

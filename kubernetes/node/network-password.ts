@@ -6,9 +6,9 @@
  *
  * An empty Secret is not filled in two cases:
  *
- * - The cluster record lists nodes and is not marked as encrypted. This means that the cluster has
- *   been running without a password, which Weave Net 2 allowed. Enabling encryption on one node at
- *   a time would partition the mesh, so the router only logs a warning.
+ * - The `weave-net` ConfigMap lists nodes and is not marked as encrypted. This means that the
+ *   cluster has been running without a password, which Weave Net 2 allowed. Enabling encryption on
+ *   one node at a time would partition the mesh, so the router only logs a warning.
  * - Routers are already running with a password. This means that the Secret has been reset to the
  *   empty one in the manifest, for example by `kubectl replace`, `helm upgrade --force` or Argo
  *   CD's `Replace=true`. A new password would cut this node off, so the node waits for a running
@@ -16,14 +16,18 @@
  */
 import { WeaveError } from '../../core/errors.js';
 
-/** Describes the rotation that stored the Secret's password. It is written in the same update. */
+/**
+ * Metadata about a password rotation. It is written to the Kubernetes Secret in the same update as
+ * the new password.
+ */
 export interface RotationNote {
   /**
-   * The CA key that the rotation replaces, or null if the rotation has no link to the former key. A
-   * note with a key is deleted once the snapshot is known to exist.
+   * The CA key that the rotation replaces, or null if the old CA key does not sign the new one. If
+   * this field is set, the note is deleted from the Secret once the rotation's membership snapshot
+   * has been published.
    */
   readonly from: string | null;
-  /** The names of the peers that the rotation removes. */
+  /** The names of the peers that are removed from the network as part of the password rotation. */
   readonly removed: readonly string[];
 }
 

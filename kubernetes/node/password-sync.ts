@@ -1,15 +1,18 @@
 /**
- * Keeps this node's router and the password Secret in agreement. The Secret decides which CA key is
- * current, and every node that reads it is an admin.
+ * Keeps the router's network password in sync with the Kubernetes Secret that stores it. The
+ * password in the Secret determines which CA key is current, and every node that reads it is an
+ * admin.
  *
- * A rotation has three steps. One node stores the new password with a conditional update, so that
- * concurrent rotations cannot fork the network. That node then publishes the snapshot. The other
- * nodes follow the snapshot, which makes them workers, and read the Secret to become admins again.
+ * A password rotation has three steps. First, one node stores the new password with a conditional
+ * update, so that concurrent rotations cannot fork the network. Second, that node publishes a
+ * membership snapshot: the hosts, rules and routes to keep, signed with the new CA key. Third, the
+ * other nodes apply the snapshot. They are then workers, because they lack the new password, and
+ * they read the Secret to become admins again.
  *
  *   The Secret contains    What this node does
  *   the current password   It becomes an admin.
- *   a retired password     It stores the current password, if it has that.
- *   no password            The same, but only if this Secret has held the password before.
+ *   a retired password     It writes the current password to the Secret, if it is an admin.
+ *   no password            As above, but only if the Secret has held the password before.
  *   an unknown password    It waits for the snapshot. See `#handleUnknownPassword`.
  *   another network's      It warns, because the pre-shared key cannot change without a restart.
  */
@@ -18,7 +21,10 @@ import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import type { RotationNote, StoredPassword } from './network-password.js';
 import type { RouterMembershipOperations } from './router-interface.js';
 
-/** The average interval between routine reads of the Secret, across all nodes together. */
+/**
+ * The average interval between periodic reads of the password Secret in the whole cluster. Each
+ * individual node reads it less often.
+ */
 const ROUTINE_READ_INTERVAL_MS = 10_000;
 /**
  * A node that needs the password reads the Secret at a random time within this window. The window
@@ -26,23 +32,38 @@ const ROUTINE_READ_INTERVAL_MS = 10_000;
  * reads per second.
  */
 const URGENT_READ_WINDOW = { perNodeMs: 20, minMs: 1_000 } as const;
-/** Maximum factor by which the backoff stretches `URGENT_READ_WINDOW`. */
+/**
+ * The maximum backoff between urgent reads of the Secret, as a multiple of `URGENT_READ_WINDOW`.
+ */
 const MAX_BACKOFF_FACTOR = 16;
-/** How often to check for refused connections. The check is expensive in a large cluster. */
+/**
+ * How often to check whether connections to peers fail because of a CA key mismatch. The check is
+ * expensive in a large cluster.
+ */
 const CONNECTION_CHECK_INTERVAL_MS = 4_000;
 /**
- * How long an admin waits before it publishes the snapshot of an interrupted rotation. A random
- * delay of up to `perNodeMs` for each node is added, so that usually only one node does it.
+ * How long an admin node waits before it completes a password rotation that another node started
+ * but did not finish. A random delay of up to `perNodeMs` times the number of nodes is added, so
+ * that usually only one node completes the rotation.
  */
 const COMPLETION_DELAY = { minMs: 10_000, perNodeMs: 1_000 } as const;
-/** How long a node waits for the snapshot of an unknown password before it uses the password. */
+/**
+ * After finding a new password in the Secret, a node waits this long for the matching membership
+ * snapshot. If the snapshot does not arrive, the node switches to the password anyway.
+ */
 const SNAPSHOT_TIMEOUT_MS = 30_000;
-/** How long a worker waits for the Secret to be repaired before it may rotate without a link. */
+/**
+ * If neither this node nor the Secret has the current password, the node waits this long for
+ * another node to restore the Secret. After that, it may rotate the password without a signature
+ * from the old CA key.
+ */
 const REPAIR_TIMEOUT_MS = 60_000;
 
 const HEALTH_KEY = 'password Secret';
 
-/** How the content of the Secret relates to this node's CA key. */
+/**
+ * The result of comparing the password in the Secret with the one that this node's network uses.
+ */
 type SecretState = 'current' | 'retired' | 'empty' | 'unknown' | 'other-network' | 'unused';
 
 interface SecretReading {
@@ -58,7 +79,10 @@ export interface PasswordSyncDeps {
   readonly secretName: string;
   /** Reads the Secret. Returns null if it does not exist. */
   readonly read: () => Promise<StoredPassword | null>;
-  /** Replaces the password and the note. Returns false if the Secret has changed since `read`. */
+  /**
+   * Writes the password and the rotation metadata to the Secret. Returns false if the Secret has
+   * been modified since the last `read`.
+   */
   readonly write: (password: string, rotation: RotationNote | null) => Promise<boolean>;
   /** Saves the current password for the next start of the router in this pod. */
   readonly cache: (password: string) => Promise<void>;
@@ -70,26 +94,38 @@ export interface PasswordSyncDeps {
 
 export class PasswordSecretSync {
   readonly #deps: PasswordSyncDeps;
-  /** The last operation on the Secret. Operations must not overlap, because writes follow reads. */
+  /**
+   * A promise chain that serialises operations on the Secret. They must not overlap, because each
+   * write is conditional on the preceding read.
+   */
   #queue: Promise<unknown> = Promise.resolve();
   #caKey: string;
   #nextReadMs: number;
   #nextConnectionCheckMs = 0;
   #isRefusedByPeers = false;
-  /** The number of consecutive reads after which this node still needed a password. */
+  /** The number of consecutive urgent reads of the Secret. It determines the backoff delay. */
   #urgentReads = 0;
   #isUrgentReadScheduled = false;
-  /** The last password that was both in the Secret and current, or null if there has been none. */
+  /**
+   * The last password that this node read from the Secret and verified as the network's current
+   * password, or null if it has not verified one yet.
+   */
   #confirmedPassword: string | null = null;
-  /** An unknown password in the Secret, and the time until which this node awaits its snapshot. */
+  /**
+   * A new password found in the Secret, and the deadline for its membership snapshot to arrive. It
+   * is null if this node is not waiting for a snapshot.
+   */
   #awaited: { readonly password: string; readonly untilMs: number } | null = null;
-  /** The time since which neither this node nor the Secret has had the current password. */
+  /**
+   * When this node first noticed that the current password is missing both locally and from the
+   * Secret, or null if the password is available.
+   */
   #passwordLostSinceMs: number | null = null;
 
   constructor(deps: PasswordSyncDeps) {
     this.#deps = deps;
     this.#caKey = deps.members.caKey;
-    // Read soon, because the router may have started with an outdated password.
+    // Read the Secret soon, because the router may have started with an outdated password.
     this.#nextReadMs = deps.env.clock.nowMs() + this.#urgentDelayMs();
   }
 
@@ -97,7 +133,10 @@ export class PasswordSecretSync {
     return this.#deps.secretName;
   }
 
-  /** Reads the Secret if that is due, and acts on it. Call this about once a second. */
+  /**
+   * Syncs the network password with the Secret if the next read is due. Call this about once a
+   * second.
+   */
   async poll(): Promise<void> {
     const { clock, log } = this.#deps.env;
     this.#scheduleUrgentRead(clock.nowMs());
@@ -106,7 +145,7 @@ export class PasswordSecretSync {
       try {
         await this.#reconcile(await this.#read());
       } catch (error) {
-        // An outage of the API server is reported elsewhere.
+        // Log only at debug level, because API server outages already raise their own warning.
         log.debug('failed to sync the password Secret', { code: errorCode(error) });
       }
       this.#scheduleRoutineRead();
@@ -125,8 +164,9 @@ export class PasswordSecretSync {
   }
 
   /**
-   * Performs the first step of a rotation. The caller must then publish the snapshot immediately.
-   * If it fails to, a node that reads the Secret completes the rotation.
+   * Writes a new password to the Secret, which is the first step of a password rotation. The caller
+   * must publish the membership snapshot immediately afterwards. If the caller fails to do so, a
+   * node that later reads the Secret completes the rotation.
    * @param isForced Whether a worker may rotate without waiting for the Secret to be repaired.
    * @throws {RequestError} With code `password-secret` if the password was not stored, or if it is
    *   not known whether it was.
@@ -144,7 +184,7 @@ export class PasswordSecretSync {
       if (reading.state === 'current') await this.#usePassword(reading.password);
       const obstacle = this.#findRotationObstacle(reading.state, isForced);
       if (obstacle !== null) throw rotationError(obstacle);
-      // Check the outcome soon, because a write that has timed out may still take effect.
+      // Read the Secret again soon, because a write that times out may still take effect.
       this.#nextReadMs = Math.min(this.#nextReadMs, env.clock.nowMs() + ROUTINE_READ_INTERVAL_MS);
       const from = members.isAdmin ? members.caKey : null;
       await this.#writeOrThrow(password, { from, removed: removedPeers });
@@ -172,7 +212,7 @@ export class PasswordSecretSync {
     } catch (error) {
       problem = errorText(error);
     }
-    // The API server may have applied the write although its reply was lost.
+    // Read the Secret back, because the write may have succeeded even if its response was lost.
     const stored = await read().catch(() => {
       const text = `the update of the Secret ${secretName} was not confirmed (${problem}); if it was applied, the nodes will complete the rotation automatically, so check 'weave status members' in a minute`;
       throw new RequestError('password-secret', text, 503);
@@ -197,7 +237,7 @@ export class PasswordSecretSync {
     if (stored === null || stored.password === '') return 'unused';
     const { password } = stored;
     if (password === null) return this.#confirmedPassword === null ? 'unused' : 'empty';
-    // Avoid hashing a user-chosen password on every read.
+    // Compare the strings first, to avoid an expensive password hash on every read.
     if (password === members.password()) return 'current';
     return members.hasSamePsk(password) ? members.classifyPassword(password) : 'other-network';
   }
@@ -210,7 +250,8 @@ export class PasswordSecretSync {
     if (state === 'unknown') await this.#handleUnknownPassword(reading);
     else if (state === 'current') {
       await this.#usePassword(password);
-      // The snapshot exists, so no node may sign another one from records that could be stale.
+      // The rotation is complete, so delete its metadata from the Secret. Otherwise, another node
+      // might try to complete it again, using outdated membership records.
       if (rotation?.from != null && members.hasSnapshot) await write(password, null);
     } else if ((state === 'retired' || state === 'empty') && current !== null) {
       const isStored = await write(current, null).catch((error: unknown) => {
@@ -223,9 +264,10 @@ export class PasswordSecretSync {
   }
 
   /**
-   * Handles a password whose snapshot this node has not seen. Using the password now would discard
-   * all records and close every session, so the node first waits for the snapshot. If none arrives,
-   * the node that stored the password has probably crashed, and an admin publishes it instead.
+   * Handles a new password in the Secret for which this node has not yet received a membership
+   * snapshot. Switching to the password immediately would discard all membership records and close
+   * every session, so the node waits for the snapshot first. If none arrives, the node that stored
+   * the password has probably crashed, and an admin node publishes the snapshot instead.
    */
   async #handleUnknownPassword({ password, rotation }: SecretReading): Promise<void> {
     const { members, nodeCount, env } = this.#deps;
@@ -238,7 +280,8 @@ export class PasswordSecretSync {
         : SNAPSHOT_TIMEOUT_MS;
       this.#awaited = { password, untilMs: clock.nowMs() + waitMs };
     }
-    // Waiting is pointless if the snapshot has no link, or if no peer is there to deliver it.
+    // A usable snapshot can arrive only if the old CA key has signed the new one, and if this node
+    // is connected to a peer. Otherwise, there is no reason to wait.
     const mayArrive = rotation?.from !== null && members.connectionSummary().isConnected;
     if ((canComplete || mayArrive) && clock.nowMs() < this.#awaited.untilMs) return;
     this.#awaited = null;
@@ -275,9 +318,9 @@ export class PasswordSecretSync {
   }
 
   /**
-   * Schedules an early read if this node is a worker, or if a peer appears to trust another CA key.
-   * A removed host can pose as such a peer. These reads therefore back off exponentially, and the
-   * node acts only on what the Secret contains.
+   * Schedules an early read of the Secret if this node lacks the password, or if a peer appears to
+   * use a different CA key. A removed host could trigger these reads on purpose. They therefore
+   * back off exponentially, and the node trusts only the Secret's contents, never the peer's claim.
    */
   #scheduleUrgentRead(nowMs: number): void {
     const { members } = this.#deps;
@@ -310,8 +353,9 @@ export class PasswordSecretSync {
   }
 
   /**
-   * Schedules the read that detects an emptied or restored Secret. Only admins can repair the
-   * Secret, so the fewer admins there are, the more often each node reads it.
+   * Schedules the next periodic read, which detects whether the Secret has been emptied or reset to
+   * an old password. Only admin nodes can repair the Secret, so the interval is proportional to the
+   * number of admins.
    */
   #scheduleRoutineRead(): void {
     const { members, nodeCount, env } = this.#deps;
@@ -319,7 +363,7 @@ export class PasswordSecretSync {
     const delayMs = ROUTINE_READ_INTERVAL_MS * readers * 2 * env.random.float();
     const nowMs = env.clock.nowMs();
     const awaitedMs = this.#awaited?.untilMs ?? Infinity;
-    // If the wait is already over, the last read has failed.
+    // A snapshot deadline in the past means that the last read of the Secret failed. Retry later.
     const retryMs = awaitedMs > nowMs ? awaitedMs : nowMs + ROUTINE_READ_INTERVAL_MS;
     this.#nextReadMs = Math.min(nowMs + delayMs, retryMs);
     this.#isUrgentReadScheduled = false;

@@ -26,8 +26,8 @@ import type { HostCommandRunner } from './host-commands.js';
 const DIGEST_CHARS = 16;
 const NODE_SHEBANG = /^#!.*\bnode$/m;
 /**
- * Lets the uninstaller run the plugin as `/proc/self/fd/3`. Node would otherwise resolve that link
- * to a path that exists only in the uninstaller's container.
+ * A Node.js flag that lets the uninstaller run the plugin as `/proc/self/fd/3`. Node would
+ * otherwise resolve that link to a path that exists only in the uninstaller's container.
  */
 const NODE_FLAG = '--preserve-symlinks-main';
 const NODE_FILE = `${CNI_PLUGIN_FILE_PREFIX}node-${process.versions.node}`;
@@ -125,7 +125,7 @@ export class CniPluginDirectory {
    */
   async #copyNode(): Promise<string> {
     if (existsSync(join(this.path, NODE_FILE))) return NODE_FILE;
-    // Node exits successfully after it has read an empty program from its standard input.
+    // Test the binary by running it without arguments. With empty stdin, Node exits with status 0.
     const testNode = (path: string) => this.#testRun(() => this.#host.runFile(path, {}));
     const runError = await testNode(process.execPath);
     const content = await readFile(process.execPath);

@@ -1,4 +1,7 @@
-/** Wraps the API requests with which a router makes way for its successor (see rollout.ts). */
+/**
+ * Wraps the Kubernetes API requests that a running Weave Net pod makes during a rolling update, so
+ * that its replacement pod can be scheduled (see rollout.ts).
+ */
 import * as z from 'zod';
 import type { KubernetesClient } from '../client/client.js';
 import { conditionsSchema } from '../client/object-parts.js';
@@ -7,7 +10,8 @@ import { NODES_PATH, POD_LABEL } from './cluster-api.js';
 import { podUsageSchema, quantitiesSchema } from './node-capacity.js';
 
 /**
- * The label that the pods' anti-affinity rule selects. Two pods can share a node only without it.
+ * The label that the DaemonSet's pod anti-affinity rule matches. It must be removed before the old
+ * and new Weave Net pods can run on the same node.
  */
 export const EXCLUSIVE_LABEL = 'weave-net/exclusive';
 /** The field selector for pods that the scheduler has not assigned to a node. */
@@ -30,7 +34,10 @@ const affinitySchema = z.object({
     })
     .nullish(),
 });
-/** The container fields that a trial copies from the successor, and the container's mounts. */
+/**
+ * The container fields needed to test a new Weave Net version in an ephemeral container. The volume
+ * mounts are copied from the running pod, and the other fields from its replacement.
+ */
 const containerSchema = z.object({
   image: z.string(),
   imagePullPolicy: z.string().optional(),
@@ -112,7 +119,7 @@ export class RolloutApi {
     this.#namespace = namespace;
   }
 
-  /** Lists the pods of all namespaces that hold resources on a node. */
+  /** Lists the pods on a node in all namespaces, except those that have succeeded or failed. */
   residents(nodeName: string): Promise<readonly RolloutPod[]> {
     const fieldSelector = `spec.nodeName=${nodeName},status.phase!=Succeeded,status.phase!=Failed`;
     return this.#list('/api/v1/pods', { fieldSelector }, TIMEOUT_MS);
@@ -152,20 +159,26 @@ export class RolloutApi {
     return this.#patch(pod, 'status', { status: { nominatedNodeName: nodeName } });
   }
 
-  /** Marks a pod as not ready. If it has a successor, the DaemonSet controller then deletes it. */
+  /**
+   * Marks a pod as not ready. If a replacement pod exists, the DaemonSet controller then deletes
+   * the old pod.
+   */
   retire(pod: string): Promise<void> {
     const conditions = [{ type: 'Ready', status: 'False', reason: 'ReplacedInPlace' }];
     return this.#patch(pod, 'status', { status: { conditions } });
   }
 
-  /** Runs the successor's container in trial mode, as an ephemeral container of the pod `host`. */
+  /**
+   * Starts a preflight test of a new Weave Net version. The container of the replacement pod
+   * (`successor`) is run as an ephemeral container inside the currently running pod (`host`).
+   */
   startTrial(name: string, host: RolloutPod, successor: RolloutPod): Promise<void> {
     const trial = {
       ...successor.container,
       name,
       env: [...(successor.container?.env ?? []), { name: TRIAL_VARIABLE, value: '1' }],
-      // The trial must not overwrite the host pod's readiness file. Kubernetes does not allow
-      // subpath mounts in ephemeral containers.
+      // Omit the readiness volume, so that the test container cannot overwrite the running pod's
+      // readiness file. Also omit subPath mounts, which ephemeral containers may not have.
       volumeMounts: host.container?.volumeMounts?.filter(
         ({ mountPath, subPath }) => mountPath !== READY_MOUNT_PATH && subPath === undefined,
       ),

@@ -1,5 +1,6 @@
 /**
- * Makes way for this pod's successor during a rolling update, without evicting any other pod.
+ * Coordinates a rolling update on one node, so that the new Weave Net pod (the successor) replaces
+ * this pod without evicting any other pod.
  *
  * Weave Net pods are node-critical, so the scheduler would preempt other pods to fit a second one
  * onto a full node. An anti-affinity rule prevents that: the successor stays pending while this pod
@@ -24,7 +25,8 @@ import {
 } from './rollout-api.js';
 
 /**
- * Maximum number of trials per successor. The limit is low because ephemeral containers accumulate.
+ * Maximum number of preflight test runs for each replacement pod. The limit is low because each run
+ * adds an ephemeral container to this pod, and such containers cannot be removed.
  */
 const MAX_TRIALS = 3;
 /** How long to wait before checking again whether a blocked update can continue. */
@@ -37,18 +39,18 @@ export interface RolloutOptions {
   readonly podName: string;
 }
 
-/** The capacity of this node for a successor. */
+/** Describes whether this node has enough free resources for the replacement Weave Net pod. */
 interface Room {
   /** The Weave Net pods on this node, including this one. */
   readonly routers: readonly RolloutPod[];
-  /** The resources that the successor lacks now. */
+  /** The resources that are insufficient to run the new pod alongside the existing pods. */
   readonly shortages: readonly string[];
-  /** The resources that the successor would still lack if it were the only Weave Net pod. */
+  /** The resources that would be insufficient even after the old Weave Net pods have exited. */
   readonly shortagesAlone: readonly string[];
 }
 
 export class RolloutCoordinator {
-  /** The watch that tells `poll` whether a successor is pending. */
+  /** A watch on unscheduled Weave Net pods, which detects a pending replacement for this pod. */
   readonly kind: WatchedResource;
   readonly #options: RolloutOptions;
   readonly #api: RolloutApi;
@@ -88,7 +90,9 @@ export class RolloutCoordinator {
     };
   }
 
-  /** Advances the update by one step. It makes no requests while no update is in progress. */
+  /**
+   * Runs the next step of a rolling update. Makes no API requests while no update is in progress.
+   */
   async poll(): Promise<void> {
     const { clock, health } = this.#env;
     if (clock.nowMs() < this.#nextPollMs) return;
@@ -99,8 +103,9 @@ export class RolloutCoordinator {
   }
 
   /**
-   * Makes way for the successor while this pod is terminating. Returns true if the successor can
-   * start alongside this pod, and false if there is none or it needs this pod's resources.
+   * Prepares the node for the replacement pod while this pod is terminating. Returns true if the
+   * replacement can start alongside this pod. Returns false if there is no replacement, or if it
+   * must wait for this pod's resources.
    */
   async shutDown(): Promise<boolean> {
     const successor = await this.#findSuccessor();
@@ -112,7 +117,7 @@ export class RolloutCoordinator {
     return true;
   }
 
-  /** Returns the reason why the update is blocked, or null if it is not. */
+  /** Runs one step of the rolling update. Returns the reason if the update is blocked, or null. */
   async #step(): Promise<string | null> {
     const { nodeName, podName } = this.#options;
     const successor = this.#pending.size === 0 ? undefined : await this.#findSuccessor();
@@ -130,7 +135,8 @@ export class RolloutCoordinator {
       return `pod ${successor.name} would not fit on the node even if this pod were removed (insufficient ${shortagesAlone.join(', ')}); lower its requests, or move a pod to another node`;
     }
     // Wait if this node has another Weave Net pod, which is about to free its resources. Also wait
-    // until the scheduler has examined the successor, which might otherwise never be scheduled.
+    // until the scheduler has marked the new pod as unschedulable, because the pod might otherwise
+    // never be scheduled.
     const [own, ...others] = routers;
     if (own?.name !== podName || others.length > 0 || !successor.isUnschedulable) return null;
     return own.isTerminating ? null : await this.#replaceInPlace(own, successor, shortages);
@@ -148,7 +154,7 @@ export class RolloutCoordinator {
       this.#api.node(nodeName),
       this.#api.residents(nodeName),
     ]);
-    // The successor may have been scheduled since it was listed.
+    // Exclude the new pod itself, in case it has been scheduled onto this node in the meantime.
     const residents = listed.filter(
       (pod) => pod.namespace !== namespace || pod.name !== successor.name,
     );
@@ -166,18 +172,22 @@ export class RolloutCoordinator {
     };
   }
 
-  /** Lifts the anti-affinity rule, which applies in both directions. */
+  /**
+   * Lets the new pod be scheduled next to the old one by removing the anti-affinity label. The
+   * label must be removed from both pods, because pod anti-affinity is symmetric.
+   */
   async #admit(successor: RolloutPod, routers: readonly RolloutPod[]): Promise<void> {
     this.#areLabelsRestored = false;
-    // Update the successor first, because the scheduler retries only when a running pod changes.
+    // Update the new pod first, because only a change to a running pod makes the scheduler retry.
     for (const { name, isExclusive } of [successor, ...routers]) {
       if (isExclusive) await this.#api.setExclusive(name, false);
     }
   }
 
   /**
-   * Reverts `#admit` once the successor has been scheduled. If a pod without the label were
-   * deleted, the scheduler would take up to five minutes to retry a pod that is waiting for it.
+   * Restores the anti-affinity labels that `#admit` removed, once the new pod has been scheduled.
+   * If a pod were deleted without this label, the scheduler could take up to five minutes to retry
+   * its pending replacement.
    */
   async #restoreLabels(): Promise<void> {
     for (const pod of await this.#api.residents(this.#options.nodeName)) {
@@ -190,7 +200,11 @@ export class RolloutCoordinator {
     return hasRouterLabel && namespace === this.#options.namespace;
   }
 
-  /** Retires this pod once that is safe. Returns the reason if the update is blocked. */
+  /**
+   * Performs the update on a node that has no room for two Weave Net pods. Tests the new version in
+   * an ephemeral container, and then marks this pod for replacement. Returns the reason if the
+   * update is blocked, or null otherwise.
+   */
   async #replaceInPlace(
     own: RolloutPod,
     successor: RolloutPod,
@@ -229,10 +243,12 @@ export class RolloutCoordinator {
   }
 
   /**
-   * Returns the name of another ready node that has a pod of the successor's revision but no ready
-   * Weave Net pod, or null if there is none. The DaemonSet controller does not count such a node
-   * against `maxSurge`, so without this check, a fault that the trial misses would spread to every
-   * full node.
+   * Finds another ready node whose update is incomplete: it has a pod of the new revision, but no
+   * ready Weave Net pod. Returns the node's name, or null if there is none.
+   *
+   * The DaemonSet controller does not count such a node against `maxSurge`. Without this check, a
+   * broken version that passes the preflight test would be rolled out to every node that lacks room
+   * for a second pod.
    */
   async #findUnfinishedNode({ revision }: RolloutPod): Promise<string | null> {
     const pods = (await this.#api.routers()).filter(({ isTerminating }) => !isTerminating);

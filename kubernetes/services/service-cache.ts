@@ -1,6 +1,7 @@
 /**
- * Collects the cluster's Services, EndpointSlices and ServiceCIDRs, and combines them into the table
- * that hosts outside the cluster use. This file performs no I/O.
+ * Caches the cluster's Services, EndpointSlices and ServiceCIDRs, and combines them into a Service
+ * table. Hosts outside the cluster use this table to translate cluster IPs to pod addresses. This
+ * file performs no I/O.
  */
 import * as z from 'zod';
 import { cidrContains, formatCidr, type Ip, networkOf } from '../../core/ip.js';
@@ -66,7 +67,7 @@ type Slice = z.infer<typeof sliceSchema>;
 export class ServiceCache {
   /** The resource kinds to watch. */
   readonly kinds: readonly WatchedResource[];
-  /** A counter that increases with every change. */
+  /** A counter that is incremented whenever a cached object or the status of a watch changes. */
   version = 0;
   readonly #services = new Map<string, Service>();
   readonly #slices = new Map<string, Slice>();
@@ -85,17 +86,17 @@ export class ServiceCache {
     ];
   }
 
-  /** The reason why the objects may be out of date, or null if all watches work. */
+  /** The error from a failing API watch, or null if all watches are healthy. */
   get failure(): string | null {
     return [...this.#failures.values()][0] ?? null;
   }
 
   /**
-   * Builds the table, and counts the Service ports that were left out because they cannot fit.
+   * Builds the Service table, and counts the Service ports that were omitted for lack of space.
    *
-   * The records have limited space, and earlier ports take precedence. The ports are therefore
-   * ordered by how much space their namespace has used so far, so that one tenant cannot displace
-   * the Services of the others.
+   * The published table has a size limit, and ports at the end of the list are dropped first. Each
+   * port is therefore ranked by the space that its namespace has already used, so that one tenant
+   * cannot crowd out the Services of other tenants.
    */
   build(domain: string): ServiceTable & { readonly omitted: number } {
     const slicesOf = new Map<string, Slice[]>();
@@ -208,7 +209,8 @@ const portKey = (name: string | null | undefined, protocol: string): string =>
 /** Returns the TCP and UDP ports of a Service. */
 function listPorts({ spec }: Service): (Omit<ServicePort, 'endpoints'> & { name: string })[] {
   const address = firstIpv4(spec.clusterIPs);
-  // A Service with this policy serves only the clients on an endpoint's own node.
+  // A Service with `internalTrafficPolicy: Local` only serves clients on the same node as the
+  // endpoint, so hosts outside the cluster cannot use it.
   if (address === null || spec.internalTrafficPolicy === 'Local') return [];
   const hasAffinity = spec.sessionAffinity === 'ClientIP';
   return (spec.ports ?? []).flatMap(({ name, protocol, port }) =>

@@ -1,6 +1,7 @@
 /**
- * Publishes the cluster's Services for the hosts outside the cluster. Only two nodes watch and
- * publish them, and only while such a host exists, so the feature adds no load to other clusters.
+ * Publishes the cluster's Kubernetes Services to overlay hosts that are outside the cluster. Only
+ * two nodes watch and publish the Services, and only while the overlay has such a host. A cluster
+ * without external hosts therefore has no extra load.
  */
 import { Resolver } from 'node:dns/promises';
 import { encodeUtf8 } from '../../core/bytes.js';
@@ -14,9 +15,12 @@ import type { KubernetesClient } from '../client/client.js';
 import { ResourceWatcher } from '../client/resource-watcher.js';
 import { ServiceCache } from './service-cache.js';
 
-/** The number of nodes that publish. The second table is ready when the first node fails. */
+/** The number of nodes that publish the Service table. The second node is a hot standby. */
 const PUBLISHERS = 2;
-/** How long a node keeps publishing when it is no longer needed. This covers a host's reboot. */
+/**
+ * How long a node keeps publishing Services after it no longer needs to. The delay keeps the table
+ * available while the only host outside the cluster reboots.
+ */
 const LINGER_MS = 300_000;
 const DEFAULT_DOMAIN = 'cluster.local';
 const DOMAIN_RETRY_MS = 30_000;
@@ -37,7 +41,7 @@ export class ServicePublisher {
   #neededUntilMs = Number.NEGATIVE_INFINITY;
   /** The text of each published record, indexed by record number. */
   #published: readonly string[] = [];
-  /** Identifies the cache version and the domain from which the records were built. */
+  /** The cache version and DNS domain that were last published, used to skip redundant updates. */
   #publishedInputs = '';
   #nameServers: readonly Ip[] = [];
   /** The cluster's DNS domain, or null until it has been looked up. */
@@ -48,7 +52,11 @@ export class ServicePublisher {
     this.#deps = deps;
   }
 
-  /** Starts or stops watching, and publishes any changed records. Call this every second. */
+  /**
+   * Watches the cluster's Services and publishes any changes, as long as this node is one of the
+   * publishers and the overlay has a host outside the cluster. Once that has not been true for
+   * `LINGER_MS`, it stops the watch and withdraws the records. Call this every second.
+   */
   async poll(): Promise<void> {
     const { client, env } = this.#deps;
     const nowMs = env.clock.nowMs();
@@ -78,7 +86,7 @@ export class ServicePublisher {
     });
   }
 
-  /** Stops watching. The published records are left in place. */
+  /** Stops watching the API server. The Service records already published are not withdrawn. */
   async stop(): Promise<void> {
     const watch = this.#watch;
     if (watch === null) return;
@@ -91,14 +99,15 @@ export class ServicePublisher {
   #isNeeded(): boolean {
     const { mesh, isNode } = this.#deps;
     const self = mesh.topology.self.name;
-    // Peers that run Weave Net 2 can neither publish nor use the records.
+    // Ignore peers that run Weave Net 2, because they can neither publish nor use Service records.
     const peers = [...mesh.topology.peers.keys()].filter(
       (peer) => peer !== self && mesh.canReach(peer) && mesh.records.isOrigin(peer),
     );
     const isClusterNode = (peer: PeerName): boolean => isNode(formatPeerName(peer));
     const nodes = peers.filter(isClusterNode);
     const hasOutsideHost = nodes.length < peers.length;
-    // Until this node is in the cluster's peer list, it cannot tell the nodes from other hosts.
+    // Wait until the cluster's peer list includes this node. Before that, the list cannot be used
+    // to distinguish cluster nodes from external hosts.
     if (!hasOutsideHost || !isClusterNode(self)) return false;
     return nodes.filter((peer) => peer < self).length < PUBLISHERS;
   }

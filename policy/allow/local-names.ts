@@ -1,14 +1,15 @@
 /**
- * Keeps this host, its workloads and its VMs protected when their names change or disappear.
+ * Ensures that `weave allow` rules keep protecting this host, its workloads and its VMs when their
+ * DNS names change or disappear.
  *
- * - A host follows its hostname, which DHCP or cloud-init can change. The rules for its former
- *   names continue to apply.
- * - A workload can lose a name, for example when its container restarts. Its former names apply
- *   until it has another name with rules.
+ * - A host's DNS name comes from its hostname, which DHCP or cloud-init can change. The rules for
+ *   its former names continue to apply.
+ * - A workload can lose a name, for example when its container restarts. The rules for its former
+ *   names apply until it gets another name that is the target of a rule.
  * - A VM chooses its own name, so a protected VM is not allowed to change it.
  *
- * A protected host or VM never gains access rules by renaming itself. Otherwise, it could open
- * itself by taking the name of a public server.
+ * If a protected host or VM renames itself, the existing rules for the new name do not apply to it.
+ * Otherwise, it could become reachable by everyone by taking the name of a public server.
  */
 import { isContainerId } from '../../core/containers.js';
 import type { Ip } from '../../core/ip.js';
@@ -38,7 +39,7 @@ export interface LocalSubjects {
   readonly isDetached: (id: string) => boolean;
   readonly vms: readonly {
     readonly id: string;
-    /** The name that the VM asks for, or null if it has not sent one. */
+    /** The hostname from the VM's DHCP request, or null if it has not sent one. */
     readonly label: string | null;
     readonly addresses: readonly Ip[];
   }[];
@@ -51,15 +52,22 @@ export interface LocalNamesContext {
   readonly publishers: PublisherCheck;
 }
 
-/** Returns whether an operator's `weave dns-remove` applies to a name and its holder. */
+/**
+ * Returns whether a `weave dns-remove` command matches a DNS name, given the ID and addresses of
+ * the host, workload or VM that has the name.
+ */
 export type RemovalMatcher = (name: string, id: string, addresses: readonly Ip[]) => boolean;
 
 type LocalNamesState = Pick<RuleNamesState, 'hostNames' | 'hostLabel' | 'workloads' | 'vms'>;
 
-/** A container keeps its ID across restarts. Any other workload is new on every attach. */
+/**
+ * Returns the key under which a workload's DNS names are saved. A container is keyed by its ID,
+ * which survives restarts. Other workloads are also keyed by interface index, so that each
+ * attachment counts as a new workload.
+ */
 const keyOf = ({ id, index }: WorkloadPort): string => (isContainerId(id) ? id : `${id}@${index}`);
 
-/** Returns a name in all of the forms in which DNS may register it. */
+/** Returns a DNS label, followed by the suffixed variants that are used if the label is taken. */
 const withSuffix = (label: string, id: string): string[] => [
   label,
   `${label}-${nameSuffixOf(id)}`,
@@ -67,9 +75,9 @@ const withSuffix = (label: string, id: string): string[] => [
 ];
 
 export class LocalNames {
-  /** The names by which rules select this host. */
+  /** The DNS names under which this host is the target of an access rule. */
   hostLabels: readonly string[] = [];
-  /** The former names that currently protect this host and its workloads. */
+  /** The previous DNS names of this host and its workloads whose access rules still apply. */
   formerNames: FormerName[] = [];
   warnings: string[] = [];
   #hostNames: readonly string[];
@@ -95,7 +103,10 @@ export class LocalNames {
     };
   }
 
-  /** Whether this host's current name is barred from selecting rules. */
+  /**
+   * Whether the access rules for this host's current hostname are ignored, because the host took
+   * that name while other rules already protected it.
+   */
   get isHostLabelIgnored(): boolean {
     return this.#hostLabel?.isIgnored === true;
   }
@@ -122,7 +133,9 @@ export class LocalNames {
     this.#updateVms(subjects.vms, context);
   }
 
-  /** Forgets the names that an operator has removed. */
+  /**
+   * Deletes the saved names that match a `weave dns-remove` command, so their rules stop applying.
+   */
   release(matches: RemovalMatcher): void {
     if (this.#subjects === null) return;
     const { host, workloads, vms } = this.#subjects;
@@ -145,7 +158,8 @@ export class LocalNames {
     const chosen = withSuffix(label, formatPeerName(publishers.self));
     const given = namesOf(EXPOSED_HOST_OWNER_ID, context);
     const saved = this.#hostNames.filter(hasRules);
-    // The evaluator ignores this host's own DNS record, so `otherTargets` excludes the hostname.
+    // Find the rule targets that match this host by address or by a saved name. A new hostname has
+    // no effect here, because the evaluator ignores this host's own DNS record.
     const otherTargets = evaluator.targetsOf({ addresses, labels: saved });
     const addsRules = chosen.some((name) =>
       evaluator.targetsNamed(name).some((target) => !otherTargets.includes(target)),
@@ -197,8 +211,9 @@ export class LocalNames {
     const remote = vms.length === 0 ? new Map<string, never>() : findRemoteVms(context);
     for (const { id, label: requested, addresses } of vms) {
       const hasRules = (label: string | null): boolean => targetsOf(label, id).length > 0;
-      // A VM that arrives from another host keeps its protected name. Any host can claim to have
-      // had the VM, so a worker's claim counts only if the VM would otherwise be unprotected.
+      // A VM that migrates here keeps the name that it had on its previous host, so that the same
+      // rules protect it. Any host can publish a name for the VM, so a name from a non-admin host
+      // is used only if the VM would otherwise be unprotected.
       const arrived = remote.get(id);
       const isTrusted = arrived !== undefined && context.publishers.hasRole(arrived.origin, null);
       const inherited = isTrusted || !hasRules(requested) ? arrived?.label : undefined;
@@ -244,7 +259,7 @@ const namesOf = (id: string, { table, domain }: LocalNamesContext): string[] => 
   ),
 ];
 
-/** Returns the VMs that other hosts have registered under a target's name, keyed by VM ID. */
+/** Returns the VMs on other hosts whose DNS name is the target of a rule, keyed by VM ID. */
 function findRemoteVms({ evaluator, domain, publishers }: LocalNamesContext) {
   const entries = evaluator.targets
     .filter(isNamedEndpoint)

@@ -1,15 +1,19 @@
 /**
- * Decides which changes to the name table can wait for the rule enforcer's periodic check. A router
- * that joins a large network learns thousands of names, and would otherwise rebuild its nftables
- * rules nonstop. Only new names of remote hosts and workloads wait, so a rule may admit them
- * slightly later. Deletions, local names and names from `weave dns-add` restrict access, so they
- * never wait.
+ * Batches DNS name changes, so that the nftables access rules are not rebuilt for each one. A
+ * router that joins a large network learns thousands of names in a short time.
+ *
+ * Only new names of remote hosts and workloads are deferred until the next periodic check, so at
+ * worst their traffic is allowed slightly late. Deletions, local names and names from
+ * `weave dns-add` can restrict access, so they are always applied immediately.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { isStaticEntry } from './target-names.js';
 
-/** Names are postponed if more than this many have arrived in the current or previous interval. */
+/**
+ * The batching threshold. Rule updates are deferred if more than this many new DNS names have
+ * arrived in the current or the previous interval.
+ */
 const MAX_PROMPT_NAMES = 100;
 
 export class NameChangeBatcher {
@@ -17,7 +21,8 @@ export class NameChangeBatcher {
   #previousCount = 0;
 
   /**
-   * Counts a change, and returns whether it waits for the end of the interval.
+   * Records a DNS name change. Returns true if the rule update should be deferred until the end of
+   * the interval.
    * @param added The new entry, or null if an entry was deleted.
    */
   postpone(added: DnsNameEntry | null, localPeer: PeerName | null): boolean {
@@ -26,7 +31,7 @@ export class NameChangeBatcher {
     return this.#isFlooded;
   }
 
-  /** Starts a new interval. Returns whether changes were postponed, and must now be applied. */
+  /** Starts a new batching interval. Returns true if there are deferred DNS changes to apply. */
   endInterval(): boolean {
     const hasPostponed = this.#isFlooded && this.#currentCount > 0;
     this.#previousCount = this.#currentCount;

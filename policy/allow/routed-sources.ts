@@ -1,7 +1,9 @@
 /**
- * Builds the anti-spoofing rules for rule sources that are in a routed network (`weave route`).
- * Such an address may enter the overlay only through one of the network's gateways. Networks that
- * contain no rule source are not checked, so they add no work to the packet path.
+ * Builds nftables anti-spoofing rules for LANs that are connected with `weave route`.
+ *
+ * If `weave allow` grants access to an address in such a LAN, a workload could gain that access by
+ * spoofing the address. Packets with a source address in that LAN are therefore accepted only from
+ * the LAN's gateways. Other LANs are not checked, so they add no per-packet cost.
  */
 import { cidrContains, cidrsOverlap, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
 import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
@@ -9,16 +11,19 @@ import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../host/linux/interface-names.
 import type { RuleEvaluator } from './rule-evaluator.js';
 
 export interface RoutedSourceRules {
-  /** nftables expressions that match the source addresses of the checked networks. */
+  /** nftables expressions that match source addresses in the LANs that need spoofing protection. */
   readonly matches: readonly string[];
-  /** Bridge rules that accept frames which a gateway on another host has routed. */
+  /**
+   * Bridge-family rules that accept a LAN's packets if they come from one of its remote gateways.
+   */
   readonly fromGateways: readonly string[];
-  /** IP rules that accept the source addresses for which this host is a gateway. */
+  /** IP-family rules that accept packets from the LANs for which this host is a gateway. */
   readonly fromOwnLans: readonly string[];
 }
 
 /**
- * Returns the rules for the networks that contain a rule's source.
+ * Builds the anti-spoofing rules for each routed LAN that contains an address to which
+ * `weave allow` grants access.
  * @param addresses The addresses of the sources that rules identify by name.
  */
 export function compileRoutedSources(
@@ -32,7 +37,7 @@ export function compileRoutedSources(
       subnets.some((subnet) => cidrsOverlap(subnet, network)) ||
       addresses.some((address) => cidrContains(network, address)),
   );
-  // A part of a checked network may be routed through different gateways.
+  // Include overlapping routes too, because a subnet of a LAN may have its own gateways.
   const related = routes.filter(({ network }) =>
     checked.some((one) => cidrsOverlap(one.network, network)),
   );
@@ -40,7 +45,8 @@ export function compileRoutedSources(
   const match = ({ network }: RoutedNetwork): string =>
     `meta protocol ip ip saddr ${formatCidr(network)}`;
   const fromOverlay = `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*"`;
-  // A rule for an IPv4 source also matches its derived IPv6 address, which no LAN machine has.
+  // An access rule for an IPv4 source also matches the IPv6 address derived from it. LAN machines
+  // never have such an IPv6 address, so any packet that uses one is spoofed.
   const derived = checked
     .flatMap(({ network }) => evaluator.networksOf(formatCidr(network)))
     .filter(({ address }) => isIpv6(address))

@@ -30,7 +30,10 @@ export interface AllowRuleIdentity {
    * it has configured for itself is not included.
    */
   readonly addresses: readonly Ip[];
-  /** The names that a VM or host has chosen for itself, and former names that still protect it. */
+  /**
+   * Additional names to match against rule targets: the hostname that a VM or host has chosen for
+   * itself, and any previous names whose rules still apply.
+   */
   readonly labels: readonly string[];
 }
 
@@ -39,16 +42,16 @@ export interface DnsNameLookup {
   readonly domain: string;
 }
 
-/** Decides which DNS records count when the names in the rules are resolved. */
+/** Decides which DNS records are trusted when the names in access rules are resolved. */
 export interface RuleNamePolicy {
   /**
-   * Returns whether a record may decide which rules guard an address. If `address` is null, the
-   * record must be valid for every address.
+   * Returns whether a DNS record is trusted to make `address` the target of an access rule. If
+   * `address` is null, returns whether the record is trusted for all addresses.
    */
   acceptsTarget(entry: DnsNameEntry, address: Ip | null): boolean;
-  /** Returns the saved records for a name. They may have disappeared from the name table. */
+  /** Returns the saved copies of a name's DNS records, including records no longer published. */
   savedRecordsOf(name: string): readonly DnsNameEntry[];
-  /** Returns the address records that receive the access granted to a name. */
+  /** Returns the A and AAAA records that a name resolves to when it is the source of a rule. */
   sourceRecordsOf(name: string): readonly DnsNameEntry[];
 }
 
@@ -95,19 +98,22 @@ export class RuleEvaluator {
       .filter(isAddressRecord);
   }
 
-  /** Returns a rule's source name, and the names that its CNAMEs lead to. */
+  /** Returns the given source name, followed by the names that it resolves to through CNAMEs. */
   sourceNamesOf(name: string): string[] {
     return this.#followAliases(name, () => true, false, MAX_ALIASES);
   }
 
-  /** Returns a target's name, and the names that any host's live or saved CNAMEs lead to. */
+  /**
+   * Returns the given target name, followed by all names that it could resolve to through CNAMEs.
+   * Both published and saved CNAMEs are followed, whether or not they are trusted.
+   */
   candidateNamesOf(target: string): string[] {
     return this.#followAliases(target, () => true, true);
   }
 
   /**
-   * Returns the records that select a rule's target. A record counts only if it is accepted for its
-   * address, and so are the CNAMEs that lead to it.
+   * Resolves a rule's target name to A and AAAA records. A record is included only if
+   * `acceptsTarget` trusts both the record and every CNAME on the way to it.
    * @param includesSaved Whether to include records that have disappeared from the name table.
    */
   targetEntriesOf(target: string, includesSaved = true): readonly DnsNameEntry[] {
@@ -124,7 +130,7 @@ export class RuleEvaluator {
     );
   }
 
-  /** Returns the targets that select the holder of a name, either directly or through CNAMEs. */
+  /** Returns the rule targets that refer to a DNS name, either directly or through CNAMEs. */
   targetsNamed(name: string): readonly string[] {
     if (this.#targetsByName === undefined) {
       const byName = new Map<string, string[]>();
@@ -145,8 +151,9 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns `name` and the names that it leads to through the CNAMEs that `follows` accepts. There
-   * is no limit by default, so that a flood of CNAMEs cannot hide a legitimate one.
+   * Returns `name` and the names that it resolves to, following only the CNAMEs for which `follows`
+   * returns true. By default, the number of CNAMEs is unlimited, so that an attacker cannot hide a
+   * legitimate CNAME by publishing many others.
    */
   #followAliases(
     name: string,
@@ -197,9 +204,11 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns the addresses that a target name selects. Names that VMs chose are not included. A
-   * record that has disappeared selects its address only if no current name protects that address.
-   * It can therefore keep a target closed, but cannot open one.
+   * Resolves a rule's target name to IP addresses, ignoring names that VMs chose for themselves.
+   *
+   * A saved record that is no longer published is used only if no other target name currently
+   * resolves to its address. A stale record can therefore keep an address protected, but cannot
+   * grant extra access to an address that a current name protects.
    */
   targetAddresses(target: string): ReadonlySet<Ip> {
     const cached = this.#targetAddresses.get(target);

@@ -1,6 +1,7 @@
 /**
- * Turns changes of unsigned rules into entries for `weave events`. In a network with a password,
- * these events come from router/peers/member-monitor.ts instead.
+ * Generates an entry for `weave events` when an access rule is added or removed in a network
+ * without a password. In a network with a password, rules are signed, and
+ * router/peers/member-monitor.ts generates these events instead.
  */
 import { joinLabels, quoteNickname } from '../../api/host-labels.js';
 import type { NetworkEvent } from '../../api/overview.js';
@@ -8,7 +9,10 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { type AllowRule, formatAllowRule, parseCanonicalRule } from './rule.js';
 import type { RuleRecord } from './shared-rules.js';
 
-/** Maximum number of changes to report individually per poll. More get one summary event. */
+/**
+ * Maximum number of rule changes to report individually per poll. If there are more, a single
+ * summary event is reported instead.
+ */
 const MAX_EVENTS_PER_POLL = 10;
 const MAX_NAMED_AUTHORS = 3;
 
@@ -21,16 +25,16 @@ export interface RuleEventDeps {
 
 export class RuleEventTracker {
   readonly #deps: RuleEventDeps;
-  /** The records that have already been reported as events. */
+  /** The access rules as of the last `update` call, used to detect changes. */
   #reported: readonly RuleRecord[];
 
-  /** @param saved The records from the previous run, which yield no events. */
+  /** @param saved The rules saved by the previous run. They are not reported as new. */
   constructor(saved: readonly RuleRecord[], deps: RuleEventDeps) {
     this.#reported = saved;
     this.#deps = deps;
   }
 
-  /** Returns events for the records that have changed since the previous call, oldest first. */
+  /** Returns events for the rules added or removed since the previous call, oldest first. */
   update(records: readonly RuleRecord[]): NetworkEvent[] {
     if (records === this.#reported) return [];
     const before = new Map(this.#reported.map((one) => [one.text, one.isActive]));

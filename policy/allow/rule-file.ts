@@ -50,7 +50,10 @@ export function parseRuleFile(
   return [...rules.values()];
 }
 
-/** Splits a line into source and target. The target may have the quotes that a shell needs. */
+/**
+ * Splits a line of the rule file into source and target. Single quotes around the target are
+ * removed, so that arguments can be pasted from a shell command.
+ */
 function splitFields(content: string): [from: string, to: string] {
   const [, from, to] = /^(\S+)\s+(\S+)$/.exec(content) ?? [];
   if (from !== undefined && to !== undefined) return [from, to.replace(/^'(.*)'$/, '$1')];
@@ -59,8 +62,9 @@ function splitFields(content: string): [from: string, to: string] {
 }
 
 /**
- * Formats a rule as a line of the file. A target with a dot gets the DNS domain appended, because
- * it could otherwise be refused as the name of an external machine.
+ * Formats a rule as a line of the rule file. If the target name contains a dot, the overlay's DNS
+ * domain is appended, so that the name is not rejected as an external hostname when the file is
+ * loaded again.
  * @param domain The network's DNS domain, which ends with a dot.
  */
 export function formatRuleFileLine(rule: AllowRule, domain: string): string {
@@ -71,6 +75,8 @@ export function formatRuleFileLine(rule: AllowRule, domain: string): string {
 export const formatRuleFile = (rules: readonly AllowRule[], domain: string): string =>
   [HEADER, ...rules.map((rule) => formatRuleFileLine(rule, domain)), ''].join('\n');
 
-/** Returns whether a rule's source or target is a name with several labels. */
+/**
+ * Returns whether a rule's source or target is a DNS name that contains a dot, such as `db.prod`.
+ */
 export const isDottedName = (endpoint: string): boolean =>
   endpoint.includes('.') && !endpoint.includes('/');

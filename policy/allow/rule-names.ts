@@ -1,12 +1,14 @@
 /**
- * Remembers what the names in the rules stand for, so that a target stays protected until an
- * operator removes its rules or runs `weave dns-remove`. The state is saved in `state.json`.
+ * Saves what the DNS names in access rules resolve to, so that a rule keeps protecting its target
+ * even if the DNS record disappears. Protection ends only when an operator removes the rule or runs
+ * `weave dns-remove`. The state is saved in `state.json`.
  *
  *   target-names.ts   names from `weave dns-add`, which can outlive their publisher
  *   local-names.ts    the names of this host, its workloads and its VMs
  *   source-names.ts   the holders of the names that rules grant access to
  *
- * Each host also publishes the parts that other hosts need, as `Notice`s in the record store.
+ * Each host also publishes the parts of this state that other hosts need, as `Notice`s in the
+ * record store.
  */
 
 import { isDeepStrictEqual } from 'node:util';
@@ -50,7 +52,7 @@ import {
   toStaticRecord,
 } from './target-names.js';
 
-/** Maximum number of saved records, and of saved deletions. */
+/** Maximum number of DNS records to save. The same limit applies to the list of deleted records. */
 const MAX_SAVED_RECORDS = 20_000;
 const MAX_NOTICES = 2000;
 const NOTICES_PER_RECORD = 16;
@@ -58,11 +60,13 @@ const MAX_WARNINGS = 20;
 const MAX_WARNING_CHARS = 400;
 
 const noticeSchema = z.object({
-  /** A saved record that is no longer published by a host that is authorised to do so. */
+  /**
+   * A saved DNS record that no trusted host publishes any more, relayed for hosts that missed it.
+   */
   saved: savedRecordSchema.optional(),
-  /** A record that an operator deleted on the sending host. */
+  /** A DNS record that an operator removed with `weave dns-remove` on the sending host. */
   deleted: staticRecordSchema.optional(),
-  /** A former name that still protects the sending host or one of its workloads. */
+  /** A previous DNS name of the sending host or one of its workloads, whose rules still apply. */
   former: formerNameSchema.optional(),
   warning: z.string().optional(),
 });
@@ -79,16 +83,21 @@ export interface RuleNamesNetwork {
   readonly publishers: PublisherCheck;
   readonly records: Pick<RecordPubSub, 'publish' | 'subscribe'>;
   readonly nicknameOf: (peer: PeerName) => string;
-  /** Called when `update` needs to run again. */
+  /**
+   * Called when a peer's notices change or a name is removed. The owner must then call `update`.
+   */
   readonly onChange: () => void;
 }
 
 export class RuleNames {
   readonly #deps: RuleNamesDeps;
-  /** Null while the router is starting. Only the saved records apply during that time. */
+  /**
+   * Access to the DNS table and the mesh, or null until `connect` is called. Until then, names in
+   * rules are resolved only from the DNS records saved on disk.
+   */
   #network: RuleNamesNetwork | null = null;
   #loaded: ReturnType<typeof load> | null = null;
-  /** The notices of each other host that is currently in the mesh. */
+  /** The saved DNS records, deletions and warnings published by each remote host, by peer name. */
   readonly #notices = new Map<PeerName, readonly Notice[]>();
   #publishedRecords: readonly string[] = [];
   #warnings: readonly string[] = [];
@@ -98,7 +107,8 @@ export class RuleNames {
   }
 
   /**
-   * The state is loaded on first use, because `state.json` is read after this object is created.
+   * Returns the saved DNS name state. It is loaded on first use, because `state.json` is read after
+   * this object is created.
    */
   get #state(): ReturnType<typeof load> {
     this.#loaded ??= load(this.#deps.store.state.ruleNames);
@@ -109,7 +119,10 @@ export class RuleNames {
     return this.#state.local;
   }
 
-  /** Subscribes to the notices of other hosts. Call this before the mesh starts. */
+  /**
+   * Subscribes to the saved DNS records, deletions and warnings that other hosts publish. Call this
+   * before the mesh starts.
+   */
   connect(network: RuleNamesNetwork): void {
     this.#network = network;
     network.records.subscribe(HOST_RECORD_TYPE.ruleNames, {
@@ -124,16 +137,20 @@ export class RuleNames {
   }
 
   /**
-   * Creates an evaluator for the current names.
+   * Creates a rule evaluator that uses the current DNS records.
    * @param purpose `enforce` evaluates the traffic that this host filters. `predict` estimates how
-   *   each target's own host applies the rules. A worker can falsify that, so it is only for display.
+   *   each target's own host applies the rules. The estimate relies on data from untrusted hosts,
+   *   so use it only for display.
    */
   createEvaluator(rules: readonly AllowRule[], purpose: 'enforce' | 'predict'): RuleEvaluator {
     const policy = this.#createPolicy();
     return this.#evaluate(rules, purpose === 'enforce' ? policy : this.#toPrediction(policy));
   }
 
-  /** Brings the saved state, the warnings and the published notices up to date. */
+  /**
+   * Resolves the names in the rules again, saves the result, and updates the health warnings and
+   * the notices that this host publishes to its peers.
+   */
   update(rules: readonly AllowRule[], subjects: LocalSubjects): void {
     if (this.#network === null) return;
     const { names, publishers, nicknameOf } = this.#network;
@@ -166,7 +183,9 @@ export class RuleNames {
     this.#save();
   }
 
-  /** Forgets everything. Call this when the last rule has been removed. */
+  /**
+   * Deletes all saved names, warnings and notices. Call this when the last rule has been removed.
+   */
   clear(): void {
     this.#loaded = load(EMPTY_RULE_NAMES);
     this.#setWarnings([]);
@@ -174,7 +193,7 @@ export class RuleNames {
     this.#save();
   }
 
-  /** Releases the saved names that match an operator's `weave dns-remove`. */
+  /** Deletes the saved DNS names that match a `weave dns-remove` command. */
   handleRemove({ hostname, containerId, record }: DnsEntryFilter): void {
     if (this.#network === null) return;
     const { domain } = this.#network.names;
@@ -186,7 +205,7 @@ export class RuleNames {
       (id === containerId || (isAnyHolder && (data === undefined || values.includes(data))));
     state.local.release(matches);
     const deleted = state.records.list().filter((one) => {
-      // Saved records have no container ID, so the live record supplies it.
+      // Saved records have no container ID, so look it up in the matching DNS table entries.
       const ids = this.#findLive(one).map((entry) => entry.containerId);
       const isHolder = isAnyHolder || ids.includes(containerId);
       return (
@@ -201,7 +220,7 @@ export class RuleNames {
     this.#network.onChange();
   }
 
-  /** Returns the warnings of this host, and those of other hosts about their own targets. */
+  /** Returns the warnings about DNS names in access rules, from this host and from its peers. */
   listWarnings(): string[] {
     const remote = [...this.#notices].flatMap(([host, notices]) =>
       notices
@@ -215,7 +234,7 @@ export class RuleNames {
     return [...this.#warnings, ...remote.map((text) => escapeUnprintable(text))];
   }
 
-  /** Returns the former names that still protect a target on any host. */
+  /** Returns the previous DNS names whose access rules still apply, from all hosts. */
   listFormerNames(): (FormerName & { readonly origin: PeerName })[] {
     if (this.#network === null) return [];
     const { self } = this.#network.publishers;
@@ -240,7 +259,7 @@ export class RuleNames {
     return {
       acceptsTarget: (entry, address) =>
         entry.origin === this.#network?.publishers.self
-          ? // This host's own name reaches the rules through local-names.ts.
+          ? // Ignore this host's own DNS record, because local-names.ts handles its hostname.
             entry.containerId !== HOST_DNS_PSEUDO_CONTAINER_ID
           : this.#isAuthorised(entry, address),
       savedRecordsOf: (name) =>
@@ -265,8 +284,8 @@ export class RuleNames {
         if (this.#isAuthorised(entry, address) || former.some((one) => one.entry === entry))
           return true;
         if (address === null) return entry.origin === table.localPeer;
-        // Any other name counts only if its publisher owns the address. An address without a known
-        // owner is treated as local.
+        // A name from a host that is neither an admin nor a gateway applies only if the address
+        // belongs to that host. An address with no known owner is assumed to belong to this host.
         const type = address.includes(':') ? 'AAAA' : 'A';
         const owners = [...table.lookUpReverse(toReverseLookupName({ type, data: address }))]
           .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
@@ -283,7 +302,7 @@ export class RuleNames {
     return isStaticEntry(entry) && this.#state.records.covers(record, entry.origin, address);
   }
 
-  /** Returns the entries in the name table that are equal to a record, from any publisher. */
+  /** Returns the DNS table entries, from any host, with the same name and data as `record`. */
   #findLive(record: StaticRecord): DnsNameEntry[] {
     const { table, domain } = this.#names;
     return [...table.lookUp(`${record.name}.${domain}`)].filter(
@@ -291,7 +310,7 @@ export class RuleNames {
     );
   }
 
-  /** Returns whether a record is currently published by a host that is authorised to do so. */
+  /** Returns whether an admin or an approved gateway currently publishes this DNS record. */
   #isVouchedFor(record: StaticRecord & Pick<SavedRecord, 'scope'>): boolean {
     const hasRole = (origin: PeerName) => this.#network?.publishers.hasRole(origin, record.scope);
     return this.#findLive(record).some(({ origin }) => hasRole(origin));
@@ -303,7 +322,7 @@ export class RuleNames {
     const notices = [...this.#notices].flatMap(([host, list]) =>
       list.map((notice) => ({ host, ...notice })),
     );
-    // Forget a deletion when the record is added again.
+    // If a deleted DNS record has been added again, remove it from the list of deletions.
     state.deletions = state.deletions.filter(
       (one) =>
         !this.#findLive(one).some(
@@ -330,7 +349,8 @@ export class RuleNames {
       [...state.records.list(), ...relayed].filter((one) => !isDeleted(one)),
     );
 
-    // Resolve every target, and collect the records that are accepted along the way.
+    // Resolve every rule target, and collect the trusted `weave dns-add` records in order to save
+    // them.
     const policy = this.#createPolicy();
     const accepted: SavedRecord[] = [];
     const evaluator = this.#evaluate(rules, {
@@ -357,7 +377,8 @@ export class RuleNames {
     state.records = new SavedRecords(
       state.records.list().filter(isUsed).slice(0, MAX_SAVED_RECORDS),
     );
-    // A deletion is kept while its name has rules, for the hosts that are offline.
+    // Keep each deletion for as long as a rule refers to the name, so that hosts that are offline
+    // now can still learn of it.
     state.deletions = state.deletions.filter(isUsed);
   }
 
@@ -402,7 +423,10 @@ const load = (saved: RuleNamesState) => ({
   sources: new SourceNames(saved.sources),
 });
 
-/** Returns whether an address record is for the address that its sender has authority for. */
+/**
+ * Returns whether a saved record's address equals its `scope`, which is the address for which the
+ * sender's authority was checked. A CNAME record always passes.
+ */
 const isWithinScope = ({ data, scope }: SavedRecord): boolean =>
   parseIpOrNull(data) === null || data === scope;
 

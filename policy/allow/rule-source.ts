@@ -1,7 +1,8 @@
 /**
- * Connects the rules in `state.json` to the network. With a password, rules are entries that an
- * admin signs with the CA key. Without one, they are unsigned records that any host may change.
- * When a host gains or loses its password, its rules are converted, so that no target opens.
+ * Synchronises the access rules in `state.json` with the other hosts. In a network with a password,
+ * an admin signs each rule with the CA key. In a network without a password, rules are unsigned and
+ * any host may change them. When a password is set or removed, the saved rules are converted to the
+ * other form, so that they keep being enforced.
  */
 import type { NetworkEvent } from '../../api/overview.js';
 import type { Env } from '../../core/env.js';
@@ -35,15 +36,21 @@ export interface RuleChange {
 export interface RuleSource {
   /** Whether the network has an active rule that this version of Weave Net cannot parse. */
   readonly hasUnparsableRules: boolean;
-  /** Processes pending changes. Call this periodically. */
+  /** Processes pending changes to the access rules. Call this periodically. */
   check(): void;
   /** @throws {RequestError} With code `rule-unknown` or `not-admin`. */
   assertAllowed(change: RuleChange): void;
-  /** Applies changes in one step. Each of them must be permitted by `assertAllowed`. */
+  /** Adds and removes rules in one step. Check each change with `assertAllowed` first. */
   set(changes: readonly RuleChange[]): void;
-  /** Returns the changes that make the network's rules equal to these canonical texts. */
+  /**
+   * Returns the additions and removals needed to replace the network's rules with `wanted`, which
+   * is a set of rules in canonical text form.
+   */
   diff(wanted: ReadonlySet<string>): RuleChange[];
-  /** Returns the events since the last call. Events for signed rules are created elsewhere. */
+  /**
+   * Returns the rule change events since the last call. In a network with a password, the list is
+   * always empty, because router/peers/member-monitor.ts generates the events.
+   */
   takeEvents(): readonly NetworkEvent[];
   /** Describes where each rule comes from. The keys are the results of `formatAllowRule`. */
   describeOrigins(): Record<string, string>;
@@ -58,7 +65,7 @@ export interface RuleSourceDeps {
   readonly onChange: () => void;
 }
 
-/** Returns the canonical texts of the saved rules that this host must enforce. */
+/** Returns the saved access rules that this host must enforce, in canonical text form. */
 export const listSavedRules = ({ rules, signedRules }: AllowRulesState): Set<string> =>
   new Set(
     [...rules.filter((one) => one.isActive), ...signedRules.entries.filter(isEnforcedPolicy)].map(
@@ -140,7 +147,8 @@ function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): R
     },
     assertAllowed: ({ text, isActive }) => {
       const status = find(text)?.status;
-      // Root on a worker may discard a rule that only its own host remembers.
+      // Changing a rule requires an admin host, with one exception: a worker may discard an
+      // unsigned rule that exists only in its local state.
       if (isActive || status === undefined || status === 'signed') authority.assertAdmin();
       if (!isActive && status === undefined) throw unknownRuleError();
     },
@@ -173,6 +181,7 @@ function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): R
 }
 
 /**
+ * Returns the rules to add and remove in order to arrive at the `wanted` set.
  * @param shared The rules that all hosts know. A wanted rule that is missing from this set is
  *   added, even if this host already enforces it.
  * @param enforced The rules that this host enforces.

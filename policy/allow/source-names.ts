@@ -1,8 +1,9 @@
 /**
  * Prevents a host from gaining access merely by taking a name that a rule uses as its source. A
- * hostname can change without an operator, and hosts and workloads share one DNS domain. This host
- * therefore remembers who held each source name first: a particular host, or workloads. An operator
- * can always add another holder with `weave dns-add`.
+ * hostname can change without any operator action, for example through DHCP, and hosts and
+ * workloads share one DNS domain. This host therefore records whether each source name first
+ * belonged to a particular host or to workloads, and grants access only to that owner. An operator
+ * can still assign the name to another address with `weave dns-add`.
  */
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -38,7 +39,7 @@ export class SourceNames {
     return [...this.#owners];
   }
 
-  /** Returns the address records that receive the access granted to a name. */
+  /** Returns the A and AAAA records that a name resolves to when it is the source of a rule. */
   recordsOf(name: string, names: DnsNameLookup): DnsNameEntry[] {
     const owner = this.#owners.get(name);
     const holders = holdersOf(name, names);
@@ -46,7 +47,8 @@ export class SourceNames {
     if (owner === null) return holders.filter((entry) => !isHostEntry(entry));
     const isEntitled = ({ origin, containerId }: DnsNameEntry): boolean =>
       origin === owner || [EXTERNAL_ADDRESS_ID, EXPOSED_HOST_OWNER_ID].includes(containerId);
-    // If a workload takes a host's name, DNS gives the host a suffix. The host keeps its access.
+    // If a workload takes a host's name, the host is registered in DNS as `NAME-SUFFIX` instead.
+    // Include that record, so that rules for the original name still grant access to the host.
     const displaced = holdersOf(`${name}-${nameSuffixOf(formatPeerName(owner))}`, names).filter(
       (entry) => isHostEntry(entry) && entry.origin === owner,
     );

@@ -1,13 +1,14 @@
 /**
- * Decides whose DNS names may select the target of a rule. Any host can publish any name for any
- * address. If all names counted, a worker could give another host's database the name of a public
- * web server, and so open it. A name therefore counts only if it was published by the host that
- * enforces the rule, by an admin, or by an approved gateway for the address.
+ * Decides which DNS records are trusted when the target of an access rule is resolved. Any host can
+ * publish any name for any address. If all records were trusted, a worker could expose another
+ * host's database by giving it the name of a public web server. A record is therefore trusted only
+ * if it was published by the host that enforces the rule, by an admin, or by an approved gateway
+ * for the address.
  *
- * A name from `weave dns-add` must keep protecting its target when the publisher stops, is removed
- * or loses its role. Every host therefore saves the records that it has accepted, and admins and
- * gateways pass them on to hosts that missed them. A record's absence proves nothing, so a saved
- * record is dropped only when `weave dns-remove` is run, or when its name has no rules left.
+ * Rules for a name from `weave dns-add` must keep applying even if the host that published the name
+ * stops, is removed or loses its role. Every host therefore saves the records that it has accepted,
+ * and admins and gateways relay them to hosts that missed them. A saved record is deleted only by
+ * `weave dns-remove`, or when no rule refers to its name any more.
  */
 import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
 import { type Ip, isIpv6, parseIpOrNull } from '../../core/ip.js';
@@ -18,7 +19,7 @@ import type { Mesh } from '../../mesh/mesh.js';
 import { stripDnsDomain } from './rule.js';
 import type { SavedRecord, StaticRecord } from './state.js';
 
-/** Tells which hosts may currently name a target. */
+/** Determines which hosts are trusted to publish DNS records for the targets of access rules. */
 export interface PublisherCheck {
   readonly self: PeerName;
   /**
@@ -51,8 +52,8 @@ export function createPublisherCheck(network: {
 }
 
 /**
- * Returns whether a record is a CNAME, or an address that `weave dns-add` registered without a
- * workload, VM or host.
+ * Returns whether a DNS record is static. A static record is either a CNAME, or an address record
+ * from `weave dns-add` that is not tied to a workload, VM or host.
  */
 export const isStaticEntry = ({ type, containerId }: DnsNameEntry): boolean =>
   type === 'CNAME' || (containerId === EXTERNAL_ADDRESS_ID && type !== 'SRV');
@@ -85,7 +86,7 @@ export function toNameEntry(
   };
 }
 
-/** Returns the command that releases a name's address, or the name that its CNAME points to. */
+/** Returns the `weave dns-remove` command that deletes the given address or CNAME record. */
 export function formatRemoveCommand({ name, data }: StaticRecord, domain: string): string {
   const qualify = (label: string): string => `${label}.${domain.slice(0, -1)}`;
   const record = parseIpOrNull(data) === null ? `--cname ${qualify(data)}` : data;
@@ -108,7 +109,10 @@ export class SavedRecords {
     return this.#byName.get(name) ?? [];
   }
 
-  /** Returns whether a host's record was accepted for an address, or for all addresses. */
+  /**
+   * Returns whether this DNS record from the host `origin` has already been saved as trusted,
+   * either for `address` or for all addresses.
+   */
   covers(record: StaticRecord, origin: PeerName, address: Ip | null): boolean {
     return this.named(record.name).some(
       (one) =>

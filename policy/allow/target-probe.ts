@@ -1,7 +1,8 @@
 /**
- * Tests in the kernel whether the local rule targets are closed. For each target, it injects a TCP
- * SYN that no rule allows, as if it came from another host, and follows it with nftrace. Temporary
- * tables drop the probe after all other chains, so the target never receives it.
+ * Verifies that the kernel enforces the access rules on this host. For each protected destination
+ * (target), the check injects a TCP SYN that no rule allows, as if it came from another host, and
+ * follows it with nftrace. Temporary tables drop the probe after all other chains, so the target
+ * never receives it.
  *
  *   workload or VM   overlay port ── bridge forward: trace ── other chains ── postrouting: drop
  *   host or LAN      bridge ── inet prerouting: trace ── other chains ── input, postrouting: drop
@@ -37,13 +38,19 @@ import type { HostDeps } from '../../host/linux/host-deps.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import type { AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
 
-/** How long all probes may take together. The remaining targets are reported as unknown. */
+/** The time limit for all probes together. Targets not probed in time are reported as unknown. */
 const TIME_LIMIT_MS = 10_000;
-/** The source port of probes to the host or a LAN. Bridged probes use the ports above it. */
+/**
+ * The TCP source port of probes to this host or to a LAN. Probes to workloads and VMs use
+ * consecutive ports above this one.
+ */
 const ROUTED_SOURCE_PORT = 40_000;
-/** The destination ports to try in addition to those in the rules: discard, and the highest. */
+/** The destination ports to probe in addition to those in the rules. Port 9 is the discard port. */
 const OTHER_PORTS = [9, 65_535];
-/** Documentation addresses (RFC 5737, RFC 3849), for targets that accept the whole overlay. */
+/**
+ * Source addresses from the documentation ranges (RFC 5737, RFC 3849). They are used to probe
+ * targets whose rules allow every overlay address.
+ */
 const EXTERNAL_SOURCES = ['203.0.113.1', '2001:db8::1'] as Ip[];
 /** A locally administered MAC address that no interface has. */
 const UNKNOWN_MAC = '02:57:4e:00:00:02';
@@ -67,7 +74,10 @@ export interface TargetProbe {
   readonly port: number;
 }
 
-/** Returns the address at a small offset in a network, or its only address if it is too small. */
+/**
+ * Returns the address at `offset` (below 256) from the start of a network. Returns the network's
+ * first address if the offset is outside the network.
+ */
 function addressAt(network: Cidr, offset: number): Ip {
   const { address, prefixLength } = networkOf(network);
   const bytes = Uint8Array.from(ipBytes(address));
@@ -93,7 +103,7 @@ export function chooseProbeSources(exposed: readonly Cidr[], mapping: Ipv4ToIpv6
   return [...neighbours.map(({ address }) => address), ...EXTERNAL_SOURCES];
 }
 
-/** Returns one address for each rule target in the LANs that this host offers. */
+/** Returns the addresses to probe for rule targets in the LANs for which this host is a gateway. */
 export function listLanTargets(lans: readonly Cidr[], evaluator: RuleEvaluator): LocalRuleTarget[] {
   const addresses = lans.flatMap((lan) =>
     evaluator.targets.flatMap((to) => [

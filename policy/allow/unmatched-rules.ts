@@ -1,6 +1,7 @@
 /**
- * Finds the rules that currently have no effect. A target that matches nothing is often a typing
- * mistake, which leaves the intended workload open, or an attempt to write an egress rule.
+ * Finds the access rules whose source or target currently matches nothing. An unmatched target is
+ * often a typo, which leaves the intended workload unprotected, or an attempt to write an egress
+ * rule.
  */
 import type { UnmatchedRule } from '../../api/rules.js';
 import { RequestError } from '../../core/errors.js';
@@ -10,13 +11,13 @@ import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import { isDottedName } from './rule-file.js';
 
 /**
- * What a rule's target can match, apart from the DNS names that the evaluator resolves. The lists
- * grow with the network, so they are built only if a rule needs them.
+ * The names and networks that a rule's target can match, in addition to DNS records. These lists
+ * can be long in a large network, so they are computed lazily.
  */
 export interface KnownTargets {
-  /** The names of the hosts, and the targets that select a local workload or VM. */
+  /** Returns the names of all hosts, and the rule targets that match a local workload or VM. */
   readonly names: () => ReadonlySet<string>;
-  /** The overlay's subnets, the offered LANs and the addresses that have a DNS name. */
+  /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */
   readonly networks: () => readonly Cidr[];
 }
 

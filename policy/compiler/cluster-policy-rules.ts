@@ -59,7 +59,7 @@ export function selectClusterPolicies(
   return { policies, chainsOf };
 }
 
-/** Policies are immutable, so each one is compiled only once. */
+/** A cache of compiled policies. Policy objects are immutable, so entries never become stale. */
 const compiledPolicies = {
   ingress: new WeakMap<ClusterPolicy, CompiledPolicy>(),
   egress: new WeakMap<ClusterPolicy, CompiledPolicy>(),
@@ -88,8 +88,9 @@ function compileClusterPolicy(policy: ClusterPolicy, direction: Direction): Comp
     rules,
     warnings,
   };
-  // The name includes the tier and the priority because the compiler caches group chains by the
-  // names of their policy chains, and these two values determine the order within a group.
+  // The compiler caches each group chain (the chain that combines a pod's policies) under the names
+  // of its policy chains. The tier and the priority determine the order of those policies, so both
+  // must be part of the name.
   const compiled = {
     name: `${direction}-${tier.toLowerCase()}-${priority}-${id}`,
     chain,
@@ -102,7 +103,7 @@ function compileClusterPolicy(policy: ClusterPolicy, direction: Direction): Comp
 const deniesBySelector = ({ action, peers }: ClusterPolicyRule): boolean =>
   action === 'Deny' && peers?.some(({ kind }) => kind !== 'block') === true;
 
-/** The name of the set that `buildBroadcastSet` fills. */
+/** The name of the nftables set that holds the broadcast addresses of the pod subnet. */
 export const BROADCAST_SET = 'broadcast4';
 
 /**
@@ -119,9 +120,9 @@ export function buildBroadcastSet(subnet: Cidr | undefined): NamedSet {
 }
 
 /**
- * The conditions that match broadcast, multicast and link-local traffic, whose addresses are in no
- * selector's set. A rule that denies selected pods or nodes also denies this traffic, which could
- * otherwise bypass the rule.
+ * The conditions that match broadcast, multicast and link-local traffic. Pod and node selectors
+ * never match these addresses, so such traffic could bypass a Deny rule that uses a selector. These
+ * conditions are added to the rule to prevent that.
  */
 const LINK_SCOPE_MATCHES: readonly Rule[] = [
   ...LINK_SCOPE_RANGES.map((cidr) => ({

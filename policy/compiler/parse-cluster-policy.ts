@@ -1,11 +1,13 @@
 /**
  * Parses ClusterNetworkPolicy objects. Unlike a NetworkPolicy, such a policy can deny traffic, so
- * skipping an unreadable part could allow traffic that the administrator meant to block. Every
- * unreadable or unsupported part therefore produces a warning and fails closed:
+ * skipping an invalid part could allow traffic that the administrator meant to block. Every invalid
+ * or unsupported part therefore produces a warning and fails closed:
  *
- * - An Accept rule matches no traffic, and any other rule denies all traffic, as the API specifies.
- * - If the subject, tier or priority is unreadable, the policy can only deny. It is given the
- *   widest subject or the highest precedence that it could have had.
+ * - An invalid Accept rule matches no traffic, and any other invalid rule denies all traffic, as
+ *   the API specifies.
+ * - If the subject, tier or priority is invalid, the policy's Accept rules are ignored and Pass is
+ *   treated as Deny. The policy is given the widest subject or the highest precedence that it could
+ *   have had.
  *
  * Source: policy.networking.k8s.io/v1beta1.
  */

@@ -11,7 +11,10 @@ import { KubernetesApiError, type KubernetesClient } from '../../kubernetes/clie
 import { createEvent, type ObjectReference } from '../../kubernetes/client/events.js';
 
 export interface PolicyWarning {
-  /** The policy, or null if the warning is about a whole kind. Only a policy gets an event. */
+  /**
+   * The affected policy object, or null if the warning applies to an entire resource kind. A
+   * Kubernetes event is created only if there is an object.
+   */
   readonly object: ObjectReference | null;
   readonly message: string;
   /** Whether the policy has no effect at all, so traffic that it denies may pass. */
@@ -19,9 +22,9 @@ export interface PolicyWarning {
 }
 
 const MAX_HEALTH_WARNINGS = 5;
-/** How often an event is created again. By default, the API server deletes events after an hour. */
+/** How often to recreate a warning's event. By default, Kubernetes deletes events after an hour. */
 const REPEAT_MS = 15 * 60_000;
-/** How long to send no events after a request has failed. */
+/** How long to pause before creating more Kubernetes events after an API request has failed. */
 const RETRY_MS = 60_000;
 const CONFLICT = 409;
 
@@ -56,7 +59,8 @@ export class PolicyWarningReporter {
     const due = warnings.find((one) => one.object !== null && !this.#sentMs.has(warningKey(one)));
     if (due?.object == null || nowMs < this.#retryAtMs) return;
     const key = warningKey(due);
-    // A failed event also waits for its next turn, so that it cannot hold up the other events.
+    // Mark the event as sent before the request, so that an event that keeps failing cannot block
+    // the others.
     this.#sentMs.set(key, nowMs);
     try {
       await createEvent(client, {

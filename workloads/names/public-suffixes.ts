@@ -4,8 +4,8 @@
  * as that domain would hide part of the internet.
  *
  * The lists are deliberately incomplete. Existing networks use single-label domains such as
- * `weave`, `lan` and `prod`, and must keep working even if a company has since bought the same
- * label as a brand. Source: IANA Root Zone Database.
+ * `weave`, `lan` and `prod`, and must keep working even if a company has since registered the same
+ * label as a top-level domain. Source: IANA Root Zone Database.
  */
 
 const toSet = (words: string): ReadonlySet<string> => new Set(words.trim().split(/\s+/));

@@ -14,8 +14,8 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 
 /**
- * A symbolic link that exists while systemd-resolved runs, and has a new target after every start.
- * Reading it avoids running a program on each check.
+ * A symbolic link that exists while systemd-resolved is running. Its target changes whenever the
+ * service starts, so reading the link detects restarts without spawning a process.
  */
 const INVOCATION_LINK = '/run/systemd/units/invocation:systemd-resolved.service';
 const RESOLVECTL_TIMEOUT_MS = 5_000;
@@ -114,7 +114,7 @@ export class SplitDns {
     return this.#withdrawn;
   }
 
-  /** Waits for any change that is in progress. */
+  /** Waits until any pending change to the systemd-resolved configuration has finished. */
   async settled(): Promise<void> {
     await (this.#withdrawn ?? this.#pending);
   }
@@ -129,13 +129,14 @@ export class SplitDns {
       );
       return;
     }
-    // Set the server last, so that it never receives queries for other domains.
+    // Set the DNS server address last, after the routing domains, so that systemd-resolved never
+    // sends it queries for other domains.
     const settings = [
       ['domain', ...[domain, ...clusterDomains].map((one) => `~${one.replace(/\.$/, '')}`)],
       ['default-route', 'no'],
       ['dnssec', 'no'],
       ['dnsovertls', 'no'],
-      // Otherwise a workload could answer the host's multicast queries for short names.
+      // Disable LLMNR, or a workload could answer the host's multicast queries for short names.
       ['llmnr', 'no'],
       ['dns', server],
     ] as const;

@@ -7,10 +7,16 @@ import { parseAddressRecord } from '../../dns/record-data.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 import { chooseUniqueDnsName, nameSuffixOf, toDnsLabel } from './host-names.js';
 
-/** The longest label that leaves room for a hyphen and a MAC address within 63 characters. */
+/**
+ * The maximum length of a VM's hostname before a hyphen and its MAC address are appended. The
+ * result must fit in a DNS label of 63 characters.
+ */
 const MAX_PREFIX_CHARS = 50;
 
-/** Returns the VM's whole MAC address as a name suffix, for use if the short suffix is taken. */
+/**
+ * Returns the VM's full MAC address as a DNS name suffix. It is used if the name with the usual
+ * short suffix is also taken.
+ */
 export const longSuffixOf = (id: string): string =>
   id.slice(VM_OWNER_ID_PREFIX.length).replaceAll(':', '');
 
@@ -25,8 +31,8 @@ export class VmDnsNameRegistrar {
   }
 
   /**
-   * Returns the first label of the VM's latest DNS name on any host, without the suffix that made
-   * it unique. Returns null if the VM has no name.
+   * Looks up the hostname under which any host last registered the VM in DNS. The result excludes
+   * the domain and any suffix that was added for uniqueness. Returns null if the VM has no name.
    */
   labelOf(id: string): string | null {
     const entries = [...this.#names.table.all()].filter(({ containerId }) => containerId === id);
@@ -43,9 +49,12 @@ export class VmDnsNameRegistrar {
   }
 
   /**
-   * Sets the VM's DNS records to the given addresses. A null `requested` name removes them. A VM
-   * with a pinned name keeps its records while it is shut down, so that no other VM can take the
-   * name. Returns the registered label, which has a suffix if the name was in use, or else null.
+   * Sets the VM's DNS records to the given addresses, or removes them if `requested` is null. A VM
+   * that access rules protect keeps its records while it is shut down, so that no other VM can take
+   * its name.
+   *
+   * Returns the registered DNS label, which has a suffix if the requested name was taken. Returns
+   * null if no name is registered.
    * @param previous The result of the previous call, which may predate a router restart.
    */
   set(
@@ -104,8 +113,8 @@ export class VmDnsNameRegistrar {
           (one) => one.containerId === id && addresses.includes(one.data as Ip),
         ));
     const longName = `${label.slice(0, MAX_PREFIX_CHARS)}-${longSuffixOf(id)}.${domain}`;
-    // A VM that had a suffix before a restart keeps it, so that it cannot take the plain name
-    // before the name's owner has registered it again.
+    // If the VM's DNS name had a suffix before the router restarted, keep the suffix. Otherwise,
+    // the VM could take the unsuffixed name before its real owner has registered it again.
     const former =
       present ?? (previous === label || previous === null ? null : `${previous}.${domain}`);
     const name =
@@ -119,7 +128,8 @@ export class VmDnsNameRegistrar {
             hasPriority: ({ containerId }) =>
               !containerId.startsWith(VM_OWNER_ID_PREFIX) || containerId < id,
           });
-    // A VM chooses both its label and its MAC address, so a name with a suffix may be in use too.
+    // Check the suffixed names for conflicts too. A VM controls both its hostname and its MAC
+    // address, so it could make them collide with an existing name.
     const isFree = (one: string): boolean => one === present || entriesOf(one).every(isOwn);
     return [name, longName].find(isFree) ?? null;
   }

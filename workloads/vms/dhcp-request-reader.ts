@@ -21,7 +21,7 @@ const PLAIN_IPV4 = 0x45;
 
 export class DhcpRequestReader {
   #reader: NflogReader | null = null;
-  /** The reason why requests cannot be received, or null if the last `receive` call succeeded. */
+  /** The error from the last attempt to receive DHCP requests, or null if the attempt succeeded. */
   error: string | null = null;
 
   /**

@@ -27,7 +27,10 @@ export interface VmPortCheckDeps {
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
 }
 
-/** The maximum number of addresses to probe on one port. A VM may no longer use all of them. */
+/**
+ * The maximum number of a VM port's IP addresses to probe with ARP. Several are probed because the
+ * VM may have stopped using some of its addresses.
+ */
 const MAX_PROBED_ADDRESSES = 4;
 
 /** Checks the ports of all running VMs. Returns no findings if there are none. */
@@ -48,7 +51,10 @@ export async function checkVmPorts(
   return [...(server === null ? [] : [server]), ...findings];
 }
 
-/** Returns the reason why the DHCP server does not answer on any port, or null if it should. */
+/**
+ * Checks for conditions that stop the DHCP server from serving any VM. Returns a finding that
+ * describes the condition, or null if there is none.
+ */
 function checkDhcpServer(dhcp: DhcpService): DiagnosticFinding | null {
   if (dhcp.otherServer !== null) {
     return createOkFinding('DHCP', `VMs are served by another DHCP server at ${dhcp.otherServer}`);
@@ -56,7 +62,8 @@ function checkDhcpServer(dhcp: DhcpService): DiagnosticFinding | null {
   if (dhcp.receiveError !== null) {
     return createFaultFinding('DHCP', `cannot receive requests from VMs: ${dhcp.receiveError}`);
   }
-  // The state is null until a VM has sent a request. VMs with static addresses need no server.
+  // The DHCP server needs an overlay address on this host. A missing address is a fault only once a
+  // VM has sent a request (`dhcp.state` is not null), because VMs may use static addresses.
   if (dhcp.hasAddress) return null;
   return createFindingFromFaultCode(
     dhcp.state === null ? 'ok' : 'fault',

@@ -15,7 +15,7 @@ import { formatMac, type Mac, parseMac } from '../../core/mac.js';
 import type { DeviceSeenOnBridgePort } from '../../host/firewall/port-elements.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 
-/** The stored form of a VM. */
+/** The information about a VM that is saved to disk. */
 export interface StoredVm {
   /** The ID under which the VM's addresses are allocated. */
   readonly id: string;
@@ -33,7 +33,7 @@ export interface StoredVm {
   readonly seenMs: number;
   /** The `key` of the VM's bridge port, or null if the VM is not running. */
   readonly portKey: string | null;
-  /** Whether the VM gets its address by DHCP, and can therefore cope with a different one. */
+  /** Whether the VM uses DHCP, which means that it can safely be given a different address. */
   readonly usesDhcp: boolean;
 }
 
@@ -49,14 +49,17 @@ interface Entry extends Mutable<Omit<StoredVm, 'id'>> {
   isOn: boolean;
   /** The wall-clock time at which the VM first appeared on `port`. */
   boundMs: number;
-  /** The address that the VM gave up with DHCPRELEASE, or null if it has had a lease since. */
+  /**
+   * The address that the VM released with DHCPRELEASE, and the time of the release. It is null if
+   * the VM has not released an address, or has obtained one again.
+   */
   released: { readonly address: Ip; readonly atMs: number } | null;
 }
 
 /** A bridge port that Weave Net did not create, such as a VM's tap device or a physical NIC. */
 export interface ExternalBridgePort {
   readonly index: number;
-  /** Identifies the port across router restarts. Unlike an index, a key is never reused. */
+  /** An ID for the port that survives router restarts. Unlike an ifindex, it is never reused. */
   readonly key: string;
   /** Whether the port has carrier. */
   readonly isOn: boolean;
@@ -181,9 +184,10 @@ export class VmRegistry {
   }
 
   /**
-   * Returns whether frames on a bridge port are accepted as coming from the VM. A VM usually gets a
-   * new port each time it starts. A port cannot be the VM's new port if the VM is still running
-   * elsewhere, or if the port already had another NIC when the VM was last running.
+   * Returns whether a VM's MAC address may be used on the given bridge port. A VM usually gets a
+   * new port each time it starts, so a change of port is normally allowed. It is treated as MAC
+   * spoofing if the VM is still running on its old port, or if another VM was already using the new
+   * port when this VM was last running.
    */
   mayUsePort(id: string, port: number): boolean {
     const entry = this.#entries.get(id);
@@ -194,8 +198,9 @@ export class VmRegistry {
   }
 
   /**
-   * Registers a VM that sent a DHCP request on a port that `mayUsePort` allows. Returns the actions
-   * that the caller must perform, which end with `refuse` if a limit has been reached.
+   * Registers a VM that has sent a DHCP request. Check the port with `mayUsePort` first. Returns
+   * the actions that the caller must perform. The last action is `refuse` if the per-port or
+   * per-host limit has been reached.
    */
   admit(id: string, port: number, wallMs: number): VmAction[] {
     const actions: VmAction[] = [];
@@ -223,7 +228,8 @@ export class VmRegistry {
       actions.push(this.release(victimId));
       return true;
     };
-    // Some hypervisors reuse one TAP device for many short-lived VMs.
+    // If the port is at its address limit, evict DHCP clients that no longer use it. Some
+    // hypervisors reuse one TAP device for many short-lived VMs.
     const hasLeftPort = (entry: Entry, other: string): boolean =>
       entry.port === port &&
       entry.usesDhcp &&
@@ -264,8 +270,9 @@ export class VmRegistry {
   }
 
   /**
-   * Marks the VMs whose bridge ports are down as stopped. After a router restart, it also returns
-   * the running VMs to their ports, before another port can claim their MAC addresses.
+   * Marks VMs as stopped if their bridge ports are down. After a router restart, this also restores
+   * the saved binding of each running VM to its port, so that no other port can claim the VM's MAC
+   * address first.
    */
   updatePorts(ports: ReadonlyMap<string, ExternalBridgePort>, wallMs: number): void {
     const up = [...ports.values()].filter(({ isOn }) => isOn);
@@ -335,8 +342,9 @@ export class VmRegistry {
 }
 
 /**
- * Orders VMs for eviction, lowest first. A VM that released its lease has nothing to lose. A VM
- * with a static address comes last, because it would use the address again after its next start.
+ * Returns a VM's eviction rank; the lowest rank is evicted first. VMs that have released their DHCP
+ * lease go first, followed by other DHCP clients. VMs with a static address go last, because they
+ * would use the same address again at their next start.
  */
 function evictionRank({ released, usesDhcp }: Entry): number {
   if (released !== null) return 0;

@@ -44,7 +44,7 @@ export interface VmServiceDeps {
   readonly probes: Pick<ArpAddressProber, 'findAllOwners'>;
   readonly host: Pick<HostNetwork, 'portSecurity' | 'reconcile'>;
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
-  /** The VMs' DNS names, or null if DNS is disabled. */
+  /** Registers the VMs' hostnames in DNS. It is null if DNS is disabled. */
   readonly names: VmDnsNameRegistrar | null;
   readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch' | 'flush'>;
 }
@@ -70,7 +70,10 @@ export class VmService {
   readonly #deps: VmServiceDeps;
   readonly #registry: VmRegistry;
   readonly #bootId = readKernelBootId();
-  /** The stored fields of the VMs, apart from `seenMs`, as of the last poll. */
+  /**
+   * The VM list at the last poll, as JSON without timestamps. It is used to detect changes that
+   * must be saved to disk.
+   */
   #storedState = '[]';
   #isFirst = true;
   /** The MAC addresses that were also active on another host at the last check. */
@@ -168,15 +171,15 @@ export class VmService {
   mayUsePort(nicMac: Mac, port: number): boolean {
     const id = vmIdForMac(nicMac);
     if (this.#registry.has(id)) return this.#registry.mayUsePort(id, port);
-    // A VM that migrates to this host gets a port of its own. If a port that is already in use
-    // presents the MAC address of a VM on another host, the address is spoofed.
+    // A VM that migrates here gets a new bridge port. If the MAC address of a VM on another host
+    // appears on a port that a local VM is already using, treat it as spoofed.
     const isPortInUse = this.#registry.runningOn(port).length > 0;
     return !isPortInUse || this.#deps.names?.isRegistered(id) !== true;
   }
 
   /**
-   * Registers a VM that sent a DHCP request on a port that `mayUsePort` allows. Returns false if
-   * the per-port or per-host limit has been reached.
+   * Registers a VM that has sent a DHCP request. Check the port with `mayUsePort` first. Returns
+   * false if the per-port or per-host limit has been reached.
    * @param label The hostname in the request, or null if there is none.
    */
   admit(nicMac: Mac, port: number, label: string | null): boolean {
@@ -198,7 +201,8 @@ export class VmService {
    */
   async handleReleased(nicMac: Mac, address: Ip): Promise<void> {
     const id = vmIdForMac(nicMac);
-    // A protected VM's name stays in DNS, and must not resolve to another workload's address.
+    // Do not free the address of a VM that access rules protect. Its DNS record is kept, and would
+    // point to another workload if the address were reused.
     if (this.#deps.names?.isPinned(id)) return;
     const released = { address, atMs: this.#deps.env.clock.wallMs() };
     this.#registry.amend(id, { usesDhcp: true, released });
