@@ -112,7 +112,8 @@ async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
         : `did you mean 'weave ${near}'?`;
     throw new CliCommandError(EXIT_CODES.failed, `Unknown 'weave' command: ${name}; ${hint}`);
   }
-  // `weave env` saves and replaces DOCKER_HOST, and `--local` and `--socket` override it.
+  // Reject a remote DOCKER_HOST, unless `--local` or `--socket` selects the router explicitly.
+  // `weave env` is exempt, because it only saves and replaces the variable.
   if (command.name !== 'env' && !globals.isLocal && globals.socket === null) {
     assertLocalDockerHost(deps.env['DOCKER_HOST']);
   }

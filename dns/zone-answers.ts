@@ -44,7 +44,7 @@ export interface DnsZoneOptions {
   readonly domain: string;
   /** TTL of all records and of negative answers, in seconds. */
   readonly ttlSeconds: number;
-  /** Whether answers omit derived IPv6 addresses. See derived-records.ts. */
+  /** Whether to omit the AAAA records derived from IPv4 addresses. See derived-records.ts. */
   readonly hidesDerivedIpv6?: boolean;
 }
 

@@ -40,7 +40,10 @@ export interface RequestInterceptor {
    */
   readonly pattern: RegExp;
   readonly rewriteRequest?: (body: JsonObject, container: string) => Promise<JsonObject>;
-  /** Delays a successful response. The signal is aborted when the connection closes. */
+  /**
+   * Runs before a successful response is sent to the client, and delays the response until it
+   * resolves. The signal is aborted when the connection closes.
+   */
   readonly beforeResponse?: (container: string, signal: AbortSignal) => Promise<void>;
   /** Rewrites the body of a successful response. */
   readonly rewriteResponse?: (body: JsonObject) => Promise<JsonObject>;
@@ -256,13 +259,19 @@ function withoutKeepAlive(head: string): string {
   return [first, 'Host: localhost', connection, ...kept].join('\r\n') + END_OF_HEAD;
 }
 
-/** Adapts the headers of a message to a buffered body on a connection without keep-alive. */
+/**
+ * Returns the HTTP headers for forwarding a fully buffered body. Sets `Content-Length` and
+ * `Connection: close`, and removes `Transfer-Encoding` and `Expect`.
+ */
 function headersFor(original: IncomingMessage['headers'], body: Buffer) {
   const { 'transfer-encoding': _encoding, expect: _expect, ...headers } = original;
   return { ...headers, connection: 'close', 'content-length': body.length };
 }
 
-/** Rewrites a JSON object. Any other body is returned unchanged, for the recipient to judge. */
+/**
+ * Applies `rewrite` to an HTTP body that contains a JSON object. Any other body is returned
+ * unchanged, so that its recipient can handle or reject it.
+ */
 async function rewriteJson(
   body: Buffer,
   rewrite: (json: JsonObject) => Promise<JsonObject> | undefined,

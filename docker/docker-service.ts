@@ -96,7 +96,10 @@ export class DockerService implements WorkloadListener {
   #proxy: DockerProxyService | null = null;
   #stopChecks = (): void => {};
   #isStopping = false;
-  /** Whether an inspect request failed, so that a waiting container may have been missed. */
+  /**
+   * Whether the containers must be listed again because a Docker inspect request failed. The
+   * failure may have hidden a container that is waiting to be attached.
+   */
   #needsScan = false;
   #hasTriedToServe = false;
   readonly counters: PluginCounters & Record<string, number> = {
@@ -289,7 +292,10 @@ export class DockerService implements WorkloadListener {
     });
   }
 
-  /** Looks for containers that are waiting for the overlay, and for the Weave Net 2 router. */
+  /**
+   * Finds the containers that are waiting to be attached to the overlay. Also warns if Docker is
+   * set to restart a leftover Weave Net 2 router container.
+   */
   async #scanContainers(): Promise<void> {
     this.#needsScan = false;
     try {

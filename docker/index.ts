@@ -76,7 +76,10 @@ export async function createDockerFeature(
   };
 }
 
-/** Deletes the Docker networks that a stopped router left. Returns a message for each failure. */
+/**
+ * Deletes Weave Net's Docker networks while the router is stopped. Returns an error message for
+ * each failure.
+ */
 export async function removeLeftoverDockerNetworks(): Promise<string[]> {
   const { removeNetworks } = await import('./remove-networks.js');
   return await removeNetworks(DEFAULT_CONTAINER_ENGINE_SOCKETS, DOCKER_PLUGIN_SOCKET_PATHS.mesh);

@@ -160,12 +160,15 @@ export function buildDockerConfig(values: DockerValues) {
           isDefault: !values['no-default-ipalloc'],
         }
       : null,
-    /** The settings for containers that the proxy created. They apply even if it is disabled. */
+    /**
+     * The settings for containers that were created through the Docker API proxy. They still apply
+     * to existing containers if the proxy is disabled.
+     */
     proxied: {
       hasDns: !values['without-dns'],
       rewritesHosts: !values['no-rewrite-hosts'],
       hasMulticastRoute: !values['no-multicast-route'],
-      /** The directory in which the wait program is installed. */
+      /** The host directory for `/w/w`, which delays a container's command until it is attached. */
       waitDirectory: resolve(`${values['db-prefix']}proxy`),
     },
     /**

@@ -1,7 +1,10 @@
 /**
- * Attaches the containers whose entry point is the wait program, whether they were created by this
- * API proxy or by that of Weave Net 2. When such a container first starts, it gets an attach spec.
- * The workload registry then attaches it on every start, as it does after `weave attach`.
+ * Attaches containers that were created through the Docker API proxy, including the proxy of
+ * Weave Net 2. They are recognised by their entry point, `/w/w` (the wait program), which delays
+ * the container's command until its overlay interface is ready.
+ *
+ * When such a container first starts, its network settings are saved in the workload registry. The
+ * registry then attaches it on every start, as it does after `weave attach`.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { WeaveError } from '../core/errors.js';
@@ -36,7 +39,7 @@ export class ProxiedContainers {
     this.#deps = deps;
   }
 
-  /** Handles the start of any container. */
+  /** Handles a container start event. Attaches the container if it is new and uses `/w/w`. */
   async handleStarted(id: string): Promise<void> {
     const { engines, workloads } = this.#deps;
     if (workloads.registry.getSpec(id) !== null) return;
@@ -46,7 +49,10 @@ export class ProxiedContainers {
     }
   }
 
-  /** Catches up on containers that started, and options that changed, while the router was down. */
+  /**
+   * Reconciles the existing containers with the workload registry. Attaches containers that started
+   * while the router was down, and applies changed router options to the others.
+   */
   async handleListed(containers: readonly DockerContainerConfig[]): Promise<void> {
     const { workloads } = this.#deps;
     for (const container of containers) {
@@ -55,7 +61,8 @@ export class ProxiedContainers {
       this.#attachIfNew(container);
       if (stored === null || wanted === null) continue;
       this.#updateSpec(container, stored, wanted);
-      // The previous router may have stopped after adding the addresses, but before the last step.
+      // Attach the container again if its interface is not marked as ready. The previous router
+      // process may have stopped partway through attaching it.
       if (isRunning && !(await this.#isReady(id))) void workloads.restarted(id);
     }
   }
@@ -80,7 +87,10 @@ export class ProxiedContainers {
     }
   }
 
-  /** Applies changes of `--ipalloc-range` and `--no-multicast-route` to the next start. */
+  /**
+   * Updates a container's saved network settings after `--ipalloc-range` or `--no-multicast-route`
+   * has changed. The new settings take effect when the container next starts.
+   */
   #updateSpec(
     { id, isRunning }: DockerContainerConfig,
     stored: AttachSpec,
@@ -111,7 +121,10 @@ export class ProxiedContainers {
     void workloads.restarted(id);
   }
 
-  /** Returns how to attach a container, or null if the container does not wait for the overlay. */
+  /**
+   * Returns a container's overlay network settings, or null if the container was not created
+   * through the proxy or should not be attached.
+   */
   #specFor(container: DockerContainerConfig): AttachSpec | null {
     const { program, env, mode, mounts, hasOwnHostsEntry } = container;
     const { hasDns, hasMulticastRoute, rewritesHosts, waitDirectory } = this.#config;
@@ -124,7 +137,8 @@ export class ProxiedContainers {
       ...EMPTY_ATTACH_SPEC,
       cidrs,
       isExact: cidrs.some((cidr) => !cidr.startsWith('net:')),
-      // The wait program of Weave Net 2 blocks until the multicast route exists.
+      // Containers created by Weave Net 2 always need the multicast route, because their `/w/w`
+      // entry point blocks until that route exists.
       multicastRoute: hasMulticastRoute || isLegacy,
       nameless: hasDns ? [] : cidrs,
       hosts: editsHosts ? { own: true, others: [] } : null,
@@ -132,7 +146,7 @@ export class ProxiedContainers {
   }
 
   async #isReady(id: string): Promise<boolean> {
-    // The check fails if the container exits in the meantime.
+    // Treat an error as "not ready", because the container may exit during the check.
     return await this.#deps.weaveAttach.isReady(id).catch(() => false);
   }
 }

@@ -12,7 +12,9 @@ import type { ContainerNamingRules } from '../workloads/names/options.js';
 export type JsonObject = Readonly<Record<string, unknown>>;
 
 export interface ContainerRewriteOptions {
-  /** The host directory that contains the wait program. */
+  /**
+   * The host directory to mount at `/w`. It contains the entry point that waits for the overlay.
+   */
   readonly waitSource: string;
   /**
    * The DNS settings to apply, or null to leave the container's DNS settings and hostname
@@ -62,9 +64,10 @@ export function rewriteContainerCreate(
   rules: ContainerRewriteOptions,
 ): JsonObject {
   const { entryPoint, command } = resolveCommand(body, image);
-  // The engine rejects a container that has no command.
+  // If there is no command, pass the request on unchanged, so that Docker reports the error.
   if (entryPoint.length + command.length === 0) return body;
-  // A committed image, or a copy of another container's settings, already has the wait program.
+  // The entry point may already be `/w/w` if the image was committed from a proxied container, or
+  // if the settings were copied from one.
   const isWrapped = entryPoint[0] === WAIT_ENTRY_POINT;
   const hostConfig = asObject(body['HostConfig']);
   const taken = asStringList(hostConfig['Binds']).find(isWaitBind);
@@ -111,7 +114,11 @@ export function rewriteHostConfig(
 
 const isWaitBind = (bind: string): boolean => bind.split(':')[1] === WAIT_MOUNT_POINT;
 
-/** Applies the image's defaults, which the engine ignores once the proxy has set an entry point. */
+/**
+ * Returns the container's effective entry point and command, using the image's defaults where
+ * needed. The proxy must do this itself, because Docker ignores those defaults once the proxy
+ * overrides the entry point.
+ */
 function resolveCommand(body: JsonObject, image: JsonObject) {
   const asArguments = (value: unknown) =>
     typeof value === 'string' ? [value] : asStringList(value);
@@ -125,7 +132,10 @@ function resolveCommand(body: JsonObject, image: JsonObject) {
   };
 }
 
-/** Corrects the case of the fields that the proxy reads, because the engine accepts any case. */
+/**
+ * Converts the JSON field names that the proxy reads to their canonical case. Docker matches field
+ * names case-insensitively, so clients may send them in any case.
+ */
 export function normalizeFieldNames(body: JsonObject): JsonObject {
   const entries = Object.entries(body).map(([key, value]) => {
     const name = FIELDS.find((field) => field.toLowerCase() === key.toLowerCase()) ?? key;

@@ -90,7 +90,7 @@ export class DockerProxyService {
         cert: readFileSync(tls.certFile),
         key: readFileSync(tls.keyFile),
       };
-      // Node.js must never fall back to its public certificate authorities.
+      // Reject an empty CA file, so that Node.js cannot fall back to trusting the public CAs.
       if (credentials.ca.length === 0) throw new Error(`${tls.caFile} is empty`);
       this.addresses.push(`tcp://${await this.#proxy.listenTls(tls.address, credentials)}`);
     }

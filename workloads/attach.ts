@@ -147,7 +147,8 @@ export class AttachService implements AttachOperations {
     const restoreDeps = { engineSockets, log: this.#deps.env.log };
     if (spec.hosts !== null)
       await restoreContainerEtcHosts(container, cidrs, spec.hosts, restoreDeps);
-    // This step must be last, because it lets a container from the Docker API proxy run.
+    // Mark the interface as ready last, because a container that was created through the Docker API
+    // proxy starts its command as soon as it sees the flag.
     await this.#deps.weaveAttach.markReady(container);
     return cidrs;
   }

@@ -94,7 +94,9 @@ async function buildRecords(
   return addresses.map((address) => ({ ...owner, data: { address } }));
 }
 
-/** Refuses an option that registers a DNS name if the router has DNS disabled. */
+/**
+ * Throws a usage error if DNS is disabled on the router. `option` is the flag that requires DNS.
+ */
 export async function assertDnsEnabled(option: string, { router }: CommandContext): Promise<void> {
   try {
     await router.dnsDomain();

@@ -150,16 +150,17 @@ export async function launchRouter(
 }
 
 /**
- * Makes the peers on the command line the router's connection targets. If the same peers were given
- * at the last launch, the router has restored its saved targets instead, which `weave connect` and
- * `weave forget` may have changed.
+ * Replaces the router's connection targets with the peers given on the command line. This is needed
+ * when the same peers were given at the last launch, because the router then restores its saved
+ * targets, which `weave connect` and `weave forget` may have changed.
  */
 async function connectGivenPeers(peers: readonly string[], context: CommandContext): Promise<void> {
   if (peers.length === 0) return;
   const targets = (await context.router.report()).Router.Targets ?? [];
   if (targets.length === peers.length && targets.every((target) => peers.includes(target))) return;
   try {
-    // The first request fails if a hostname does not resolve yet. The second would drop that peer.
+    // Add the peers before replacing the list. Adding fails if a hostname does not resolve yet,
+    // whereas replacing would silently drop that peer.
     await context.router.connect(peers, { replace: false });
     await context.router.connect(peers, { replace: true });
   } catch (error) {

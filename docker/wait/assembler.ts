@@ -18,7 +18,10 @@ const HEADER_BYTES = 64 + 3 * 56;
 const PAGE_BYTES = 0x1_0000;
 /** The address of a zero-filled buffer. Its pages use memory only once they are written. */
 export const BUFFER_ADDRESS = DATA_ADDRESS + PAGE_BYTES;
-/** The buffer holds more than two strings of the maximum length that execve(2) accepts. */
+/**
+ * The size of the scratch buffer. It has room for a PATH entry and a command name, even if both
+ * have the maximum string length that execve(2) accepts.
+ */
 const BUFFER_BYTES = 65 * PAGE_BYTES;
 const [PT_LOAD, PT_GNU_STACK] = [1, 0x6474e551];
 const [READ_EXECUTE, READ_WRITE] = [5, 6];
@@ -109,7 +112,10 @@ export class Assembler<Variable extends string> {
     if (result) this.#code.push(...cpu.add(this.#register(result), cpu.syscallResult, 0));
   }
 
-  /** Returns the ELF file. It is mapped twice: once as code, and once as writable data. */
+  /**
+   * Resolves the jumps and returns the ELF executable. Its program headers map the file twice: once
+   * as code, and once as writable data.
+   */
   link(): Buffer {
     for (const fixup of this.#fixups) fixup();
     const codeOffset = HEADER_BYTES + this.#data.length;

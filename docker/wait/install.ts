@@ -1,4 +1,8 @@
-/** Installs the wait program in the state directory, from which containers mount it. */
+/**
+ * Installs the wait program (`/w/w`), which delays a container's command until its overlay
+ * interface is ready. The program is written to the state directory, and bind-mounted into
+ * containers.
+ */
 import { chmod, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { errorText, WeaveError } from '../../core/errors.js';
@@ -10,7 +14,8 @@ export const getWaitMountSource = (root: string, waits: boolean): string =>
   join(root, waits ? 'wait' : 'no-wait');
 
 /**
- * Writes both variants of the program, unless they are up to date. Calls must not overlap.
+ * Writes two variants of `/w/w`: one that waits for the overlay, and one that runs the command
+ * immediately. Files that are up to date are skipped. Calls must not overlap.
  * @throws {WeaveError} `wait-program-failed`
  */
 export async function installWaitProgram(root: string): Promise<void> {
@@ -21,7 +26,7 @@ export async function installWaitProgram(root: string): Promise<void> {
     try {
       const present = await readFile(path).catch(() => null);
       if (!present?.equals(program)) await replaceFile(path, program, 0o755);
-      // A container may run as any user.
+      // Make the directories world-readable, because a container may run as any user.
       await Promise.all([chmod(root, 0o755), chmod(directory, 0o755)]);
     } catch (error) {
       throw new WeaveError('wait-program-failed', `failed to write ${path}: ${errorText(error)}`);

@@ -23,7 +23,7 @@ export const SYSCALLS = {
  */
 export interface InstructionSet {
   readonly elfMachine: number;
-  /** Registers that system calls preserve. */
+  /** The registers available for program variables. System calls do not overwrite them. */
   readonly variables: readonly number[];
   readonly syscallArguments: readonly number[];
   readonly syscallNumber: number;
@@ -38,7 +38,10 @@ export interface InstructionSet {
   loadByte(target: number, address: number): Bytes;
   storeByte(source: number, address: number): Bytes;
   jump(distance: number): Bytes;
-  /** Compares a register with a value from -4095 to 4095, and jumps if the result is `isEqual`. */
+  /**
+   * Compares a register with a value from -4095 to 4095. Jumps on equality if `isEqual` is true,
+   * and on inequality otherwise.
+   */
   branch(register: number, isEqual: boolean, value: number, distance: number): Bytes;
   /** Jumps if the bit with the given index, from 0 to 30, is set. */
   branchIfBit(register: number, bit: number, distance: number): Bytes;

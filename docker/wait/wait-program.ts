@@ -28,7 +28,7 @@ const POINTER_BYTES = 8;
 const ascii = (character: string): number => character.charCodeAt(0);
 
 /**
- * Returns the executable file.
+ * Assembles the `/w/w` program, and returns the contents of its ELF file.
  * @param waits If false, the program executes its arguments immediately.
  */
 export function buildWaitProgram(architecture: CpuArchitecture, waits: boolean): Buffer {
@@ -128,10 +128,13 @@ function executeCommand(p: Program): void {
   fail(p, 'not in path', 'executable file not found in $PATH', 127);
 }
 
-/** Writes DIRECTORY/COMMAND to the buffer. Advances `path`, or clears it after its last entry. */
+/**
+ * Emits code that writes `DIRECTORY/COMMAND` to the buffer, using the next directory in PATH. The
+ * code advances `path` to the following entry, or sets it to 0 after the last entry.
+ */
 function buildNextCandidate(p: Program): void {
   p.set('to', BUFFER_ADDRESS);
-  // An empty entry stands for the working directory, and gets no slash.
+  // An empty PATH entry means the working directory, so no slash is appended to it.
   p.set('from', 0);
   p.label('copy directory');
   p.readByte('value', 'path');

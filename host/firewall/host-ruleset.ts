@@ -32,7 +32,7 @@ export interface RoutedLanSubnets {
   readonly unmasqueraded?: readonly UnmasqueradedLan[];
   /** LANs that are reached through other hosts. */
   readonly reached: readonly Cidr[];
-  /** The LANs in `reached`, and those whose gateways are currently unavailable. */
+  /** All LANs behind other hosts, including LANs whose gateways are currently unavailable. */
   readonly remote?: readonly Cidr[];
   /** The interface indexes of attached containers' ports on other bridges, such as Docker's. */
   readonly attachedPorts?: readonly number[];
@@ -86,7 +86,10 @@ export interface HostRulesetInput {
   readonly containerBridges?: readonly string[];
   /** The interface indexes of the bridges that lead to a physical network. */
   readonly lanBridges?: readonly number[];
-  /** Whether the host has an address on another bridge that does not lead to a physical network. */
+  /**
+   * Whether the host has an address on a host-only bridge, such as `docker0`, other than the
+   * overlay bridge.
+   */
   readonly hasLocalBridge?: boolean;
   /** The underlay addresses of the other hosts in the mesh. */
   readonly neighbours?: readonly Ip[];
@@ -243,7 +246,7 @@ function isolationRules(family: Family, input: HostRulesetInput) {
     remoteLans: lans.remote ?? [],
     unmasqueraded: lans.unmasqueraded ?? [],
     toInternet: family === 4 ? `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }` : null,
-    // Even without NAT, only conntrack can recognise the replies from a local bridge.
+    // Conntrack is needed even without NAT, to recognise replies from containers on other bridges.
     usesConntrack: usesConntrack(input) || (input.hasLocalBridge === true && exposures.length > 0),
   });
 }

@@ -1,10 +1,12 @@
 /**
- * Builds the nftables rules that stop a host from routing unattached containers into the overlay,
- * and from routing between overlay subnets. See "Isolation" in docs/rules.md.
+ * Builds the nftables rules that stop a host from routing traffic into the overlay from containers
+ * that are not attached to it, and from routing between overlay subnets. See "Isolation" in
+ * docs/rules.md.
  *
  * Containers are recognised by the kind of interface on which their packets arrive, not by its
  * name. The rules therefore cover every container engine, and bridges that are created while the
- * router is stopped. Only the exceptions depend on what the router has seen.
+ * router is stopped. Only the exemptions from these rules require the router to have detected an
+ * interface.
  */
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
@@ -19,12 +21,15 @@ export interface IsolationInput {
   readonly vxlanPort: number;
   /** This host's overlay addresses in the table's address family. */
   readonly overlay: readonly Cidr[];
-  /** The interface indexes from `listLanBridges`. */
+  /** The interface indexes of the bridges that connect to a physical network. */
   readonly lanBridges: readonly number[];
   /** The LANs behind other hosts. */
   readonly remoteLans: readonly Cidr[];
   readonly unmasqueraded: readonly UnmasqueradedLan[];
-  /** A match for the destinations that an exit node carries, or null if it carries none. */
+  /**
+   * An nftables expression that matches the Internet destinations reachable through an exit node,
+   * or null if exit nodes do not support this address family.
+   */
   readonly toInternet: string | null;
   readonly usesConntrack: boolean;
 }
@@ -32,7 +37,7 @@ export interface IsolationInput {
 /** The packet mark bit that identifies traffic from an attached container to a remote LAN. */
 const ATTACHED_MARK = 0x20;
 
-/** The link kinds that lead to a physical network. A NIC has no kind. */
+/** The netlink link kinds that connect to a physical network. A physical NIC's kind is empty. */
 const PHYSICAL_KINDS = ['', 'bond', 'team', 'vlan', 'dsa'];
 
 /**
@@ -60,14 +65,15 @@ export function renderIsolationRules(input: IsolationInput): {
   const forward = [`iifname != "${bridge}" meta iifkind "bridge" jump from-bridges`];
   const chains = containerChains(input, subnets);
   if (subnets.length > 1) {
-    // The MAC address distinguishes routed packets from those that br_netfilter passes to the hook.
+    // With br_netfilter, bridged packets also traverse the forward hook. Match the bridge's own MAC
+    // address to select only routed packets.
     forward.push(`ether daddr ${bridgeMac} iifname "${bridge}" oifname "${bridge}" jump subnets`);
     chains.push(...subnetChains(input, subnets));
   }
   return { forward, chains };
 }
 
-/** Returns rules that admit replies, and connections to whatever the host publishes with DNAT. */
+/** Returns rules that exempt replies and DNAT connections (published ports) from isolation. */
 const admitRepliesAndDnat = ({ usesConntrack }: IsolationInput): string[] =>
   usesConntrack ? ['ct state established,related return', 'ct status dnat return'] : [];
 
@@ -80,8 +86,9 @@ function containerChains(input: IsolationInput, subnets: readonly string[]): str
     'chain from-bridges {',
     ...lanBridges.map((index) => `iif ${index} return`),
     `oifname "${bridge}" goto unattached`,
-    // After masquerading, another host would accept a container's VXLAN packets as this host's.
-    // Traffic that stays on local bridges is exempt, because VMs there may run routers.
+    // Drop VXLAN packets from containers. Once masqueraded, they would look to other hosts as if
+    // this host's router had sent them. Traffic between local bridges is exempt, because VMs on
+    // those bridges may run their own Weave Net routers.
     ...(input.usesConntrack ? ['ct direction reply return'] : []),
     ...lanBridges.map((index) => `oif ${index} ${dropVxlan}`),
     'meta oifkind "bridge" return',
@@ -96,7 +103,8 @@ function containerChains(input: IsolationInput, subnets: readonly string[]): str
     ...admitted.map(
       ({ device, network }) => `iifname "${device}" ${ip} saddr ${formatCidr(network)} return`,
     ),
-    // The overlay and the LANs may use public addresses, so they are checked before the Internet.
+    // Drop traffic to the overlay and to remote LANs before allowing Internet traffic, because
+    // those networks may use public addresses.
     ...[...subnets, ...remoteLans].map((network) => `${ip} daddr ${network} counter drop`),
     ...(toInternet === null ? [] : [`${toInternet} return`]),
     'counter drop',

@@ -558,7 +558,11 @@ export class LanRouteService {
       .map(({ network }) => parseRoutedNetwork(network));
   }
 
-  /** Returns the ports on other bridges that may use the routes, if this host has any routes. */
+  /**
+   * Returns the interface indexes of attached containers' ports on other bridges, such as
+   * `docker0`. These ports may send traffic to remote LANs. The list is empty if there are no
+   * remote LANs.
+   */
   #attachedPorts(): number[] {
     if (this.#remoteLans().length === 0) return [];
     const { ip, netns } = this.#deps.hostDeps;

@@ -461,7 +461,7 @@ export class NameService implements DnsNameOperations {
       this.#names.remove({ ...filter, containerId: id });
     }
     if (filter.record?.type !== 'A' || containerId === EXTERNAL_ADDRESS_ID) return;
-    // Remove the workload's derived IPv6 address too, or the name would now resolve to that.
+    // Also remove the AAAA record derived from this IPv4 address, or the name would still resolve.
     const [, derived] = this.#withDerivedIpv6([`${filter.record.data}/32`]).map(stripPrefixLength);
     if (derived !== undefined)
       await this.remove({ ...filter, record: parseAddressRecord(derived) });

@@ -61,7 +61,8 @@ export class WorkloadDnsNameRegistrar {
     const container = isContainerId(id) ? await this.#inspect(id) : null;
     const { registry, ipv6Mapping } = this.#deps;
     const excluded = registry.getSpec(id)?.nameless ?? [];
-    // When a container first starts, its spec does not contain the allocated addresses yet.
+    // On a container's first start, the exclusion list still holds `net:` subnet requests instead
+    // of allocated addresses. In that case, exclude all of the container's addresses from DNS.
     const isPending = excluded.some((cidr) => cidr.startsWith('net:'));
     const nameless = isPending ? cidrs : ipv6Mapping.withDerivedStrings(excluded);
     const named = cidrs.filter((cidr) => !nameless.includes(cidr));

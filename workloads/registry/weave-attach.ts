@@ -143,7 +143,10 @@ export class WorkloadInterfaceManager {
     });
   }
 
-  /** Marks the interface as ready, which releases a container that is waiting for it. */
+  /**
+   * Sets the ready flag on a workload's overlay interface. A container that was created through the
+   * Docker API proxy waits for this flag before it runs its command.
+   */
   async markReady(target: string): Promise<void> {
     const change = { setLink: WORKLOAD_INTERFACE_NAME, flags: WORKLOAD_READY_FLAG };
     await this.#inside(target, async (netns) => this.#deps.ip.change(netns, [change]));

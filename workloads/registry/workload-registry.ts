@@ -220,7 +220,9 @@ export class WorkloadRegistry {
     return this.#entries.get(id)?.state === 'resting';
   }
 
-  /** Returns why the container could not be attached after it started, or null. */
+  /**
+   * Returns the error from attaching a container, or null if there is none or an attach is pending.
+   */
   getAttachError(id: string): string | null {
     const entry = this.#entries.get(id);
     return entry?.attaching === 'no' ? entry.fault : null;
