@@ -80,24 +80,22 @@ export function rewriteContainerCreate(
     ...deriveHostname(body, name, rules),
     Entrypoint: isWrapped ? entryPoint : [WAIT_ENTRY_POINT, ...entryPoint],
     Cmd: command,
-    HostConfig: rewriteHostConfig(hostConfig, rules, findHostnameDomain(body)),
+    HostConfig: rewriteHostConfig(hostConfig, rules, hasQualifiedHostname(body)),
   };
 }
 
-/** Returns the domain part of the hostname that the user chose, or an empty string. */
-function findHostnameDomain(body: JsonObject): string {
-  const labels = `${asString(body['Hostname'])}.${asString(body['Domainname'])}`.split('.');
-  return labels.slice(1).filter(Boolean).join('.');
-}
+const hasQualifiedHostname = (body: JsonObject): boolean =>
+  asString(body['Hostname']).includes('.') || asString(body['Domainname']) !== '';
 
 /**
  * Adds the wait program's mount, the router's DNS server and the search domains to a HostConfig.
- * @param ownDomain The domain of the container's hostname, which is searched first.
+ * @param hasOwnDomain Whether the user chose a fully qualified hostname. As in Weave Net 2, the
+ *   search list is then empty (`.`), which makes glibc search the hostname's domain.
  */
 export function rewriteHostConfig(
   hostConfig: JsonObject,
   { waitSource, dns }: ContainerRewriteOptions,
-  ownDomain = '',
+  hasOwnDomain = false,
 ): JsonObject {
   const others = asStringList(hostConfig['Binds']).filter((bind) => !isWaitBind(bind));
   // The `z` option lets containers read the directory on hosts that use SELinux.
@@ -108,7 +106,7 @@ export function rewriteHostConfig(
     ...hostConfig,
     Binds,
     Dns: [...new Set([...asStringList(hostConfig['Dns']), dns.address])],
-    DnsSearch: search.length > 0 ? search : [...new Set([ownDomain || dns.domain, dns.domain])],
+    DnsSearch: search.length > 0 ? search : [hasOwnDomain ? '.' : dns.domain],
   };
 }
 

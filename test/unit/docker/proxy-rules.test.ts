@@ -36,7 +36,7 @@ test('the Docker proxy adds the wait program, hostname and DNS settings, and kee
   });
   assert.deepEqual(plan(rewritten, 'web'), rewritten);
   const { DnsSearch } = plan({ Hostname: 'db.shop.weave.local' })['HostConfig'] as JsonObject;
-  assert.deepEqual(DnsSearch, ['shop.weave.local', 'weave.local']);
+  assert.deepEqual(DnsSearch, ['.']);
   const own = plan({ Hostname: 'own', HostConfig: { Dns: ['1.1.1.1'], DnsSearch: ['a'] } }, 'web');
   assert.equal(own['Hostname'], 'own');
   assert.deepEqual(own['HostConfig'], {
