@@ -57,7 +57,15 @@ const creation = z.object({
     Hostname: z.string().default(''),
     Domainname: z.string().default(''),
   }),
-  Mounts: z.array(z.object({ Source: z.string().default(''), Destination: z.string() })).nullish(),
+  Mounts: z
+    .array(
+      z.object({
+        Source: z.string().default(''),
+        Destination: z.string(),
+        RW: z.boolean().default(true),
+      }),
+    )
+    .nullish(),
   HostConfig: z.object({
     ExtraHosts: strings,
     NetworkMode: z.string().default(''),
@@ -99,8 +107,8 @@ export interface DockerContainerConfig {
   /** Whether the container has a restart policy, so that the engine starts it automatically. */
   readonly restarts: boolean;
   readonly isRunning: boolean;
-  /** The host path of each mount, keyed by its path in the container. */
-  readonly mounts: ReadonlyMap<string, string>;
+  /** The container's mounts, keyed by their paths in the container. */
+  readonly mounts: ReadonlyMap<string, { readonly hostPath: string; readonly isReadOnly: boolean }>;
   /** Whether `--add-host` defines an address for the container's own hostname. */
   readonly hasOwnHostsEntry: boolean;
 }
@@ -233,7 +241,12 @@ export class DockerEngineClient {
       mode: HostConfig.NetworkMode,
       restarts: !['', 'no'].includes(HostConfig.RestartPolicy?.Name ?? ''),
       isRunning: State.Running && !State.Restarting,
-      mounts: new Map(Mounts?.map(({ Source, Destination }) => [Destination, Source])),
+      mounts: new Map(
+        Mounts?.map(({ Source, Destination, RW }) => [
+          Destination,
+          { hostPath: Source, isReadOnly: !RW },
+        ]),
+      ),
       hasOwnHostsEntry: (HostConfig.ExtraHosts ?? []).some((line) =>
         ownNames.includes(line.replace(/[:=].*/, '')),
       ),

@@ -128,10 +128,14 @@ export class ProxiedContainers {
   #specFor(container: DockerContainerConfig): AttachSpec | null {
     const { program, env, mode, mounts, hasOwnHostsEntry } = container;
     const { hasDns, hasMulticastRoute, rewritesHosts, waitDirectory } = this.#config;
-    const args = program === WAIT_ENTRY_POINT ? parseWeaveCidrVariable(env, mode, true) : null;
+    // An image can set its own entry point, WEAVE_CIDR and volumes, but it cannot declare a
+    // read-only mount. Requiring that mount stops an image from attaching itself to the overlay.
+    const waitMount = mounts.get(WAIT_MOUNT_POINT);
+    if (program !== WAIT_ENTRY_POINT || !waitMount?.isReadOnly) return null;
+    const args = parseWeaveCidrVariable(env, mode, true);
     if (args === null) return null;
     const cidrs = args.length === 0 ? ['net:default'] : args.map((arg) => arg.replace(/^ip:/, ''));
-    const isLegacy = !mounts.get(WAIT_MOUNT_POINT)?.startsWith(waitDirectory);
+    const isLegacy = !waitMount.hostPath.startsWith(waitDirectory);
     const editsHosts = rewritesHosts && !hasOwnHostsEntry && !mounts.has('/etc/hosts');
     return {
       ...EMPTY_ATTACH_SPEC,

@@ -127,6 +127,14 @@ export class DockerProxyService {
 
   async #rewriteCreate(body: JsonObject, name: string): Promise<JsonObject> {
     const { isDefault } = this.#config;
+    // Settings that were copied from a proxied container already include the wait program. If the
+    // copy will not be attached, mount the variant that does not wait, or it would wait forever.
+    const [program] = [body['Entrypoint']].flat();
+    if (program === WAIT_ENTRY_POINT && !shouldAttach(body, true)) {
+      await this.#install();
+      const HostConfig = rewriteHostConfig(asObject(body['HostConfig']), this.#rules(false));
+      return { ...body, HostConfig };
+    }
     if (!shouldAttach(body, isDefault)) return body;
     const imageName = asString(body['Image']);
     const image =

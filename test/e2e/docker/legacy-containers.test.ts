@@ -40,6 +40,14 @@ e2e(
       await start('any');
       await start('fixed', '-e', 'WEAVE_CIDR=10.2.1.4/24');
       await start('apart', '-e', 'WEAVE_CIDR=none');
+      // An image can supply its own /w/w, even in a volume. That must not get it attached.
+      const impostors = { plain: [], volume: ['-v', '/w'] };
+      for (const [name, volume] of Object.entries(impostors)) {
+        const options = ['--net=none', '--name', name, '--entrypoint', '/w/w', ...volume];
+        await docker.ok('create', ...options, ...program);
+        await docker.ok('cp', `${folder}/.`, `${name}:/w`);
+        await docker.ok('start', name);
+      }
       // The image lacks this entrypoint, so the container is created but never started.
       const restarts = ['--restart=always', '--entrypoint', '/home/weave/weaver'];
       await docker.ok('create', '--net=none', '--name', 'weave', ...restarts, IMAGE, '--port');
@@ -60,7 +68,9 @@ e2e(
       await expectStarts('fixed', '10.2.1.4/24', 1);
       await docker.ok('restart', '--time=0', 'any');
       await expectStarts('any', '10.36.0.1/16', 2);
-      assert.deepEqual(await addresses('apart'), []);
+      for (const name of ['apart', ...Object.keys(impostors)]) {
+        assert.deepEqual(await addresses(name), [], name);
+      }
 
       await host.weaveOk('detach', 'any');
       assert.match(await host.weaveOk('status'), /Weave Net 2 router.*"docker rm -f weave"/);

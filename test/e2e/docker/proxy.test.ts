@@ -168,6 +168,11 @@ e2e(
       );
       assert.equal((await docker.ok('logs', 'clash')).trim(), '');
 
+      // A copy of a proxied container must not wait for an interface that it will never get.
+      const bind = await docker.ok('inspect', '-f', '{{index .HostConfig.Binds 0}}', 'web');
+      const copied = ['--rm', '--entrypoint=/w/w', '-v', bind.trim(), '-e', 'WEAVE_CIDR=none'];
+      assert.equal(await client('run', ...copied, IMAGE, 'echo', 'ran'), 'ran\n');
+
       // Clients of API versions before 1.24 can replace the HostConfig when they start a container.
       if (Number(await docker.ok('version', '-f', '{{.Server.MinAPIVersion}}')) < 1.24) {
         await client('create', '--name=replaced', IMAGE, 'true');
