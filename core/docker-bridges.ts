@@ -11,3 +11,6 @@ const DEFAULT_NAMES = /^(docker0|docker_gwbridge|br-[0-9a-f]{12})$/;
  */
 export const isDockerBridge = (name: string, extraNames: readonly string[]): boolean =>
   DEFAULT_NAMES.test(name) || extraNames.includes(name);
+
+/** Returns whether an interface has one of the names that Podman gives its bridges by default. */
+export const isPodmanBridge = (name: string): boolean => /^(cni-)?podman\d+$/.test(name);

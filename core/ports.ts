@@ -1,4 +1,5 @@
 /** Default port numbers of the mesh. */
+import { MAX_EXTRA_DATA_PLANE_THREADS } from './limits.js';
 
 export const DEFAULT_MESH_PORT = 6783;
 /**
@@ -7,3 +8,15 @@ export const DEFAULT_MESH_PORT = 6783;
  */
 export const getExtraThreadUdpPort = (meshPort: number, lane: number): number =>
   meshPort + 20 + lane;
+
+/**
+ * Returns the number of lanes for which a UDP port is available. Their ports are consecutive, and
+ * end before the DNS server's port or at the highest port number.
+ */
+export function countExtraThreadPorts(meshPort: number, dnsPort: number | null): number {
+  for (let count = 0; count < MAX_EXTRA_DATA_PLANE_THREADS; count++) {
+    const port = getExtraThreadUdpPort(meshPort, count + 1);
+    if (port > 65_535 || port === dnsPort) return count;
+  }
+  return MAX_EXTRA_DATA_PLANE_THREADS;
+}

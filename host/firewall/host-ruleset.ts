@@ -11,7 +11,11 @@
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import {
+  countExtraThreadPorts,
+  DEFAULT_MESH_PORT,
+  getExtraThreadUdpPort,
+} from '../../core/ports.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { renderForgedIcmpDropRules, renderTrustedSubnetEgressRules } from './host-guards.js';
@@ -81,8 +85,10 @@ export interface HostRulesetInput {
    * The mesh port (`--port`). Routers use it for TCP and UDP, and also use the next port for UDP.
    */
   readonly meshPort: number;
+  /** The port on which the DNS server listens, or null if DNS is disabled. */
+  readonly dnsPort?: number | null;
   readonly exposures: readonly ExposedHostAddress[];
-  /** The bridges of the Docker networks that currently exist. */
+  /** The bridges of the Docker and Podman networks that currently exist. */
   readonly containerBridges?: readonly string[];
   /** The interface indexes of the bridges that lead to a physical network. */
   readonly lanBridges?: readonly number[];
@@ -168,9 +174,10 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const fromWorkloads = `iifname ${workloads}`;
   const dnsRedirect = dnsRedirectChains(ip, input.nameServer ?? null);
   const isTracking = usesConntrack(input);
-  // Match the mesh's two port numbers without checking whether the packet is TCP or UDP. This keeps
+  const lanePorts = listLanePortRanges(input);
+  // Match the mesh's port numbers without checking whether the packet is TCP or UDP. This keeps
   // the check to one comparison for most packets. The `peers` chain checks the protocol later.
-  const toPeers = [meshPort, meshPort + 1].map((port) => `th dport ${port}`);
+  const toPeers = [meshPort, meshPort + 1, ...lanePorts].map((port) => `th dport ${port}`);
   const notToNeighbours =
     neighbours.length === 0 ? '' : `ip daddr != { ${neighbours.join(', ')} } `;
   const isolation = isolationRules(family, input);
@@ -220,6 +227,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     'chain peers {',
     `tcp dport ${meshPort} tcp flags & (syn | ack) == syn counter drop`,
     `udp dport ${meshPort}-${meshPort + 1} counter drop`,
+    ...lanePorts.map((range) => `udp dport ${range} counter drop`),
     '}',
     ...renderTrustedSubnetEgressRules(ip, trustedSubnets, meshPort, isTracking),
     ...dnsRedirect,
@@ -232,6 +240,17 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     '}',
   ];
   return `${lines.join('\n')}\n`;
+}
+
+/**
+ * Returns the UDP ports of the extra data-plane threads (lanes) as one nftables range, or an empty
+ * list if there are none. Lanes never use the DNS port, which workloads must be able to reach.
+ */
+function listLanePortRanges({ meshPort, dnsPort }: HostRulesetInput): string[] {
+  const count = countExtraThreadPorts(meshPort, dnsPort ?? null);
+  if (count === 0) return [];
+  const first = getExtraThreadUdpPort(meshPort, 1);
+  return [count === 1 ? `${first}` : `${first}-${getExtraThreadUdpPort(meshPort, count)}`];
 }
 
 function isolationRules(family: Family, input: HostRulesetInput) {

@@ -6,6 +6,7 @@
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
+import { isPodmanBridge } from '../../core/docker-bridges.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
   cidrListIncludesAddress,
@@ -457,9 +458,12 @@ export class ExposedAddressManager {
 
   #inputFor(links: readonly LinkState[]): HostRulesetInput {
     const { bridge, dockerBridges, apiPorts, meshPort, expectNpc } = this.#options;
-    const { trustedSubnets } = this.#options;
+    const { trustedSubnets, dnsPort } = this.#options;
     const hasKernelPort = links.some(({ name }) => name === VXLAN_DEVICE_NAME);
-    const containerBridges = listDnsClientInterfaces(links, bridge, dockerBridges).slice(1);
+    const containerBridges = [
+      ...listDnsClientInterfaces(links, bridge, dockerBridges).slice(1),
+      ...links.map(({ name }) => name).filter(isPodmanBridge),
+    ];
     const others = links.filter(
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );
@@ -468,6 +472,7 @@ export class ExposedAddressManager {
       bridge,
       apiPorts,
       meshPort,
+      dnsPort,
       trustedSubnets,
       containerBridges,
       lanBridges,

@@ -1,8 +1,7 @@
 /** Detects options that would make two of the router's listeners use the same port or socket. */
 import { ConfigError } from '../../core/errors.js';
-import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
 import type { ListenAddress } from '../../core/listen-address.js';
-import { getExtraThreadUdpPort } from '../../core/ports.js';
+import { countExtraThreadPorts } from '../../core/ports.js';
 import type { OptionName, RouterOptionValues } from './option-table.js';
 
 const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });
@@ -55,12 +54,5 @@ export function findListenerConflicts(values: RouterOptionValues): ConfigError[]
  */
 export function countPortsForExtraThreads(values: RouterOptionValues): number {
   const taken = values['no-dns'] ? null : values['dns-listen-address'].port;
-  const isFree = (port: number): boolean => port <= 65_535 && port !== taken;
-  let count = 0;
-  while (
-    count < MAX_EXTRA_DATA_PLANE_THREADS &&
-    isFree(getExtraThreadUdpPort(values.port, count + 1))
-  )
-    count++;
-  return count;
+  return countExtraThreadPorts(values.port, taken);
 }

@@ -124,6 +124,18 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
     assert.match(stdout, /counter packets 0 /);
   },
 
+  'Docker and Podman containers cannot connect to a router': async (fixture) => {
+    const { h1, h2, host, containers } = fixture;
+    const recognised = containers.filter((_, index) => BRIDGES[index] !== 'custom');
+    for (const { address } of [h1, h2]) {
+      await expectOpen(host, address, 6783);
+      await waitFor(`the mesh port of ${address} to close`, 20_000, async () => {
+        const attempts = recognised.map((container) => container.reaches(address, 6783, 1000));
+        return !(await Promise.all(attempts)).includes(true);
+      });
+    }
+  },
+
   'replies and published ports still work': async ({ h1, containers, near, far }, lab) => {
     lab.nft(
       h1.netns,

@@ -112,10 +112,12 @@ test('workloads and Docker containers are blocked from reaching the mesh ports',
       'ip daddr 127.0.0.0/8 iif != lo goto loopback',
       `th dport 7000 iifname ${bridges} goto peers`,
       `th dport 7001 iifname ${bridges} goto peers`,
+      `th dport 7021-7023 iifname ${bridges} goto peers`,
       'ct status dnat return',
       `iifname ${bridges} ip saddr != 127.0.0.0/8 counter drop`,
       'th dport 7000 goto other-hosts',
       'th dport 7001 goto other-hosts',
+      'th dport 7021-7023 goto other-hosts',
       'ct direction reply return',
       'iifname "br0" oifname != "br0" goto peers',
       'iifname "docker0" oifname != "docker0" goto peers',
@@ -123,9 +125,21 @@ test('workloads and Docker containers are blocked from reaching the mesh ports',
       'iifname "br-0a1b2c3d4e5f" oifname != "br-0a1b2c3d4e5f" goto peers',
       'tcp dport 7000 tcp flags & (syn | ack) == syn counter drop',
       'udp dport 7000-7001 counter drop',
+      'udp dport 7021-7023 counter drop',
       'ct status dnat return',
     ],
   );
+});
+
+test('the blocked lane ports exclude the DNS port and invalid port numbers', () => {
+  const input = { bridge: 'weave', bridgeMac, apiPorts: [], exposures: [] };
+  const blocked = (meshPort: number, dnsPort: number | null) =>
+    renderHostRuleset({ ...input, meshPort, dnsPort })
+      .match(/\S+(?= goto other-hosts)/g)
+      ?.slice(2);
+  assert.deepEqual(blocked(6783, 6805), ['6804']);
+  assert.deepEqual(blocked(6783, 6804), []);
+  assert.deepEqual(blocked(65_513, null), ['65534-65535']);
 });
 
 test("a bridge is exempt from isolation only if it has a physical port and is not Docker's", () => {
