@@ -26,7 +26,7 @@ export interface BenchmarkPeerOptions {
   readonly members: NetworkMembership;
 }
 
-/** Creates a mesh whose data plane listens on the IP address `host`. */
+/** Creates one mesh peer whose data plane listens on the IP address `host`. */
 export function createBenchmarkMesh(
   host: string,
   options: Pick<MeshOptions, 'name' | 'nickname' | 'uid' | 'shortId' | 'members' | 'extraFeatures'>,

@@ -11,7 +11,7 @@ export type HandshakePace = Pick<IpamTuning, 'handshakeBatchSize' | 'handshakeBa
 export class HandshakeQueue {
   readonly #pace: HandshakePace;
   /**
-   * The peers that are due a handshake message, in the order in which they were queued. The value
+   * The peers to send a handshake message to, in the order in which they were queued. The value
    * is true if the message must request a reply. There is at most one entry per tracked peer.
    */
   readonly #peers = new Map<PeerName, boolean>();

@@ -50,7 +50,7 @@ interface Room {
 }
 
 export class RolloutCoordinator {
-  /** A watch on unscheduled Weave Net pods, which detects a pending replacement for this pod. */
+  /** Watches unscheduled Weave Net pods to detect a pending replacement for this pod. */
   readonly kind: WatchedResource;
   readonly #options: RolloutOptions;
   readonly #api: RolloutApi;

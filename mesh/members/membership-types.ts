@@ -1,4 +1,4 @@
-/** The types through which other components read and change the membership of the network. */
+/** Defines the types of the API for reading and changing the network's membership. */
 import type { HostKey } from '../../core/crypto/host-key.js';
 import type { NetworkPassword } from '../../core/crypto/network-password.js';
 import type { PeerName } from '../../core/peer-name.js';

@@ -307,7 +307,7 @@ export class TrustStore {
   #addCertificate(entry: HostCertificate, record: TrustRecord): void {
     const known = this.findCertificate(entry.name, entry.publicKey);
     // An admin host can have both a self-issued certificate and one from the host that admitted it.
-    // Prefer the latter, because it records which host that was.
+    // Prefer the admitting host's certificate, because it records who admitted the member.
     const isMoreInformative =
       known === null || (known.author === known.name && !isSelfIssued(entry));
     const records = known?.records ?? [];

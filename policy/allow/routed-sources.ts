@@ -22,9 +22,9 @@ export interface RoutedSourceRules {
 }
 
 /**
- * Builds the anti-spoofing rules for each routed LAN that contains an address to which
- * `weave allow` grants access.
- * @param addresses The addresses of the sources that rules identify by name.
+ * Builds the anti-spoofing rules for routed LANs. A LAN needs them if one of its addresses is the
+ * source in a `weave allow` rule.
+ * @param addresses The resolved addresses of the DNS names that rules use as sources.
  */
 export function compileRoutedSources(
   routes: readonly RoutedNetwork[],

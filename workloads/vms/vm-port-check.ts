@@ -28,7 +28,7 @@ export interface VmPortCheckDeps {
 }
 
 /**
- * The maximum number of a VM port's IP addresses to probe with ARP. Several are probed because the
+ * The maximum number of IP addresses to probe with ARP per VM port. Several are probed because the
  * VM may have stopped using some of its addresses.
  */
 const MAX_PROBED_ADDRESSES = 4;

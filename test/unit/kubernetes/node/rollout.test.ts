@@ -121,7 +121,7 @@ test('the old router pod keeps running if its replacement could not be scheduled
   assert.deepEqual((await pollOnce(1, [TESTED, successor({ conditions: [] })])).writes, []);
 });
 
-test('a rolling update pauses on a full node while the new version has left another live node without a router', async () => {
+test('a rolling update does not stop the old router to free resources while another live node has no working router', async () => {
   const broken = router('other', { revision: 'new', node: 'node-2', conditions: [] });
   const pods = [TESTED, successor(), broken];
   const { writes, warning } = await pollOnce(1, pods);

@@ -150,7 +150,7 @@ test('access rules trust only the DNS names that an admin host published before 
   assert.deepEqual(router.names.listWarnings(), []);
 });
 
-test('access rules for a vanished DNS alias no longer apply to a workload that has another protected name', () => {
+test('after a CNAME is deleted, its access rules stop applying to a workload that rules also target by another name', () => {
   const router = new Router();
   router.publish(SELF, 'db', DB, CONTAINER);
   router.publish(ADMIN, 'public', DB);
