@@ -83,6 +83,11 @@ const KEEP_MS = 3_000;
  * the minimum interval between such probes.
  */
 const PORT_MS = 1_000;
+/**
+ * Number of probes to the same port before the interval grows to SAME_PORT_MS. Several are needed
+ * on a lossy path, because frames go to the old port until a probe gets a reply.
+ */
+const PORT_PROBES_BEFORE_BACKOFF = 5;
 const SAME_PORT_MS = 10_000;
 
 export class UdpPathSelector implements ReachabilityMonitor {
@@ -151,6 +156,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
   /** Whether the neighbour has confirmed that it receives our probes. */
   #isSeen = false;
   #otherPort = 0;
+  #otherPortProbes = 0;
   #portProbeAtMs = 0;
   /**
    * Actions waiting to be returned by `pollAction`. The caller empties the queue after every event.
@@ -209,8 +215,10 @@ export class UdpPathSelector implements ReachabilityMonitor {
   /** Probes a new source port of the neighbour, in case its NAT mapping has changed. */
   handleOtherPort(from: SocketAddress, nowMs: number): void {
     if (!this.#works || nowMs < this.#portProbeAtMs) return;
-    // Some NATs always use several ports, so wait longer before probing the same port again.
-    this.#portProbeAtMs = nowMs + (from.port === this.#otherPort ? SAME_PORT_MS : PORT_MS);
+    this.#otherPortProbes = from.port === this.#otherPort ? this.#otherPortProbes + 1 : 1;
+    // Some NATs always use several ports, so back off after a few probes to the same port.
+    const shouldBackOff = this.#otherPortProbes >= PORT_PROBES_BEFORE_BACKOFF;
+    this.#portProbeAtMs = nowMs + (shouldBackOff ? SAME_PORT_MS : PORT_MS);
     this.#otherPort = from.port;
     this.#send(ReachabilityFrame.question, from);
   }

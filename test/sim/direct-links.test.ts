@@ -202,6 +202,11 @@ test('a direct link is not avoided in favour of a relay that the route does not 
   forSeeds(1632, 1, checkRecovery);
 });
 
+test('a relay follows a NAT port change even if its first two probes get no reply', () => {
+  // With this seed, h4 restarts, and its ARP requests can reach h1 only through that relay.
+  forSeeds(1955, 1, checkRecovery);
+});
+
 /** Formats the NAT traversal counters and failures of both NATed hosts for an assertion message. */
 const describe = (hosts: readonly Host[]): string =>
   [hosts[0], hosts[3]]

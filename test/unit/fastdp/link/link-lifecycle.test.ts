@@ -143,12 +143,13 @@ test('when frames arrive from a new remote UDP port, the link probes that port w
     return probedEndpoints(link).length;
   };
   assert.deepEqual([asks(40_001, 1_000), asks(40_001, 1_500)], [1, 0]);
-  // Probes repeat with backoff, because one may be lost or the peer may keep sending from two
+  // Probes repeat with backoff, because some may be lost or the peer may keep sending from two
   // ports.
-  assert.deepEqual([asks(40_001, 2_000), asks(40_001, 3_000)], [1, 0]);
-  hear(link, at(40_001), 3_100, ReachabilityFrame.answer);
+  const probes = [2, 3, 4, 5, 6, 14, 15, 16].map((second) => asks(40_001, second * 1_000));
+  assert.deepEqual(probes, [1, 1, 1, 1, 0, 0, 1, 0]);
+  hear(link, at(40_001), 16_100, ReachabilityFrame.answer);
   assert.equal(link.way?.remote.port, 40_001);
-  assert.equal(asks(40_002, 4_100), 1);
+  assert.deepEqual([asks(40_002, 17_100), asks(40_002, 18_100)], [1, 1]);
 });
 
 /**
