@@ -32,7 +32,8 @@ export const LEGACY_VARIABLES: Readonly<Record<string, LegacyVariable>> = {
   WEAVE_NO_BRIDGED_FASTDP: { advice: 'a Linux bridge is always used; unset the variable' },
   WEAVE_VERSION: {
     isSatisfied: (value, version) => value.replace(/^v/, '') === version,
-    advice: 'only the installed version can run; unset the variable, or install the version that it names',
+    advice:
+      'only the installed version can run; unset the variable, or install the version that it names',
   },
 };
 
