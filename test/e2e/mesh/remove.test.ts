@@ -114,7 +114,7 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   assert.equal(code, 0, stderr);
   assert.match(
     stderr,
-    /These entries will be kept (newest first):\n.*\n.* host4 .*\n.* host2 .*\n/,
+    /These entries will be kept \(newest first\):\n.*\n.* host4 .*\n.* host2 .*\n/,
   );
   assert.ok(
     stdout.startsWith(`Removed host3.\nThe new password is in ${passwordFile(h1)}.`),
