@@ -48,10 +48,10 @@ e2e(
       socket: h1.socketPath,
       'plugin-mesh-socket': at('p1'),
       'plugin-socket': at('p2'),
+      proxy: at('proxy.sock'),
     };
-    // The proxy fails because it depends on the plugin. The policy metrics port is tested in
-    // test/e2e/kubernetes/node.test.ts.
-    const others = { discovery: 6785, proxy: '', 'npc-metrics-addr': '' };
+    // The policy metrics port is tested in test/e2e/kubernetes/node.test.ts.
+    const others = { discovery: 6785, 'npc-metrics-addr': '' };
     const all: Record<OptionalListenerName, unknown> = { ...ports, ...sockets, ...others };
     const taken = [Object.values(ports), [6785], Object.values(sockets)];
     const argv = [process.execPath, '-e', SILENT, JSON.stringify(taken)];
