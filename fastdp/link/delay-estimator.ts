@@ -27,6 +27,12 @@ const JITTER_SAMPLES = 16;
  * similar amounts, whereas a wireless link delays each probe differently.
  */
 const JITTER_RATIO = 3;
+/**
+ * Jitter is this quantile of the differences between consecutive RTTs. The median of so few samples
+ * is often low enough for random delay to look like a queue. A much higher quantile would let a few
+ * outliers hide a real queue.
+ */
+const JITTER_QUANTILE = 0.75;
 /** An RTT indicates a queue if it exceeds the idle RTT by this factor plus a margin. */
 const QUEUE_RATIO = 1.1;
 /**
@@ -35,9 +41,9 @@ const QUEUE_RATIO = 1.1;
  */
 const IDLE_GAIN = 1 / 8;
 
-/** Sorts the values in place and returns their median, or 0 if there are none. */
-const median = (values: number[]): number =>
-  values.sort((a, b) => a - b)[(values.length - 1) >> 1] ?? 0;
+/** Sorts the values in place and returns the given quantile, or 0 if there are none. */
+const quantile = (values: number[], fraction: number): number =>
+  values.sort((a, b) => a - b)[Math.floor((values.length - 1) * fraction)] ?? 0;
 
 export class DelayEstimator {
   #delayMs = GOOD_LINK_COST_MS;
@@ -64,8 +70,10 @@ export class DelayEstimator {
   /** Returns true if most of the recent probes have waited in a queue for more than `marginMs`. */
   isQueueing(marginMs: number): boolean {
     const recent = this.#recent;
-    const jitterMs = median(recent.slice(1).map((ms, i) => Math.abs(ms - (recent[i] as number))));
-    const queueMs = median(recent.slice(-QUEUE_SAMPLES)) - (this.#idleMs ?? Infinity) * QUEUE_RATIO;
+    const differences = recent.slice(1).map((ms, i) => Math.abs(ms - (recent[i] as number)));
+    const jitterMs = quantile(differences, JITTER_QUANTILE);
+    const medianMs = quantile(recent.slice(-QUEUE_SAMPLES), 0.5);
+    const queueMs = medianMs - (this.#idleMs ?? Infinity) * QUEUE_RATIO;
     return queueMs > Math.max(marginMs, JITTER_RATIO * jitterMs);
   }
 

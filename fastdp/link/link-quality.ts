@@ -37,6 +37,12 @@ const DEGRADED_RUNS = 4;
 const CLEAN_LOSSES = 2;
 /** Number of consecutive probe replies that return a link from the `suspect` state to `good`. */
 const SUSPECT_REPLIES = 100;
+/**
+ * Idle time after which the probe results of a link that is not degraded are discarded. The link
+ * may be idle because the peer detected the loss first, and old results must not degrade it after
+ * the repair. The peer needs longer than this to collect a clean window.
+ */
+const STALE_RESULTS_MS = 15_000;
 /** Number of consecutive replies after which a degraded link is probed at the fast rate. */
 const RECOVERY_REPLIES = 20;
 /**
@@ -222,6 +228,10 @@ export class LinkQuality {
    */
   tick(stride: number, fastStride: number, nowMs: number): QualityProbe[] {
     this.#ticks += 1;
+    if (this.#state !== 'degraded' && nowMs > this.#lastMs.active + STALE_RESULTS_MS) {
+      this.#pending = [];
+      this.#markGood();
+    }
     this.#classifyTraffic(nowMs);
     for (let [probe] = this.#pending; probe !== undefined; [probe] = this.#pending) {
       if (!probe.isAnswered && nowMs < probe.overtakenMs + REORDER_MS) break;
