@@ -101,10 +101,10 @@ interface Link {
   sent: number;
   received: number;
   /**
-   * The sequence number (epoch) of a new key that the peer has not confirmed yet, or null if no
-   * rekey is in progress.
+   * The new key that the peer has not confirmed yet, or null if no rekey is in progress. The peer
+   * uses this `macKey` only if it has lost the link and starts another one with the new key.
    */
-  newEpoch: number | null;
+  rekey: { readonly epoch: number; readonly macKey: Uint8Array } | null;
 }
 
 interface Pair {
@@ -235,7 +235,7 @@ export class HolePunchManager implements PartialGossipChannel {
     }
     const tried = { ours: JSON.stringify(ours), theirs: JSON.stringify(theirs) };
     const isNew = pair.ours !== tried.ours || pair.theirs !== tried.theirs;
-    if (isNew) Object.assign(pair, tried, { failures: 0 });
+    if (isNew) Object.assign(pair, tried, { failures: 0, backoffUntilMs: 0 });
     else if (nowMs < pair.backoffUntilMs) return;
     const endpoints = inCommonFamilies(
       filterUsableNatCandidates(theirs, ours, this.#deps.isOverlayAddress),
@@ -287,6 +287,16 @@ export class HolePunchManager implements PartialGossipChannel {
     const link = this.#pairs.get(source)?.link ?? null;
     if (kind > KIND.end)
       throw new DecodeError('direct-message', `unknown NAT traversal message type ${kind}`);
+    if (
+      kind === KIND.end &&
+      link?.rekey?.epoch === epoch &&
+      hasValidMac(link.rekey.macKey, source, payload)
+    ) {
+      // The link is half-open, for example because the peer has restarted. The peer used the new
+      // key for hole punching, which cannot succeed while this host treats each key as a rekey.
+      this.#fail(link, nowMs);
+      return;
+    }
     if (link?.epoch !== epoch) return;
     if (kind === KIND.go) {
       if (link.state === 'waiting') this.#begin(link, nowMs);
@@ -380,7 +390,7 @@ export class HolePunchManager implements PartialGossipChannel {
       isSingleAddress: others.every(({ ip }) => ip === first.ip),
       sent: 0,
       received: 0,
-      newEpoch: null,
+      rekey: null,
     };
     this.#links.set(connId, link);
     return link;
@@ -442,6 +452,7 @@ export class HolePunchManager implements PartialGossipChannel {
     this.#deps.overlays.stop(link.connId);
     this.#deps.onCost(link.peer, null);
     wipeBytes(link.macKey);
+    clearRekey(link);
   }
 
   /**
@@ -451,10 +462,10 @@ export class HolePunchManager implements PartialGossipChannel {
   #renewKey(link: Link, { linkKey, epoch }: EndToEndKeyExchangeResult, nowMs: number): void {
     const { sessionKey, macKey } = deriveSecrets(linkKey);
     link.dueAtMs = nowMs + RENEW_MS;
-    link.newEpoch = epoch;
+    clearRekey(link);
+    link.rekey = { epoch, macKey };
     this.#deps.overlays.renewKey(link.connId, keyNumber(link, epoch), sessionKey);
     wipeBytes(sessionKey);
-    wipeBytes(macKey);
     this.#send(link, KIND.ready, epoch, new Uint8Array(0));
   }
 
@@ -468,8 +479,8 @@ export class HolePunchManager implements PartialGossipChannel {
   }
 
   #handleReady(link: Link, epoch: number): void {
-    if (link.newEpoch === epoch) {
-      link.newEpoch = null;
+    if (link.rekey?.epoch === epoch) {
+      clearRekey(link);
       this.#deps.overlays.useNewKey(link.connId);
     }
   }
@@ -484,12 +495,9 @@ export class HolePunchManager implements PartialGossipChannel {
 
   /** Authenticates a message and returns its body, or null if the message is forged or replayed. */
   #authenticate(link: Link, payload: Uint8Array, number: number): Uint8Array | null {
-    const end = payload.length - MAC_BYTES;
-    if (end < HEAD_BYTES || number <= link.received) return null;
-    const expected = macOf(link.macKey, link.peer, payload.subarray(0, end));
-    if (!timingSafeEqual(payload.subarray(end), expected)) return null;
+    if (number <= link.received || !hasValidMac(link.macKey, link.peer, payload)) return null;
     link.received = number;
-    return payload.slice(HEAD_BYTES, end);
+    return payload.slice(HEAD_BYTES, -MAC_BYTES);
   }
 
   #pairWith(peer: PeerName, nowMs: number): Pair {
@@ -511,6 +519,17 @@ export class HolePunchManager implements PartialGossipChannel {
     if (this.#pairs.size > MAX_PAIRS && oldest !== undefined) this.forget(oldest);
     return pair;
   }
+}
+
+function clearRekey(link: Link): void {
+  if (link.rekey !== null) wipeBytes(link.rekey.macKey);
+  link.rekey = null;
+}
+
+function hasValidMac(key: Uint8Array, source: PeerName, payload: Uint8Array): boolean {
+  const end = payload.length - MAC_BYTES;
+  if (end < HEAD_BYTES) return false;
+  return timingSafeEqual(payload.subarray(end), macOf(key, source, payload.subarray(0, end)));
 }
 
 function deriveSecrets(key: Uint8Array) {

@@ -279,6 +279,24 @@ test('a change in the observed public address triggers an immediate hole punchin
   assert.ok(a.take().length <= 10, 'however often neighbours say something else');
 });
 
+test('a half-open link closes when the peer fails to punch a hole with the next key', () => {
+  const fixture = new Fixture();
+  fixture.open();
+  const { a, b, wire } = fixture;
+  a.links.forget(B);
+  wire.length = 0;
+  fixture.pair(2, SECOND);
+  fixture.deliver(SECOND);
+  a.run(5 * SECOND);
+  const forged = Uint8Array.from(wire[0]?.[1] ?? []).fill(0, -16);
+  b.links.onGossipUnicast(forged, A, 5 * SECOND);
+  assert.equal(b.links.open.size, 1, 'a relay cannot close the link');
+  b.take();
+  fixture.deliver(5 * SECOND);
+  b.run(5 * SECOND);
+  assert.deepEqual(b.take(), ['stop', 'want']);
+});
+
 test('an idle direct link closes after five minutes and stops its keepalives', () => {
   const fixture = new Fixture();
   fixture.open();
