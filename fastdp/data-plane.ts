@@ -201,6 +201,8 @@ export class DataPlane {
    * receive no timestamp, such as the send error handler.
    */
   #nowMs = 0;
+  /** The version of the forwarding table at the last flush. */
+  #flushedRoutesVersion = 0;
 
   constructor(options: DataPlaneOptions, deps: DataPlaneDeps) {
     const { localPeer, lane = 0 } = options;
@@ -242,7 +244,10 @@ export class DataPlane {
       void this.#events.push({ type: 'pair-wanted', peer });
     const pairs = new RelayedPeerKeyStore(options, { ...this.#ciphers, counters, onWanted });
     this.#pairs = pairs;
-    pairs.onReady = (peer) => this.#sendWaiting(peer);
+    pairs.onReady = (peer) => {
+      this.#forwarding.confirmPairKey(peer, this.#nowMs);
+      this.#sendWaiting(peer);
+    };
     const peerSealer = new EndToEndFrameEncryptor({ pairs, sealer, counters });
     const forwarding = new FrameForwarder(options, { ...common, routes, sealer, peerSealer });
     this.#forwarding = forwarding;
@@ -529,6 +534,7 @@ export class DataPlane {
    */
   flush(nowMs: number): void {
     this.#nowMs = nowMs;
+    if (this.#flushedRoutesVersion !== this.#routes.version) this.#sendWaitingToNeighbours();
     this.#scheduleSilenceCheck(nowMs);
     this.#sealer.sealAll();
     this.#datagrams.flush();
@@ -706,13 +712,20 @@ export class DataPlane {
    */
   #sendWaiting(peer: PeerName): void {
     const nowMs = this.#nowMs;
-    this.#forwarding.confirmPairKey(peer, nowMs);
     const target = new SendTarget();
     target.source = this.#localPeer;
     for (const bytes of this.#pairs.takeWaiting(peer)) {
       const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
       frame.mayBePartial = true;
       this.#forwarding.forward(target, frame, nowMs);
+    }
+  }
+
+  /** Sends the frames that no longer need an end-to-end key, because their route is now direct. */
+  #sendWaitingToNeighbours(): void {
+    this.#flushedRoutesVersion = this.#routes.version;
+    for (const peer of this.#pairs.waitingPeers()) {
+      if (this.#routes.plainLink(peer)?.remotePeer === peer) this.#sendWaiting(peer);
     }
   }
 

@@ -115,6 +115,12 @@ export class RelayedPeerKeyStore {
     return DropReason.none;
   }
 
+  /** Returns the peers for which frames are waiting. */
+  waitingPeers(): readonly PeerName[] {
+    if (this.#waitingCount === 0) return [];
+    return [...this.#pairs].filter(([, { waiting }]) => waiting.length > 0).map(([peer]) => peer);
+  }
+
   /** Removes and returns the frames waiting for a peer's key, oldest first. */
   takeWaiting(peer: PeerName): readonly Uint8Array[] {
     const pair = this.#pairs.get(peer);

@@ -397,6 +397,8 @@ export class DataPlaneLoop {
         return;
       case 'forwarding':
         dataPlane.setForwarding(command.tables);
+        // The new routes may release frames that were waiting for an end-to-end key.
+        dataPlane.flush(this.#nowMs);
         return;
       case 'pair-key':
         dataPlane.setPairKey(command.peer, command.key, this.#nowMs);

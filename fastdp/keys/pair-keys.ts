@@ -11,6 +11,10 @@
  * receives a frame that uses the new key. An incomplete exchange therefore never replaces a working
  * key.
  *
+ * Key requests travel over TCP and frames over UDP, so a new request can overtake the first frame
+ * that uses `next`. That request may also be a late duplicate, whose key the initiator never gets.
+ * The responder therefore keeps superseded keys until a frame shows which key the initiator uses.
+ *
  *   key ‖ salt = HKDF(shared key,
  *                     info = "weave-net pair CIPHER 1 " ‖ sender (6) ‖ receiver (6), 32 + 4)
  */
@@ -39,6 +43,8 @@ export const END_TO_END_REKEY_INTERVAL_MS = 3 * 60_000;
  */
 const REKEY_GRACE_MS = 10_000;
 const PREVIOUS_KEY_MS = 60_000;
+/** Maximum number of superseded keys. With `next`, they cover one burst of answered requests. */
+const MAX_SUPERSEDED_KEYS = 3;
 /**
  * Number of frames after which a rekey is requested. A key that has encrypted twice this many
  * frames can no longer be used for sending.
@@ -78,6 +84,8 @@ export class EndToEndKeyring {
   #previousUntilMs = 0;
   #current: PairEpoch | null = null;
   #next: PairEpoch | null = null;
+  /** Keys that were replaced as `next` before any frame confirmed them, oldest first. */
+  #superseded: readonly PairEpoch[] = [];
   #sealing: PairEpoch | null = null;
   #renewAtMs = 0;
 
@@ -102,15 +110,18 @@ export class EndToEndKeyring {
     const { localPeer, remotePeer } = this.#options;
     const last = this.#next;
     if (last !== null) {
-      // The key from the previous key exchange has not been confirmed yet. Keep that key if this
-      // host has already sent frames with it, or if this host started the new exchange. Otherwise
-      // discard the key, because an attacker may have replayed the request that created it.
+      // The key from the previous key exchange has not been confirmed yet. Rotate to that key if
+      // this host has already sent frames with it, or if this host started the new exchange.
+      // Otherwise set the key aside, because an attacker may have replayed its request.
       if (isReady || last === this.#sealing) this.#advance(last, nowMs);
-      else this.#drop(last);
+      else this.#superseded = [...this.#superseded, last];
+      for (const old of this.#superseded.slice(0, -MAX_SUPERSEDED_KEYS)) this.#drop(old);
     }
     // An existing key with the same epoch number is left over from before the peer restarted, so
     // discard it.
-    for (const old of [this.#current, this.#previous]) if (old?.epoch === epoch) this.#drop(old);
+    for (const old of [this.#current, this.#previous, ...this.#superseded]) {
+      if (old?.epoch === epoch) this.#drop(old);
+    }
     const label = `weave-net pair ${cipher} 1 `;
     const aead = getAeadFactory(this.#ciphers, cipher);
     const sealer = deriveKeyAndNonceSalt(key, NO_SALT, label, localPeer, remotePeer);
@@ -162,7 +173,7 @@ export class EndToEndKeyring {
       return DropReason.forged;
     }
     epoch.window.note(counter);
-    if (epoch === this.#next) this.#advance(epoch, nowMs);
+    if (epoch !== this.#current && epoch !== this.#previous) this.#confirm(epoch, nowMs);
     return DropReason.none;
   }
 
@@ -173,7 +184,7 @@ export class EndToEndKeyring {
 
   /** Wipes all keys. */
   destroy(): void {
-    for (const epoch of [this.#previous, this.#current, this.#next]) {
+    for (const epoch of [this.#previous, this.#current, this.#next, ...this.#superseded]) {
       if (epoch !== null) this.#drop(epoch);
     }
   }
@@ -182,21 +193,35 @@ export class EndToEndKeyring {
     if (field === this.#current?.epoch) return this.#current;
     if (field === this.#next?.epoch) return this.#next;
     const previous = this.#previous;
-    return field === previous?.epoch && nowMs < this.#previousUntilMs ? previous : null;
+    if (field === previous?.epoch) return nowMs < this.#previousUntilMs ? previous : null;
+    for (const old of this.#superseded) if (field === old.epoch) return old;
+    return null;
   }
 
-  #advance(next: PairEpoch, nowMs: number): void {
+  /** Rotates to a key that the peer has started to use, and discards older unconfirmed keys. */
+  #confirm(epoch: PairEpoch, nowMs: number): void {
+    for (const old of this.#superseded) {
+      if (old === epoch) break;
+      this.#drop(old);
+    }
+    this.#superseded = this.#superseded.filter((other) => other !== epoch);
+    this.#advance(epoch, nowMs);
+  }
+
+  #advance(epoch: PairEpoch, nowMs: number): void {
     if (this.#previous !== null) this.#drop(this.#previous);
     this.#previous = this.#current;
     this.#previousUntilMs = nowMs + PREVIOUS_KEY_MS;
-    this.#current = next;
-    this.#next = null;
-    this.#sealing = next;
+    this.#current = epoch;
+    if (epoch === this.#next) this.#next = null;
+    // Never go back to an older key after starting to encrypt with `next`.
+    if (this.#next === null || this.#sealing !== this.#next) this.#sealing = epoch;
   }
 
   #drop(epoch: PairEpoch): void {
     epoch.sealer.destroy();
     epoch.opener.destroy();
+    this.#superseded = this.#superseded.filter((other) => other !== epoch);
     if (epoch === this.#previous) this.#previous = null;
     if (epoch === this.#current) this.#current = null;
     if (epoch === this.#next) this.#next = null;

@@ -151,6 +151,20 @@ test('queued frames are sent in order once the end-to-end key is installed', () 
   assert.deepEqual(a.tap.frames, [marked(MAC_B, MAC_A)]);
 });
 
+test('queued frames are sent without an end-to-end key only if the route becomes direct', () => {
+  const { network, a, relay, b } = chain({ agrees: false });
+  network.capture(a, marked());
+  network.connect(a, b, null);
+  network.run(400);
+  for (const hop of [relay, b]) {
+    const unicast = new Map([[b.name, hop.name]]);
+    a.plane.setForwarding({ peers: new Set([relay.name, b.name]), unicast, broadcast: new Map() });
+    network.capture(a);
+    network.run(10);
+    assert.deepEqual(b.tap.frames, hop === b ? [marked()] : []);
+  }
+});
+
 test('of two peers, the one with the lower peer name rotates their end-to-end key every three minutes without losing frames', () => {
   const { network, a, b, keyRequests } = chain();
   const epochs = new Set<number>();

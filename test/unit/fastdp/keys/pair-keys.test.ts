@@ -111,6 +111,26 @@ test('no frames are lost when both peers request a new end-to-end key in quick s
   assert.equal(open(b, seal(a)), DropReason.none);
 });
 
+test('an unconfirmed end-to-end key survives up to three later key requests', () => {
+  for (const later of [1, 3, 4]) {
+    const recording = new RecordingAead(aead);
+    const [a, b] = ends(recording);
+    a.install({ ...AES, key: PAIR_KEY, epoch: 0, isReady: true }, 0);
+    b.install({ ...AES, key: PAIR_KEY, epoch: 0, isReady: false }, 0);
+    const keyOf = (epoch: number) => ({ ...AES, key: new Uint8Array(32).fill(epoch), epoch });
+    for (let i = 1; i <= later; i++) b.install({ ...keyOf(i), isReady: false }, 0);
+    assert.equal(b.canSeal, false);
+    assert.equal(open(b, seal(a)), later <= 3 ? DropReason.none : DropReason.epochUnknown);
+    if (later <= 3) assert.equal(open(a, seal(b)), DropReason.none);
+    a.install({ ...keyOf(later), isReady: true }, 0);
+    assert.equal(open(b, seal(a)), DropReason.none);
+    assert.equal(open(a, seal(b)), DropReason.none);
+    a.destroy();
+    b.handleTimeout(60_000);
+    assert.equal(recording.alive, 2, 'only the sealer and opener of the current key remain');
+  }
+});
+
 test('the first frame encrypted with a new end-to-end key cannot be replayed', () => {
   const [a, b] = ends();
   for (const epoch of [1, 2]) {
