@@ -143,10 +143,13 @@ export class Allocator implements IpamStateMachine {
         outweighs: (...claim) => this.#handshakes.claims.outweighs(...claim),
         createForgeryCheck: (nowMs) => this.#handshakes.claims.createForgeryCheck(nowMs),
         noteAssigned: (...entry) => this.#handshakes.claims.noteAssigned(...entry),
+        noteRejectedTransfer: (...transfer) =>
+          this.#handshakes.claims.noteRejectedTransfer(...transfer),
         support: (nowMs) => this.#handshakes.claims.support(nowMs),
         askOwners: (nowMs) => this.#handshakes.askOwners(nowMs),
         noteCopy: (from, objects) => this.#handshakes.claims.noteCopy(from, objects),
         isMisled: () => this.#handshakes.claims.isMisled,
+        noteCorrection: () => this.#handshakes.claims.noteCorrection(),
         count,
         warn: (text, fields) => outbox.log('warn', text, fields),
       },

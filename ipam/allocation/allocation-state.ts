@@ -17,7 +17,12 @@ import { MAX_RING_ENTRIES } from '../peers/codec.js';
 import type { IpamPeerTable } from '../peers/peers.js';
 import type { OwnershipVoteResult, TransferPredicate } from '../peers/range-claims.js';
 import { UnresolvedRingConflicts } from '../peers/unresolved-conflicts.js';
-import { findOwnerInRing, PEER_LEAVE_VERSION_INCREMENT, Ring } from '../ring/ring.js';
+import {
+  findOwnerInRing,
+  MAX_RING_ENTRY_VERSION,
+  PEER_LEAVE_VERSION_INCREMENT,
+  Ring,
+} from '../ring/ring.js';
 import {
   breakTieByFreeAddressCount,
   checkRingsMergeable,
@@ -63,10 +68,12 @@ export interface AllocationStateDeps {
   /** Returns a predicate that detects forged address transfers in a received IPAM ring. */
   readonly createForgeryCheck: (nowMs: number) => TransferPredicate;
   readonly noteAssigned: (peer: PeerName, range: AddressRange, nowMs: number) => void;
+  readonly noteRejectedTransfer: (owner: PeerName, recipient: PeerName, address: number) => void;
   readonly support: (nowMs: number) => OwnershipVoteResult;
   readonly askOwners: (nowMs: number) => void;
   readonly noteCopy: (from: PeerName, objects: boolean) => void;
   readonly isMisled: () => boolean;
+  readonly noteCorrection: () => void;
   readonly count: (event: string) => void;
   readonly warn: (text: string, fields: Record<string, string>) => void;
 }
@@ -204,6 +211,7 @@ export class AllocationState {
     noteCopy(received.peer, objects);
     if (!objects || !isMisled()) return false;
     this.ring.install(entries, this.ring.seeds);
+    this.#deps.noteCorrection();
     return true;
   }
 
@@ -226,9 +234,10 @@ export class AllocationState {
     const credible = received.entries.filter(({ token, peer }) => {
       const owner = this.ring.isEmpty ? peer : this.ring.ownerOf(token);
       if (owner === peer || owner === localPeer) return true;
-      return isHeldBy(owner, token)
-        ? outweighs(peer, owner, token, nowMs)
-        : !isForged(owner, peer, token);
+      if (!isHeldBy(owner, token)) return !isForged(owner, peer, token);
+      if (outweighs(peer, owner, token, nowMs)) return true;
+      this.#deps.noteRejectedTransfer(owner, peer, token);
+      return false;
     });
     const theirs = { ...received, entries: credible };
     const { entries, seeds, changed, raised } = mergeRings(localPeer, this.ring.state, theirs, {
@@ -309,12 +318,18 @@ export class AllocationState {
     if (this.ring.entries.length > MAX_RING_ENTRIES - 2) return null;
     const isSubnet = rangeSize(range) >= MIN_SUBNET_ADDRESSES;
     const inner = { start: range.start + 1, end: range.end - 1 };
-    const parts = this.#undisputed(range);
+    // Transferring an entry increments its version, which is impossible once a forged update has
+    // raised it to the maximum. Keep the first address of such an entry, and donate around it.
+    const pinned = this.ring.entries
+      .filter(({ version }) => version === MAX_RING_ENTRY_VERSION)
+      .map(({ token }) => ({ start: token, end: token + 1 }));
+    const parts = subtractRanges(this.#undisputed(range), pinned);
+    const blocked = [...this.#deps.blocked(), ...pinned];
     const useful = parts.filter((part) => !isSubnet || this.#hasFree(part, inner));
     for (const part of useful) {
       const given =
         rangeSize(part) === 1
-          ? this.space.donateAround(part.start as Ipv4, this.#blockSize(), this.#deps.blocked())
+          ? this.space.donateAround(part.start as Ipv4, this.#blockSize(), blocked)
           : this.space.donate(part, isSubnet ? inner : part);
       if (given !== null) return given;
     }

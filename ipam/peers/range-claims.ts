@@ -158,6 +158,8 @@ interface RangeTransfers {
   transfer: AddressRange | null;
   /** The last range received from the peer, to be acknowledged in the next message. */
   accepted: AddressRange | null;
+  /** Whether another peer claims part of this peer's stored range claim, which may be outdated. */
+  isClaimDisputed: boolean;
   /**
    * The ranges that the peer has received since its last range claim, and the time until which each
    * is protected. Holds at most MAX_UNCLAIMED_RANGES entries.
@@ -320,6 +322,7 @@ export class PeerRangeClaims {
       isSilent: false,
       transfer: null,
       accepted: null,
+      isClaimDisputed: false,
       unclaimed: [],
     };
     this.#all.set(peer, peerState);
@@ -511,6 +514,16 @@ export class PeerRangeClaims {
   }
 
   /**
+   * Records that a transfer was rejected because of its owner's stored range claim. If the
+   * recipient claims the address too, the owner's newer claim may have been lost, so it is
+   * requested again.
+   */
+  noteRejectedTransfer(owner: PeerName, recipient: PeerName, address: number): void {
+    const peerState = this.#all.get(owner);
+    if (peerState && this.#all.get(recipient)?.owns.has(address)) peerState.isClaimDisputed = true;
+  }
+
+  /**
    * Protects an address range that a peer has just received from forged transfers. The protection
    * ends when the peer announces its updated list of ranges, or after a timeout.
    */
@@ -582,8 +595,10 @@ export class PeerRangeClaims {
       if (peer === this.#localPeer) continue;
       const isPresent = peerState !== undefined && this.#known.has(peer) && !peerState.isSilent;
       if (!isPresent && !isGathering) continue;
-      // Legacy peers do not count as voters, because they never answer handshakes.
-      if (isPresent && peerState.epoch === 0n && !this.#deps.isV3Peer(peer)) continue;
+      // Legacy peers do not count as voters, because they never answer handshakes. A peer with a
+      // host key is not a legacy peer, even if this host has not heard from it yet.
+      const mayVote = this.#deps.isV3Peer(peer) || this.#deps.isMember(peer);
+      if (isPresent && peerState.epoch === 0n && !mayVote) continue;
       voters++;
       if (isPresent && peerState.vote === true && this.#coversAll(peerState)) agree++;
       if (isPresent && peerState.vote === false) disagree++;
@@ -622,6 +637,15 @@ export class PeerRangeClaims {
     const copies = [...this.#all.values()].map(({ objects }) => objects);
     const objections = copies.filter((objects) => objects === true).length;
     return objections > 1 && objections > copies.filter((objects) => objects === false).length;
+  }
+
+  /**
+   * Discards the results of comparing the neighbours' IPAM rings, because the local ring has been
+   * corrected. Otherwise, objections to the forged ring would count against the corrected one, and
+   * a single attacker could undo the correction.
+   */
+  noteCorrection(): void {
+    for (const peerState of this.#all.values()) peerState.objects = null;
   }
 
   /** Returns whether a legacy peer has been seen using this IPAM ring. */

@@ -311,6 +311,7 @@ export class RangeHandshakeManager {
     if (message.confirms === this.#epoch) peerState.vote = claims.isConsistent(peerState);
     else if (peerState.asked !== null && answers >= peerState.asked) peerState.vote = false;
     claims.learnUse(from, peerState, message);
+    peerState.isClaimDisputed = false;
     peerState.isSilent = false;
     if (!isSameRange(message.universe, this.#deps.localState().universe)) {
       this.#deps.onOtherRange(from, message.universe);
@@ -435,7 +436,7 @@ export class RangeHandshakeManager {
       if (peerState.sentVersion !== version) this.#sendPaced(peer, peerState, nowMs);
       const isStale = nowMs - peerState.saidMs >= REFRESH_MS;
       const matters = peerState.uses.size + peerState.shared.length > 0 || !peerState.confirmed;
-      if (isStale && (matters || this.#spaceRequests.has(peer)))
+      if (isStale && (matters || peerState.isClaimDisputed || this.#spaceRequests.has(peer)))
         this.#sendPaced(peer, peerState, nowMs, true);
     }
     this.#askForRing(nowMs);
@@ -541,7 +542,9 @@ export class RangeHandshakeManager {
   mayGive(to: PeerName, range: AddressRange, nowMs: number): boolean {
     if (!this.isEnabled) return true;
     const peerState = this.claims.get(to) ?? this.#add(to, nowMs);
-    const { ring } = this.#deps.localState();
+    // Reading the claim brings its version up to date. The version therefore changes even if this
+    // peer passes on a range that it has only just received, whose donor awaits a new claim.
+    const { ring } = this.claims.localClaim;
     if (peerState.ring === ring && peerState.transfer === null) return true;
     this.#spaceRequests.set(to, range);
     if (peerState.transfer !== null) this.#deps.sendRing(to);
@@ -681,13 +684,17 @@ export class RangeHandshakeManager {
   /**
    * Returns whether to stop waiting for the remote peer to confirm this peer's address ranges. The
    * normal timeout is CONFIRM_TIMEOUT_MS. The shorter FIRST_IPAM_MESSAGE_TIMEOUT_MS applies if the
-   * remote peer cannot reply, or if it disagrees but has been outvoted.
+   * remote peer cannot reply, or if it disagrees but has been outvoted and claims no local range.
    */
-  #hasTimedOut(peer: PeerName, { sinceMs, vote }: PeerHandshakeState, nowMs: number): boolean {
+  #hasTimedOut(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): boolean {
+    const { sinceMs, vote, ring } = peerState;
     const passedMs = nowMs - sinceMs;
     if (passedMs >= CONFIRM_TIMEOUT_MS || passedMs < FIRST_IPAM_MESSAGE_TIMEOUT_MS)
       return passedMs >= CONFIRM_TIMEOUT_MS;
     if (!this.#isAnswerable(peer)) return true;
+    // An outvoted peer reports the addresses that it uses in a disputed range only after it has
+    // given the range up. Allocating before then could duplicate one of those addresses.
+    if (ring === this.#deps.localState().ring && !this.claims.isConsistent(peerState)) return false;
     return vote === false && this.claims.support(nowMs) === 'most';
   }
 

@@ -195,8 +195,16 @@ class Merge {
   /** Merges a local entry and a received entry that start at the same address. */
   #mergeEntry(ours: RingEntry, theirs: RingEntry, index: number): void {
     const sameOwner = ours.peer === theirs.peer;
-    if (theirs.version < ours.version || (theirs.version === ours.version && sameOwner)) {
+    if (theirs.version < ours.version) {
       this.#keep(ours);
+      return;
+    }
+    if (theirs.version === ours.version && sameOwner) {
+      // Peers never ask for space in a range that has no free addresses. A forged count of zero
+      // would therefore hide the range until its owner next changed the entry.
+      const isHidden = ours.free === 0 && theirs.free > 0 && ours.peer !== this.#localPeer;
+      if (isHidden) this.#take(theirs);
+      else this.#keep(ours);
       return;
     }
     if (sameOwner && ours.peer === this.#localPeer) {

@@ -19,7 +19,7 @@ import { HostKeys } from './world/host-keys.js';
 import type { IpamHost } from './world/ipam-host.js';
 import { forSeedsOfBothSizes, ipamTuningFor } from './world/ipam-sizes.js';
 import { IpamWorld, type IpamWorldOptions } from './world/ipam-world.js';
-import type { SeededRandom } from './world/seeded-random.js';
+import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 
 const SECOND = 1_000;
 const SEEDS = Number(process.env['IPAM_SIM_SEEDS'] ?? searchSize(10, 500));
@@ -87,6 +87,20 @@ function steal(world: IpamWorld, attack: Attack, random: SeededRandom): void {
   }
 }
 
+/**
+ * Runs until all hosts agree on the owner of every range. The tests attribute any later change of
+ * ownership to the attack, so no donation may still be spreading when the attack begins.
+ */
+function waitForAgreement(world: IpamWorld): void {
+  const showOwners = (host: IpamHost): string =>
+    JSON.stringify(host.status().entries.map(({ token, peer }) => [token, peer]));
+  const deadlineMs = world.nowMs + 120 * SECOND;
+  while (new Set(world.up.map(showOwners)).size > 1) {
+    assert.ok(world.nowMs < deadlineMs, 'the hosts agree on the owners before the attack');
+    world.run(5 * SECOND);
+  }
+}
+
 /** Creates a network in which one host is permanently down. */
 function makeWorld(
   random: SeededRandom,
@@ -109,6 +123,7 @@ function makeWorld(
   );
   for (const host of world.hosts) for (let i = 0; i < 4; i++) host.allocate();
   world.run(10 * SECOND);
+  waitForAgreement(world);
   const absent = random.pick(world.up);
   world.kill(absent);
   world.run(10 * SECOND);
@@ -195,33 +210,39 @@ test('a malicious member cannot steal the address ranges of a running host', () 
   });
 });
 
+function misleadNewHost(random: SeededRandom): void {
+  const { world } = makeWorld(random);
+  const [attacker, victim] = [...world.up].sort(() => random.float() - 0.5);
+  assert.ok(attacker !== undefined && victim !== undefined);
+  const before = new Map(world.up.map((host) => [host, showRanges(host)]));
+  const attack: Attack = {
+    attacker,
+    victim,
+    newOwner: attacker.name,
+    version: () => MAX_RING_ENTRY_VERSION,
+    owned: victim.ownRanges(victim.status()),
+    receivers: [],
+    claimKind: 'greedy',
+  };
+  const state = forge(attack, world.options.keys as HostKeys, random);
+  attacker.isMute = random.chance(0.5);
+  const newcomer = world.join((world.hosts.length + 1) as PeerName);
+  const forged = { state, way: 'gossip', speaker: attacker.name } as const;
+  for (let i = 0; i < 5; i++) world.forge(attacker.name, newcomer.name, forged);
+  // Each host gossips its ring to two peers every 30 seconds.
+  world.run(150 * SECOND, 10 * SECOND);
+  expectUnharmed(world, attacker, before);
+  newcomer.allocate();
+  world.run(30 * SECOND);
+  assert.equal(newcomer.workloads.size, 1);
+}
+
 test('a new host converges on the real IPAM ring even if it receives a forged ring first', () => {
-  forSeedsOfBothSizes(410_000, SEEDS, (random) => {
-    const { world } = makeWorld(random);
-    const [attacker, victim] = [...world.up].sort(() => random.float() - 0.5);
-    assert.ok(attacker !== undefined && victim !== undefined);
-    const before = new Map(world.up.map((host) => [host, showRanges(host)]));
-    const attack: Attack = {
-      attacker,
-      victim,
-      newOwner: attacker.name,
-      version: () => MAX_RING_ENTRY_VERSION,
-      owned: victim.ownRanges(victim.status()),
-      receivers: [],
-      claimKind: 'greedy',
-    };
-    const state = forge(attack, world.options.keys as HostKeys, random);
-    attacker.isMute = random.chance(0.5);
-    const newcomer = world.join((world.hosts.length + 1) as PeerName);
-    const forged = { state, way: 'gossip', speaker: attacker.name } as const;
-    for (let i = 0; i < 5; i++) world.forge(attacker.name, newcomer.name, forged);
-    // Each host gossips its ring to two peers every 30 seconds.
-    world.run(150 * SECOND, 10 * SECOND);
-    expectUnharmed(world, attacker, before);
-    newcomer.allocate();
-    world.run(30 * SECOND);
-    assert.equal(newcomer.workloads.size, 1);
-  });
+  forSeedsOfBothSizes(410_000, SEEDS, misleadNewHost);
+});
+
+test('an attacker cannot undo the correction of a forged IPAM ring by sending it again', () => {
+  for (const seed of [1_410_136, 1_410_490]) forSeeds(seed, 1, misleadNewHost);
 });
 
 /**

@@ -306,7 +306,7 @@ simulate(
   },
 );
 
-simulate('IPAM converges after a host is forcibly removed during a partition', 200_000, (r) => {
+function removeDuringPartition(r: SeededRandom): void {
   const world = makeWorld(r, { hosts: 5, apart: false });
   keepAllocating(world, r);
   world.run(3 * MINUTE);
@@ -321,6 +321,17 @@ simulate('IPAM converges after a host is forcibly removed during a partition', 2
   }
   world.heal();
   finish(world, r);
+}
+
+simulate(
+  'IPAM converges after a host is forcibly removed during a partition',
+  200_000,
+  removeDuringPartition,
+);
+
+test('the winner of a range conflict waits for the loser to report the addresses that it uses', () => {
+  // With these seeds, the loser takes more than five seconds to give up the range.
+  for (const seed of [200_223, 1_200_206]) forSeeds(seed, 1, removeDuringPartition);
 });
 
 simulate(

@@ -6,6 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
+import type { RingEntry } from '../../../ipam/interfaces.js';
 import {
   decodeIpamState,
   encodeIpamState,
@@ -481,4 +482,51 @@ test('an IP range that an attacker reassigned to a fake peer is returned to its 
     rig.gossip();
   }
   for (const name of [1, 2, 3]) assert.deepEqual(rig.ringOf(name), before);
+});
+
+/** Sends a peer a copy of peer 1's IPAM ring in which the entries have been altered. */
+function sendForgedRing(
+  rig: IpamRig,
+  recipient: number,
+  alter: (entries: readonly RingEntry[]) => RingEntry[],
+): void {
+  const [payload] = rig.get(1).allocator.completeState().encode();
+  const { ring, ...state } = decodeIpamState(payload as Uint8Array);
+  assert.ok(ring !== null);
+  const forged = encodeIpamState({ ...state, ring: { ...ring, entries: alter(ring.entries) } });
+  rig.get(recipient).allocator.onGossip(forged, rig.get(1).name, rig.nowMs);
+  rig.drain(rig.get(recipient));
+}
+
+test('a forged count of zero free addresses does not keep a host from asking for space', () => {
+  const rig = new IpamRig([1, 2], { init: { mode: 'seed', peers: [1 as PeerName] } });
+  // The forged entry has the version that its owner will use for its next update.
+  sendForgedRing(rig, 2, (entries) =>
+    entries.map((entry) => ({ ...entry, version: entry.version + 1, free: 0 })),
+  );
+  rig.allocate(1, 'c1');
+  rig.pass(MINUTE, false);
+  rig.gossip();
+  rig.allocate(2, 'd1');
+  rig.pass(10 * SECOND);
+  assert.equal(rig.addressesOf(2).length, 1);
+});
+
+test('a host can still donate space after a forged update has exhausted the version of an entry', () => {
+  const owner = 1 as PeerName;
+  const rig = new IpamRig([1, 2], { init: { mode: 'seed', peers: [owner] } });
+  // A forged entry starts at every eighth address, so the first donation would include several.
+  const entries = Array.from({ length: 32 }, (_, i) => ({
+    token: parseIpv4(`10.0.0.${8 * i}`),
+    peer: owner,
+    version: MAX_RING_ENTRY_VERSION,
+    free: 8,
+  }));
+  for (const recipient of [1, 2]) sendForgedRing(rig, recipient, () => entries);
+  rig.pass(10 * SECOND);
+  rig.allocate(2, 'd1');
+  rig.pass(10 * SECOND);
+  rig.gossip();
+  assert.equal(rig.addressesOf(2).length, 1);
+  assert.deepEqual(rig.ringOf(2), rig.ringOf(1));
 });
