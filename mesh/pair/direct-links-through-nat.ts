@@ -246,7 +246,8 @@ export class HolePunchManager implements PartialGossipChannel {
       pair.requestAtMs = nowMs + RETRY_MS;
       return;
     }
-    this.#end(pair);
+    // The peer may already have opened the link that this attempt replaces.
+    this.#giveUp(pair);
     pair.fault = diagnoseNat(ours, theirs);
     pair.link = this.#prepare(paired, endpoints, nowMs);
     if (roundTripMs !== null) this.sender.unicast(peer, Uint8Array.of(KIND.go, epoch));
@@ -440,13 +441,9 @@ export class HolePunchManager implements PartialGossipChannel {
    * the link until a timeout.
    */
   #giveUp(pair: Pair): void {
-    if (pair.link !== null) this.#send(pair.link, KIND.end, 0, new Uint8Array(0));
-    this.#end(pair);
-  }
-
-  #end(pair: Pair): void {
     const { link } = pair;
     if (link === null) return;
+    this.#send(link, KIND.end, 0, new Uint8Array(0));
     pair.link = null;
     this.#links.delete(link.connId);
     this.#deps.overlays.stop(link.connId);
@@ -471,7 +468,10 @@ export class HolePunchManager implements PartialGossipChannel {
 
   /** Handles a message in which the peer closes the link. */
   #handleEnd(link: Link, nowMs: number): void {
+    const wasRekeying = link.rekey !== null;
     this.#fail(link, nowMs);
+    // The peer has used the new key for another attempt, so both hosts must start again.
+    if (wasRekeying) return;
     // The peer closed a working link deliberately, so cancel the retry that `#fail` has just
     // scheduled. If the peer needs the link again, it will start a new key exchange.
     const pair = this.#pairs.get(link.peer);

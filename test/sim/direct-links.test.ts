@@ -207,6 +207,10 @@ test('a relay follows a NAT port change even if its first two probes get no repl
   forSeeds(1955, 1, checkRecovery);
 });
 
+test('a direct link recovers if a new key arrives when only one host has opened the link', () => {
+  forSeeds(2334, 1, checkRecovery);
+});
+
 /** Formats the NAT traversal counters and failures of both NATed hosts for an assertion message. */
 const describe = (hosts: readonly Host[]): string =>
   [hosts[0], hosts[3]]

@@ -297,6 +297,19 @@ test('a half-open link closes when the peer fails to punch a hole with the next 
   assert.deepEqual(b.take(), ['stop', 'want']);
 });
 
+test('an open link closes and is retried when the peer replaces its unfinished attempt', () => {
+  const fixture = new Fixture();
+  const { b } = fixture;
+  fixture.pair(1, 0);
+  fixture.deliver(50);
+  b.overlay({ type: 'established' });
+  fixture.pair(2, 100);
+  b.take();
+  fixture.deliver(150);
+  b.run(150);
+  assert.deepEqual(b.take(), ['stop', 'want']);
+});
+
 test('an idle direct link closes after five minutes and stops its keepalives', () => {
   const fixture = new Fixture();
   fixture.open();
