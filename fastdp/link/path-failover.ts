@@ -95,6 +95,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
   readonly #candidates: readonly SocketAddress[];
   #path: UnderlayPath | null = null;
   #works = false;
+  #startedMs = 0;
   /** The time at which the next probe is due, or null before `start`. */
   #probeAtMs: number | null = null;
   /**
@@ -189,6 +190,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
   }
 
   start(nowMs: number): void {
+    this.#startedMs = nowMs;
     this.#probeCandidates(nowMs);
   }
 
@@ -294,6 +296,15 @@ export class UdpPathSelector implements ReachabilityMonitor {
     return this.#options.isLeader === true ? KEEPALIVE_MS : FOLLOWER_KEEPALIVE_MS;
   }
 
+  /**
+   * The RTT to assume until one has been measured. Opening a link takes at least one round trip, so
+   * that duration is an upper bound. Only a hole-punched link uses this estimate, because it always
+   * has a relay to fall back to, and its failure does not change the topology.
+   */
+  get #initialRoundTripMs(): number {
+    return this.#options.isDirect === true ? this.#worksSinceMs - this.#startedMs : MAX_TIMEOUT_MS;
+  }
+
   /** Returns true and resets the silence timers if any datagram has arrived since the last call. */
   #checkReceived(nowMs: number): boolean {
     const { datagramsReceived } = this.#options.traffic;
@@ -325,7 +336,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
 
   /** Probes a neighbour that is unexpectedly silent, and declares the link down after a timeout. */
   #probeSilentPeer(nowMs: number): void {
-    const answerMs = this.#options.roundTripMs?.() ?? MAX_TIMEOUT_MS;
+    const answerMs = this.#options.roundTripMs?.() ?? this.#initialRoundTripMs;
     const timeoutMs = Math.min(Math.max(SILENT_MS, 2 * answerMs), MAX_TIMEOUT_MS);
     if (this.#silentSinceMs === null) this.#retries = 0;
     this.#silentSinceMs ??= nowMs;
