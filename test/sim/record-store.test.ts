@@ -35,7 +35,9 @@ test('all hosts converge on the genuine replicated records despite restarts, par
       return node;
     };
     const nodes = Array.from({ length: 6 }, (_, i) => start((i + 1) as PeerName));
-    const attacker = new MaliciousMember(network, 9 as PeerName);
+    // Without a password, peer name claims are unsigned, so a forged claim can make a host change
+    // its name. impersonation.test.ts forges such claims in a network that has a password.
+    const attacker = new MaliciousMember(network, 9 as PeerName, ['peer-names']);
     for (const node of [...nodes.slice(1), attacker.node]) node.connect([nodes[0] as SimNode]);
     network.run(MINUTE);
     for (let step = 0; step < 60; step++) {
@@ -67,7 +69,7 @@ test('all hosts converge on the genuine replicated records despite restarts, par
     const [first] = nodes as [SimNode];
     const isEqual = (): boolean =>
       nodes.every((node) => `${digestsOf(node)}` === `${digestsOf(first)}`);
-    network.runUntil(isEqual, 5 * MINUTE, 'equal books');
+    network.runUntil(isEqual, 5 * MINUTE, 'equal record stores');
     for (const { name } of nodes) {
       for (const author of nodes.map((node) => node.name)) {
         if (author === name) continue;

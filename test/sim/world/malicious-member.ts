@@ -93,11 +93,13 @@ export class MaliciousMember {
   /** Recently received messages, by channel. BOUNDED by MAX_HEARD per channel. */
   readonly #heard = new Map<string, Uint8Array[]>();
 
-  constructor(network: SimNetwork, name: PeerName) {
+  /** @param sparedChannels Gossip channels on which the attacker behaves honestly. */
+  constructor(network: SimNetwork, name: PeerName, sparedChannels: readonly string[] = []) {
     this.network = network;
     this.keys = { hostKey: new HostKey(network.random.bytes(32)), keyOf: () => null };
     this.node = network.addNode({ name, channels: [] });
     for (const channel of Object.keys(FORGERS)) {
+      if (sparedChannels.includes(channel)) continue;
       this.#senders.set(channel, this.node.mesh.registerChannel(this.#maliciousChannel(channel)));
     }
   }
