@@ -30,6 +30,11 @@ export interface DnsNameEntry extends DnsRecordData {
    * address.
    */
   readonly containerId: string;
+  /**
+   * Whether the router derived the name from a container. Reverse lookups prefer other names. Weave
+   * Net 2's gossip does not carry this flag.
+   */
+  readonly isAutomatic?: boolean;
   /** Version number, starting at 0 and incremented on every change. */
   readonly version: number;
   /** The Unix time in seconds at which the entry was removed, or 0 while the entry is live. */

@@ -3,9 +3,9 @@
  * register or remove another host's names. Each name is stored in exactly one signed record. A name
  * is removed by republishing that record without it.
  *
- * A signed record is a sequence of names, each encoded as four strings and a 64-bit integer:
+ * A signed record is a sequence of names, each encoded as four strings and two integers:
  *
- *   hostname ‖ container ID ‖ DNS type ‖ DNS data ‖ version
+ *   hostname ‖ container ID ‖ DNS type ‖ DNS data ‖ flags u8 ‖ version u56
  *
  * Each string has a 16-bit length prefix. A Docker-style ID of 64 hex digits is instead written as
  * the HEX_ID marker followed by 32 bytes. Weave Net 2 peers publish no signed records, so their
@@ -33,6 +33,9 @@ import { type DnsRecordData, parseDnsRecordData } from './record-data.js';
 export const MAX_DNS_NAMES_PER_SIGNED_RECORD = 16;
 const HEX_ID = 0xffff;
 const HEX_ID_BYTES = 32;
+/** The flags and the version share one 64-bit word, in which the flags are the top byte. */
+const VERSION_BITS = 56;
+const AUTOMATIC_FLAG = 1n << BigInt(VERSION_BITS);
 
 export class DnsNameReplicator {
   readonly #store: RecordPubSub;
@@ -102,13 +105,13 @@ export function encodeDnsNameEntries(names: Iterable<DnsNameEntry>): Uint8Array 
     const bytes = encodeUtf8(value);
     writer.u16be(bytes.length).bytes(bytes);
   };
-  for (const { hostname, containerId, type, data, version } of names) {
+  for (const { hostname, containerId, type, data, version, isAutomatic } of names) {
     text(hostname);
     if (/^[0-9a-f]{64}$/.test(containerId)) writer.u16be(HEX_ID).bytes(fromHex(containerId));
     else text(containerId);
     text(type);
     text(data);
-    writer.u64be(BigInt(version));
+    writer.u64be(BigInt(version) | (isAutomatic ? AUTOMATIC_FLAG : 0n));
   }
   return writer.finish();
 }
@@ -126,7 +129,8 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
   const names: DnsNameEntry[] = [];
   for (let count = 1; reader.remaining > 0; count++) {
     const [hostname, containerId, type, data] = [text(), text(), text(), text()];
-    const version = Number(reader.u64be());
+    const word = reader.u64be();
+    const version = Number(BigInt.asUintN(VERSION_BITS, word));
     const isTooLong =
       hostname.length > MAX_HOSTNAME_CHARS || containerId.length > MAX_CONTAINER_ID_CHARS;
     if (count > MAX_DNS_NAMES_PER_SIGNED_RECORD || isTooLong || version > MAX_NAME_ENTRY_VERSION) {
@@ -137,7 +141,8 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
     }
     const record = parseForeign(type, data);
     if (record === null) continue;
-    names.push({ ...record, hostname, origin, containerId, version, tombstone: 0 });
+    const flags = (word & AUTOMATIC_FLAG) === 0n ? {} : { isAutomatic: true };
+    names.push({ ...record, ...flags, hostname, origin, containerId, version, tombstone: 0 });
   }
   return names;
 }

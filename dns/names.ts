@@ -157,17 +157,28 @@ export class DnsNameRegistry {
    * Registers a local name. Repeating a registration does not create a second entry, even if the
    * name differs in letter case.
    * @param hostname A valid name within the local domain.
+   * @param isDerived Whether the router chose the name. A name that the user has also registered
+   *   does not become automatic.
    * @throws {RequestError} `names-full` if this host has too many names.
    */
-  register(hostname: string, containerId: string, record: DnsRecordData): DnsNameEntry {
+  register(
+    hostname: string,
+    containerId: string,
+    record: DnsRecordData,
+    isDerived = false,
+  ): DnsNameEntry {
     const known = this.#ownEntry(hostname, containerId, record);
     const isDead = known !== undefined && !isLiveNameEntry(known);
+    const wasAutomatic = known?.isAutomatic === true;
+    const isAutomatic = isDerived && (known === undefined || isDead || wasAutomatic);
+    const isChanged = isDead || isAutomatic !== wasAutomatic;
     const next: DnsNameEntry = {
       ...record,
+      ...(isAutomatic && { isAutomatic }),
       hostname: known?.hostname ?? hostname,
       origin: this.#options.localPeer,
       containerId,
-      version: known === undefined ? 0 : known.version + (isDead ? 1 : 0),
+      version: known === undefined ? 0 : known.version + (isChanged ? 1 : 0),
       tombstone: 0,
     };
     const fresh = next.version > MAX_NAME_ENTRY_VERSION ? this.#respell(next) : next;
@@ -260,7 +271,12 @@ export class DnsNameRegistry {
     const wanted = new Map(entries.map((entry) => [computeNameEntryKey(entry), entry]));
     const changes = [...wanted.values()].filter((entry) => {
       const known = this.table.find(entry);
-      return known === undefined || !isLiveNameEntry(known) || known.version !== entry.version;
+      return (
+        known === undefined ||
+        !isLiveNameEntry(known) ||
+        known.version !== entry.version ||
+        known.isAutomatic !== entry.isAutomatic
+      );
     });
     const tombstone = this.#nowS();
     for (const known of this.table.entriesOf(origin)) {

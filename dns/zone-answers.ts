@@ -152,9 +152,12 @@ export class LocalDnsZone {
 
   #resolveReverse(name: string, type: string): DnsZoneLookupResult {
     const entries = [...this.#deps.table.lookUpReverse(name)].sort(compareNameEntriesForDisplay);
-    // Prefer a name from `weave expose -h` to the one that the host registers automatically.
+    // Prefer a name that the user chose to the automatic name of a container or host.
     const first =
-      entries.find(({ containerId }) => containerId !== HOST_DNS_PSEUDO_CONTAINER_ID) ?? entries[0];
+      entries.find(
+        ({ containerId, isAutomatic }) =>
+          !isAutomatic && containerId !== HOST_DNS_PSEUDO_CONTAINER_ID,
+      ) ?? entries[0];
     const zone = this.#reverseZone(name);
     if (first !== undefined) {
       const record = { owner: null, type: 'PTR', data: first.hostname, ...this.#common() };

@@ -29,16 +29,26 @@ export function deriveContainerFqdn(
   domain: string,
 ): string | null {
   const { name, hostname, domainname, labels } = container;
-  const isChosen = hostname !== '' && !SHORT_ID.test(hostname);
   const label = naming.label === null ? undefined : labels[naming.label];
-  if (label === undefined && isChosen && (domainname !== '' || hostname.includes('.'))) {
+  if (usesQualifiedHostname(container, naming)) {
     return validName(domainname === '' ? hostname : `${hostname}.${domainname}`);
   }
-  const base = label ?? (isChosen ? hostname : name);
+  const base = label ?? (isCustom(hostname) ? hostname : name);
   const host = replaceAllGoStyle(base, naming.match, naming.replacement);
   if (host === '' || host.length + domain.length > MAX_CHARS) return null;
   return validName(`${host}.${domain}`);
 }
+
+/** Returns whether a container's DNS name is its own fully qualified hostname. */
+export function usesQualifiedHostname(
+  { hostname, domainname, labels }: ContainerInfo,
+  naming: ContainerNamingRules,
+): boolean {
+  const hasLabel = naming.label !== null && labels[naming.label] !== undefined;
+  return !hasLabel && isCustom(hostname) && (domainname !== '' || hostname.includes('.'));
+}
+
+const isCustom = (hostname: string): boolean => hostname !== '' && !SHORT_ID.test(hostname);
 
 function validName(text: string): string | null {
   try {

@@ -500,10 +500,10 @@ export class NameService implements DnsNameOperations {
   follow(before: string, after: string): void {
     const former = this.#withDerivedIpv6([before]).map(stripPrefixLength);
     const next = this.#withDerivedIpv6([after]).map(stripPrefixLength);
-    for (const { hostname, containerId, data } of this.#names.own()) {
+    for (const { hostname, containerId, data, isAutomatic } of this.#names.own()) {
       const address = next[former.indexOf(data)];
       if (address !== undefined) {
-        this.#names.register(hostname, containerId, parseAddressRecord(address));
+        this.#names.register(hostname, containerId, parseAddressRecord(address), isAutomatic);
       }
     }
   }
@@ -540,7 +540,7 @@ export class NameService implements DnsNameOperations {
 
   #storedNames(): StoredDnsName[] {
     const { registry: workloadRegistry } = this.#deps.workloads;
-    return this.#names.own().map(({ hostname, containerId, type, data }) => {
+    return this.#names.own().map(({ hostname, containerId, type, data, isAutomatic }) => {
       const isHost =
         containerId === EXPOSED_HOST_OWNER_ID || containerId === HOST_DNS_PSEUDO_CONTAINER_ID;
       return {
@@ -550,6 +550,7 @@ export class NameService implements DnsNameOperations {
         data,
         attached: isHost || workloadRegistry.isAttached(containerId),
         isDerivedIpv6: this.#isDerivedIpv6(data),
+        ...(isAutomatic && { isAutomatic }),
       };
     });
   }
@@ -570,8 +571,8 @@ export class NameService implements DnsNameOperations {
     const exposed = this.#withDerivedIpv6(host.exposures().map(({ cidr }) => cidr)).map(
       stripPrefixLength,
     );
-    for (const { hostname, containerId, attached, isDerivedIpv6, ...record } of workloadStore.loaded
-      .names) {
+    for (const stored of workloadStore.loaded.names) {
+      const { hostname, containerId, attached, isDerivedIpv6, isAutomatic, ...record } = stored;
       if (containerId === HOST_DNS_PSEUDO_CONTAINER_ID) this.#hosts?.restore(hostname);
       const isPresent =
         containerId === EXPOSED_HOST_OWNER_ID
@@ -583,7 +584,7 @@ export class NameService implements DnsNameOperations {
       if (!this.#names.isLocal(hostname) || (isDerivedIpv6 && !this.#isDerivedIpv6(record.data)))
         continue;
       try {
-        this.#names.register(hostname, containerId, record);
+        this.#names.register(hostname, containerId, record, isAutomatic);
       } catch (error) {
         if (!(error instanceof RequestError)) throw error;
         log.warn('failed to restore a stored DNS name', { error: errorText(error) });

@@ -12,7 +12,7 @@ import type { Logger } from '../../core/log.js';
 import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/names.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
-import { deriveContainerFqdn } from './container-name.js';
+import { deriveContainerFqdn, usesQualifiedHostname } from './container-name.js';
 import type { ContainerNamingRules } from './options.js';
 
 /** A container's names before it was renamed. */
@@ -73,10 +73,13 @@ export class WorkloadDnsNameRegistrar {
     }
     const { domain } = this.#deps.names;
     const complete = (name: string): string => (isSingleLabel(name) ? `${name}${domain}` : name);
-    const names = [...this.#ownNames(container), ...given.map(complete)];
-    this.#register(names, id, named);
+    const own = this.#ownNames(container);
+    const chosen = given.map(complete);
+    const isDerived = container !== null && !usesQualifiedHostname(container, this.#naming);
+    this.#register(own, id, named, isDerived);
+    this.#register(chosen, id, named, false);
     if (former === null || container === null) return;
-    const kept = new Set(names.map(canonicalizeDomainName));
+    const kept = new Set([...own, ...chosen].map(canonicalizeDomainName));
     const before = this.#ownNames({ ...container, name: former.container });
     for (const hostname of [...before, ...former.given.map(complete)]) {
       if (!kept.has(canonicalizeDomainName(hostname)))
@@ -105,11 +108,21 @@ export class WorkloadDnsNameRegistrar {
     return name === null ? [] : [name];
   }
 
-  #register(names: readonly string[], containerId: string, cidrs: readonly string[]): void {
+  #register(
+    names: readonly string[],
+    containerId: string,
+    cidrs: readonly string[],
+    isDerived: boolean,
+  ): void {
     for (const name of names) {
       if (!this.#deps.names.isLocal(name)) continue;
       for (const cidr of cidrs) {
-        this.#deps.names.register(name, containerId, parseAddressRecord(stripPrefixLength(cidr)));
+        this.#deps.names.register(
+          name,
+          containerId,
+          parseAddressRecord(stripPrefixLength(cidr)),
+          isDerived,
+        );
       }
     }
   }

@@ -53,6 +53,8 @@ const name = z.object({
   attached: z.boolean(),
   /** Whether the data is an IPv6 address derived from an IPv4 address. */
   isDerivedIpv6: z.boolean(),
+  /** Whether the router derived the name from a container. */
+  isAutomatic: z.optional(z.boolean()),
 });
 const content = z.object({
   /** The peer name under which the DNS names were registered. */

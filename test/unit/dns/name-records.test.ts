@@ -11,6 +11,7 @@ import { registerDnsReplication } from '../../../dns/legacy/name-channel.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../../dns/name-records.js';
 import { DnsNameRegistry } from '../../../dns/names.js';
+import { LocalDnsZone } from '../../../dns/zone-answers.js';
 import type {
   GossipData,
   GossipSender,
@@ -259,4 +260,26 @@ test('the DNS record codec round-trips A and AAAA entries and enforces size limi
   assert.throws(() => decodeDnsNameEntries(encodeDnsNameEntries(many), ALICE), /exceeds a limit/);
   const long = entry({ hostname: `${'x'.repeat(254)}.` });
   assert.throws(() => decodeDnsNameEntries(encodeDnsNameEntries([long]), ALICE), /exceeds a limit/);
+});
+
+test("reverse lookups on every host prefer a chosen name to a container's automatic name", () => {
+  const world = new TestNetwork();
+  const [alice, bob] = [world.host(ALICE).names, world.host(BOB).names];
+  const registerAndExpect = (label: string, isDerived: boolean, expected: string): void => {
+    alice.register(`${label}.weave.local.`, 'c1', { type: 'A', data: '10.32.0.1' }, isDerived);
+    bob.replace(ALICE, decodeDnsNameEntries(encodeDnsNameEntries(alice.own()), ALICE));
+    for (const { table, domain } of [alice, bob]) {
+      const zone = new LocalDnsZone(
+        { domain, ttlSeconds: 1 },
+        { table, overlayNetworks: () => [] },
+      );
+      const answer = zone.resolve('1.0.32.10.in-addr.arpa.', 'PTR');
+      assert.equal(answer.kind === 'answer' && answer.records[0]?.data, `${expected}.${domain}`);
+    }
+  };
+  registerAndExpect('a', true, 'a');
+  registerAndExpect('b', false, 'b');
+  // The user can also choose the automatic name, and attaching again does not undo that.
+  registerAndExpect('a', false, 'a');
+  registerAndExpect('a', true, 'a');
 });
