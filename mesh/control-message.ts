@@ -34,6 +34,11 @@ export const CONTROL_TAG = {
   rekey: 10,
   /** Carries one datagram of a link that has no UDP path (see session-datagrams.ts). */
   datagram: 11,
+  /**
+   * Tells a neighbour whether to remember the sender for redialling (see neighbours.ts). It is
+   * never sent to Weave Net 2 peers.
+   */
+  forget: 12,
 } as const;
 
 /** A decoded gossip message. On the wire, the tag determines its kind. */

@@ -539,6 +539,16 @@ export class Mesh {
   }
 
   /**
+   * Implements `weave forget`. In addition to what `forget` does, this router and a connected peer
+   * stop remembering each other as neighbours. Automatic callers must use `forget` instead, because
+   * redialling former neighbours is what heals a partition.
+   */
+  forgetMutually(texts: readonly string[], nowMs: number): void {
+    this.#nowMs = nowMs;
+    this.#neighbours.forgetMutually(texts, nowMs);
+  }
+
+  /**
    * Marks an absent peer as permanently removed, so that all hosts stop dialling it. Returns true
    * if the peer was a known neighbour.
    */
@@ -726,6 +736,7 @@ export class Mesh {
   #handleMessage(session: Session, tag: number, payload: Uint8Array, nowMs: number): void {
     if (isOverlayControlTag(tag)) this.#overlays.handleControl(session.connId, tag, payload, nowMs);
     else if (tag === CONTROL_TAG.datagram) this.#overlays.handleDatagram(session.connId, payload);
+    else if (tag === CONTROL_TAG.forget) this.#neighbours.handleForget(session, payload, nowMs);
     else this.#messages.handleMessage(session, tag, payload, nowMs);
   }
 

@@ -6,6 +6,7 @@ import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { formatEndpoint, parseEndpointIp } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
+import { CONTROL_TAG } from './control-message.js';
 import type { MeshAction, MeshOptions } from './mesh-types.js';
 import { listAlternativeEndpoints } from './pair/candidates.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
@@ -21,6 +22,10 @@ const UNUSED = createLocalCloseReason(
   'unused',
   'the connection was closed because no workload uses it and the peer is reachable through other peers',
 );
+
+/** The values of the first byte of a forget message (docs/protocol.md 4.7). */
+const REMEMBER = 0;
+const FORGET = 1;
 
 export interface NeighbourManagerDeps {
   readonly random: Random;
@@ -44,6 +49,10 @@ export class NeighbourManager {
    * `#targetsKey`).
    */
   #savedTargets = '';
+  /** The connected neighbours for which the local user has run `weave forget`. */
+  readonly #forgotten = new Set<PeerName>();
+  /** The connected neighbours whose users have run `weave forget` for this host. */
+  readonly #forgottenBy = new Set<PeerName>();
 
   constructor(options: MeshOptions, deps: NeighbourManagerDeps) {
     const {
@@ -73,6 +82,7 @@ export class NeighbourManager {
               isOverlayAddress,
             ).map(formatEndpoint);
           },
+          isForgotten: (peer) => this.#forgotten.has(peer) || this.#forgottenBy.has(peer),
           peers,
           self,
           connectedPeers: sessions.table.admittedPeers(),
@@ -91,7 +101,56 @@ export class NeighbourManager {
   /** Adds configured peers, or replaces the whole list. Existing connections stay open. */
   connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
     this.dialer.connect(items, replace, nowMs);
+    const texts = this.#forgotten.size === 0 ? [] : items.map(({ text }) => text);
+    for (const session of this.#sessionsAt(texts)) {
+      if (!this.#forgotten.delete(session.introduction.name)) continue;
+      this.#sendForget(session, REMEMBER, nowMs);
+      this.dialer.refresh(nowMs);
+    }
     this.saveTargets();
+  }
+
+  /**
+   * Removes configured peers like `forget`. If such a peer is connected, both routers also stop
+   * remembering each other, so that neither redials the other as a former neighbour.
+   */
+  forgetMutually(texts: readonly string[], nowMs: number): void {
+    for (const session of this.#sessionsAt(texts)) {
+      this.#forgotten.add(session.introduction.name);
+      this.dialer.forgetNeighbour(session.introduction.name);
+      this.#sendForget(session, FORGET, nowMs);
+    }
+    this.forget(texts, nowMs);
+  }
+
+  /** Handles a forget message, which affects only the entry of the neighbour that sent it. */
+  handleForget(session: Session, [value]: Uint8Array, nowMs: number): void {
+    if (!isAdmitted(session)) return;
+    const { name } = session.introduction;
+    if (value === FORGET && !this.#forgottenBy.has(name)) {
+      this.#forgottenBy.add(name);
+      if (!this.dialer.knows(name)) return;
+      this.dialer.forgetNeighbour(name);
+      this.saveNeighbours();
+    } else if (value === REMEMBER && this.#forgottenBy.delete(name)) {
+      this.dialer.refreshSoon(nowMs);
+    }
+  }
+
+  #sendForget(session: AdmittedSession, value: number, nowMs: number): void {
+    if (this.#deps.sessions.table.legacySessions().includes(session)) return;
+    this.#deps.sessions.send(session, CONTROL_TAG.forget, Uint8Array.of(value), nowMs);
+  }
+
+  /** Returns the sessions with the peers that the given hostnames or addresses refer to. */
+  #sessionsAt(texts: readonly string[]): AdmittedSession[] {
+    const targets = texts.map((text) => this.dialer.identify(text));
+    return [...this.#deps.sessions.table.admitted()].filter(({ remoteAddr, introduction }) => {
+      const ip = parseEndpointIp(remoteAddr) ?? remoteAddr;
+      return targets.some(
+        ({ ips, peers }) => ips.includes(ip) || peers.includes(introduction.name),
+      );
+    });
   }
 
   /**
@@ -143,6 +202,11 @@ export class NeighbourManager {
     const peer = remoteName === this.#self ? null : remoteName;
     if (outbound) this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
     else if (isAdmitted(session)) this.dialer.refresh(nowMs);
+    // A later connection makes the two hosts ordinary neighbours again.
+    if (peer !== null && this.#deps.sessions.table.byPeer(peer) === undefined) {
+      this.#forgotten.delete(peer);
+      this.#forgottenBy.delete(peer);
+    }
   }
 
   /** Records that local workloads are exchanging frames with workloads on the peer. */

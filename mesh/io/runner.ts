@@ -134,6 +134,12 @@ export class MeshRunner {
     this.#run(() => mesh.forget(texts, clock.nowMs()));
   }
 
+  /** Implements `weave forget`. See `Mesh.forgetMutually`. */
+  forgetMutually(texts: readonly string[]): void {
+    const { mesh, clock } = this.#deps;
+    this.#run(() => mesh.forgetMutually(texts, clock.nowMs()));
+  }
+
   /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
   removePeer(peer: PeerName): boolean {
     const { mesh, clock } = this.#deps;

@@ -106,6 +106,8 @@ export interface DialerMeshState {
   readonly connections: Iterable<{ readonly remoteAddr: string; readonly outbound: boolean }>;
   /** Returns the alternative addresses that a neighbour has advertised. */
   readonly otherAddresses?: (peer: PeerName) => readonly string[];
+  /** Returns whether `weave forget` was run at either end of the connection to a neighbour. */
+  readonly isForgotten?: (peer: PeerName) => boolean;
   /** All peers in the topology, possibly including this router. */
   readonly peers: ReadonlyMap<
     PeerName,
@@ -262,16 +264,32 @@ export class Dialer {
   forget(texts: readonly string[], nowMs: number): PeerName[] {
     const absent: PeerName[] = [];
     for (const text of texts.map(normalizeTargetAddress)) {
-      const named = this.#directPeers.find(text);
-      for (const peer of named) this.#directPeers.delete(peer.text);
-      // If the string matches no configured peer, treat it as the address of a discovered
-      // neighbour.
-      const ips =
-        named.length > 0 ? named.flatMap(({ ips }) => ips) : [parseEndpointIp(text) ?? text];
-      absent.push(...this.#known.forgetAt(ips));
+      absent.push(...this.#known.forgetAt(this.identify(text).ips));
+      for (const peer of this.#directPeers.find(text)) this.#directPeers.delete(peer.text);
     }
     this.#scan(nowMs);
     return absent;
+  }
+
+  /**
+   * Returns the IP addresses of a target, and the peers that are known to answer there. A string
+   * that matches no configured peer is treated as the address of a discovered neighbour.
+   */
+  identify(given: string): { ips: string[]; peers: PeerName[] } {
+    const text = normalizeTargetAddress(given);
+    const named = this.#directPeers.find(text);
+    return {
+      ips: named.length > 0 ? named.flatMap(({ ips }) => ips) : [parseEndpointIp(text) ?? text],
+      peers: this.#directPeers
+        .all()
+        .filter((peer) => named.some((one) => one.text === peer.text))
+        .flatMap(({ target }) => this.#peerAt(target) ?? []),
+    };
+  }
+
+  /** Removes a peer from the list of current and former neighbours. */
+  forgetNeighbour(peer: PeerName): void {
+    this.#known.delete(peer);
   }
 
   /** Restores the list of neighbours that was saved before the router restarted. */
@@ -387,10 +405,12 @@ export class Dialer {
       } else {
         target.retryLater(reason, this.#random.float(), nowMs, MAX_DIAL_BACKOFF_MS);
       }
-      const { chosen, connectedPeers } = this.#view();
+      const { chosen, connectedPeers, isForgotten } = this.#view();
       const isNeeded =
         target.peer === null ||
-        (!connectedPeers.has(target.peer) && (chosen.all || chosen.peers.has(target.peer)));
+        (!connectedPeers.has(target.peer) &&
+          !isForgotten?.(target.peer) &&
+          (chosen.all || chosen.peers.has(target.peer)));
       // Assume for now that this address should be redialled. If the connection is no longer
       // needed, the next topology scan removes the address.
       if (isNeeded) this.#wanted.set(key, 0);
@@ -523,13 +543,14 @@ export class Dialer {
   #noteNeighbours(
     localLinks: ReadonlyMap<PeerName, PeerLink>,
     present: Set<PeerName>,
-    { peers, otherAddresses }: DialerMeshState,
+    { peers, otherAddresses, isForgotten }: DialerMeshState,
   ): void {
     for (const link of localLinks.values()) {
       const { remotePeer } = link;
       const [address] = listDiallableAddresses(link, this.#options.ownPort);
       if (address === undefined) continue;
       present.add(remotePeer);
+      if (isForgotten?.(remotePeer)) continue;
       const others = otherAddresses?.(remotePeer) ?? [];
       this.#known.note(remotePeer, address, others, peers.get(remotePeer)?.nickname ?? '');
     }

@@ -135,6 +135,10 @@ export class KnownNeighbours {
     return absent;
   }
 
+  delete(name: PeerName): void {
+    this.#all.delete(name);
+  }
+
   clear(): void {
     this.#all.clear();
   }

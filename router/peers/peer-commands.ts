@@ -79,7 +79,7 @@ export class PeerCommands {
     const { targets: named, connections } = mesh.status();
     const dialled = connections.flatMap(({ address }) => [address, parseEndpointIp(address) ?? '']);
     const targets = new Set([...named, ...unresolved.texts, ...dialled]);
-    mesh.forget(peers);
+    mesh.forgetMutually(peers);
     // A peer that was added by hostname can be forgotten by its IP address. Find the hostnames that
     // were removed in this way, and stop their periodic DNS lookups too.
     const left = new Set(mesh.status().targets);

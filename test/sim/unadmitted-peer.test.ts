@@ -206,6 +206,7 @@ const CONTROL_TAGS: Record<keyof typeof CONTROL_TAG, Surface> = {
       encodePeerNameInUseMessage('', attack.claimTargetName()),
     ),
   rekey: (attack) => attack.sendTagged(CONTROL_TAG.rekey, new Uint8Array(49)),
+  forget: (attack) => attack.sendTagged(CONTROL_TAG.forget, Uint8Array.of(1)),
   datagram: (attack) => attack.sendTagged(CONTROL_TAG.datagram, new Uint8Array(100)),
 };
 
