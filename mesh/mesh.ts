@@ -736,7 +736,7 @@ export class Mesh {
   #handleMessage(session: Session, tag: number, payload: Uint8Array, nowMs: number): void {
     if (isOverlayControlTag(tag)) this.#overlays.handleControl(session.connId, tag, payload, nowMs);
     else if (tag === CONTROL_TAG.datagram) this.#overlays.handleDatagram(session.connId, payload);
-    else if (tag === CONTROL_TAG.forget) this.#neighbours.handleForget(session, payload, nowMs);
+    else if (tag === CONTROL_TAG.forget) this.#neighbours.handleForget(session, payload);
     else this.#messages.handleMessage(session, tag, payload, nowMs);
   }
 

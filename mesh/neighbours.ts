@@ -82,7 +82,7 @@ export class NeighbourManager {
               isOverlayAddress,
             ).map(formatEndpoint);
           },
-          isForgotten: (peer) => this.#forgotten.has(peer) || this.#forgottenBy.has(peer),
+          isForgotten: (peer) => this.#isForgotten(peer),
           peers,
           self,
           connectedPeers: sessions.table.admittedPeers(),
@@ -105,7 +105,6 @@ export class NeighbourManager {
     for (const session of this.#sessionsAt(texts)) {
       if (!this.#forgotten.delete(session.introduction.name)) continue;
       this.#sendForget(session, REMEMBER, nowMs);
-      this.dialer.refresh(nowMs);
     }
     this.saveTargets();
   }
@@ -117,24 +116,25 @@ export class NeighbourManager {
   forgetMutually(texts: readonly string[], nowMs: number): void {
     for (const session of this.#sessionsAt(texts)) {
       this.#forgotten.add(session.introduction.name);
-      this.dialer.forgetNeighbour(session.introduction.name);
       this.#sendForget(session, FORGET, nowMs);
     }
     this.forget(texts, nowMs);
   }
 
   /** Handles a forget message, which affects only the entry of the neighbour that sent it. */
-  handleForget(session: Session, [value]: Uint8Array, nowMs: number): void {
+  handleForget(session: Session, [value]: Uint8Array): void {
     if (!isAdmitted(session)) return;
     const { name } = session.introduction;
     if (value === FORGET && !this.#forgottenBy.has(name)) {
       this.#forgottenBy.add(name);
-      if (!this.dialer.knows(name)) return;
-      this.dialer.forgetNeighbour(name);
       this.saveNeighbours();
-    } else if (value === REMEMBER && this.#forgottenBy.delete(name)) {
-      this.dialer.refreshSoon(nowMs);
+    } else if (value === REMEMBER) {
+      this.#forgottenBy.delete(name);
     }
+  }
+
+  #isForgotten(peer: PeerName): boolean {
+    return this.#forgotten.has(peer) || this.#forgottenBy.has(peer);
   }
 
   #sendForget(session: AdmittedSession, value: number, nowMs: number): void {
@@ -200,10 +200,12 @@ export class NeighbourManager {
     }
     const remoteName = session.hasProvedName ? (connection.introduction?.name ?? null) : null;
     const peer = remoteName === this.#self ? null : remoteName;
+    const isLast = peer !== null && this.#deps.sessions.table.byPeer(peer) === undefined;
+    if (isLast && this.#isForgotten(peer)) this.dialer.forgetNeighbour(peer);
     if (outbound) this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
     else if (isAdmitted(session)) this.dialer.refresh(nowMs);
     // A later connection makes the two hosts ordinary neighbours again.
-    if (peer !== null && this.#deps.sessions.table.byPeer(peer) === undefined) {
+    if (isLast) {
       this.#forgotten.delete(peer);
       this.#forgottenBy.delete(peer);
     }
@@ -250,7 +252,9 @@ export class NeighbourManager {
     this.#deps.onTargets({
       type: 'targets-changed',
       texts: this.dialer.configuredTargets(),
-      neighbours: this.dialer.knownPeers(),
+      neighbours: this.dialer
+        .knownPeers()
+        .map((peer) => (this.#isForgotten(peer.name) ? { ...peer, isForgotten: true } : peer)),
     });
   }
 
@@ -264,7 +268,9 @@ export class NeighbourManager {
 
   /** Returns a fingerprint of the known neighbours and configured peers, for detecting changes. */
   #targetsKey(): string {
-    const neighbours = this.dialer.knownPeers().map(({ name, address }) => `${name} ${address}`);
+    const neighbours = this.dialer
+      .knownPeers()
+      .map(({ name, address }) => `${name} ${address} ${this.#isForgotten(name)}`);
     return [...neighbours.sort(), ...this.dialer.configuredTargets()].join();
   }
 

@@ -543,14 +543,13 @@ export class Dialer {
   #noteNeighbours(
     localLinks: ReadonlyMap<PeerName, PeerLink>,
     present: Set<PeerName>,
-    { peers, otherAddresses, isForgotten }: DialerMeshState,
+    { peers, otherAddresses }: DialerMeshState,
   ): void {
     for (const link of localLinks.values()) {
       const { remotePeer } = link;
       const [address] = listDiallableAddresses(link, this.#options.ownPort);
       if (address === undefined) continue;
       present.add(remotePeer);
-      if (isForgotten?.(remotePeer)) continue;
       const others = otherAddresses?.(remotePeer) ?? [];
       this.#known.note(remotePeer, address, others, peers.get(remotePeer)?.nickname ?? '');
     }

@@ -19,6 +19,11 @@ export interface KnownPeer {
   readonly name: PeerName;
   /** The neighbour's listening address as `ip:port`. */
   readonly address: string;
+  /**
+   * Whether the neighbour is still connected after `weave forget`. The host's firewall and routing
+   * rules must cover such a neighbour, but it must not be saved.
+   */
+  readonly isForgotten?: boolean;
 }
 
 interface Neighbour {

@@ -365,10 +365,12 @@ export class PeerConnectionService {
         host.routes.setPeerPorts(dialled.flatMap((text) => parseTargetPort(text) ?? []));
         store.update({
           targets: texts.filter((text) => !isLanDiscoveredTarget(text)),
-          neighbours: neighbours.map(({ name, address }) => ({
-            name: formatPeerName(name),
-            address,
-          })),
+          neighbours: neighbours
+            .filter(({ isForgotten }) => !isForgotten)
+            .map(({ name, address }) => ({
+              name: formatPeerName(name),
+              address,
+            })),
         });
       },
     });
