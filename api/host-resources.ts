@@ -84,7 +84,7 @@ export const StateFileName = {
   /** The file that stores the bridge's IP addresses on a Kubernetes node. */
   bridge: 'bridge.json',
   /** The file that records why the router last exited. It contains a `RouterExitRecord` as JSON. */
-  fault: 'exit-reason.json',
+  exitReason: 'exit-reason.json',
 } as const;
 
 /**
@@ -100,7 +100,7 @@ export interface RouterExitRecord {
    * The reason why the router exited. Ignore this field while the process identified by `process`
    * is still running.
    */
-  readonly fault: string;
+  readonly reason: string;
 }
 
 /**

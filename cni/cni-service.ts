@@ -66,7 +66,7 @@ export class CniService {
    * with the inode number of the host's network namespace. The inode number is needed if the host
    * is itself a container, because restarting a container does not change the kernel's boot ID.
    */
-  readonly #boot: string;
+  readonly #bootId: string;
   readonly #env: Env;
   readonly #kubernetes: CniServiceDeps['kubernetes'];
   /**
@@ -106,7 +106,7 @@ export class CniService {
     });
     const directory = join(dirname(options.dbPrefix), 'cni');
     this.#workloadStore = workloadStore.section(cniStoreSection);
-    this.#boot = `${readKernelBootId()} ${hostDeps.netns.host.inode}`;
+    this.#bootId = `${readKernelBootId()} ${hostDeps.netns.host.inode}`;
     this.#spoolReplayer = new CniSpoolReplayer(directory, {
       env,
       perform: async (request) =>
@@ -130,16 +130,16 @@ export class CniService {
    * often send no CNI DEL for such pods, so the addresses would otherwise leak.
    */
   async #releaseAfterReboot(): Promise<void> {
-    const { boot } = this.#workloadStore.loaded;
-    if (boot === this.#boot) return;
+    const { bootId } = this.#workloadStore.loaded;
+    if (bootId === this.#bootId) return;
     try {
-      if (boot !== '') await this.#commands.forgetLost();
+      if (bootId !== '') await this.#commands.forgetLost();
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
       this.#env.log.warn('failed to release pod addresses from the previous boot', fields);
       return;
     }
-    this.#workloadStore.keep('boot', () => this.#boot);
+    this.#workloadStore.keep('bootId', () => this.#bootId);
     this.#workloadStore.touch();
     // Write the new boot ID to disk immediately. Otherwise, after a crash, the router would detect
     // the same reboot again and could release the addresses of new pods.

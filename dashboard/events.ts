@@ -33,12 +33,12 @@ export interface StoredEventLog {
   /** The events, newest first. */
   readonly events: readonly NetworkEvent[];
   /** The nicknames of the known hosts, by peer name. */
-  readonly hosts: Readonly<Record<string, string>>;
+  readonly hostNicknames: Readonly<Record<string, string>>;
   /**
    * The software version that the router had when the log was saved, or empty on first start. It is
    * used to log upgrades.
    */
-  readonly version: string;
+  readonly routerVersion: string;
 }
 
 interface KnownHost {
@@ -72,11 +72,11 @@ export class NetworkEventLog {
   /** The time at which each health warning was last seen. Entries expire after WARNING_DEDUP_MS. */
   readonly #warnings = new Map<string, number>();
 
-  constructor({ events, hosts, version }: StoredEventLog, nowMs: number) {
+  constructor({ events, hostNicknames, routerVersion }: StoredEventLog, nowMs: number) {
     this.#list = events;
-    this.#previousVersion = version;
+    this.#previousVersion = routerVersion;
     const fresh = { seenMs: nowMs, underlay: null, state: '', loggedState: null, version: null };
-    for (const [name, nickname] of Object.entries(hosts)) {
+    for (const [name, nickname] of Object.entries(hostNicknames)) {
       this.#hosts.set(name, { ...fresh, nickname });
     }
   }
@@ -86,12 +86,12 @@ export class NetworkEventLog {
     return this.#list;
   }
 
-  get record(): StoredEventLog {
+  get snapshot(): StoredEventLog {
     const hosts = [...this.#hosts].map(([name, { nickname }]) => [name, nickname]);
     return {
       events: this.#list,
-      hosts: Object.fromEntries(hosts),
-      version: this.#previousVersion,
+      hostNicknames: Object.fromEntries(hosts),
+      routerVersion: this.#previousVersion,
     };
   }
 

@@ -46,7 +46,7 @@ export class HistoryRecorder {
     const { store, mesh } = deps;
     const { clock } = deps.env;
     this.#deps = deps;
-    this.#events = new NetworkEventLog(store.state.record, clock.nowMs());
+    this.#events = new NetworkEventLog(store.state.eventLog, clock.nowMs());
     mesh.onPeerGone((name) => this.#events.noteDeparture(formatPeerName(name)));
   }
 
@@ -88,7 +88,7 @@ export class HistoryRecorder {
   #logAndSave(newEvents: readonly NetworkEvent[]): void {
     const { store, env } = this.#deps;
     for (const event of newEvents) env.log.info(`${event.host}${formatEventSuffix(event)}`);
-    const { record } = this.#events;
-    if (!isDeepStrictEqual(record, store.state.record)) store.update({ record });
+    const eventLog = this.#events.snapshot;
+    if (!isDeepStrictEqual(eventLog, store.state.eventLog)) store.update({ eventLog });
   }
 }

@@ -14,13 +14,13 @@ export const dashboardStateSchema = z.object({
    * The network event log, together with the known hosts and other data needed to detect new events
    * after a restart. See `StoredEventLog` in events.ts.
    */
-  record: z
+  eventLog: z
     .object({
       events: z.array(networkEvent).readonly(),
-      hosts: z.record(z.string(), z.string()),
-      version: z.string(),
+      hostNicknames: z.record(z.string(), z.string()),
+      routerVersion: z.string(),
     })
-    .default({ events: [], hosts: {}, version: '' }),
+    .default({ events: [], hostNicknames: {}, routerVersion: '' }),
 });
 
 export type DashboardState = z.infer<typeof dashboardStateSchema>;

@@ -101,7 +101,7 @@ export class ProxiedContainers {
       ipam !== null &&
       !cidr.startsWith('net:') &&
       !cidrContains(ipam.universe, parseCidr(cidr).address);
-    if (!isRunning && !wanted.isExact && stored.cidrs.every(isOutOfRange)) {
+    if (!isRunning && !wanted.hasStaticAddresses && stored.cidrs.every(isOutOfRange)) {
       workloads.detach(id, stored.cidrs, true);
       workloads.addSpec(id, wanted);
     } else if (stored.multicastRoute !== wanted.multicastRoute) {
@@ -140,11 +140,11 @@ export class ProxiedContainers {
     return {
       ...EMPTY_ATTACH_SPEC,
       cidrs,
-      isExact: cidrs.some((cidr) => !cidr.startsWith('net:')),
+      hasStaticAddresses: cidrs.some((cidr) => !cidr.startsWith('net:')),
       // Containers created by Weave Net 2 always need the multicast route, because their `/w/w`
       // entry point blocks until that route exists.
       multicastRoute: hasMulticastRoute || isLegacy,
-      nameless: hasDns ? [] : cidrs,
+      cidrsWithoutDns: hasDns ? [] : cidrs,
       hosts: editsHosts ? { own: true, others: [] } : null,
     };
   }

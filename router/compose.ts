@@ -60,8 +60,8 @@ import { type StatusReportingFeature, startReporting } from './report/index.js';
 import type { RouterInstanceContext, RouterInstanceDeps } from './run-context.js';
 import type {
   AllRouterComponents,
-  ForwardingStageComponents,
-  MeshStageComponents,
+  HostAndMeshComponents,
+  HostNetworkingComponents,
   RunningComponents,
 } from './started-parts.js';
 
@@ -135,7 +135,7 @@ export class RouterInstance {
   async #startForwarding(
     found: HostFeature,
     takeOver: RouterHandover,
-  ): Promise<ForwardingStageComponents> {
+  ): Promise<HostNetworkingComponents> {
     const { config, env, store } = this.context;
     const { name, host, hostDeps } = found;
     const rules = createAllowRulesFeature(config, { env, store, host, hostDeps });
@@ -163,7 +163,7 @@ export class RouterInstance {
    * Creates the mesh and the features that exchange state with peers. No connections are opened
    * yet.
    */
-  async #createMesh(parts: ForwardingStageComponents): Promise<MeshStageComponents> {
+  async #createMesh(parts: HostNetworkingComponents): Promise<HostAndMeshComponents> {
     const { config, env, store, shutdown } = this.context;
     const { onIdentityChange, kubernetes } = this.#deps;
     const { found, rules, dataPlane } = parts;
@@ -227,7 +227,7 @@ export class RouterInstance {
     return { ...parts, peers, multicast, roundTrips, lans, exitNode, workloads, membership };
   }
 
-  async #connect(parts: MeshStageComponents): Promise<void> {
+  async #connect(parts: HostAndMeshComponents): Promise<void> {
     const { found, hasOldRules, oldRouter, dataPlane, workloads } = parts;
     const { peering } = parts.peers;
     if (oldRouter !== null) {
@@ -243,7 +243,7 @@ export class RouterInstance {
   }
 
   async #startServices(
-    parts: MeshStageComponents,
+    parts: HostAndMeshComponents,
     pluginSocket: ManagedPluginSocket | null,
   ): Promise<AllRouterComponents> {
     const { config, env, store, version } = this.context;

@@ -32,7 +32,7 @@ export interface RunningComponents {
  * step 2 in compose.ts). Each later step extends this interface with the components that it
  * creates.
  */
-export interface ForwardingStageComponents {
+export interface HostNetworkingComponents {
   readonly found: HostFeature;
   readonly rules: AllowRulesFeature;
   readonly dataPlane: DataPlaneFeature;
@@ -49,7 +49,7 @@ export interface ForwardingStageComponents {
 }
 
 /** The components that exist once the mesh has been created (startup step 3 in compose.ts). */
-export interface MeshStageComponents extends ForwardingStageComponents {
+export interface HostAndMeshComponents extends HostNetworkingComponents {
   readonly peers: PeerManagementFeature;
   readonly multicast: MulticastFeature;
   readonly roundTrips: RttMeasurementExchange;
@@ -60,7 +60,7 @@ export interface MeshStageComponents extends ForwardingStageComponents {
 }
 
 /** The components that exist once all services have been created (startup step 4 in compose.ts). */
-export interface AllRouterComponents extends MeshStageComponents {
+export interface AllRouterComponents extends HostAndMeshComponents {
   readonly policies: NetworkPolicyFeature | null;
   readonly cni: CniFeature;
   readonly docker: DockerFeature | null;

@@ -125,8 +125,9 @@ export class AttachService implements AttachOperations {
       anycast,
       hosts,
       names: names ?? [],
-      isExact: addresses.length > 0 && !addresses.some((address) => address.startsWith('net:')),
-      nameless: names === null ? cidrs : [],
+      hasStaticAddresses:
+        addresses.length > 0 && !addresses.some((address) => address.startsWith('net:')),
+      cidrsWithoutDns: names === null ? cidrs : [],
     });
     await dns?.workloadAttached(id, hostDeps.ipv6Mapping.withDerivedStrings(cidrs), names ?? []);
     // Flush before returning, so that the attachment survives a router crash.

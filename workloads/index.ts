@@ -164,7 +164,7 @@ export function resolveAllocationRange(
   const range = config.kubernetes === null ? store.state.range : null;
   const { ipam, fault } = resolveEffectiveIpamConfig(config.ipam, range);
   env.health.set('allocation range', fault);
-  return { ipam, previousRange: range && parseCidr(range.universe) };
+  return { ipam, previousRange: range && parseCidr(range.cidr) };
 }
 
 /**

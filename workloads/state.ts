@@ -5,7 +5,7 @@ import { parseCidr } from '../core/ip.js';
 export const storedIpamRangeSchema = z.object({
   /** The allocation range in effect. See `resolveEffectiveIpamConfig`. */
   range: z
-    .object({ universe: z.string(), defaultSubnet: z.string(), isUsed: z.boolean() })
+    .object({ cidr: z.string(), defaultSubnet: z.string(), isUsed: z.boolean() })
     .nullable()
     .default(null),
 });
@@ -17,5 +17,5 @@ export type StoredIpamRangeState = z.infer<typeof storedIpamRangeSchema>;
  * @throws {DecodeError} If it is not in CIDR notation.
  */
 export function validateStoredRange(range: StoredIpamRangeState['range']): void {
-  if (range !== null) [range.universe, range.defaultSubnet].map(parseCidr);
+  if (range !== null) [range.cidr, range.defaultSubnet].map(parseCidr);
 }

@@ -22,7 +22,7 @@ export const joinGrantSchema = z.object({
 });
 
 /** A reusable worker token, and the `HOST:PORT` of the router that issued it. */
-export const reusableTokenSchema = z.object({ peer: z.string(), token: z.string() });
+export const reusableTokenSchema = z.object({ issuerAddress: z.string(), token: z.string() });
 export type ReusableToken = z.infer<typeof reusableTokenSchema>;
 
 const pendingJoinSchema = z.object({

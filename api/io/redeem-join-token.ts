@@ -78,7 +78,7 @@ export async function redeemJoinToken(
         isRenamed: name !== applicant.name,
         hostKeySeed: toHex(seed),
         grant,
-        reusableToken: isReusable ? { peer, token: formatJoinToken(token) } : null,
+        reusableToken: isReusable ? { issuerAddress: peer, token: formatJoinToken(token) } : null,
       };
       return { join, options };
     } catch (error) {

@@ -45,10 +45,10 @@ export const hostInspector: HostInspector = {
   hasTun: () => existsSync('/dev/net/tun'),
 
   lastExitReason() {
-    const text = readIfExists(`${DEFAULT_DB_PREFIX}${StateFileName.fault}`);
+    const text = readIfExists(`${DEFAULT_DB_PREFIX}${StateFileName.exitReason}`);
     if (text === null) return null;
-    const { fault } = JSON.parse(text) as RouterExitRecord;
-    return fault.replace(/\s+/g, ' ').slice(0, MAX_FAULT_CHARS);
+    const { reason } = JSON.parse(text) as RouterExitRecord;
+    return reason.replace(/\s+/g, ' ').slice(0, MAX_FAULT_CHARS);
   },
 
   bridge() {

@@ -82,7 +82,7 @@ const SILENCE_MS = 600;
  * The traffic rate (about 0.5 Mbit/s) above which a link counts as loaded. Queueing delay on a
  * loaded link is assumed to be caused by the overlay's own traffic.
  */
-export const LOADED_BYTES_PER_MS = 60;
+export const LOAD_THRESHOLD_BYTES_PER_MS = 60;
 /**
  * The queueing delay that indicates congestion. The first value applies if this link is loaded, and
  * the second if only the total traffic of either host is high.
@@ -256,7 +256,7 @@ export class LinkQuality {
     const last = this.#lastMs;
     if (hasSent && nowMs < last.sent + ACTIVITY_MS) last.active = nowMs;
     if (hasSent) last.sent = nowMs;
-    if (bytes > LOADED_BYTES_PER_MS * QUALITY_TICK_MS) last.loaded = nowMs;
+    if (bytes > LOAD_THRESHOLD_BYTES_PER_MS * QUALITY_TICK_MS) last.loaded = nowMs;
     if (bytes > SATURATED_BYTES_PER_MS * QUALITY_TICK_MS) last.saturated = nowMs;
     if (frames > SATURATED_FRAMES_PER_MS * QUALITY_TICK_MS) last.saturated = nowMs;
     // Stop using large probes only while the link is healthy. Otherwise, a link that drops only

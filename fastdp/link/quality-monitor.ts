@@ -18,7 +18,7 @@ import { type PeerTrafficCounters, subtractTraffic } from '../counters.js';
 import type { Link } from './link.js';
 import {
   LinkQuality,
-  LOADED_BYTES_PER_MS,
+  LOAD_THRESHOLD_BYTES_PER_MS,
   MAX_PENDING_QUALITY_PROBES,
   QUALITY_TICK_MS,
   type QualityProbe,
@@ -169,7 +169,7 @@ export class LinkQualityMonitor {
       }
       this.#settle(link, monitored, nowMs);
     }
-    const isLoaded = this.#hostBytes > LOADED_BYTES_PER_MS * QUALITY_TICK_MS;
+    const isLoaded = this.#hostBytes > LOAD_THRESHOLD_BYTES_PER_MS * QUALITY_TICK_MS;
     this.#hostBytes = 0;
     for (const { meter } of this.#links.keys()) meter.isHostLoaded = isLoaded;
     // Schedule another tick, which clears `isHostLoaded` if the traffic has stopped.

@@ -14,7 +14,7 @@ import { removeExitRoutes, syncExitRoutes } from './exit-routes.js';
 import { EXIT_TABLES, renderExitRules } from './exit-rules.js';
 import { readListeningPorts } from './listening-ports.js';
 
-export interface ExitInstallerConfig {
+export interface ExitNodeRouteInstallerConfig {
   readonly bridge: string;
   readonly dockerBridges: readonly string[];
   /** The mesh port (`--port`). */
@@ -28,8 +28,8 @@ export interface ExitHost {
   exposures(): readonly { readonly cidr: string }[];
 }
 
-export class ExitInstaller {
-  readonly #config: ExitInstallerConfig;
+export class ExitNodeRouteInstaller {
+  readonly #config: ExitNodeRouteInstallerConfig;
   readonly #host: ExitHost;
   readonly #deps: HostDeps;
   readonly #tables: ManagedNftTables<string>;
@@ -42,7 +42,7 @@ export class ExitInstaller {
    */
   #installed = '';
 
-  constructor(config: ExitInstallerConfig, host: ExitHost, deps: HostDeps) {
+  constructor(config: ExitNodeRouteInstallerConfig, host: ExitHost, deps: HostDeps) {
     this.#config = config;
     this.#host = host;
     this.#deps = deps;

@@ -14,7 +14,7 @@ import { withNetlink } from '../linux/with-netlink.js';
  * node, except for DNS queries. The list is hard-coded, so that a hostile DHCP server cannot exempt
  * more traffic by pushing a route or a netmask (CVE-2024-3661).
  */
-export const DIRECT_NETWORKS: readonly Cidr[] = [
+export const EXIT_NODE_BYPASS_NETWORKS: readonly Cidr[] = [
   ...PRIVATE_NETWORKS,
   ...['169.254.0.0/16', '224.0.0.0/4', '255.255.255.255/32', 'fc00::/7', 'fe80::/10', 'ff00::/8'],
 ].map(parseCidr);

@@ -26,7 +26,7 @@ import type { KernelRouteEntry, RoutingRule } from '../../sys/netlink/route-mess
 import type { NetnsHandle } from '../linux/host-deps.js';
 import { syncRouteTable } from '../linux/underlay-routes.js';
 import { withNetlink } from '../linux/with-netlink.js';
-import { DIRECT_NETWORKS, type ExitPlan, INBOUND_MARK } from './exit-plan.js';
+import { EXIT_NODE_BYPASS_NETWORKS, type ExitPlan, INBOUND_MARK } from './exit-plan.js';
 
 /**
  * The `ip rule` priority of the exit node's routing rules. The rules for underlay traffic and for
@@ -59,7 +59,8 @@ export const syncExitRoutes = (netns: NetnsHandle, plan: ExitPlan, protectMesh: 
 
 function routesFor(family: Family, table: number, plan: ExitPlan): KernelRouteEntry[] {
   const { via, bridge, internal } = plan;
-  const exempt = table === EXIT_ROUTING_TABLE ? [...internal, ...DIRECT_NETWORKS] : internal;
+  const exempt =
+    table === EXIT_ROUTING_TABLE ? [...internal, ...EXIT_NODE_BYPASS_NETWORKS] : internal;
   const unreachable = (destination: Cidr) => ({ destination, device: 0, gateway: null });
   const diverted = via === null ? [] : IPV4_HALVES;
   return [

@@ -10,7 +10,7 @@ import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { renderDeleteTablesScript } from '../firewall/table-change.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import { listMeshSourcePorts } from '../linux/underlay-routes.js';
-import { DIRECT_NETWORKS, type ExitPlan, INBOUND_MARK } from './exit-plan.js';
+import { EXIT_NODE_BYPASS_NETWORKS, type ExitPlan, INBOUND_MARK } from './exit-plan.js';
 
 export interface ExitRulesInput extends ExitPlan {
   readonly meshPort: number;
@@ -85,7 +85,7 @@ function leakFilterChains(family: Family, input: ExitRulesInput): string[] {
       ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
       `oifname { "lo", "${bridge.name}" } accept`,
       `${TCP_OR_UDP} th dport { 53, 853 } counter drop`,
-      ...perNetwork(family, 'daddr', DIRECT_NETWORKS, 'accept'),
+      ...perNetwork(family, 'daddr', EXIT_NODE_BYPASS_NETWORKS, 'accept'),
       // Conntrack can get the direction wrong if it picks up a connection mid-stream, so the
       // direction alone does not prove that a packet is a reply. NAT has already rewritten the
       // source of a workload's genuine replies to a host address, so drop packets that still have
@@ -128,7 +128,7 @@ function inboundChain(family: Family, { bridge }: ExitPlan): string[] {
 function natChains(input: ExitRulesInput): string[] {
   const { via, bridge, internal, attached, routed, exitAddresses } = input;
   const isDns = `${TCP_OR_UDP} th dport 53`;
-  const nearby = [...DIRECT_NETWORKS, ...attached];
+  const nearby = [...EXIT_NODE_BYPASS_NETWORKS, ...attached];
   return [
     // The exit node cannot reach a resolver on this host's LAN, so redirect queries for such
     // resolvers to the exit node's own DNS server.
@@ -147,7 +147,7 @@ function natChains(input: ExitRulesInput): string[] {
     ...chain('postrouting', 'nat hook postrouting priority 4', [
       `oifname != "${bridge.name}" return`,
       ...(via === null ? [] : [`ip daddr ${via} ${isDns} ct status dnat masquerade`]),
-      ...perNetwork(4, 'daddr', [...internal, ...routed, ...DIRECT_NETWORKS], 'return'),
+      ...perNetwork(4, 'daddr', [...internal, ...routed, ...EXIT_NODE_BYPASS_NETWORKS], 'return'),
       // Do not masquerade a workload's connections to the exit node itself. Otherwise, the exit
       // node's access rules would treat the workload as this host.
       ...exitAddresses.map((to) => `ip daddr ${to} iifname "${bridge.name}" snat to ip saddr`),

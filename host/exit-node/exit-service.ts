@@ -18,14 +18,18 @@ import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { diagnoseExitNode, EXIT_SUBJECT } from './exit-checks.js';
-import { type ExitHost, ExitInstaller, type ExitInstallerConfig } from './exit-installer.js';
-import { DIRECT_NETWORKS } from './exit-plan.js';
+import {
+  type ExitHost,
+  ExitNodeRouteInstaller,
+  type ExitNodeRouteInstallerConfig,
+} from './exit-installer.js';
+import { EXIT_NODE_BYPASS_NETWORKS } from './exit-plan.js';
 import { decodeExitRecord, encodeExitRecord } from './exit-record.js';
 import { readExitNextHop } from './exit-routes.js';
 import { type ExitDecision, ExitSelector } from './exit-selector.js';
 import type { ExitNodeChoice, ExitNodeState } from './state.js';
 
-export interface ExitNodeConfig extends ExitInstallerConfig {
+export interface ExitNodeConfig extends ExitNodeRouteInstallerConfig {
   readonly trustedSubnets: readonly Cidr[];
   /** The Kubernetes settings, or null if this host is not a Kubernetes node. */
   readonly kubernetes: object | null;
@@ -46,7 +50,7 @@ const UNBLOCK = `to use this host's own Internet connection, run 'weave route us
 export class ExitNodeService {
   readonly #config: ExitNodeConfig;
   readonly #deps: ExitNodeDeps;
-  readonly #installer: ExitInstaller;
+  readonly #installer: ExitNodeRouteInstaller;
   readonly #queue = new SerialQueue();
   /** The addresses advertised by each exit node (including this host), keyed by peer name. */
   readonly #offers = new Map<PeerName, readonly Ip[]>();
@@ -68,7 +72,7 @@ export class ExitNodeService {
     const { mesh, host, hostDeps, store, env } = deps;
     this.#config = config;
     this.#deps = deps;
-    this.#installer = new ExitInstaller(config, host, hostDeps);
+    this.#installer = new ExitNodeRouteInstaller(config, host, hostDeps);
     mesh.records.subscribe(HOST_RECORD_TYPE.exitNode, {
       decode: decodeExitRecord,
       onRecords: (peer, [addresses]) =>
@@ -203,7 +207,7 @@ export class ExitNodeService {
       return 'this host has --trusted-subnets set, so its traffic may not be encrypted';
     }
     if (this.#config.kubernetes !== null) return 'this host is a Kubernetes node';
-    return store.state.isExit ? 'this host is an exit node itself' : null;
+    return store.state.isExitNode ? 'this host is an exit node itself' : null;
   }
 
   #choose(host: string): ExitNodeChoice {
@@ -243,7 +247,7 @@ export class ExitNodeService {
   #publish(): void {
     const { mesh, store } = this.#deps;
     const self = mesh.topology.self.name;
-    const addresses = store.state.isExit ? this.#ownAddresses() : [];
+    const addresses = store.state.isExitNode ? this.#ownAddresses() : [];
     if (`${addresses}` === `${this.#offers.get(self) ?? []}`) return;
     this.#offers.set(self, addresses);
     mesh.records.publish(HOST_RECORD_TYPE.exitNode, 0, encodeExitRecord(addresses));
@@ -258,7 +262,10 @@ export class ExitNodeService {
       .links(netns.host)
       .flatMap(({ addresses }) => addresses)
       .filter(({ address }) => !isIpv6(address) && !address.startsWith('127.'))
-      .filter(({ address }) => !DIRECT_NETWORKS.some((network) => cidrContains(network, address)));
+      .filter(
+        ({ address }) =>
+          !EXIT_NODE_BYPASS_NETWORKS.some((network) => cidrContains(network, address)),
+      );
     return [...new Set([...overlay, ...publicAddresses].map(({ address }) => address))];
   }
 

@@ -17,7 +17,7 @@ export type ExitNodeChoice = z.infer<typeof choiceSchema>;
 
 export const exitNodeStateSchema = z.object({
   /** Whether this host is an exit node, which forwards other hosts' Internet traffic. */
-  isExit: z.boolean().default(false),
+  isExitNode: z.boolean().default(false),
   /** The exit node selected with `weave route use`, or null if this host uses none. */
   exitNode: choiceSchema.nullable().default(null),
 });

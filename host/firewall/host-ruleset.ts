@@ -20,7 +20,7 @@ import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { renderForgedIcmpDropRules, renderTrustedSubnetEgressRules } from './host-guards.js';
 import { renderIsolationRules } from './isolation-rules.js';
-import { renderKeepSourceChain, type UnmasqueradedLan } from './unmasqueraded-lans.js';
+import { renderNoMasqueradeChain, type UnmasqueradedLan } from './unmasqueraded-lans.js';
 
 export interface ExposedHostAddress {
   readonly cidr: Cidr;
@@ -41,7 +41,7 @@ export interface RoutedLanSubnets {
   /** The interface indexes of attached containers' ports on other bridges, such as Docker's. */
   readonly attachedPorts?: readonly number[];
   /** Whether this host forwards other hosts' traffic to public addresses. */
-  readonly isExit?: boolean;
+  readonly isExitNode?: boolean;
   /** An exit node's directly connected subnets. Even public ones do not count as the Internet. */
   readonly attached?: readonly Cidr[];
   /** The uplink interfaces from which no connection may be routed into the overlay. */
@@ -156,7 +156,7 @@ export function usesConntrack(input: HostRulesetInput): boolean {
   // Assume that other software uses NAT if any Docker network exists.
   const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
   const hasDnsRedirect = dnsRedirectChains('ip', input.nameServer ?? null).length > 0;
-  const isGateway = lans.offered.length > 0 || lans.isExit === true;
+  const isGateway = lans.offered.length > 0 || lans.isExitNode === true;
   return hasOtherNat || hasDnsRedirect || isGateway || exposures.some((one) => one.masquerade);
 }
 
@@ -218,7 +218,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     // port number as its source port.
     ...(isTracking ? ['ct direction reply return'] : []),
     // An exit node that listens on a port such as 443 must still forward HTTPS to the Internet.
-    ...(lans.isExit === true && meshPort !== DEFAULT_MESH_PORT
+    ...(lans.isExitNode === true && meshPort !== DEFAULT_MESH_PORT
       ? [`${notToNeighbours}ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} } return`]
       : []),
     ...bridges.map((from) => `iifname "${from}" oifname != "${from}" goto peers`),
@@ -424,22 +424,22 @@ function clearMasqueradeMark(
  */
 function lanChains(
   bridge: string,
-  { offered, reached, unmasqueraded = [], isExit = false }: RoutedLanSubnets,
+  { offered, reached, unmasqueraded = [], isExitNode = false }: RoutedLanSubnets,
   exposures: readonly ExposedHostAddress[],
   isTracking: boolean,
 ): string[] {
   const overlay = formatUniqueSubnets(exposures.map(({ cidr }) => cidr));
-  if (overlay.length === 0 || (offered.length + reached.length === 0 && !isExit)) return [];
+  if (overlay.length === 0 || (offered.length + reached.length === 0 && !isExitNode)) return [];
   const from = `ip saddr { ${overlay.join(', ')} }`;
   const translated = [
-    ...renderKeepSourceChain(bridge, from, unmasqueraded, offered),
+    ...renderNoMasqueradeChain(bridge, from, unmasqueraded, offered),
     'chain lans {',
     'type nat hook postrouting priority 10; policy accept;',
     ...formatUniqueSubnets(reached).map(
       (lan) => `${from} ip daddr ${lan} oifname "${bridge}" snat to ip saddr`,
     ),
     ...formatUniqueSubnets(offered).map((lan) => `${from} ip daddr ${lan} masquerade`),
-    ...(isExit
+    ...(isExitNode
       ? [
           `${from} ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} } oifname != "${bridge}" masquerade`,
         ]

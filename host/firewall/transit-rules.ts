@@ -122,7 +122,7 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
     // Services, and the service import rules of Weave Net 2.
     ...(usesConntrack ? ['ct direction reply accept', 'ct status dnat accept'] : []),
     ...formatUniqueSubnets(attached).map((network) => `${ip} daddr ${network} counter drop`),
-    ...(lans.isExit === true ? [`${toInternet} accept`] : []),
+    ...(lans.isExitNode === true ? [`${toInternet} accept`] : []),
     'counter drop',
     '}',
     ...clampMssChain(bridge),

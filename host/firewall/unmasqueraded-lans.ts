@@ -25,7 +25,7 @@ export interface UnmasqueradedLan {
  * @param offered All networks for which this host is a gateway. If they overlap, the longest prefix
  *   determines whether traffic is masqueraded.
  */
-export function renderKeepSourceChain(
+export function renderNoMasqueradeChain(
   bridge: string,
   fromOverlay: string,
   lans: readonly UnmasqueradedLan[],

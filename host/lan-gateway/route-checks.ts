@@ -8,7 +8,7 @@ import { formatReturnRouteAdvice, type ReturnRoute } from '../../api/rules.js';
 import { type Cidr, cidrContains, getCidrBounds, type Ip, ipFromBytes } from '../../core/ip.js';
 import { parseRoutedNetwork } from './parse-network.js';
 
-interface RoutedUse {
+interface RoutedStatus {
   readonly kind: 'routed';
   /** The gateway's nickname. */
   readonly gateway: string;
@@ -32,11 +32,11 @@ const UNROUTED = {
 } as const;
 
 /** What this host does with the traffic for an advertised network. */
-export type RouteUse = {
+export type LanRouteStatus = {
   readonly network: string;
   /** Nicknames of the gateways that are not used, because they may lead to a different LAN. */
   readonly otherSites: readonly string[];
-} & (RoutedUse | { readonly kind: keyof typeof UNROUTED });
+} & (RoutedStatus | { readonly kind: keyof typeof UNROUTED });
 
 export interface RouteCheckHost {
   readonly bridge: string;
@@ -51,32 +51,35 @@ export interface RouteCheckHost {
 
 const SUBJECT = 'routes';
 
-export const describeRouteUse = (use: RouteUse): string =>
-  `${use.network} ${use.kind === 'routed' ? `is routed through ${use.gateway}` : UNROUTED[use.kind]}`;
+export const describeLanRouteStatus = (status: LanRouteStatus): string =>
+  `${status.network} ${status.kind === 'routed' ? `is routed through ${status.gateway}` : UNROUTED[status.kind]}`;
 
-export async function diagnoseRoute(use: RouteUse, host: RouteCheckHost): Promise<RouteFinding[]> {
-  const { network, otherSites } = use;
-  const text = describeRouteUse(use);
+export async function diagnoseRoute(
+  status: LanRouteStatus,
+  host: RouteCheckHost,
+): Promise<RouteFinding[]> {
+  const { network, otherSites } = status;
+  const text = describeLanRouteStatus(status);
   const conflicts = otherSites.map((gateway) =>
     createWarningFinding(
       SUBJECT,
       `${gateway} also offers ${network}, but is not used because it may lead to a different LAN`,
     ),
   );
-  if (use.kind === 'blocked') return [createFaultFinding(SUBJECT, text), ...conflicts];
-  if (use.kind === 'no-address') {
+  if (status.kind === 'blocked') return [createFaultFinding(SUBJECT, text), ...conflicts];
+  if (status.kind === 'no-address') {
     return [{ ...createWarningFinding(SUBJECT, text), fix: "run 'weave expose'" }];
   }
-  if (use.kind !== 'routed') return [createOkFinding(SUBJECT, text), ...conflicts];
+  if (status.kind !== 'routed') return [createOkFinding(SUBJECT, text), ...conflicts];
   const problem = `workloads on this host cannot reach ${network}, because IP forwarding is disabled`;
   const forwarding = host.isForwarding
     ? []
     : [{ ...createWarningFinding(SUBJECT, problem), fix: `run 'weave route accept ${network}'` }];
-  return [await probeRoute(use, host), ...forwarding, ...conflicts];
+  return [await probeRoute(status, host), ...forwarding, ...conflicts];
 }
 
 async function probeRoute(
-  { network, gateway, via, probeTargets, returnRoute }: RouteUse & RoutedUse,
+  { network, gateway, via, probeTargets, returnRoute }: LanRouteStatus & RoutedStatus,
   host: RouteCheckHost,
 ): Promise<RouteFinding> {
   const cidr = parseRoutedNetwork(network);

@@ -61,7 +61,7 @@ import {
 import { LanSurvey } from './lan-survey.js';
 import { parseRoutedNetwork } from './parse-network.js';
 import { RouteApprovals } from './route-approvals.js';
-import { describeRouteUse, diagnoseRoute, type RouteUse } from './route-checks.js';
+import { describeLanRouteStatus, diagnoseRoute, type LanRouteStatus } from './route-checks.js';
 import { chooseRoute, decideRoute } from './route-consent.js';
 import {
   decodeRouteRecord,
@@ -71,7 +71,7 @@ import {
   type Offer,
   type RouteRecord,
 } from './route-record.js';
-import { planServiceRange, type ServiceRangeUse } from './service-ranges.js';
+import { planServiceRange, type ServiceRangeStatus } from './service-ranges.js';
 import type { LanGatewayState } from './state.js';
 import { WorkloadLanRoutes } from './workload-routes.js';
 
@@ -123,13 +123,13 @@ export class LanRouteService {
   readonly #workloadRoutes: WorkloadLanRoutes;
   readonly #queue = new SerialQueue();
   /** What this host does with the traffic for each network, as of the last check. */
-  #uses: readonly RouteUse[] = [];
+  #routeStatuses: readonly LanRouteStatus[] = [];
   /** The Services that a cluster has published, or null if this host cannot use any. */
   readonly #services: ServiceDirectory | null;
   readonly #serviceProxy: ServiceProxy;
   /** The Service table as of the last check. */
   #serviceTable: SelectedServices | null = null;
-  #serviceUses: readonly ServiceRangeUse[] = [];
+  #serviceRangeStatuses: readonly ServiceRangeStatus[] = [];
   #lastInputs = '';
   #idleChecks = 0;
   readonly #endChecks: readonly (() => void)[];
@@ -178,13 +178,13 @@ export class LanRouteService {
     this.#survey = new LanSurvey(this.#prober, () => env.clock.nowMs());
     // Restore the saved routes now. After an upgrade, the first firewall update would otherwise
     // remove the rules that existing connections depend on.
-    this.#uses = this.#planUses(this.#selector.select());
+    this.#routeStatuses = this.#planRoutes(this.#selector.select());
     this.#installRoutes(false);
     this.#enableForwardingIfNeeded();
     this.#applyFirewall(this.#offers()).catch((error: unknown) =>
       env.log.warn('failed to restore the firewall rules for routes', { error: errorText(error) }),
     );
-    this.#workloadRoutes = new WorkloadLanRoutes(bridge, this.#uses.length > 0, deps);
+    this.#workloadRoutes = new WorkloadLanRoutes(bridge, this.#routeStatuses.length > 0, deps);
     this.#endChecks = [
       env.scheduler.every(500, 'workload LAN routes', () => this.#syncWorkloadRoutes()),
       env.scheduler.every(500, 'LAN route check', () => this.#check()),
@@ -224,7 +224,7 @@ export class LanRouteService {
     if (text === EXIT_ROUTE && (action === 'add' || action === 'remove')) {
       if (action === 'add' && this.#exposed().length === 0) throw refusal(NO_ADDRESS);
       if (action === 'add' && store.state.exitNode !== null) throw refusal(USES_EXIT_NODE);
-      store.update({ isExit: action === 'add' });
+      store.update({ isExitNode: action === 'add' });
       return false;
     }
     const network = parseRoutedNetwork(text);
@@ -343,7 +343,7 @@ export class LanRouteService {
   async #syncWorkloadRoutes(): Promise<void> {
     if (!this.#deps.isSynced()) return;
     const selections = this.#selector.select();
-    const networks = this.#uses.flatMap(({ network, kind }) => {
+    const networks = this.#routeStatuses.flatMap(({ network, kind }) => {
       const { available = [], unavailable = [] } = selections.get(network) ?? {};
       const keepsSource = [...available, ...unavailable].some(({ offer }) => !offer.masquerade);
       const isUsed = ['routed', 'offered', 'blocked'].includes(kind);
@@ -373,9 +373,9 @@ export class LanRouteService {
 
   /** Returns one line for each network, saying what this host does with its traffic. */
   summarise(): string[] {
-    const exit = this.#deps.store.state.isExit ? ['the Internet is offered by this host'] : [];
-    const services = this.#serviceUses.map(({ text }) => text);
-    return [...this.#uses.map(describeRouteUse), ...services, ...exit];
+    const exit = this.#deps.store.state.isExitNode ? ['the Internet is offered by this host'] : [];
+    const services = this.#serviceRangeStatuses.map(({ text }) => text);
+    return [...this.#routeStatuses.map(describeLanRouteStatus), ...services, ...exit];
   }
 
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
@@ -388,7 +388,9 @@ export class LanRouteService {
       egressDevice: (address: Ip) => ip.egressDevice(netns.host, address),
       ping: this.#prober.ping,
     };
-    return (await Promise.all(this.#uses.map((use) => diagnoseRoute(use, host)))).flat();
+    return (
+      await Promise.all(this.#routeStatuses.map((status) => diagnoseRoute(status, host)))
+    ).flat();
   }
 
   #nicknameOf(name: PeerName): string {
@@ -411,7 +413,7 @@ export class LanRouteService {
 
   async #check(): Promise<void> {
     const { store, isSynced } = this.#deps;
-    const { routes, routeChoices, isExit } = store.state;
+    const { routes, routeChoices, isExitNode } = store.state;
     const selections = this.#select();
     const networks = this.#networks(selections);
     const serviceTable = this.#services?.select() ?? null;
@@ -419,7 +421,13 @@ export class LanRouteService {
     this.#serviceTable = serviceTable;
     const isIdle =
       networks.length + routes.length === 0 && !this.#closesUplinks() && serviceTable === null;
-    const settings = [routes, routeChoices, isExit, store.state.exitNode, this.#attachedPorts()];
+    const settings = [
+      routes,
+      routeChoices,
+      isExitNode,
+      store.state.exitNode,
+      this.#attachedPorts(),
+    ];
     const inputs = JSON.stringify([[...selections], networks, settings, isSynced()]);
     if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
     this.#idleChecks = 0;
@@ -432,13 +440,13 @@ export class LanRouteService {
     const offers = this.#offers();
     const addresses = offers.length === 0 ? [] : this.#exposed().map(({ address }) => address);
     const own = { addresses: addresses.slice(0, MAX_OFFERS), offers };
-    const before = new Set(this.#uses.map(describeRouteUse));
-    this.#uses = this.#planUses(this.#select());
-    for (const route of this.#uses.map(describeRouteUse)) {
+    const before = new Set(this.#routeStatuses.map(describeLanRouteStatus));
+    this.#routeStatuses = this.#planRoutes(this.#select());
+    for (const route of this.#routeStatuses.map(describeLanRouteStatus)) {
       if (!before.has(route)) this.#deps.env.log.info('LAN route changed', { route });
     }
-    const networksWhere = (...kinds: RouteUse['kind'][]): string[] =>
-      this.#uses.filter(({ kind }) => kinds.includes(kind)).map(({ network }) => network);
+    const networksWhere = (...kinds: LanRouteStatus['kind'][]): string[] =>
+      this.#routeStatuses.filter(({ kind }) => kinds.includes(kind)).map(({ network }) => network);
     this.#planServiceRanges();
     const isSynced = this.#deps.isSynced();
     this.#installRoutes(isSynced);
@@ -455,7 +463,7 @@ export class LanRouteService {
   }
 
   /** Decides what this host does with the traffic for each network. */
-  #planUses(selections: ReadonlyMap<string, GatewaySelection>): RouteUse[] {
+  #planRoutes(selections: ReadonlyMap<string, GatewaySelection>): LanRouteStatus[] {
     const networks = this.#networks(selections);
     if (networks.length === 0) return [];
     const { routes, routeChoices } = this.#deps.store.state;
@@ -463,7 +471,7 @@ export class LanRouteService {
     const isOnLink = (address: Ip): boolean =>
       exposed.some((cidr) => cidrContains(cidr, address)) &&
       exposed.every((cidr) => cidr.address !== address);
-    return networks.map((network): RouteUse => {
+    return networks.map((network): LanRouteStatus => {
       const destination = parseRoutedNetwork(network);
       const { available = [], otherSites = [] } = selections.get(network) ?? {};
       const common = { network, otherSites: otherSites.map(({ name }) => this.#nicknameOf(name)) };
@@ -489,17 +497,17 @@ export class LanRouteService {
   /** Decides which Service ranges this host uses, and warns about the others. */
   #planServiceRanges(): void {
     const { store, env, isSynced } = this.#deps;
-    this.#serviceUses = (this.#serviceTable?.ranges ?? []).map((range) =>
+    this.#serviceRangeStatuses = (this.#serviceTable?.ranges ?? []).map((range) =>
       planServiceRange(range, {
         networks: [
           ...this.#ownRoutes().map(({ destination }) => destination),
-          ...this.#uses.map(({ network }) => parseRoutedNetwork(network)),
+          ...this.#routeStatuses.map(({ network }) => parseRoutedNetwork(network)),
         ],
         choices: store.state.routeChoices,
         hasOverlayAddress: this.#exposed().length > 0,
       }),
     );
-    const warnings = this.#serviceUses.flatMap(({ warning }) => warning ?? []);
+    const warnings = this.#serviceRangeStatuses.flatMap(({ warning }) => warning ?? []);
     const isWaiting = this.#serviceTable?.ports === null && isSynced();
     for (const range of isWaiting ? this.#serviceRanges().map(formatCidr) : []) {
       warnings.push(
@@ -510,7 +518,7 @@ export class LanRouteService {
   }
 
   #serviceRanges(): Cidr[] {
-    return this.#serviceUses.flatMap(({ installed }) => installed ?? []);
+    return this.#serviceRangeStatuses.flatMap(({ installed }) => installed ?? []);
   }
 
   #applyServiceRules(): Promise<void> {
@@ -526,7 +534,7 @@ export class LanRouteService {
 
   #applyFirewall(offers: readonly Offer[]): Promise<void> {
     const { host, mesh, store } = this.#deps;
-    const { isExit, hasEnabledForwarding } = store.state;
+    const { isExitNode, hasEnabledForwarding } = store.state;
     const isServed = ({ network, isActive }: Offer): boolean =>
       isActive && (this.#approvals?.has(network, mesh.topology.self.name) ?? true);
     const parse = ({ network }: { readonly network: string }): Cidr => parseRoutedNetwork(network);
@@ -546,14 +554,14 @@ export class LanRouteService {
       ...(closedUplinks.length > 0 && { closedUplinks }),
       ...(unmasqueraded.length > 0 && { unmasqueraded }),
       offered: offers.filter(isServed).map(parse),
-      reached: this.#uses.filter(({ kind }) => kind === 'routed').map(parse),
-      ...(isExit && { isExit, attached: this.#attachedNetworks() }),
+      reached: this.#routeStatuses.filter(({ kind }) => kind === 'routed').map(parse),
+      ...(isExitNode && { isExitNode, attached: this.#attachedNetworks() }),
       ...(hasEnabledForwarding && { hasEnabledForwarding }),
     });
   }
 
   #remoteLans(): Cidr[] {
-    return this.#uses
+    return this.#routeStatuses
       .filter(({ kind }) => kind === 'routed' || kind === 'blocked')
       .map(({ network }) => parseRoutedNetwork(network));
   }
@@ -576,12 +584,12 @@ export class LanRouteService {
   #installRoutes(isSynced: boolean): void {
     // A host without an overlay address never uses a gateway, so it keeps its default route.
     const hasAddress = this.#exposed().length > 0;
-    const routes = this.#uses.flatMap((use): RouteState[] => {
-      const destination = parseRoutedNetwork(use.network);
-      if (use.kind === 'routed' && isSynced) {
-        return [{ destination, gateway: use.via, device: this.#options.bridge }];
+    const routes = this.#routeStatuses.flatMap((status): RouteState[] => {
+      const destination = parseRoutedNetwork(status.network);
+      if (status.kind === 'routed' && isSynced) {
+        return [{ destination, gateway: status.via, device: this.#options.bridge }];
       }
-      const isBlocked = ['routed', 'blocked', 'no-address'].includes(use.kind);
+      const isBlocked = ['routed', 'blocked', 'no-address'].includes(status.kind);
       return isBlocked && (hasAddress || !isSynced)
         ? [{ destination, gateway: null, device: '' }]
         : [];
@@ -616,8 +624,8 @@ export class LanRouteService {
    * uses an exit node.
    */
   #closesUplinks(): boolean {
-    const { isExit, exitNode, hasEnabledForwarding } = this.#deps.store.state;
-    return isExit || exitNode !== null || hasEnabledForwarding;
+    const { isExitNode, exitNode, hasEnabledForwarding } = this.#deps.store.state;
+    return isExitNode || exitNode !== null || hasEnabledForwarding;
   }
 
   /** Returns the underlay interfaces that have a default route. */
@@ -708,10 +716,10 @@ export class LanRouteService {
   #enableForwardingIfNeeded(): void {
     const { store, hostDeps, env } = this.#deps;
     const { sysctl, netns } = hostDeps;
-    const { routes, routeChoices, isExit } = store.state;
+    const { routes, routeChoices, isExitNode } = store.state;
     const isClient =
       store.state.exitNode !== null || Object.values(routeChoices).includes('accept');
-    if (routes.length === 0 && !isExit && !isClient) return;
+    if (routes.length === 0 && !isExitNode && !isClient) return;
     if (sysctl.read(netns.host, IP_FORWARD) === '0') {
       sysctl.writeAll(netns.host, [[IP_FORWARD, '1']]);
       if (sysctl.read(netns.host, IP_FORWARD) !== '1') return;

@@ -8,7 +8,7 @@ import { parseRoutedNetwork } from './parse-network.js';
 import { decideRoute } from './route-consent.js';
 import type { LanGatewayState } from './state.js';
 
-export interface ServiceRangeUse {
+export interface ServiceRangeStatus {
   /** The range to route to the bridge, or null if this host does not use it. */
   readonly installed: Cidr | null;
   /** A description of the Service range's state, shown by `weave status`. */
@@ -24,8 +24,8 @@ export interface ServiceRangeHost {
   readonly hasOverlayAddress: boolean;
 }
 
-export function planServiceRange(range: string, host: ServiceRangeHost): ServiceRangeUse {
-  const refuse = (reason: string): ServiceRangeUse => ({
+export function planServiceRange(range: string, host: ServiceRangeHost): ServiceRangeStatus {
+  const refuse = (reason: string): ServiceRangeStatus => ({
     installed: null,
     text: `${range} (Kubernetes Services) is not installed`,
     warning: `the Kubernetes Services in ${range} are unreachable from this host: ${reason}`,

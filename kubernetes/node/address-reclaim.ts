@@ -130,7 +130,7 @@ export class AddressRangeReclaimer {
   #record: ClusterRecord = {
     peers: [],
     reclaimers: new Map(),
-    former: new Map(),
+    removedPeers: new Map(),
     isEncrypted: false,
   };
   /**
@@ -404,10 +404,11 @@ export class AddressRangeReclaimer {
    * been deleted and the peer is no longer a member.
    */
   #nextFormer(nowMs: number): string | null {
-    const { former, peers } = this.#record;
-    for (const peer of this.#clearAtMs.keys()) if (!former.has(peer)) this.#clearAtMs.delete(peer);
+    const { removedPeers, peers } = this.#record;
+    for (const peer of this.#clearAtMs.keys())
+      if (!removedPeers.has(peer)) this.#clearAtMs.delete(peer);
     const inUse = new Set(peers.map(({ node }) => node));
-    for (const [peer, node] of former) {
+    for (const [peer, node] of removedPeers) {
       const atMs = this.#clearAtMs.get(peer) ?? nowMs + RECHECK_DELAY_MS;
       this.#clearAtMs.set(peer, atMs);
       const isRemoved = this.#nodes?.has(node) === false && !this.#isMember(peer);

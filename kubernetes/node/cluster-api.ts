@@ -49,8 +49,8 @@ const secretSchema = z.looseObject({
   data: z.record(z.string(), z.string()).nullish(),
 });
 const rotationNoteSchema = z.object({
-  from: z.string().nullable(),
-  removed: z.array(peerNameSchema),
+  previousCaKey: z.string().nullable(),
+  removedPeers: z.array(peerNameSchema),
 });
 type ConfigMap = z.infer<typeof configMapSchema>;
 

@@ -40,9 +40,9 @@ export interface ClusterMembershipDeps {
   readonly api: ClusterApi;
   /**
    * Called once this node has been added to the peer list in the `weave-net` ConfigMap. `peer` is
-   * this node's peer name, and `record` is the ConfigMap's UID.
+   * this node's peer name, and `configMapUid` is the ConfigMap's UID.
    */
-  readonly onListed: (peer: string, record: string) => void;
+  readonly onListed: (peer: string, configMapUid: string) => void;
   readonly env: Pick<Env, 'clock' | 'random' | 'log' | 'health'>;
 }
 

@@ -14,9 +14,9 @@ const PEERS = `${PREFIX}peers`;
  * Net 2 leave these annotations unchanged.
  */
 const ENCRYPTED = 'weave-net/encrypted';
-const FORMER = 'weave-net/former';
-/** Maximum number of removed peers to list in the `weave-net/former` annotation. */
-const MAX_FORMER = 256;
+const REMOVED_PEERS = 'weave-net/removed-peers';
+/** Maximum number of removed peers to list in the `weave-net/removed-peers` annotation. */
+const MAX_REMOVED_PEERS = 256;
 
 export interface ClusterPeer {
   /** The peer name, formatted as a MAC address. */
@@ -33,7 +33,7 @@ export interface ClusterRecord {
    * is checked again later, because it may turn out to own more IP address ranges. For example, the
    * peer may have briefly rejoined the network and acquired new ranges.
    */
-  readonly former: ReadonlyMap<string, string>;
+  readonly removedPeers: ReadonlyMap<string, string>;
   /** Whether any node in the cluster has used a network password. */
   readonly isEncrypted: boolean;
 }
@@ -49,7 +49,7 @@ const peersSchema = z.object({
   Peers: z.array(z.object({ PeerName: peerNameSchema, NodeName: z.string() })).nullish(),
 });
 
-const formerSchema = z.record(peerNameSchema, z.string());
+const removedPeersSchema = z.record(peerNameSchema, z.string());
 
 /**
  * Returns the key of the annotation that records which node is reclaiming a peer's address ranges.
@@ -70,16 +70,16 @@ export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
     const reclaimer = annotations[markerKey(peer)];
     if (reclaimer !== undefined) activeReclaimers.set(peer, reclaimer);
   }
-  const former = new Map(
-    Object.entries(formerSchema.parse(JSON.parse(annotations[FORMER] ?? '{}'))),
+  const removedPeers = new Map(
+    Object.entries(removedPeersSchema.parse(JSON.parse(annotations[REMOVED_PEERS] ?? '{}'))),
   );
   // If a removed peer has rejoined the cluster, it no longer counts as removed. Correct that here,
   // because Weave Net 2 nodes don't update the list of removed peers when they rejoin.
-  for (const { peer } of peers) former.delete(peer);
+  for (const { peer } of peers) removedPeers.delete(peer);
   return {
     peers,
     reclaimers: activeReclaimers,
-    former,
+    removedPeers,
     isEncrypted: ENCRYPTED in annotations,
   };
 }
@@ -91,7 +91,7 @@ export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
  */
 export function encodeClusterRecord(annotations: Annotations, record: ClusterRecord): Annotations {
   const kept = Object.entries(annotations).filter(
-    ([key]) => !key.startsWith(PREFIX) && key !== FORMER,
+    ([key]) => !key.startsWith(PREFIX) && key !== REMOVED_PEERS,
   );
   const list = record.peers.map(({ peer, node }) => ({ PeerName: peer, NodeName: node }));
   const markers = [...record.reclaimers].map(([peer, reclaimer]): [string, string] => [
@@ -100,9 +100,10 @@ export function encodeClusterRecord(annotations: Annotations, record: ClusterRec
   ]);
   const encrypted = record.isEncrypted ? [[ENCRYPTED, 'true'] as const] : [];
   const peers = [PEERS, JSON.stringify({ Peers: list })] as const;
-  const latest = Object.fromEntries([...record.former].slice(-MAX_FORMER));
-  const former = record.former.size > 0 ? [[FORMER, JSON.stringify(latest)] as const] : [];
-  return Object.fromEntries([...kept, peers, ...markers, ...former, ...encrypted]);
+  const latest = Object.fromEntries([...record.removedPeers].slice(-MAX_REMOVED_PEERS));
+  const removedPeers =
+    record.removedPeers.size > 0 ? [[REMOVED_PEERS, JSON.stringify(latest)] as const] : [];
+  return Object.fromEntries([...kept, peers, ...markers, ...removedPeers, ...encrypted]);
 }
 
 export const addPeerToClusterRecord = (
@@ -111,7 +112,7 @@ export const addPeerToClusterRecord = (
 ): ClusterRecord => ({
   ...record,
   peers: [...record.peers.filter((entry) => entry.peer !== peer), { peer, node }],
-  former: new Map([...record.former].filter(([one]) => one !== peer)),
+  removedPeers: new Map([...record.removedPeers].filter(([one]) => one !== peer)),
 });
 
 export const reserveAddressRangeTakeover = (
@@ -137,11 +138,16 @@ export function removePeerFromClusterRecord(
     ([peer, reclaimer]) => peer !== removedPeer && reclaimer !== removedPeer,
   );
   const removedEntries = record.peers.filter(({ peer }) => peer === removedPeer);
-  const former = [
-    ...record.former,
+  const removedPeers = [
+    ...record.removedPeers,
     ...removedEntries.map(({ peer, node }) => [peer, node] as const),
   ];
-  return { ...record, peers, reclaimers: new Map(activeReclaimers), former: new Map(former) };
+  return {
+    ...record,
+    peers,
+    reclaimers: new Map(activeReclaimers),
+    removedPeers: new Map(removedPeers),
+  };
 }
 
 /**
@@ -154,7 +160,7 @@ export function removeFormerPeerFromClusterRecord(
 ): ClusterRecord {
   return {
     ...record,
-    former: new Map([...record.former].filter(([peer]) => peer !== removedPeer)),
+    removedPeers: new Map([...record.removedPeers].filter(([peer]) => peer !== removedPeer)),
   };
 }
 

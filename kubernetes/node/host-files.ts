@@ -48,16 +48,16 @@ const SPOOL_DIRECTORY = 'cni';
 
 const bridgeSchema = z.array(z.string());
 /**
- * The schema of the file in which this node saves its cluster registration. `peer` is the node's
- * peer name, and `record` is the UID of the `weave-net` ConfigMap. `cluster` identifies the
- * Kubernetes cluster, and is null if that ID is not known yet.
+ * The schema of the file in which this node saves its cluster registration. `configMapUid` is the
+ * UID of the `weave-net` ConfigMap. `clusterId` identifies the Kubernetes cluster, and is null if
+ * that ID is not known yet.
  */
-const listedSchema = z.object({
-  peer: z.string(),
-  record: z.string(),
-  cluster: z.string().nullable(),
+const registrationSchema = z.object({
+  peerName: z.string(),
+  configMapUid: z.string(),
+  clusterId: z.string().nullable(),
 });
-export type SavedNodeRegistration = z.infer<typeof listedSchema>;
+export type SavedNodeRegistration = z.infer<typeof registrationSchema>;
 
 export interface NodeFileManagerOptions {
   /** The directory under which the host's directories are mounted in this container. */
@@ -134,7 +134,7 @@ export class NodeFileManager {
     this.#plugins = new CniPluginDirectory(runtime, usual, pluginPath, this.#host);
     this.#configDirectory = runtime.configurations;
     const path = `${dbPrefix}${StateFileName.cluster}`;
-    this.#listed = new DurableFile({ path, content: listedSchema }, options);
+    this.#listed = new DurableFile({ path, content: registrationSchema }, options);
     const bridge = `${dbPrefix}${StateFileName.bridge}`;
     this.#bridge = new DurableFile({ path: bridge, content: bridgeSchema }, options);
   }

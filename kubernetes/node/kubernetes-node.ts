@@ -147,8 +147,8 @@ export async function prepareNode(
     {
       api,
       env,
-      onListed: (peer, record) => {
-        staleStateCheck.saveRegistration(peer, record).catch((error: unknown) => {
+      onListed: (peer, configMapUid) => {
+        staleStateCheck.saveRegistration(peer, configMapUid).catch((error: unknown) => {
           log.warn("failed to store this node's peer name", { error: errorText(error) });
         });
       },

@@ -26,9 +26,9 @@ export interface RotationNote {
    * this field is set, the note is deleted from the Secret once the rotation's membership snapshot
    * has been published.
    */
-  readonly from: string | null;
+  readonly previousCaKey: string | null;
   /** The names of the peers that are removed from the network as part of the password rotation. */
-  readonly removed: readonly string[];
+  readonly removedPeers: readonly string[];
 }
 
 export interface StoredPassword {

@@ -186,8 +186,8 @@ export class PasswordSecretSync {
       if (obstacle !== null) throw rotationError(obstacle);
       // Read the Secret again soon, because a write that times out may still take effect.
       this.#nextReadMs = Math.min(this.#nextReadMs, env.clock.nowMs() + ROUTINE_READ_INTERVAL_MS);
-      const from = members.isAdmin ? members.caKey : null;
-      await this.#writeOrThrow(password, { from, removed: removedPeers });
+      const previousCaKey = members.isAdmin ? members.caKey : null;
+      await this.#writeOrThrow(password, { previousCaKey, removedPeers });
     });
   }
 
@@ -252,7 +252,7 @@ export class PasswordSecretSync {
       await this.#usePassword(password);
       // The rotation is complete, so delete its metadata from the Secret. Otherwise, another node
       // might try to complete it again, using outdated membership records.
-      if (rotation?.from != null && members.hasSnapshot) await write(password, null);
+      if (rotation?.previousCaKey != null && members.hasSnapshot) await write(password, null);
     } else if ((state === 'retired' || state === 'empty') && current !== null) {
       const isStored = await write(current, null).catch((error: unknown) => {
         const text = `the Secret ${secretName} lacks the current network password, so new nodes cannot join, and updating it failed: ${errorText(error)}`;
@@ -272,7 +272,7 @@ export class PasswordSecretSync {
   async #handleUnknownPassword({ password, rotation }: SecretReading): Promise<void> {
     const { members, nodeCount, env } = this.#deps;
     const { clock, log, random } = env;
-    const canComplete = members.isAdmin && rotation?.from === members.caKey;
+    const canComplete = members.isAdmin && rotation?.previousCaKey === members.caKey;
     if (this.#awaited?.password !== password) {
       const { minMs, perNodeMs } = COMPLETION_DELAY;
       const waitMs = canComplete
@@ -282,12 +282,12 @@ export class PasswordSecretSync {
     }
     // A usable snapshot can arrive only if the old CA key has signed the new one, and if this node
     // is connected to a peer. Otherwise, there is no reason to wait.
-    const mayArrive = rotation?.from !== null && members.connectionSummary().isConnected;
+    const mayArrive = rotation?.previousCaKey !== null && members.connectionSummary().isConnected;
     if ((canComplete || mayArrive) && clock.nowMs() < this.#awaited.untilMs) return;
     this.#awaited = null;
     if (canComplete) {
       log.warn('completing an interrupted rotation of the network password');
-      members.rotateTo(password, rotation.removed);
+      members.rotateTo(password, rotation.removedPeers);
     } else
       log.warn(
         'switching to the network password in the Secret, although the matching membership records have not arrived',

@@ -70,7 +70,7 @@ export class DeletedNodeTracker {
   ): readonly PeerOfDeletedNode[] {
     const known = [
       ...record.peers.map(({ peer, node }) => [peer, node] as const),
-      ...record.former,
+      ...record.removedPeers,
     ];
     for (const [peer, node] of known) {
       const isGone = !nodes.has(node) && isMember(peer);

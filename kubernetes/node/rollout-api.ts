@@ -13,7 +13,7 @@ import { podUsageSchema, quantitiesSchema } from './node-capacity.js';
  * The label that the DaemonSet's pod anti-affinity rule matches. It must be removed before the old
  * and new Weave Net pods can run on the same node.
  */
-export const EXCLUSIVE_LABEL = 'weave-net/exclusive';
+export const ANTI_AFFINITY_LABEL = 'weave-net/exclusive';
 /** The field selector for pods that the scheduler has not assigned to a node. */
 export const UNSCHEDULED = 'spec.nodeName=';
 /** The request timeout. It is short because some requests delay the shutdown of the router. */
@@ -92,7 +92,7 @@ export function parseRolloutPod(object: unknown) {
     nodeName: spec.nodeName || required?.nodeSelectorTerms[0]?.matchFields?.[0]?.values[0],
     revision: metadata.labels?.['controller-revision-hash'],
     hasRouterLabel: `name=${metadata.labels?.['name']}` === POD_LABEL,
-    isExclusive: metadata.labels?.[EXCLUSIVE_LABEL] !== undefined,
+    isExclusive: metadata.labels?.[ANTI_AFFINITY_LABEL] !== undefined,
     isTerminating: metadata.deletionTimestamp != null,
     isReady: condition('Ready')?.status === 'True',
     isUnschedulable: condition('PodScheduled')?.reason === 'Unschedulable',
@@ -146,11 +146,11 @@ export class RolloutApi {
   }
 
   /**
-   * Adds or removes `EXCLUSIVE_LABEL`. The request goes to the status subresource, because the
+   * Adds or removes `ANTI_AFFINITY_LABEL`. The request goes to the status subresource, because the
    * permission to patch the pod itself would also allow replacing its image.
    */
   setExclusive(pod: string, isExclusive: boolean): Promise<void> {
-    const labels = { [EXCLUSIVE_LABEL]: isExclusive ? 'true' : null };
+    const labels = { [ANTI_AFFINITY_LABEL]: isExclusive ? 'true' : null };
     return this.#patch(pod, 'status', { metadata: { labels } });
   }
 

@@ -59,7 +59,7 @@ export class StaleStateCheck {
         await host.deleteState();
       }
     } catch (error) {
-      this.#unverifiedCluster = (await host.loadRegistration())?.cluster ?? null;
+      this.#unverifiedCluster = (await host.loadRegistration())?.clusterId ?? null;
       const fields = { error: errorText(error) };
       log.warn('failed to check whether this node belonged to another cluster', fields);
     }
@@ -77,18 +77,18 @@ export class StaleStateCheck {
 
   /**
    * Saves this node's peer name and cluster identity to disk, so that `check` can detect stale
-   * state at the next start. `record` is the UID of the `weave-net` ConfigMap.
+   * state at the next start. `configMapUid` is the UID of the `weave-net` ConfigMap.
    */
-  async saveRegistration(peer: string, record: string): Promise<void> {
+  async saveRegistration(peerName: string, configMapUid: string): Promise<void> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
     // Save the registration immediately, and add the cluster ID in a second write, because fetching
     // the ID can be slow. Until the registration is on disk, this node cannot detect at its next
     // start that it was removed from the cluster.
-    await host.saveRegistration({ peer, record, cluster: this.#unverifiedCluster });
+    await host.saveRegistration({ peerName, configMapUid, clusterId: this.#unverifiedCluster });
     if (this.#unverifiedCluster !== null) return;
-    const cluster = await api.clusterId().catch(() => null);
-    await host.saveRegistration({ peer, record, cluster });
+    const clusterId = await api.clusterId().catch(() => null);
+    await host.saveRegistration({ peerName, configMapUid, clusterId });
   }
 
   /** Reports whether the node has moved to another cluster, for example after `kubeadm reset`. */
@@ -97,8 +97,8 @@ export class StaleStateCheck {
     const host = await this.#deps.host;
     const listed = await host.loadRegistration();
     if (listed !== null) {
-      const cluster = listed.cluster === null ? null : await api.clusterId();
-      return cluster !== null && cluster !== listed.cluster;
+      const cluster = listed.clusterId === null ? null : await api.clusterId();
+      return cluster !== null && cluster !== listed.clusterId;
     }
     // The state on disk may come from Weave Net 2, which did not save a cluster ID. In that case,
     // assume that the node has moved if this cluster's `weave-net` ConfigMap does not list it.
@@ -119,9 +119,9 @@ export class StaleStateCheck {
     const stored = await api.readRecord();
     // If the ConfigMap was recreated after this node registered, a missing entry does not mean that
     // the node was removed. A new ConfigMap starts out empty, and each node adds itself again.
-    if (stored === null || listed.record !== stored.uid) return false;
+    if (stored === null || listed.configMapUid !== stored.uid) return false;
     const { peers } = decodeClusterRecord(stored.annotations);
-    return !peers.some(({ peer }) => peer === listed.peer);
+    return !peers.some(({ peer }) => peer === listed.peerName);
   }
 
   /**

@@ -115,7 +115,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.isNew = state?.keyId !== this.#keyId;
     this.#configuredCaKey = configured?.caKey ?? null;
     this.#tokenEpoch = state?.tokenEpoch ?? this.#newTokenEpoch();
-    this.#firstSeen = new Map(Object.entries(state?.firstSeen ?? {}));
+    this.#firstSeen = new Map(Object.entries(state?.firstSeenMs ?? {}));
     const records = state === null ? [] : restoreRecords(state, this.isNew);
     this.#store = new TrustStore({ ...state, caKey, records }, deps.isSigned ?? isSignedBy);
     this.store = this.#store;
@@ -262,7 +262,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       records: [...this.#store.records.values()].map(({ bytes }) => toHex(bytes)),
       denylist: [...this.#store.denylist],
       retiredCaKeys: [...this.#store.retiredCaKeys],
-      firstSeen: Object.fromEntries(this.#firstSeen),
+      firstSeenMs: Object.fromEntries(this.#firstSeen),
     };
   }
 

@@ -101,7 +101,7 @@ export interface StoredMembershipState {
    * The Unix time in milliseconds at which this host first saw each certificate and policy entry.
    * The keys are the strings returned by `formatCertificateKey` and `formatPolicyKey`.
    */
-  readonly firstSeen: Readonly<Record<string, number>>;
+  readonly firstSeenMs: Readonly<Record<string, number>>;
 }
 
 /**

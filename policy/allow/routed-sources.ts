@@ -10,7 +10,7 @@ import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 
-export interface RoutedSourceRules {
+export interface LanAntiSpoofingRules {
   /** nftables expressions that match source addresses in the LANs that need spoofing protection. */
   readonly matches: readonly string[];
   /**
@@ -26,11 +26,11 @@ export interface RoutedSourceRules {
  * source in a `weave allow` rule.
  * @param addresses The resolved addresses of the DNS names that rules use as sources.
  */
-export function compileRoutedSources(
+export function compileLanAntiSpoofingRules(
   routes: readonly RoutedNetwork[],
   evaluator: RuleEvaluator,
   addresses: readonly Ip[],
-): RoutedSourceRules {
+): LanAntiSpoofingRules {
   const subnets = evaluator.rules.flatMap(({ from }) => evaluator.networksOf(from));
   const checked = routes.filter(
     ({ network }) =>

@@ -43,7 +43,7 @@ export interface DnsNameLookup {
 }
 
 /** Decides which DNS records are trusted when the names in access rules are resolved. */
-export interface RuleNamePolicy {
+export interface DnsRecordTrustPolicy {
   /**
    * Returns whether a DNS record is trusted to make `address` the target of an access rule. If
    * `address` is null, returns whether the record is trusted for all addresses.
@@ -74,7 +74,7 @@ export class RuleEvaluator {
   readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
   /** Caches the results of `targetAddresses`. */
   readonly #targetAddresses = new Map<string, ReadonlySet<Ip>>();
-  readonly #policy: RuleNamePolicy;
+  readonly #policy: DnsRecordTrustPolicy;
   #targetsByName: ReadonlyMap<string, readonly string[]> | undefined;
   #liveAddresses: ReadonlySet<Ip> | undefined;
 
@@ -82,7 +82,7 @@ export class RuleEvaluator {
     rules: readonly AllowRule[],
     names: DnsNameLookup,
     ipv6Mapping: Ipv4ToIpv6Mapping,
-    policy: RuleNamePolicy,
+    policy: DnsRecordTrustPolicy,
   ) {
     this.#policy = policy;
     this.rules = rules;

@@ -29,7 +29,7 @@ import { toReverseLookupName } from '../../dns/record-data.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
 import { LocalNames, type LocalSubjects } from './local-names.js';
 import { type AllowRule, isNamedEndpoint, stripDnsDomain } from './rule.js';
-import { RuleEvaluator, type RuleNamePolicy } from './rule-evaluator.js';
+import { type DnsRecordTrustPolicy, RuleEvaluator } from './rule-evaluator.js';
 import { SourceNames } from './source-names.js';
 import {
   type AllowRulesState,
@@ -250,11 +250,11 @@ export class RuleNames {
     return this.#network?.names ?? NO_NAMES;
   }
 
-  #evaluate(rules: readonly AllowRule[], policy: RuleNamePolicy): RuleEvaluator {
+  #evaluate(rules: readonly AllowRule[], policy: DnsRecordTrustPolicy): RuleEvaluator {
     return new RuleEvaluator(rules, this.#names, this.#deps.ipv6Mapping(), policy);
   }
 
-  #createPolicy(): RuleNamePolicy {
+  #createPolicy(): DnsRecordTrustPolicy {
     const names = this.#names;
     return {
       acceptsTarget: (entry, address) =>
@@ -268,7 +268,7 @@ export class RuleNames {
     };
   }
 
-  #toPrediction(policy: RuleNamePolicy): RuleNamePolicy {
+  #toPrediction(policy: DnsRecordTrustPolicy): DnsRecordTrustPolicy {
     const { table, domain } = this.#names;
     const former = this.listFormerNames().map(({ name, address, origin }) => ({
       name,
@@ -408,7 +408,7 @@ export class RuleNames {
       records: records.list(),
       deletions,
       ...local.state,
-      sources: sources.state,
+      sourceOwners: sources.state,
     };
     if (!isDeepStrictEqual(ruleNames, store.state.ruleNames)) store.update({ ruleNames });
   }
@@ -420,7 +420,7 @@ const load = (saved: RuleNamesState) => ({
   records: new SavedRecords(saved.records),
   deletions: saved.deletions,
   local: new LocalNames(saved),
-  sources: new SourceNames(saved.sources),
+  sources: new SourceNames(saved.sourceOwners),
 });
 
 /**

@@ -25,7 +25,7 @@ import {
 import { hashForNftName } from '../compiler/policy-rules.js';
 import { DROP_NFLOG_GROUP, renderChainRules } from '../compiler/render.js';
 import type { Rule } from '../compiler/ruleset.js';
-import { compileRoutedSources, type RoutedSourceRules } from './routed-sources.js';
+import { compileLanAntiSpoofingRules, type LanAntiSpoofingRules } from './routed-sources.js';
 import { type AllowRule, ANY_SOURCE_KEYWORD, isNamedEndpoint } from './rule.js';
 import {
   type AllowRuleIdentity,
@@ -201,7 +201,7 @@ export function compileAllowTables(
     ]),
   };
   const chains = sharedChains(evaluator);
-  const routed = compileRoutedSources(state.routes, evaluator, sourceAddresses);
+  const routed = compileLanAntiSpoofingRules(state.routes, evaluator, sourceAddresses);
   return [
     { ...ALLOW_RULE_NFT_TABLE_REFS[0], ...hostTable(evaluator, state, hostSets, chains, routed) },
     { ...ALLOW_RULE_NFT_TABLE_REFS[1], ...portTable(evaluator, state, portSets, chains, routed) },
@@ -296,7 +296,7 @@ function hostTable(
   state: AllowRuleCompilerInput,
   sets: Sets,
   chains: Chains,
-  routed: RoutedSourceRules,
+  routed: LanAntiSpoofingRules,
 ) {
   const { bridge, self, dnsPort, hasLabels } = state;
   const isReply = replyMatches(hasLabels);
@@ -401,7 +401,7 @@ function portTable(
   state: AllowRuleCompilerInput,
   sets: Sets,
   chains: Chains,
-  routed: RoutedSourceRules,
+  routed: LanAntiSpoofingRules,
 ) {
   const { ports, self, tracksBridge } = state;
   const known = ports.filter(({ kind }) => kind !== 'new');

@@ -31,11 +31,11 @@ export class SourceNames {
   warnings: string[] = [];
   #owners: ReadonlyMap<string, PeerName | null>;
 
-  constructor(saved: RuleNamesState['sources']) {
+  constructor(saved: RuleNamesState['sourceOwners']) {
     this.#owners = new Map(saved);
   }
 
-  get state(): RuleNamesState['sources'] {
+  get state(): RuleNamesState['sourceOwners'] {
     return [...this.#owners];
   }
 

@@ -58,7 +58,7 @@ const ruleNamesSchema = z.object({
    * The first owner of each DNS name that a rule uses as its source. The owner is a host's peer
    * name, or null if the name first belonged to a workload.
    */
-  sources: z.array(z.tuple([z.string(), peerName.nullable()])).default([]),
+  sourceOwners: z.array(z.tuple([z.string(), peerName.nullable()])).default([]),
 });
 export type RuleNamesState = z.infer<typeof ruleNamesSchema>;
 export const EMPTY_RULE_NAMES: RuleNamesState = ruleNamesSchema.parse({});

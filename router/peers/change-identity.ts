@@ -61,7 +61,7 @@ export async function replacePeerIdentity(
   store.update({
     peerName,
     exposures: null,
-    nameConflict: { name: former, holder: described, atMs: clock.wallMs() },
+    nameConflict: { name: former, ownerDescription: described, atMs: clock.wallMs() },
   });
   await store.flush();
   if (isOption) return;

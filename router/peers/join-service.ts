@@ -45,8 +45,8 @@ const tokensSchema = z.array(
   z.object({
     id: z.string(),
     secret: z.string(),
-    issuedMs: z.number(),
-    expiresMs: z.number(),
+    issuedAtMs: z.number(),
+    expiresAtMs: z.number(),
     usesLeft: z.number().int().nullable(),
     isReusable: z.boolean(),
     isAdmin: z.boolean(),
@@ -72,7 +72,7 @@ export interface JoinServiceDeps {
 }
 
 export interface JoinTokenDetails extends Omit<JoinTokenReply, 'expires' | 'port'> {
-  readonly expiresMs: number;
+  readonly expiresAtMs: number;
 }
 
 interface Waiting {
@@ -158,7 +158,7 @@ export class JoinService {
     const password = members?.password() ?? null;
     return {
       token: formatJoinToken({ ...token, issuer }),
-      expiresMs: wallMs + limits.validMs,
+      expiresAtMs: wallMs + limits.validMs,
       role: members && (limits.isAdmin ? 'admin' : 'worker'),
       isPasswordGuessable: password !== null && !isGeneratedPassword(password),
     };

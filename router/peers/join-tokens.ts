@@ -23,9 +23,9 @@ export interface IssuedJoinToken {
   /** The token's secret, in hex. */
   readonly secret: string;
   /** The issue time, in Unix milliseconds. */
-  readonly issuedMs: number;
+  readonly issuedAtMs: number;
   /** The expiry time, in Unix milliseconds. */
-  readonly expiresMs: number;
+  readonly expiresAtMs: number;
   /** The number of remaining uses, or null for unlimited. */
   readonly usesLeft: number | null;
   /** Whether the token was issued for more than one host. */
@@ -67,11 +67,11 @@ export class JoinTokenRegistry {
     wallMs: number,
     epoch: string,
   ): Pick<JoinToken, 'id' | 'secret'> {
-    for (const [id, { expiresMs }] of this.#tokens) {
-      if (expiresMs + RETENTION_MS < wallMs) this.#tokens.delete(id);
+    for (const [id, { expiresAtMs }] of this.#tokens) {
+      if (expiresAtMs + RETENTION_MS < wallMs) this.#tokens.delete(id);
     }
     if (this.#tokens.size >= MAX_JOIN_TOKENS) {
-      const [oldest] = this.list().toSorted((a, b) => a.expiresMs - b.expiresMs);
+      const [oldest] = this.list().toSorted((a, b) => a.expiresAtMs - b.expiresAtMs);
       if (oldest !== undefined) this.#tokens.delete(oldest.id);
     }
     const id = this.#random.bytes(TOKEN_ID_BYTES);
@@ -79,8 +79,8 @@ export class JoinTokenRegistry {
     this.#tokens.set(toHex(id), {
       id: toHex(id),
       secret: toHex(secret),
-      issuedMs: wallMs,
-      expiresMs: wallMs + validMs,
+      issuedAtMs: wallMs,
+      expiresAtMs: wallMs + validMs,
       usesLeft: uses,
       isReusable: uses !== 1,
       isAdmin,
@@ -95,7 +95,7 @@ export class JoinTokenRegistry {
     if (token === undefined) return JoinRejectionCode.unknownToken;
     if (token.usesLeft === 0) return JoinRejectionCode.usedUp;
     if (token.epoch !== epoch) return JoinRejectionCode.replaced;
-    const isValid = wallMs >= token.issuedMs - MAX_STEP_MS && wallMs < token.expiresMs;
+    const isValid = wallMs >= token.issuedAtMs - MAX_STEP_MS && wallMs < token.expiresAtMs;
     return isValid ? token : JoinRejectionCode.expired;
   }
 

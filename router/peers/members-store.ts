@@ -47,7 +47,7 @@ const fileSchema: z.ZodType<MembersFileContent> = z.object({
   records: z.array(z.string()),
   denylist: z.array(z.string()),
   retiredCaKeys: z.array(z.string()),
-  firstSeen: z.record(z.string(), z.number()),
+  firstSeenMs: z.record(z.string(), z.number()),
   reusableToken: reusableTokenSchema.nullable().default(null),
 });
 

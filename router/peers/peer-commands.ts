@@ -103,8 +103,8 @@ export class PeerCommands {
   joinToken({ seconds, uses, isAdmin }: JoinTokenRequest): JoinTokenReply {
     this.#deps.assertAdmin();
     const limits = { validMs: seconds * 1000, uses, isAdmin };
-    const { expiresMs, ...issued } = this.#deps.join.issue(limits);
-    return { ...issued, expires: new Date(expiresMs).toISOString(), port: this.#port };
+    const { expiresAtMs, ...issued } = this.#deps.join.issue(limits);
+    return { ...issued, expires: new Date(expiresAtMs).toISOString(), port: this.#port };
   }
 
   async ping(target: PingTarget): Promise<PingReply> {

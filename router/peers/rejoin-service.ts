@@ -155,16 +155,21 @@ export class RejoinService {
     const token = parseJoinToken(stored.token);
     if (token === null) throw new WeaveError('join-token-invalid', INVALID_JOIN_TOKEN_MESSAGE);
     const identity = { name, hostKey, runningNetwork: { psk } };
-    const { grant } = await requestJoin(stored.peer, token, identity, env.random);
+    const { grant } = await requestJoin(stored.issuerAddress, token, identity, env.random);
     if (this.#isStopped) return;
     // This join is automatic rather than requested by the operator, so it must not change which CA
     // key this host trusts. The certificate is verified like any record received from a peer.
     if (grant?.caKey !== members.caKey) {
-      throw new WeaveError('join-invalid', `${stored.peer} uses a different network password`);
+      throw new WeaveError(
+        'join-invalid',
+        `${stored.issuerAddress} uses a different network password`,
+      );
     }
     members.receive([decodeTrustRecord(fromHex(grant.certificate))], 'local');
-    env.log.info('received a certificate with the stored join token', { issuer: stored.peer });
-    await this.#connect(stored.peer);
+    env.log.info('received a certificate with the stored join token', {
+      issuer: stored.issuerAddress,
+    });
+    await this.#connect(stored.issuerAddress);
   }
 
   /** Connects to the host that issued the join token, on the same port as the join request. */

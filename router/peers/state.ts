@@ -36,7 +36,7 @@ export const peersStateSchema = z.object({
       /** The old peer name, in MAC address format. */
       name: z.string(),
       /** A human-readable description of the host that kept the name. */
-      holder: z.string(),
+      ownerDescription: z.string(),
       /** The time of the conflict, in Unix milliseconds. */
       atMs: z.number(),
     })

@@ -91,7 +91,7 @@ export async function dryRunRouter(options: DryRunOptions): Promise<string | nul
  * workloads, it would take over their real network interfaces. The file with the last exit reason
  * is left out because it describes the real router.
  */
-const NOT_COPIED = [StateFileName.workloads, StateFileName.fault, DRY_RUN_DIRECTORY];
+const NOT_COPIED = [StateFileName.workloads, StateFileName.exitReason, DRY_RUN_DIRECTORY];
 
 function copyState(dbPrefix: string, directory: string): void {
   mkdirSync(directory, { recursive: true, mode: 0o700 });
@@ -162,6 +162,6 @@ const hasEnded = ({ exitCode, signalCode }: ChildProcess): boolean =>
   exitCode !== null || signalCode !== null;
 
 function readExitReason(dbPrefix: string): string {
-  const { fault } = JSON.parse(readFileSync(`${dbPrefix}${StateFileName.fault}`, 'utf8'));
-  return fault;
+  const { reason } = JSON.parse(readFileSync(`${dbPrefix}${StateFileName.exitReason}`, 'utf8'));
+  return reason;
 }

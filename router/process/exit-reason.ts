@@ -34,7 +34,7 @@ export class ExitReasonRecorder {
   readonly #process = identify(process.pid) ?? '';
 
   constructor(dbPrefix: string) {
-    this.#path = `${dbPrefix}${StateFileName.fault}`;
+    this.#path = `${dbPrefix}${StateFileName.exitReason}`;
   }
 
   /**
@@ -57,10 +57,10 @@ export class ExitReasonRecorder {
    * Saves the error that is causing the router to exit. Pass null for a stop that the user
    * requested, in which case the file is deleted.
    */
-  ended(fault: string | null): void {
+  ended(reason: string | null): void {
     if (this.#isOwnedByOtherProcess()) return;
-    if (fault === null) this.#change(() => rmSync(this.#path, { force: true }));
-    else this.#write(fault);
+    if (reason === null) this.#change(() => rmSync(this.#path, { force: true }));
+    else this.#write(reason);
   }
 
   #isOwnedByOtherProcess(): boolean {
@@ -72,8 +72,8 @@ export class ExitReasonRecorder {
     }
   }
 
-  #write(fault: string): void {
-    const record: RouterExitRecord = { process: this.#process, fault };
+  #write(reason: string): void {
+    const record: RouterExitRecord = { process: this.#process, reason };
     this.#change(() => {
       mkdirSync(dirname(this.#path), { recursive: true, mode: 0o700 });
       writeFileSync(this.#path, JSON.stringify(record), { mode: 0o600 });

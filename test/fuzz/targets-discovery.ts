@@ -43,7 +43,7 @@ const record = encodeClusterRecord(
   {
     peers: [self, { peer: '7a:00:00:00:00:0b', node: 'node-b' }],
     reclaimers: new Map([['7a:00:00:00:00:0b', self.peer]]),
-    former: new Map([['7a:00:00:00:00:0c', 'node-c']]),
+    removedPeers: new Map([['7a:00:00:00:00:0c', 'node-c']]),
     isEncrypted: true,
   },
 );

@@ -6,8 +6,8 @@
  * The first line names the snapshot. Each later line is one change, and omits the keys that did not
  * change:
  *
- *    CHECKSUM {"schema":2,"base":SNAPSHOT_ID,"after":PREVIOUS_SNAPSHOT_ID}
- *    CHECKSUM {"head":{ring, …},"set":[owners],"gone":[IDs]}
+ *    CHECKSUM {"schema":2,"snapshotId":SNAPSHOT_ID,"previousSnapshotId":PREVIOUS_SNAPSHOT_ID}
+ *    CHECKSUM {"snapshotHeader":{ring, …},"updated":[allocations],"deleted":[owner IDs]}
  */
 import { createHash } from 'node:crypto';
 import { constants } from 'node:fs';
@@ -35,22 +35,22 @@ const FLAGS =
 
 const headerSchema = z.object({
   schema: z.number(),
-  base: z.string(),
+  snapshotId: z.string(),
   /**
-   * The ID of the snapshot that preceded `base`, or null if there was none. If `base` is corrupt,
-   * this ID allows the journal to be applied to the older snapshot.
+   * The ID of the snapshot that preceded `snapshotId`, or null if there was none. If the current
+   * snapshot is corrupt, this ID allows the journal to be applied to the older snapshot.
    */
-  after: z.string().nullable(),
+  previousSnapshotId: z.string().nullable(),
 });
 const changeSchema = z.object({
-  head: ipamSnapshotHeaderSchema.optional(),
-  set: z.array(allocationSchema).optional(),
-  gone: z.array(z.string()).optional(),
+  snapshotHeader: ipamSnapshotHeaderSchema.optional(),
+  updated: z.array(allocationSchema).optional(),
+  deleted: z.array(z.string()).optional(),
 });
 interface Change {
-  head?: IpamSnapshotHeader;
-  set?: readonly ParsedAllocation[];
-  gone?: readonly string[];
+  snapshotHeader?: IpamSnapshotHeader;
+  updated?: readonly ParsedAllocation[];
+  deleted?: readonly string[];
 }
 
 export interface JournalReplayResult {
@@ -69,16 +69,16 @@ export interface JournalReplayResult {
  * Applies the changes in a journal to a snapshot. A journal that belongs to a different snapshot is
  * ignored.
  * @param text The contents of the journal.
- * @param base The ID of `snapshot`.
- * @param link The field of the journal's header that must contain that ID. Normally this is `base`.
- *   Pass `after` to apply the journal to the preceding snapshot, when the snapshot that the journal
- *   was written for has been lost.
+ * @param snapshotId The ID of `snapshot`.
+ * @param link The field of the journal's header that must contain that ID. Normally this is
+ *   `snapshotId`. Pass `previousSnapshotId` to apply the journal to the preceding snapshot, when
+ *   the snapshot that the journal was written for has been lost.
  */
 export function replayIpamJournal(
   text: string,
-  base: string,
+  snapshotId: string,
   snapshot: IpamSnapshot,
-  link: 'base' | 'after' = 'base',
+  link: 'snapshotId' | 'previousSnapshotId' = 'snapshotId',
 ): JournalReplayResult {
   const lines = text.split('\n');
   const rest = lines.pop() as string;
@@ -102,13 +102,13 @@ export function replayIpamJournal(
     sum = expected;
     try {
       if (index === 0) {
-        if (headerSchema.parse(JSON.parse(json))[link] !== base) return result(null, '');
+        if (headerSchema.parse(JSON.parse(json))[link] !== snapshotId) return result(null, '');
         continue;
       }
       const change = changeSchema.parse(JSON.parse(json));
-      head = change.head ?? head;
-      for (const allocation of change.set ?? []) owned.set(allocation.ident, allocation);
-      for (const ident of change.gone ?? []) owned.delete(ident);
+      head = change.snapshotHeader ?? head;
+      for (const allocation of change.updated ?? []) owned.set(allocation.ident, allocation);
+      for (const ident of change.deleted ?? []) owned.delete(ident);
       changes += 1;
     } catch (error) {
       return result('damaged', `line ${index + 1}: ${errorText(error).replaceAll('\n', ' ')}`);
@@ -132,13 +132,17 @@ export class IpamJournal {
 
   /**
    * Creates an empty journal, replacing any existing file.
-   * @param base The ID of the snapshot that the changes apply to.
-   * @param after The ID of the previous snapshot.
+   * @param snapshotId The ID of the snapshot that the changes apply to.
+   * @param previousSnapshotId The ID of the previous snapshot.
    */
-  static async create(path: string, base: string, after: string | null): Promise<IpamJournal> {
+  static async create(
+    path: string,
+    snapshotId: string,
+    previousSnapshotId: string | null,
+  ): Promise<IpamJournal> {
     const journal = new IpamJournal(await open(path, FLAGS, 0o600));
     try {
-      await journal.#append({ schema: STATE_VERSION, base, after });
+      await journal.#append({ schema: STATE_VERSION, snapshotId, previousSnapshotId });
       // Sync the directory too, so that a newly created journal file survives a crash.
       await syncDirectory(dirname(path));
       return journal;
@@ -154,16 +158,16 @@ export class IpamJournal {
 
   /** Appends a change, and resolves once it is on disk. */
   async append({ head, holders }: IpamStateDelta): Promise<void> {
-    const set: ParsedAllocation[] = [];
-    const gone: string[] = [];
+    const updated: ParsedAllocation[] = [];
+    const deleted: string[] = [];
     for (const [ident, allocation] of holders) {
-      if (allocation === null) gone.push(ident);
-      else set.push(allocation);
+      if (allocation === null) deleted.push(ident);
+      else updated.push(allocation);
     }
     const change: Change = {};
-    if (head !== null) change.head = head;
-    if (set.length > 0) change.set = set;
-    if (gone.length > 0) change.gone = gone;
+    if (head !== null) change.snapshotHeader = head;
+    if (updated.length > 0) change.updated = updated;
+    if (deleted.length > 0) change.deleted = deleted;
     if (Object.keys(change).length > 0) await this.#append(change);
   }
 

@@ -139,7 +139,7 @@ export class IpamFileStore implements IpamStore {
   async #replace(change: IpamStateDelta): Promise<void> {
     await this.close();
     const id = randomUUID();
-    const after = this.#id;
+    const previousId = this.#id;
     this.#backUpSnapshot();
     await this.#file.replace({ ...change.snapshot(), id });
     this.#id = id;
@@ -147,7 +147,7 @@ export class IpamFileStore implements IpamStore {
     try {
       const isFile = statSync(this.#journalPath, { throwIfNoEntry: false })?.isFile() === true;
       if (isFile) renameSync(this.#journalPath, previous(this.#journalPath));
-      const journal = await IpamJournal.create(this.#journalPath, id, after);
+      const journal = await IpamJournal.create(this.#journalPath, id, previousId);
       // The new snapshot already includes this change, but append it to the journal too. If the new
       // snapshot is later corrupted, the state can then be rebuilt from the previous snapshot and
       // the journals.
@@ -186,7 +186,12 @@ export class IpamFileStore implements IpamStore {
     if (older !== null) reading = replayIpamJournal(older, id, snapshot);
     const newer = readText(this.#journalPath);
     if (newer !== null) {
-      const { snapshot: last, changes } = replayIpamJournal(newer, id, reading.snapshot, 'after');
+      const { snapshot: last, changes } = replayIpamJournal(
+        newer,
+        id,
+        reading.snapshot,
+        'previousSnapshotId',
+      );
       reading = { snapshot: last, changes: reading.changes + changes };
     }
     this.#log.warn('recovered IPAM state from the previous snapshot and journals', {

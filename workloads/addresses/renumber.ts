@@ -171,7 +171,7 @@ export class WorkloadRenumberer {
     const spec = registry.getSpec(conflict.ident);
     const options = {
       multicastRoute: spec?.multicastRoute ?? false,
-      names: spec?.nameless.includes(cidr) === true ? null : [],
+      names: spec?.cidrsWithoutDns.includes(cidr) === true ? null : [],
     };
     await this.#release(conflict);
     const after = await this.#obtain(cidr, async (signal) => {

@@ -10,7 +10,7 @@ import type { IpamConfig } from './options.js';
 
 /** The allocation range in effect, as stored on disk. */
 export interface StoredAllocationRange {
-  readonly universe: string;
+  readonly cidr: string;
   readonly defaultSubnet: string;
   /** Whether any workload has an address from the range. */
   readonly isUsed: boolean;
@@ -20,7 +20,7 @@ export const toStoredAllocationRange = (
   config: IpamConfig,
   isUsed: boolean,
 ): StoredAllocationRange => ({
-  universe: formatCidr(config.universe),
+  cidr: formatCidr(config.universe),
   defaultSubnet: formatCidr(config.defaultSubnet),
   isUsed,
 });
@@ -37,14 +37,14 @@ export function resolveEffectiveIpamConfig(
   if (configured === null || stored?.isUsed !== true) return { ipam: configured, fault: null };
   const wanted = toStoredAllocationRange(configured, true);
   if (isDeepStrictEqual(wanted, stored)) return { ipam: configured, fault: null };
-  const universe = parseCidr(stored.universe);
+  const universe = parseCidr(stored.cidr);
   const isAuto = isDeepStrictEqual(
     configured.ipv6Range,
     deriveDefaultIpv6Range(configured.universe),
   );
   const ipv6Range = isAuto ? deriveDefaultIpv6Range(universe) : configured.ipv6Range;
-  const option = wanted.universe === stored.universe ? 'defaultSubnet' : 'universe';
-  const name = { universe: 'ipalloc-range', defaultSubnet: 'ipalloc-default-subnet' }[option];
+  const option = wanted.cidr === stored.cidr ? 'defaultSubnet' : 'cidr';
+  const name = { cidr: 'ipalloc-range', defaultSubnet: 'ipalloc-default-subnet' }[option];
   const fault = `ignoring ${name} ${wanted[option]} because workloads still use addresses in ${stored[option]}. To change it, run 'weave reset' on all hosts, launch them again and reattach the workloads`;
   const defaultSubnet = parseCidr(stored.defaultSubnet);
   return { ipam: { ...configured, universe, defaultSubnet, ipv6Range }, fault };

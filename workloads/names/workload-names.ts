@@ -60,16 +60,16 @@ export class WorkloadDnsNameRegistrar {
   ): Promise<void> {
     const container = isContainerId(id) ? await this.#inspect(id) : null;
     const { registry, ipv6Mapping } = this.#deps;
-    const excluded = registry.getSpec(id)?.nameless ?? [];
+    const excluded = registry.getSpec(id)?.cidrsWithoutDns ?? [];
     // On a container's first start, the exclusion list still holds `net:` subnet requests instead
     // of allocated addresses. In that case, exclude all of the container's addresses from DNS.
     const isPending = excluded.some((cidr) => cidr.startsWith('net:'));
-    const nameless = isPending ? cidrs : ipv6Mapping.withDerivedStrings(excluded);
-    const named = cidrs.filter((cidr) => !nameless.includes(cidr));
+    const cidrsWithoutDns = isPending ? cidrs : ipv6Mapping.withDerivedStrings(excluded);
+    const named = cidrs.filter((cidr) => !cidrsWithoutDns.includes(cidr));
     for (const hostname of this.#ownNames(container)) {
       // Some addresses were attached with DNS registration disabled. Remove any records that an
       // earlier attach created for those addresses.
-      this.#remove({ hostname, containerId: id }, nameless);
+      this.#remove({ hostname, containerId: id }, cidrsWithoutDns);
     }
     const { domain } = this.#deps.names;
     const complete = (name: string): string => (isSingleLabel(name) ? `${name}${domain}` : name);

@@ -29,7 +29,7 @@ export interface AttachSpec {
    * Whether the user specified the exact addresses. If so, the workload must not be given different
    * addresses when it restarts.
    */
-  readonly isExact: boolean;
+  readonly hasStaticAddresses: boolean;
   readonly multicastRoute: boolean;
   /** Whether the addresses are intentionally shared with other workloads. */
   readonly anycast: boolean;
@@ -39,18 +39,18 @@ export interface AttachSpec {
    * The addresses in `cidrs` that were attached with DNS registration disabled. No DNS name
    * resolves to them.
    */
-  readonly nameless: readonly string[];
+  readonly cidrsWithoutDns: readonly string[];
   /** The entries to restore in /etc/hosts, which the engine regenerates on every start. */
   readonly hosts: EtcHostsSpec | null;
 }
 
 export const EMPTY_ATTACH_SPEC: AttachSpec = {
   cidrs: [],
-  isExact: false,
+  hasStaticAddresses: false,
   multicastRoute: false,
   anycast: false,
   names: [],
-  nameless: [],
+  cidrsWithoutDns: [],
   hosts: null,
 };
 
@@ -303,11 +303,11 @@ export class WorkloadRegistry {
       ...given,
       cidrs: union(before?.cidrs, given.cidrs),
       names: union(before?.names, given.names),
-      nameless: [
-        ...(before?.nameless ?? []).filter((cidr) => !given.cidrs.includes(cidr)),
-        ...given.nameless,
+      cidrsWithoutDns: [
+        ...(before?.cidrsWithoutDns ?? []).filter((cidr) => !given.cidrs.includes(cidr)),
+        ...given.cidrsWithoutDns,
       ],
-      isExact: given.isExact && before?.isExact !== false,
+      hasStaticAddresses: given.hasStaticAddresses && before?.hasStaticAddresses !== false,
       hosts: mergeHosts(before?.hosts ?? null, given.hosts),
     };
     this.#actions.push({ type: 'save' });
@@ -416,20 +416,20 @@ export class WorkloadRegistry {
     if (entry === undefined) return;
     if (entry.spec !== null) {
       const { requested } = entry;
-      const { nameless: unnamed } = entry.spec;
+      const { cidrsWithoutDns: unnamed } = entry.spec;
       const toArguments =
         entry.attaching === 'with-new-addresses' ? networksOf : (same: readonly string[]) => same;
       const args = toArguments(requested);
       const named = new Set(toArguments(requested.filter((cidr) => !unnamed.includes(cidr))));
-      const nameless = cidrs.filter((_, index) => !named.has(args[index] ?? ''));
+      const cidrsWithoutDns = cidrs.filter((_, index) => !named.has(args[index] ?? ''));
       // Keep any addresses that the user added with `weave attach` while the container was being
       // reattached.
       const added = entry.spec.cidrs.filter((cidr) => !requested.includes(cidr));
       entry.spec = {
         ...entry.spec,
         cidrs: union(cidrs, added),
-        nameless: union(
-          nameless,
+        cidrsWithoutDns: union(
+          cidrsWithoutDns,
           added.filter((cidr) => unnamed.includes(cidr)),
         ),
       };
@@ -446,7 +446,8 @@ export class WorkloadRegistry {
   handleRefused(id: string, { code, text }: { code: string; text: string }, nowMs: number): void {
     const entry = this.#entries.get(id);
     if (entry === undefined) return;
-    const isReplaceable = entry.spec?.isExact === false && entry.attaching === 'as-before';
+    const isReplaceable =
+      entry.spec?.hasStaticAddresses === false && entry.attaching === 'as-before';
     if (isReplaceable && ADDRESS_TAKEN_ERRORS.has(code)) {
       // The container's previous addresses were reallocated while it was stopped, so request new
       // addresses.

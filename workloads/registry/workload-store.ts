@@ -23,8 +23,8 @@ const workload = z.object({
     .object({
       cidrs: texts,
       names: texts,
-      nameless: texts,
-      isExact: z.boolean(),
+      cidrsWithoutDns: texts,
+      hasStaticAddresses: z.boolean(),
       multicastRoute: z.boolean(),
       anycast: z.boolean(),
       hosts: z.object({ own: z.boolean(), others: texts }).nullable(),
@@ -33,11 +33,11 @@ const workload = z.object({
   routes: z.array(z.object({ destination: z.string(), gateway: z.string().nullable() })).readonly(),
 });
 /** The schema of `StoredVm`. */
-const machine = z.object({
+const vm = z.object({
   id: z.string(),
   label: z.string().nullable(),
   dnsLabel: z.string().nullable().default(null),
-  seenMs: z.number(),
+  lastSeenMs: z.number(),
   portKey: z.string().nullable().default(null),
   usesDhcp: z.boolean().default(false),
 });
@@ -58,9 +58,9 @@ const name = z.object({
 });
 const content = z.object({
   /** The peer name under which the DNS names were registered. */
-  peer: z.number(),
+  peerName: z.number(),
   workloads: z.array(workload),
-  machines: z.array(machine),
+  vms: z.array(vm),
   names: z.array(name),
 });
 
@@ -68,7 +68,7 @@ type Content = z.infer<typeof content>;
 export type StoredDnsName = Readonly<z.infer<typeof name>>;
 type ReadonlyParts<State> = { readonly [Part in keyof State]: Readonly<State[Part]> };
 /** A read-only view of the file's contents, without the peer name. */
-export type StoredWorkloads = ReadonlyParts<Omit<Content, 'peer'>>;
+export type StoredWorkloads = ReadonlyParts<Omit<Content, 'peerName'>>;
 
 /**
  * Describes the top-level keys that another feature, such as the Docker plugin, stores in
@@ -137,9 +137,9 @@ export class WorkloadStore {
       save: () => this.#file.replace(this.#content(localPeer)),
       health,
     });
-    const { peer, ...stored } = this.#file.load() ?? empty;
+    const { peerName, ...stored } = this.#file.load() ?? empty;
     this.loaded = stored;
-    if (peer === localPeer || stored.names.length === 0) return;
+    if (peerName === localPeer || stored.names.length === 0) return;
     // The stored peer name differs, so either this host is a clone or its peer name has changed.
     const text = 'stored DNS names belong to a different peer name; discarding them';
     log.warn(text, { file: path, kept: createBackupHardLink(path, 'other-peer') });
@@ -208,13 +208,13 @@ export class WorkloadStore {
     await this.#save.end();
   }
 
-  #content(peer: PeerName): Content {
+  #content(peerName: PeerName): Content {
     const current = { ...this.loaded };
     for (const [part, read] of this.#providers) {
       Object.assign(current, { [part]: read() });
     }
-    return { ...(current as Omit<Content, 'peer'>), peer };
+    return { ...(current as Omit<Content, 'peerName'>), peerName };
   }
 }
 
-const EMPTY: Content = { peer: 0, workloads: [], machines: [], names: [] };
+const EMPTY: Content = { peerName: 0, workloads: [], vms: [], names: [] };

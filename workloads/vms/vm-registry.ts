@@ -30,7 +30,7 @@ export interface StoredVm {
    */
   readonly dnsLabel: string | null;
   /** The wall-clock time at which the VM was last seen running. */
-  readonly seenMs: number;
+  readonly lastSeenMs: number;
   /** The `key` of the VM's bridge port, or null if the VM is not running. */
   readonly portKey: string | null;
   /** Whether the VM uses DHCP, which means that it can safely be given a different address. */
@@ -138,16 +138,16 @@ export class VmRegistry {
     this.#allocations = allocations;
     const known = new Map(stored.map((vm) => [vm.id, vm]));
     for (const id of held.filter(isVmId)) {
-      this.#entries.set(id, { ...UNKNOWN_VM, seenMs: wallMs, ...known.get(id), ...UNBOUND });
+      this.#entries.set(id, { ...UNKNOWN_VM, lastSeenMs: wallMs, ...known.get(id), ...UNBOUND });
     }
   }
 
   list(): readonly StoredVm[] {
-    return [...this.#entries].map(([id, { label, dnsLabel, seenMs, portKey, usesDhcp }]) => ({
+    return [...this.#entries].map(([id, { label, dnsLabel, lastSeenMs, portKey, usesDhcp }]) => ({
       id,
       label,
       dnsLabel,
-      seenMs,
+      lastSeenMs,
       portKey,
       usesDhcp,
     }));
@@ -193,7 +193,7 @@ export class VmRegistry {
     const entry = this.#entries.get(id);
     if (entry === undefined || entry.port === port) return true;
     const isOlderNic = (other: Entry): boolean =>
-      other.isOn && other.port === port && other.boundMs < entry.seenMs;
+      other.isOn && other.port === port && other.boundMs < entry.lastSeenMs;
     return !entry.isOn && ![...this.#entries.values()].some(isOlderNic);
   }
 
@@ -221,7 +221,7 @@ export class VmRegistry {
     const evict = (isCandidate: (entry: Entry, id: string) => boolean): boolean => {
       const [victim] = [...this.#entries]
         .filter(([other, entry]) => other !== id && isCandidate(entry, other))
-        .sort(([, a], [, b]) => evictionRank(a) - evictionRank(b) || a.seenMs - b.seenMs);
+        .sort(([, a], [, b]) => evictionRank(a) - evictionRank(b) || a.lastSeenMs - b.lastSeenMs);
       if (victim === undefined) return false;
       const [victimId, { port: victimPort }] = victim;
       usage.set(victimPort, (usage.get(victimPort) ?? 0) - this.#addressCount(victimId));
@@ -257,7 +257,7 @@ export class VmRegistry {
   #place(id: string, port: number, wallMs: number): void {
     const entry = { ...UNKNOWN_VM, ...UNBOUND, ...this.#entries.get(id) };
     const boundMs = entry.isOn && entry.port === port ? entry.boundMs : wallMs;
-    this.#entries.set(id, { ...entry, seenMs: wallMs, port, isOn: true, boundMs });
+    this.#entries.set(id, { ...entry, lastSeenMs: wallMs, port, isOn: true, boundMs });
   }
 
   /** Changes the given fields of a VM. Does nothing if the VM is unknown. */
@@ -284,7 +284,7 @@ export class VmRegistry {
       }
       entry.portKey = entry.isOn ? (keys.get(entry.port) ?? null) : null;
       entry.isOn = entry.portKey !== null;
-      if (entry.isOn) entry.seenMs = wallMs;
+      if (entry.isOn) entry.lastSeenMs = wallMs;
     }
   }
 
@@ -329,8 +329,8 @@ export class VmRegistry {
       actions.push({ type: 'hold', id, address });
     }
     this.updatePorts(ports, wallMs);
-    for (const [id, { seenMs }] of this.#entries) {
-      if (wallMs - seenMs > RETENTION_MS) actions.push(this.release(id));
+    for (const [id, { lastSeenMs }] of this.#entries) {
+      if (wallMs - lastSeenMs > RETENTION_MS) actions.push(this.release(id));
     }
     return actions;
   }

@@ -94,13 +94,13 @@ export class VmService {
     const { clock, scheduler } = deps.env;
     this.#registry = new VmRegistry(
       options.range,
-      workloadStore.loaded.machines,
+      workloadStore.loaded.vms,
       runner.list().map(({ ident }) => ident),
       { findOwner: (address) => runner.findOwner(address), countOf: (id) => this.#held(id).length },
       clock.wallMs(),
     );
     this.refreshPorts();
-    workloadStore.keep('machines', () => [...this.#registry.list()]);
+    workloadStore.keep('vms', () => [...this.#registry.list()]);
     scheduler.every(1000, 'VM poll', () => this.#poll());
     scheduler.every(REVIEW_MS, 'VM address conflict check', () => this.#review());
   }
@@ -261,12 +261,12 @@ export class VmService {
     const actions = this.#registry.update(ports, nics, clock.wallMs());
     for (const action of actions) this.#perform(action);
     this.#reportRefused(ports);
-    for (const { id, label, dnsLabel, seenMs } of names === null ? [] : this.#registry.list()) {
-      const isThere = this.#registry.isOn(id) || clock.wallMs() - seenMs < NAME_GRACE_MS;
+    for (const { id, label, dnsLabel, lastSeenMs } of names === null ? [] : this.#registry.list()) {
+      const isThere = this.#registry.isOn(id) || clock.wallMs() - lastSeenMs < NAME_GRACE_MS;
       const addresses = isThere ? this.#held(id).map(({ address }) => address) : [];
       this.#registry.amend(id, { dnsLabel: names?.set(id, label, addresses, dnsLabel) ?? null });
     }
-    const state = JSON.stringify(this.#registry.list().map((vm) => ({ ...vm, seenMs: 0 })));
+    const state = JSON.stringify(this.#registry.list().map((vm) => ({ ...vm, lastSeenMs: 0 })));
     if (state !== this.#storedState) this.#deps.workloadStore.touch();
     this.#storedState = state;
     await this.#detectMigrations();
@@ -336,10 +336,10 @@ export class VmService {
     const { runner, probes } = this.#deps;
     const { clock } = this.#deps.env;
     const nowMs = clock.wallMs();
-    const isWanted = ({ id, seenMs }: StoredVm): boolean =>
+    const isWanted = ({ id, lastSeenMs }: StoredVm): boolean =>
       !this.#registry.isOn(id) &&
       this.#registry.releasedAddressOf(id) === null &&
-      (this.#isFirst || nowMs - seenMs < MIGRATION_WINDOW_MS);
+      (this.#isFirst || nowMs - lastSeenMs < MIGRATION_WINDOW_MS);
     const gone = this.#registry.list().filter(isWanted);
     this.#isFirst = false;
     const follow = async ({ id }: StoredVm): Promise<void> => {

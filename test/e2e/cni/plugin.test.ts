@@ -220,8 +220,11 @@ e2e(
 function simulateReboot(path: string): void {
   const { schema, state } = JSON.parse(readFileSync(path, 'utf8'));
   const present = readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim();
-  assert.match(state.boot, new RegExp(`^${present} `));
-  const text = JSON.stringify({ ...state, boot: state.boot.replace(present, 'an earlier one') });
+  assert.match(state.bootId, new RegExp(`^${present} `));
+  const text = JSON.stringify({
+    ...state,
+    bootId: state.bootId.replace(present, 'an earlier one'),
+  });
   const sha256 = createHash('sha256').update(text).digest('hex');
   writeFileSync(path, `{"schema":${schema},"sha256":"${sha256}","state":${text}}`);
 }

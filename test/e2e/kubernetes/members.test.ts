@@ -110,7 +110,10 @@ e2e('rotations go through the Secret, and an outside worker survives them', [], 
   // Leave the Secret as a node would if it crashed before publishing its snapshot.
   const { psk, caSeed } = parseNetworkPassword(encodeUtf8(second));
   const third = formatNetworkPassword(psk, new Uint8Array(32).fill(3));
-  putSecret(api, third, { from: toHex(new SigningKey(caSeed).publicKey), removed: [] });
+  putSecret(api, third, {
+    previousCaKey: toHex(new SigningKey(caSeed).publicKey),
+    removedPeers: [],
+  });
   await waitFor('the completion', LIMIT_MS, () =>
     pods.some((pod) => logOf(pod).includes('completing an interrupted rotation')),
   );

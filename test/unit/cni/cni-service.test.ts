@@ -27,7 +27,7 @@ test('after a reboot, stale pod addresses are released only once, even if the ro
       { log: silentLogger, health },
     );
   const earlier = open();
-  earlier.section(cniStoreSection).keep('boot', () => 'an earlier one');
+  earlier.section(cniStoreSection).keep('bootId', () => 'an earlier one');
   earlier.touch();
   await earlier.flush();
   // This pod's interface is created by another CNI plugin.

@@ -17,7 +17,7 @@ import {
 } from '../../support/browser/synthetic-network.js';
 
 const POLL_INTERVAL_MS = 10_000;
-const EMPTY_RECORD: StoredEventLog = { events: [], hosts: {}, version: '' };
+const EMPTY_RECORD: StoredEventLog = { events: [], hostNicknames: {}, routerVersion: '' };
 const [, one, two, three] = [0, 1, 2, 3].map(nicknameOf);
 
 /** Returns a function that polls a simulated network several times and returns the new events. */
@@ -110,7 +110,7 @@ test('the event log survives a router restart without duplicates and records a v
   const events = new NetworkEventLog(EMPTY_RECORD, 0);
   watcher(events)(3);
   watcher(events)(3, { stopped: 2 });
-  const stored = JSON.parse(JSON.stringify(events.record)) as StoredEventLog;
+  const stored = JSON.parse(JSON.stringify(events.snapshot)) as StoredEventLog;
   const later = new NetworkEventLog(stored, 0);
   const see = watcher(later);
   assert.deepEqual(see(3, { stopped: 2 }, 3), [], 'it was off before');
@@ -161,7 +161,7 @@ test('the event log does not record that a removed host has left', () => {
   const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
   see(3);
-  const removedPeers = new Set(Object.keys(events.record.hosts).slice(-1));
+  const removedPeers = new Set(Object.keys(events.snapshot.hostNicknames).slice(-1));
   assert.deepEqual(see(1, {}, 14, { removedPeers }), [`${one} has left`]);
 });
 

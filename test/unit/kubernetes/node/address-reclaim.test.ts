@@ -41,7 +41,7 @@ function annotations(
     taker,
   ]);
   const removed =
-    Object.keys(former).length > 0 ? [['weave-net/former', JSON.stringify(former)]] : [];
+    Object.keys(former).length > 0 ? [['weave-net/removed-peers', JSON.stringify(former)]] : [];
   return {
     [`${KEY}peers`]: JSON.stringify({ Peers: list }),
     ...Object.fromEntries([...markers, ...removed]),

@@ -289,7 +289,11 @@ test('node setup updates an outdated CNI configuration, but keeps and checks an 
 test('all state except the lock file is deleted when a node moves to another cluster', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
-  await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: 'uid-0' });
+  await files.saveRegistration({
+    peerName: '7a:00:00:00:00:01',
+    configMapUid: 'uid-1',
+    clusterId: 'uid-0',
+  });
   for (const name of ['lock', 'ipam.json', 'state.json', '-netdata.db']) {
     writeFileSync(join(state, `weave-net${name}`), '');
   }

@@ -11,13 +11,17 @@ const MINUTE = 60_000;
 
 const view = (
   nodes: readonly string[],
-  { former = [], members = ['a', 'b', 'c', 'd'], ready = nodes }: Record<string, readonly string[]>,
+  {
+    removedPeers = [],
+    members = ['a', 'b', 'c', 'd'],
+    ready = nodes,
+  }: Record<string, readonly string[]>,
 ): ClusterMembershipSnapshot => ({
   record: {
     peers: ['a', 'b', 'c', 'd']
-      .filter((peer) => !former.includes(peer))
+      .filter((peer) => !removedPeers.includes(peer))
       .map((peer) => ({ peer, node: `node-${peer}` })),
-    former: new Map(former.map((peer) => [peer, `node-${peer}`])),
+    removedPeers: new Map(removedPeers.map((peer) => [peer, `node-${peer}`])),
     reclaimers: new Map(),
     isEncrypted: true,
   },
@@ -55,9 +59,9 @@ test('rotates the password at most once every ten minutes when nodes are deleted
 
 test('cleanup of deleted nodes does not remove a re-registered node or a host outside the cluster', () => {
   const one = new DeletedNodeTracker('a');
-  one.due(view(['a', 'b', 'd'], { former: ['c'] }), 0);
-  one.due(view(['a', 'b', 'c', 'd'], { former: ['c'] }), MINUTE / 2);
-  assert.equal(peersOf(one.due(view(['a', 'b', 'd'], { former: ['c'] }), MINUTE)), '');
+  one.due(view(['a', 'b', 'd'], { removedPeers: ['c'] }), 0);
+  one.due(view(['a', 'b', 'c', 'd'], { removedPeers: ['c'] }), MINUTE / 2);
+  assert.equal(peersOf(one.due(view(['a', 'b', 'd'], { removedPeers: ['c'] }), MINUTE)), '');
   const outside = view(['a', 'b', 'c', 'd'], { members: ['a', 'b', 'c', 'd', 'x'] });
   assert.equal(peersOf(one.due(outside, 5 * MINUTE)), '');
 });

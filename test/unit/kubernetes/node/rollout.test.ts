@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import type { KubernetesApiRequest } from '../../../../kubernetes/client/client.js';
 import { RolloutCoordinator } from '../../../../kubernetes/node/rollout.js';
-import { EXCLUSIVE_LABEL, RolloutApi } from '../../../../kubernetes/node/rollout-api.js';
+import { ANTI_AFFINITY_LABEL, RolloutApi } from '../../../../kubernetes/node/rollout-api.js';
 import { TRIAL_PASSED_EXIT_CODE } from '../../../../kubernetes/options.js';
 import { testEnv } from '../../../support/env.js';
 
@@ -35,7 +35,7 @@ function router(name: string, options: PodOptions = {}) {
     metadata: {
       name,
       namespace: NAMESPACE,
-      labels: isExclusive ? { ...labels, [EXCLUSIVE_LABEL]: 'true' } : labels,
+      labels: isExclusive ? { ...labels, [ANTI_AFFINITY_LABEL]: 'true' } : labels,
     },
     spec: {
       nodeName: isScheduled ? node : '',

@@ -19,10 +19,14 @@ test('a join token is valid until it expires', () => {
 
 test('an expired token stays invalid when the clock resets to 1970', () => {
   const tokens = new JoinTokenRegistry([], systemRandom);
-  const issuedMs = 1_700_000_000_000;
-  const { id } = tokens.issue(ANY, issuedMs, '');
+  const issuedAtMs = 1_700_000_000_000;
+  const { id } = tokens.issue(ANY, issuedAtMs, '');
   assert.equal(tokens.find(id, 5_000, ''), JoinRejectionCode.expired);
-  assert.equal(typeof tokens.find(id, issuedMs - 60_000, ''), 'object', 'the clock was corrected');
+  assert.equal(
+    typeof tokens.find(id, issuedAtMs - 60_000, ''),
+    'object',
+    'the clock was corrected',
+  );
 });
 
 test('a join token limited to two uses admits exactly two hosts, even across a restart', () => {

@@ -69,7 +69,7 @@ const createAdmin = (password = PASSWORD): NetworkMembership =>
 function admit(issuer: NetworkMembership, isAdmin: boolean): PendingJoin {
   const host = { name: NAME, publicKey: new HostKey(SEED).publicKey };
   const grant = issuer.admit(host, { isAdmin, tokenId: null });
-  const reusableToken = isAdmin ? null : { peer: 'host2', token: 'weave-T' };
+  const reusableToken = isAdmin ? null : { issuerAddress: 'host2', token: 'weave-T' };
   return {
     name: formatPeerName(NAME),
     isRenamed: false,

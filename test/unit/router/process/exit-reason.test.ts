@@ -11,7 +11,7 @@ test('the router does not crash if it cannot write its exit reason to disk', (t)
   const folder = mkdtempSync(join(tmpdir(), 'fault-'));
   t.after(() => rmSync(folder, { recursive: true }));
   // A directory at this path cannot be written or unlinked, even by root.
-  mkdirSync(join(folder, `db${StateFileName.fault}`));
+  mkdirSync(join(folder, `db${StateFileName.exitReason}`));
   const fault = new ExitReasonRecorder(join(folder, 'db'));
   assert.doesNotThrow(() => {
     fault.starting();

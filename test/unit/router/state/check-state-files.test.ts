@@ -30,7 +30,7 @@ type FileKind = keyof typeof StateFileName;
 const UNVERSIONED: Readonly<Partial<Record<FileKind, string>>> = {
   lock: 'nothing is written to it',
   hostKey: '32 bytes in every version',
-  fault: 'of one process; the refusal itself is written to it',
+  exitReason: 'of one process; the refusal itself is written to it',
 };
 const NAME = peerNameFromNumber(1);
 const ADDRESSES: IpamSnapshot = {
@@ -78,7 +78,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
     hairpin: false,
     runtime: { plugins: '/none', pluginsOnHost: '/opt/cni/bin', configurations: '/none' },
   });
-  await host.saveRegistration({ peer: '', record: '', cluster: null });
+  await host.saveRegistration({ peerName: '', configMapUid: '', clusterId: null });
   await host.noteBridgeAddresses([]);
 }
 
@@ -90,10 +90,10 @@ test('the router refuses to start, and changes nothing, if a state file has a ne
   checkStateFiles(dbPrefix, log);
   // A normal start would move this directory aside, so it reveals any change made before the
   // refusal.
-  mkdirSync(dbPrefix + StateFileName.fault);
+  mkdirSync(dbPrefix + StateFileName.exitReason);
   const contents = (): string[] =>
     readdirSync(folder).map((name) =>
-      name.endsWith(StateFileName.fault)
+      name.endsWith(StateFileName.exitReason)
         ? name
         : `${name} ${readFileSync(join(folder, name), 'hex')}`,
     );

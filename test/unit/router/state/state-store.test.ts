@@ -48,9 +48,9 @@ test('the state store starts empty and restores saved state when reopened', asyn
       hostLabel: null,
       workloads: [],
       vms: [],
-      sources: [],
+      sourceOwners: [],
     },
-    isExit: false,
+    isExitNode: false,
     exitNode: null,
     hasEnabledForwarding: false,
     routeChoices: {},
@@ -63,7 +63,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     memberNicknames: {},
     adminCaKey: null,
     nameConflict: null,
-    record: { events: [], hosts: {}, version: '' },
+    eventLog: { events: [], hostNicknames: {}, routerVersion: '' },
   });
   assert.equal(statSync(store.path).mode & 0o777, 0o600);
 });

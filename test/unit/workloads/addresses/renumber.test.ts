@@ -77,7 +77,7 @@ async function replace(given: Case) {
     docker: { renumber: async () => given.byEngine ?? null },
     registry: {
       getSpec: (id) =>
-        id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, nameless: ['10.32.0.5/12'] } : null,
+        id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, cidrsWithoutDns: ['10.32.0.5/12'] } : null,
     },
     names: { follow: (before, after) => note(`follow ${before} ${after}`) },
     cni: { discard: async (ident) => note(`discard ${ident}`) },

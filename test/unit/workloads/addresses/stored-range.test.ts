@@ -12,7 +12,7 @@ import { resolveEffectiveIpamConfig } from '../../../../workloads/addresses/stor
 test('a new ipalloc-range setting is not applied while the current IPv4 and IPv6 ranges are in use', () => {
   const universe = parseCidr('10.50.0.0/16');
   const given = { universe, defaultSubnet: universe, ipv6Range: deriveDefaultIpv6Range(universe) };
-  const kept = { universe: '10.36.0.0/16', defaultSubnet: '10.36.0.0/16', isUsed: true };
+  const kept = { cidr: '10.36.0.0/16', defaultSubnet: '10.36.0.0/16', isUsed: true };
   const { ipam, fault } = resolveEffectiveIpamConfig(given as IpamConfig, kept);
   assert.ok(ipam !== null);
   assert.deepEqual(

@@ -90,7 +90,7 @@ test('an address attached with DNS disabled gets no automatic DNS name', async (
   engine.set(ID, container());
   // The engine's container list may be processed before the attach request completes.
   await workloads.attached(ID, ['10.1.0.1/24'], []);
-  state.attachSpec = { ...EMPTY_ATTACH_SPEC, nameless: ['10.1.0.1/24'] };
+  state.attachSpec = { ...EMPTY_ATTACH_SPEC, cidrsWithoutDns: ['10.1.0.1/24'] };
   await workloads.attached(ID, ['10.1.0.1/24'], []);
   assert.deepEqual(live(), []);
   await workloads.attached(ID, ['10.1.0.1/24', '10.2.0.1/24'], []);

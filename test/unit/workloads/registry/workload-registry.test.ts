@@ -151,7 +151,7 @@ test('a restarted container is reattached with its previous addresses and names'
   registry.addSpec(ID, attachSpec());
   registry.addSpec(
     ID,
-    attachSpec({ cidrs: ['10.36.0.2/16'], names: [], nameless: ['10.36.0.2/16'] }),
+    attachSpec({ cidrs: ['10.36.0.2/16'], names: [], cidrsWithoutDns: ['10.36.0.2/16'] }),
   );
   happens('died');
   assert.deepEqual(happens('started'), ['attach abab 10.36.0.1/16 10.36.0.2/16']);
@@ -162,7 +162,7 @@ test('a restarted container is reattached with its previous addresses and names'
   assert.deepEqual(done(), ['attach abab 10.36.0.1/16 10.36.0.2/16']);
   registry.handleAttached(ID, ['10.36.0.1/16', '10.36.0.2/16'], 0);
   assert.deepEqual(registry.getSpec(ID)?.names, ['web.weave.local.']);
-  assert.deepEqual(registry.getSpec(ID)?.nameless, ['10.36.0.2/16']);
+  assert.deepEqual(registry.getSpec(ID)?.cidrsWithoutDns, ['10.36.0.2/16']);
   registry.detach(ID, ['10.36.0.1/16'], false);
   assert.deepEqual(registry.getSpec(ID)?.cidrs, ['10.36.0.2/16']);
   state.container = 'running';
@@ -190,25 +190,25 @@ test('an address added while a container is being reattached is also restored th
   const { registry, happens } = rig();
   registry.addSpec(ID, attachSpec({ cidrs: ['net:10.36.0.0/16'] }));
   happens('started');
-  registry.addSpec(ID, attachSpec({ cidrs: ['10.2.1.1/24'], nameless: ['10.2.1.1/24'] }));
+  registry.addSpec(ID, attachSpec({ cidrs: ['10.2.1.1/24'], cidrsWithoutDns: ['10.2.1.1/24'] }));
   registry.handleAttached(ID, ['10.36.0.7/16'], 0);
   assert.deepEqual(registry.getSpec(ID)?.cidrs, ['10.36.0.7/16', '10.2.1.1/24']);
-  assert.deepEqual(registry.getSpec(ID)?.nameless, ['10.2.1.1/24']);
+  assert.deepEqual(registry.getSpec(ID)?.cidrsWithoutDns, ['10.2.1.1/24']);
 });
 
 test('a reattached container gets a new address if its previous automatically allocated address has been reused', () => {
   const { registry, done, happens } = rig();
   const refusal = { code: 'address-in-use', text: 'taken' };
   const cidrs = ['net:10.37.0.0/16', '10.36.0.1/16'];
-  registry.addSpec(ID, attachSpec({ cidrs, nameless: ['10.36.0.1/16'] }));
+  registry.addSpec(ID, attachSpec({ cidrs, cidrsWithoutDns: ['10.36.0.1/16'] }));
   happens('started');
   registry.handleRefused(ID, refusal, 0);
   assert.deepEqual(done(), ['attach abab net:10.37.0.0/16 net:10.36.0.0/16']);
   registry.handleAttached(ID, ['10.37.0.4/16', '10.36.0.9/16'], 0);
   assert.deepEqual(registry.getSpec(ID)?.cidrs, ['10.37.0.4/16', '10.36.0.9/16']);
-  assert.deepEqual(registry.getSpec(ID)?.nameless, ['10.36.0.9/16']);
+  assert.deepEqual(registry.getSpec(ID)?.cidrsWithoutDns, ['10.36.0.9/16']);
   happens('destroyed');
-  registry.addSpec(ID, attachSpec({ isExact: true }));
+  registry.addSpec(ID, attachSpec({ hasStaticAddresses: true }));
   happens('started');
   registry.handleRefused(ID, refusal, 0);
   assert.deepEqual([done(), registry.getSpec(ID)?.cidrs], [[], ['10.36.0.1/16']]);
@@ -219,7 +219,7 @@ test('a failure to reattach a container is reported and retried', () => {
   state.container = 'running';
   const refuse = (code: string): void =>
     registry.handleRefused(ID, { code, text: 'no way' }, state.nowMs);
-  registry.addSpec(ID, attachSpec({ isExact: true }));
+  registry.addSpec(ID, attachSpec({ hasStaticAddresses: true }));
   happens('started');
   refuse('ipam-not-free');
   assert.match(registry.warnings().join(), /^failed to reattach .* abababababab .*: no way$/);
