@@ -744,7 +744,7 @@ export class Mesh {
     const { connId } = session;
     if (isAdmitted(session)) {
       if (!superseded) this.#topology.linkRemoved(session.introduction.name, nowMs);
-      this.#paths.close(connId);
+      this.#paths.close(connId, this.#neighbours.isForgotten(session.introduction.name));
       this.#avoidance.handleClosed(session.introduction.name, nowMs);
       this.#gossip.removeConnection(connId);
     }

@@ -82,7 +82,7 @@ export class NeighbourManager {
               isOverlayAddress,
             ).map(formatEndpoint);
           },
-          isForgotten: (peer) => this.#isForgotten(peer),
+          isForgotten: (peer) => this.isForgotten(peer),
           peers,
           self,
           connectedPeers: sessions.table.admittedPeers(),
@@ -133,7 +133,8 @@ export class NeighbourManager {
     }
   }
 
-  #isForgotten(peer: PeerName): boolean {
+  /** Returns whether `weave forget` was run at either end of the connection to a neighbour. */
+  isForgotten(peer: PeerName): boolean {
     return this.#forgotten.has(peer) || this.#forgottenBy.has(peer);
   }
 
@@ -201,7 +202,7 @@ export class NeighbourManager {
     const remoteName = session.hasProvedName ? (connection.introduction?.name ?? null) : null;
     const peer = remoteName === this.#self ? null : remoteName;
     const isLast = peer !== null && this.#deps.sessions.table.byPeer(peer) === undefined;
-    if (isLast && this.#isForgotten(peer)) this.dialer.forgetNeighbour(peer);
+    if (isLast && this.isForgotten(peer)) this.dialer.forgetNeighbour(peer);
     if (outbound) this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
     else if (isAdmitted(session)) this.dialer.refresh(nowMs);
     // A later connection makes the two hosts ordinary neighbours again.
@@ -254,7 +255,7 @@ export class NeighbourManager {
       texts: this.dialer.configuredTargets(),
       neighbours: this.dialer
         .knownPeers()
-        .map((peer) => (this.#isForgotten(peer.name) ? { ...peer, isForgotten: true } : peer)),
+        .map((peer) => (this.isForgotten(peer.name) ? { ...peer, isForgotten: true } : peer)),
     });
   }
 
@@ -270,7 +271,7 @@ export class NeighbourManager {
   #targetsKey(): string {
     const neighbours = this.dialer
       .knownPeers()
-      .map(({ name, address }) => `${name} ${address} ${this.#isForgotten(name)}`);
+      .map(({ name, address }) => `${name} ${address} ${this.isForgotten(name)}`);
     return [...neighbours.sort(), ...this.dialer.configuredTargets()].join();
   }
 

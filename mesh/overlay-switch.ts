@@ -321,12 +321,12 @@ export class TransportSelector {
     }
   }
 
-  stop(connId: number): void {
+  stop(connId: number, isFinal = false): void {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return;
     this.#connections.delete(connId);
     for (const { overlay, state } of connection.candidates) {
-      if (state !== 'failed') overlay.stop(connId);
+      if (state !== 'failed') overlay.stop(connId, isFinal);
     }
   }
 

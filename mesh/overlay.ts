@@ -279,8 +279,12 @@ export interface OverlayTransport {
    * decrypt with that key.
    */
   useNewKey?(connId: number): void;
-  /** Discards the state of a closed connection. Unknown IDs are ignored. */
-  stop(connId: number): void;
+  /**
+   * Discards the state of a closed connection. Unknown IDs are ignored.
+   * @param isFinal Whether the neighbour is not expected to reconnect. If so, the transport must
+   *   not keep forwarding to it.
+   */
+  stop(connId: number, isFinal?: boolean): void;
   /** Immediately probes whether large packets still reach the neighbour. */
   testPath?(connId: number): void;
   /** Passes on another transport's traffic to the transport that measures the link's quality. */

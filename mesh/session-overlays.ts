@@ -108,8 +108,9 @@ export class SessionTransportManager {
     overlays.confirm(connId);
   }
 
-  close(connId: number): void {
-    this.#deps.overlays.stop(connId);
+  /** Stops a connection's transports. `isFinal` is true if no reconnection is expected. */
+  close(connId: number, isFinal: boolean): void {
+    this.#deps.overlays.stop(connId, isFinal);
     this.#datagrams.discard(connId);
     this.#withheld.delete(connId);
   }

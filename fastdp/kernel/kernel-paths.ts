@@ -13,7 +13,7 @@
  *
  * In a network with a password, a path is removed as soon as its connection closes, because the
  * neighbour may have been removed from the network. This also applies to connections between
- * trusted subnets.
+ * trusted subnets. A path does not linger after `weave forget` either.
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { type Ip, isIpv6, isLinkLocal, parseIp, parseIpOrNull } from '../../core/ip.js';
@@ -307,10 +307,10 @@ export class VxlanTunnelManager {
   }
 
   /**
-   * Handles a closed connection. Its path may stay in use for up to STALE_VXLAN_ROUTE_TIMEOUT_MS.
-   * Unknown connection IDs are ignored.
+   * Handles a closed connection. Its path may stay in use for up to STALE_VXLAN_ROUTE_TIMEOUT_MS,
+   * unless `isFinal` says that no reconnection is expected. Unknown connection IDs are ignored.
    */
-  stop(connId: number, nowMs: number): void {
+  stop(connId: number, nowMs: number, isFinal = false): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
     this.#paths.delete(connId);
@@ -320,11 +320,12 @@ export class VxlanTunnelManager {
     const localShortId = this.#shortIds.get(this.#options.localPeer);
     const isLast = [...this.#paths.values()].every((other) => other.peer !== peer);
     const isKnown = shortId !== undefined && localShortId !== undefined;
-    if (used !== null && isLast && isKnown && !path.isPinned && !this.#avoided.has(peer)) {
+    const mayLinger = !path.isPinned && !isFinal;
+    if (used !== null && isLast && isKnown && mayLinger && !this.#avoided.has(peer)) {
       this.#lingering.set(shortId, { peer, localShortId, ...used, sinceMs: nowMs });
     }
     this.#syncMaps(nowMs);
-    if (path.isPinned) this.#refuseRetired(({ remoteIp }) => remoteIp === path.admitted?.remoteIp);
+    if (!mayLinger) this.#refuseRetired(({ remoteIp }) => remoteIp === path.admitted?.remoteIp);
   }
 
   setForwarding({ shortIds, unicast, avoided }: ForwardingTables, nowMs: number): void {

@@ -190,8 +190,8 @@ export class VxlanTransport implements OverlayTransport {
     this.#run((nowMs) => this.#paths.setPathMtu(connId, pathMtu, nowMs));
   }
 
-  stop(connId: number): void {
-    this.#run((nowMs) => this.#paths.stop(connId, nowMs));
+  stop(connId: number, isFinal = false): void {
+    this.#run((nowMs) => this.#paths.stop(connId, nowMs, isFinal));
   }
 
   setForwarding(tables: ForwardingTables): void {

@@ -442,6 +442,16 @@ test('in a password-protected network, an unencrypted kernel data path is remove
   assert.deepEqual([a.tables.routes.size, a.tables.pairs.size], [0, 0]);
 });
 
+test('the kernel data path to a forgotten peer is removed as soon as its connection closes', () => {
+  const network = new Network();
+  const connId = network.connect();
+  network.run(1_000);
+  const { a } = network;
+  assert.ok(routeTo(a));
+  a.paths.stop(connId, network.nowMs, true);
+  assert.deepEqual([a.tables.routes.size, a.tables.pairs.size], [0, 0]);
+});
+
 test('after its control connection closes, a kernel data path is kept until it times out or another route appears', () => {
   const network = new Network();
   const { a, b } = network;
