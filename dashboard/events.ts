@@ -14,7 +14,7 @@ import { parseTargetHost } from '../core/target-address.js';
 import type { NetworkSnapshot } from './build-overview.js';
 
 const MAX_EVENTS = 50;
-/** Maximum number of new hosts to report individually per poll. More get one summary event. */
+/** If one poll finds more new hosts than this, they are reported in a single summary event. */
 const MAX_JOIN_EVENTS = 10;
 /**
  * How long a host must be absent before it is logged as having left. The delay is long enough to

@@ -629,8 +629,8 @@ export class DataPlane {
   }
 
   /**
-   * Returns the next neighbour that is not receiving this host's UDP GSO batches, or null if there
-   * is no such neighbour. Each connection is reported only once.
+   * Dequeues a neighbour that is not receiving this host's UDP GSO batches, or returns null if the
+   * queue is empty. A neighbour is queued at most once per connection.
    */
   pollGsoLossPeer(): PeerName | null {
     return this.#gsoLossPeers.shift() ?? null;

@@ -107,7 +107,7 @@ export function createWorkloadApiRoutes({
   ];
 }
 
-/** Returns the route through which `weave doctor` checks the bridge ports of VMs. */
+/** Returns the HTTP endpoint that `weave doctor` calls to check the bridge ports of VMs. */
 export const createVmCheckRoute = (check: () => Promise<readonly DiagnosticFinding[]>): Route =>
   createPostRoute(WorkloadEndpoints.vmCheck, z.strictObject({}), async () => ({
     findings: await check(),

@@ -20,8 +20,8 @@ import { listDifferences } from './verify.js';
 const NETWORK_PROCESS = fileURLToPath(new URL('network-process.js', import.meta.url));
 const PROBE = new URL('router-probe.js', import.meta.url).href;
 /**
- * The router is considered to have finished processing an event when its event loop stalls add up
- * to less than QUIET_CPU_MS of CPU time during the last QUIET_MS.
+ * The router counts as idle when the event loop stalls of the last QUIET_MS have used less than
+ * QUIET_CPU_MS of CPU time in total.
  */
 const QUIET_MS = 2_000;
 const QUIET_CPU_MS = 100;

@@ -610,8 +610,8 @@ export class IpamRunner {
       const change = this.#unsaved;
       const actions = this.#held.splice(0);
       const flushed = this.#flushed.splice(0);
-      // `change.head` is null if only individual allocations have changed. Allocations are not
-      // gossiped, so in that case the gossip payload does not need to be encoded again.
+      // `change.head` holds the IPAM ring, and is null if only individual allocations have changed.
+      // Allocations are not gossiped, so the gossip payload then needs no new encoding.
       const encoded = change.head === null ? null : this.#gossip.encodeNow();
       this.#unsaved = null;
       this.#gossip.setAhead(true);

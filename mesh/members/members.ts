@@ -321,7 +321,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
         409,
       );
     }
-    // A worker token for the same CA key does not make an admin forget the password.
+    // An admin host keeps its password if it joins again with a worker token from the same CA.
     this.#ca = ca ?? this.#ca;
     this.receive([certificate], 'local');
     if (ca !== null && former !== null && former.caKey !== ca.caKey) {

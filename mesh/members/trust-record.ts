@@ -125,7 +125,7 @@ export interface TrustRecordContent {
 export interface TrustRecord extends TrustRecordContent {
   /** The first 16 bytes of the SHA-256 hash of `bytes`, in hex. */
   readonly id: string;
-  /** The public CA key that the record claims to be signed with, in hex. */
+  /** The public key of the CA that the record names as its signer, in hex. */
   readonly caKey: string;
   /** The number of entries that are missing from `entries` because their type is unknown. */
   readonly unknownEntries: number;

@@ -3,7 +3,7 @@
  * host stores the records of all hosts.
  *
  *   publish ──> signed record ──> broadcast; 1 s later, neighbours compare digests to repair losses
- *   received record ──> newer? key known? signature valid? ──> subscriber, other neighbours
+ *   received record ──> newer? key known? signature valid? ──> notify subscriber and relay
  *                         └─ origin not in the topology, or key unknown: queued for up to 30 s
  *
  * After a restart, peers send back our old records, and we republish them with a higher version.

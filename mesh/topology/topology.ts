@@ -332,8 +332,8 @@ export class Topology {
   }
 
   /**
-   * Schedules new routes and an announcement after a local link change.
-   * @param others Additional entries to announce together with the local entry.
+   * Schedules a route recalculation and a topology announcement after a local link change.
+   * @param others Peers whose topology entries are announced together with the local entry.
    */
   #linksChanged(others: readonly PeerName[], nowMs: number): void {
     this.routes.request(nowMs);

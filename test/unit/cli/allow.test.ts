@@ -14,7 +14,7 @@ test('weave allow lists hosts whose version cannot enforce access rules, instead
   assert.equal((await weave(['allow'])).stdout, 'Not enforced on: host1 (needs an update)\n');
 });
 
-test('weave allow --file reads stdin, but refuses it if it is empty', async (t) => {
+test('weave allow --file reads stdin, and rejects empty input', async (t) => {
   const { control, host, weave } = await fixture(t);
   host.files = { stdin: '' };
   const empty = await weave(['allow', '--yes', '--file', '-']);

@@ -157,7 +157,7 @@ test('a protocol 1 session is closed if the peer sends too many or unexpected go
   assert.equal(b.reason?.code, 'unexpected-definition');
 });
 
-test('a peer without the protocol header is refused', () => {
+test('a peer that does not send the protocol header is refused', () => {
   const rig = new ConnectionRig().start().feed(encodeUtf8('GET / HTTP/1.1\r\n'));
   assert.equal(rig.reason?.code, 'not-weave');
 });

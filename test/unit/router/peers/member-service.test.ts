@@ -122,7 +122,7 @@ test('keys that a stolen admin certifies after the preview neither replace nor r
   assert.deepEqual(rig.members.keyOf(nameOf(3)), identityOf(3).publicKey);
 });
 
-test('a stolen admin cannot block a confirmed rotation by revoking the key of this host', async () => {
+test('a compromised admin host cannot block a confirmed password rotation by revoking the local host key', async () => {
   const rig = new MemberRig();
   const stolen = rig.addAdmin(2);
   const { previewId } = await preview(rig, { remove: [peerOf(2)] });
