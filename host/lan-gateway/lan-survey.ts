@@ -24,7 +24,7 @@ const MAX_INTERVAL_MS = 30_000;
  * to be on this LAN.
  */
 const MAX_MISSES = 3;
-/** Maximum number of LAN machines to ping in one round when looking for machines that reply. */
+/** Maximum number of LAN addresses to ping in one discovery round. */
 const MAX_CANDIDATES = 8;
 
 export interface LanSurveyInput {

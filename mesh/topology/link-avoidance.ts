@@ -82,7 +82,7 @@ export class LinkAvoidance {
     return this.#avoided;
   }
 
-  /** Records whether the data link to a neighbour works both ways, and updates the topology. */
+  /** Records whether frames pass to and from a neighbour, and updates the topology. */
   setWorking(peer: PeerName, works: boolean, nowMs: number): void {
     if (works) this.#working.add(peer);
     else this.#working.delete(peer);
