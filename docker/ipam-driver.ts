@@ -184,7 +184,7 @@ export class IpamDriver {
       if (addresses !== null) {
         const owner = addresses.runner.findOwner(cidr.address);
         if (owner !== null) throw inUse(cidr, owner);
-        await this.#claim(cidr, false, after(REQUEST_TIMEOUT_MS));
+        await this.#claim(cidr, after(REQUEST_TIMEOUT_MS));
       }
       leases.use(cidr, { isExternal: true });
     });
@@ -215,16 +215,13 @@ export class IpamDriver {
     }
     // Check the owner again, because the address may have been released during the await above.
     const isFree = this.#addresses.runner.findOwner(address) === null;
-    if (isFree) await this.#claim(cidr, true, signal);
+    if (isFree) await this.#claim(cidr, signal);
     leases.use(cidr);
   }
 
-  /**
-   * Claims a specific address. If `optimistic` is set, the claim succeeds even if the peer that
-   * owns the address range is unreachable and cannot confirm it.
-   */
-  async #claim(cidr: Cidr, optimistic: boolean, signal: AbortSignal): Promise<void> {
-    const request = { ...ANONYMOUS_OWNER, cidr, optimistic };
+  /** Claims a specific address, which requires the approval of the peer that owns its range. */
+  async #claim(cidr: Cidr, signal: AbortSignal): Promise<void> {
+    const request = { ...ANONYMOUS_OWNER, cidr, optimistic: false };
     const options = { signal, isUnused: true };
     await this.#explainTimeout(signal, cidr, () => this.#addresses.runner.claim(request, options));
   }

@@ -38,6 +38,10 @@ import { mergeIpamChanges } from '../snapshot.js';
 import { PersistedStateGossipChannel } from './durable-gossip.js';
 import { type ClockReadings, detectStall } from './stall-detection.js';
 
+/** Advice that follows the allocator's error message, whose wording is that of Weave Net 2. */
+const UNREACHABLE_OWNER_ADVICE =
+  "; that peer is unreachable and may be using the address, so reconnect it, choose another address, or run 'weave ipam check' to see how to reclaim its addresses";
+
 /** Maximum duration of a single timer. Longer waits are split into several timers. */
 const MAX_SLEEP_MS = 24 * 3600 * 1000;
 /** Initial backoff between attempts to save state after a write error. */
@@ -555,8 +559,9 @@ export class IpamRunner {
       else signal?.addEventListener('abort', cancel, { once: true });
     });
     const { result } = answer;
-    if (result.status === 'failed') throw new RequestError(result.code, result.text);
-    return answer;
+    if (result.status !== 'failed') return answer;
+    const advice = result.code === 'ipam-unreachable-owner' ? UNREACHABLE_OWNER_ADVICE : '';
+    throw new RequestError(result.code, result.text + advice);
   }
 
   /**

@@ -240,9 +240,9 @@ export class AddressAssigner {
       if (isUnused) await probes.expectUnused(cidr);
       return { cidr, fresh: false };
     }
-    // The user chose this address, so claim it optimistically. The claim does not wait for approval
-    // if the peer that owns the address's range is unknown or unreachable.
-    const request = { ident, cidr, watched, optimistic: true, anycast };
+    // A new address needs the approval of the peer that owns its range, because that peer may be
+    // using it. An address that is already on the interface only has to be recorded.
+    const request = { ident, cidr, watched, optimistic: !isUnused, anycast };
     return { cidr, fresh: await ipam.runner.claim(request, { ...options, isUnused }) };
   }
 

@@ -402,6 +402,8 @@ export class DhcpService {
     const { range } = this.#options;
     if (!cidrContains(range, address)) return false;
     const cidr = { address, prefixLength: range.prefixLength };
+    // The claim is optimistic so that a VM keeps its address when it is restarted here after its
+    // previous host has failed.
     const claimRequest = { ident, cidr, watched: false, optimistic: true };
     return await this.#deps.runner.claim(claimRequest, { signal }).then(
       () => true,

@@ -43,10 +43,10 @@ e2e(
       (await ipamSummary(h1)).startsWith('awaiting consensus (quorum: 2, known: 1)'),
     );
     assert.match((await findings(h1)).join('\n'), /quorum|majority|agree|vote/i);
-    // Only automatic allocation waits for consensus. Other operations proceed, even on the same
-    // workload.
-    const w1 = await Workload.attach(h1, 'w1', '10.36.0.99/16');
-    assert.equal(await h1.weaveOk('detach', w1.cidr, w1.netns), '10.36.0.99\n');
+    // Only requests for addresses in the allocation range wait for consensus. Other operations
+    // proceed, even on the same workload.
+    const w1 = await Workload.attach(h1, 'w1', '10.37.0.99/16');
+    assert.equal(await h1.weaveOk('detach', w1.cidr, w1.netns), '10.37.0.99\n');
     const attaching = h1.weave('attach', w1.netns);
     assert.equal((await h1.weave('detach', w1.netns)).code, 1);
     assert.equal(await h1.weaveOk('hide'), '\n');
@@ -56,6 +56,25 @@ e2e(
     assertDistinct([first, await allocate(h2, 'c2'), `${(await attaching).stdout.trim()}/16`]);
   },
 );
+
+e2e('an explicit address is refused if a disconnected host may be using it', [], async (lab) => {
+  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+  await h1.startRouter(init('consensus=1'));
+  const { cidr } = await Workload.attach(h1, 'w1', '10.36.0.99/16');
+  await h2.startRouter(init('observer'));
+  const w2 = await Workload.attach(h2, 'w2', '10.37.0.2/16');
+
+  // The second host has no ring yet, so the request waits until the hosts connect.
+  const attaching = h2.weave('attach', cidr, w2.netns);
+  await waitFor('a waiting request', 10_000, async () => (await ipamSummary(h2)) !== 'idle');
+  await h2.weaveOk('connect', h1.address);
+  assert.match((await attaching).stderr, /is owned by other peer/);
+
+  await h1.stopRouter();
+  const refused = await h2.weave('attach', cidr, w2.netns);
+  assert.match(refused.stderr, /that peer is unreachable and may be using the address/);
+  assert.doesNotMatch(await h2.weaveOk('ps'), /10\.36\.0\.99/);
+});
 
 e2e(
   'weave prime initialises IPAM in a fixed cluster whose hosts share one peer list',

@@ -115,7 +115,7 @@ e2e(
   ['dnsmasq', 'udhcpc'],
   async (lab) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-    const args = [...ARGS, '--ipalloc-init', 'consensus=2'];
+    const args = [...ARGS, '--ipalloc-init', `seed=${h1.name}`];
     await h1.startRouter({ args });
     const server = await Workload.attach(h1, 'dnsmasq', '10.36.0.200/24');
     const options = [
