@@ -68,7 +68,10 @@ e2e(
       t.skip('needs DOCKER_PY, the folder with the sources of docker-py');
       return;
     }
-    await runOk(['python3', '-c', 'import docker, pytest, paramiko']);
+    if ((await run(['python3', '-c', 'import docker, pytest, paramiko'])).code !== 0) {
+      t.skip('needs the Python modules docker, pytest and paramiko');
+      return;
+    }
     const [host] = switchedHosts(lab, 1).hosts as [Host];
     const body = async (docker: DockerHost): Promise<void> => {
       await importImage(docker, host.folder);
