@@ -271,6 +271,8 @@ const ADDRESS_FIXES = {
     "if those hosts are running, check the link with 'ip -br link', the route with 'ip route', and the firewall with 'weave doctor'",
   'owner-gone': (host) => `if the host is permanently gone, run 'weave rmpeer ${host}' on an admin`,
   'none-free': () => 'detach unused workloads, or attach the new ones to another subnet',
+  'ring-full': () =>
+    "each host can still allocate from its own ranges; to lift the limit, run 'weave reset --force' on all hosts, create the network again, and reattach the workloads",
   'range-disputed': (host) =>
     `choose which host gives up its addresses (this host or ${host}), run 'weave reset' there, and launch it again`,
   'ranges-differ': (host) =>

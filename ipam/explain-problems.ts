@@ -35,6 +35,7 @@ export function explainIpamProblems(
     ...explainVote(inputs, status),
     ...explainPause(inputs, status),
     ...explainOwners(inputs, status, nowMs),
+    ...explainFullRing(inputs),
     ...explainAllocates(inputs, status),
     ...explainClaims(inputs, status),
     ...explainConflicts(inputs, status),
@@ -142,6 +143,12 @@ function explainIsolation({ peers }: IpamStatusInputs, absent: IpamStatus['owner
     `this host cannot reach any other range owner (${all}). Addresses already in use are not affected`,
     'cut-off',
   );
+}
+
+function explainFullRing({ allocationState }: IpamStatusInputs): IpamFinding[] {
+  if (!allocationState.isRingFull) return [];
+  const text = `the allocation range has been split into ${allocationState.ring.entries.length} parts and cannot be split further, so hosts cannot obtain addresses from each other. A faulty or compromised host may have caused this`;
+  return [finding(text, 'ring-full')];
 }
 
 function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): IpamFinding[] {

@@ -649,6 +649,7 @@ export type IpamProblemCode =
   | 'cut-off'
   | 'owner-gone'
   | 'none-free'
+  | 'ring-full'
   | 'range-disputed'
   | 'ranges-differ'
   | 'used-twice'

@@ -308,14 +308,20 @@ export class AllocationState {
   }
 
   /**
+   * Whether the IPAM ring has no room for another donation. A donation adds up to two entries, and
+   * other peers reject a ring that has more than MAX_RING_ENTRIES.
+   */
+  get isRingFull(): boolean {
+    return this.ring.entries.length > MAX_RING_ENTRIES - 2;
+  }
+
+  /**
    * Removes a block of free space within the range so that it can be given to another peer. Returns
    * null if no block is available. A block that contains only a subnet's network or broadcast
    * address is unusable and is never donated.
    */
   donate(range: AddressRange): AddressRange | null {
-    // Giving a block to another peer adds up to two entries to the IPAM ring. Refuse if the ring
-    // could then exceed MAX_RING_ENTRIES, because other peers would reject it.
-    if (this.ring.entries.length > MAX_RING_ENTRIES - 2) return null;
+    if (this.isRingFull) return null;
     const isSubnet = rangeSize(range) >= MIN_SUBNET_ADDRESSES;
     const inner = { start: range.start + 1, end: range.end - 1 };
     // Transferring an entry increments its version, which is impossible once a forged update has

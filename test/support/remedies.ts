@@ -258,6 +258,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   'cut-off': 'the remedy only looks; sim/ipam-golden has the fault',
   'owner-gone': 'minutes must pass; sim/ipam-arrival pastes it',
   'none-free': 'it is for people who know their workloads',
+  'ring-full': 'the fault requires forged gossip, which unit/ipam/healing sends',
   'range-disputed': 'it takes a router of Weave Net 2',
   'ranges-differ': {
     inject: relaunch(`${PASSWORD} --ipalloc-range=10.50.0.0/16`, PASSWORD),

@@ -137,7 +137,7 @@ test('an IP range can be taken over even if its ring entry has the maximum versi
   }
 });
 
-test('an IPAM ring with the maximum number of entries is not split further', () => {
+test('an IPAM ring with the maximum number of entries is reported and not split further', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
   const state = decodeIpamState([...allocator.completeState().encode()][0] as Uint8Array);
@@ -156,6 +156,7 @@ test('an IPAM ring with the maximum number of entries is not split further', () 
   allocator.onGossipUnicast(wanted, rig.get(2).name, rig.nowMs);
   const [own] = allocator.completeState().encode();
   assert.equal(decodeIpamState(own as Uint8Array).ring?.entries.length, MAX_RING_ENTRIES);
+  assert.match(ipamCheckLines(allocator, rig.nowMs).join(), /split into 65536 parts/);
 });
 
 test('the address ranges of a reachable peer cannot be taken over, even if the takeover is forced', () => {
