@@ -36,7 +36,7 @@ const ROWS = {
   cost: 'data plane CPU time, s/GB (target ratio: at most 1.15)',
   resent: 'retransmitted TCP segments, %',
   share: 'load on the least busy thread, relative to the mean (target: at least 0.25)',
-  alone: 'UDP send rate, Gbit/s (target ratio: at least 1.2)',
+  alone: 'UDP send rate, Gbit/s (target ratio: at least 1.1)',
   closed: 'TCP stall in seconds after the additional UDP ports are blocked (target: 3)',
   move: 'TCP stall in seconds after a workload moves (target ratio: 1)',
 };

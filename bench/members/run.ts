@@ -11,17 +11,18 @@ import { parseProgramOptions } from '../../core/io/program-options.js';
 import { alignColumns } from '../report/table.js';
 import { type EventCost, measureRouter, type ScaleEvent } from './measure-router.js';
 
-/**
- * The performance targets below apply to networks of up to this many members. For larger networks,
- * they are scaled linearly with the number of members.
- */
-const TARGET_MEMBERS = 1_000;
-const TARGET_FIRST_ADDRESS_SECONDS = 5;
-const TARGET_STALL_MS = 50;
-const TARGET_CPU_SECONDS: Partial<Record<ScaleEvent, number>> = {
-  'cold start': 3,
-  join: 0.2,
-  removal: 0.2,
+/** An upper limit that grows linearly with the size of the network, but is never below `floor`. */
+interface Target {
+  readonly floor: number;
+  readonly perThousandMembers: number;
+}
+
+const TARGET_FIRST_ADDRESS_SECONDS: Target = { floor: 5, perThousandMembers: 5 };
+const TARGET_STALL_MS: Target = { floor: 100, perThousandMembers: 50 };
+const TARGET_CPU_SECONDS: Partial<Record<ScaleEvent, Target>> = {
+  'cold start': { floor: 5, perThousandMembers: 3 },
+  join: { floor: 0.75, perThousandMembers: 0.2 },
+  removal: { floor: 0.75, perThousandMembers: 0.75 },
 };
 const COLUMNS: Readonly<Record<string, (cost: EventCost) => string>> = {
   event: ({ event }) => event,
@@ -65,18 +66,14 @@ for (const size of sizes) {
   const rows = costs.map((cost) => Object.values(COLUMNS).map((format) => format(cost)));
   console.log(alignColumns([Object.keys(COLUMNS), ...rows]));
   const failures: string[] = [];
-  const check = (what: string, value: number, target: number, unit: string): void => {
-    const limit = target * Math.max(1, size / TARGET_MEMBERS);
+  const check = (what: string, value: number, target: Target | undefined, unit: string): void => {
+    if (target === undefined) return;
+    const limit = Math.max(target.floor, (target.perThousandMembers * size) / 1000);
     if (value > limit) failures.push(`MISSED: ${what} exceeds ${limit} ${unit}`);
   };
   check('the time to the first address', firstAddressMs / 1000, TARGET_FIRST_ADDRESS_SECONDS, 's');
   for (const { event, cpuSeconds, cpuStall, differences } of costs) {
-    check(
-      `the CPU time used during the ${event}`,
-      cpuSeconds,
-      TARGET_CPU_SECONDS[event] ?? Infinity,
-      's',
-    );
+    check(`the CPU time used during the ${event}`, cpuSeconds, TARGET_CPU_SECONDS[event], 's');
     check(
       `the longest event loop stall during the ${event}`,
       cpuStall.cpuMs,

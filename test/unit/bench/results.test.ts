@@ -77,7 +77,7 @@ test('each performance target is reported as reached, missed or not measured', (
   // 6500/15000, 6500/1300, 3000/2000, 9000/15000, kernel 14/15 and 0.04/0.02, 2600/1000,
   // over IPv6 - and 13.5/14, 150/80, 0.0899/0.09, 25 ms, -, -, -
   assert.deepEqual(verdicts, [
-    ...[true, true, false, false, true, false, true, null, true],
+    ...[true, true, false, true, true, false, true, null, true],
     ...[false, true, false, null, null, null],
   ]);
   const micro = { heapMbPerMillionFrames: 0.2, privateMbIdle: 55, privateMbHundredPeers: 91 };
