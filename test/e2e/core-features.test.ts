@@ -74,7 +74,7 @@ async function resolve(host: Host, name: string, type: 'A' | 'PTR' = 'A'): Promi
 }
 
 async function expectAnswers(host: Host, name: string, wanted: readonly string[]): Promise<void> {
-  await waitFor(`answer "${wanted}" for ${name} on ${host.label}`, DEADLINE_MS, async () => {
+  await waitFor(`reply "${wanted}" for ${name} on ${host.label}`, DEADLINE_MS, async () => {
     return `${await resolve(host, name)}` === `${wanted}`;
   });
 }

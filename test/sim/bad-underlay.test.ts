@@ -195,8 +195,8 @@ test('thirty hosts that start simultaneously behind a slow link all connect', ()
     network.slowLink = new SlowLink(network.events, addresses, 32);
     for (const node of site) node.connect([far]);
     const isLinked = (): boolean => far.mesh.topology.self.connections.size === site.length;
-    network.runUntil(isLinked, 10 * SECOND, 'a connection for each');
-    network.runUntil(() => isConverged(network.nodes), 60 * SECOND, 'one mesh');
+    network.runUntil(isLinked, 10 * SECOND, 'a connection on every host');
+    network.runUntil(() => isConverged(network.nodes), 60 * SECOND, 'mesh convergence');
     assert.ok(isLinked());
   });
 });

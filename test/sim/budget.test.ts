@@ -36,25 +36,25 @@ for (const budget of BUDGETS) {
     for (const [i, node] of nodes.entries()) if (i > 0) node.connect([nodes[i >> 1] as SimNode]);
     const isOne = (count: number) => () =>
       nodes.every(({ mesh }) => mesh.routes.unicast.size === count - 1);
-    network.runUntil(isOne(budget.hosts), MINUTE, 'one mesh');
+    network.runUntil(isOne(budget.hosts), MINUTE, 'mesh convergence');
     // Connections that were needed only during startup close after a minute.
     network.run(1.5 * MINUTE);
     const idle = measure(nodes, () => network.run(MINUTE));
     const joined = measure(nodes, () => {
       const name = (budget.hosts + 1) as PeerName;
       network.addNode({ name, channels: [] }).connect([nodes[0] as SimNode]);
-      network.runUntil(isOne(budget.hosts + 1), 5_000, 'news of a newcomer');
+      network.runUntil(isOne(budget.hosts + 1), 5_000, 'all hosts learn of the new host');
       network.run(5_000);
     });
-    t.diagnostic(`${idle.toFixed(1)} KB a minute, ${joined.toFixed(1)} KB for one host more`);
+    t.diagnostic(`${idle.toFixed(1)} KB per idle minute, ${joined.toFixed(1)} KB per join`);
     assert.ok(idle < budget.idle, `${idle.toFixed(1)} KB in an idle minute`);
-    assert.ok(joined < budget.newcomer, `${joined.toFixed(1)} KB for one host more`);
+    assert.ok(joined < budget.newcomer, `${joined.toFixed(1)} KB for one join`);
     // Kill a fifth of the hosts. A change this large spreads by digest comparison instead of
     // broadcast, and must not bring dead peers back into the topology.
     const living = network.nodes.filter(({ name }) => name % 5 !== 0);
     for (const node of network.nodes) if (!living.includes(node)) node.kill();
     const areAlone = (): boolean =>
       living.every(({ mesh }) => mesh.topology.peers.size === living.length);
-    network.runUntil(areAlone, 10_000, 'an end of the dead');
+    network.runUntil(areAlone, 10_000, 'removal of the dead peers');
   });
 }

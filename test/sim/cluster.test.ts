@@ -146,7 +146,7 @@ test(`addresses of departed nodes are reclaimed exactly once as ${NODES} nodes j
     }
     if (process.env['SIM_TRACE'] !== undefined) console.log(cluster.describe());
     const living = scenario.members.map(({ host }) => formatPeerName(host.name)).sort();
-    assert.deepEqual([...cluster.peers].sort(), living, 'the record holds who is there');
+    assert.deepEqual([...cluster.peers].sort(), living, 'the peer list matches the live nodes');
     for (const peer of scenario.gone) {
       const takers = cluster.removals.get(formatPeerName(peer)) ?? [];
       const many = `${formatPeerName(peer)} was taken over by ${takers.join()}`;
@@ -162,6 +162,6 @@ test(`addresses of departed nodes are reclaimed exactly once as ${NODES} nodes j
       assert.ok(!owners.has(peer), `host${peer} still owns a range`);
     expectNoLeakedAddresses(world);
   });
-  t.diagnostic(`at most ${most.toFixed(1)} requests a minute and node once nodes stay`);
+  t.diagnostic(`at most ${most.toFixed(1)} requests per minute per node in steady state`);
   assert.ok(most < 20);
 });

@@ -82,7 +82,10 @@ function expectAgreement(
 ): void {
   const endMs = network.nowMs + limitMs;
   while (!agree(hosts)) {
-    assert.ok(network.nowMs < endMs, `${what}: none\n${hosts.map(replicatedState).join('\n')}`);
+    assert.ok(
+      network.nowMs < endMs,
+      `${what}: timed out\n${hosts.map(replicatedState).join('\n')}`,
+    );
     network.run(CHECK_MS);
   }
 }

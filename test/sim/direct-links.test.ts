@@ -94,15 +94,15 @@ class NatScenario {
 test('traffic between two NATed hosts switches from a relay to a direct link within 5 s', () => {
   forSeeds(1400, 10, (random) => {
     const scenario = new NatScenario(random);
-    assert.equal(scenario.isDirect, false, 'nothing was exchanged');
+    assert.equal(scenario.isDirect, false, 'no direct link without traffic');
     scenario.ping(5 * SECOND);
-    assert.ok(scenario.isDirect, 'after five seconds');
+    assert.ok(scenario.isDirect, 'a direct link exists after five seconds');
     const relayed =
       scenario.hosts[1].path.plane.framesMoved + scenario.hosts[2].path.plane.framesMoved;
     assert.equal(scenario.ping(10 * SECOND), 0);
     const after =
       scenario.hosts[1].path.plane.framesMoved + scenario.hosts[2].path.plane.framesMoved;
-    assert.equal(after, relayed, 'the relays carry nothing');
+    assert.equal(after, relayed, 'no more traffic is relayed');
   });
 });
 
@@ -183,7 +183,7 @@ function checkRecovery(random: SeededRandom): void {
   }
   underlay.loss = 0;
   const outageMs = scenario.ping(60 * SECOND);
-  assert.ok(outageMs <= MAX_OUTAGE_MS, `no answer for ${outageMs} ms: ${describe(scenario.hosts)}`);
+  assert.ok(outageMs <= MAX_OUTAGE_MS, `no reply for ${outageMs} ms: ${describe(scenario.hosts)}`);
   // A link that has failed repeatedly is open by now, but is avoided until its hold-down ends.
   const isAvoided = (): boolean =>
     scenario.hosts[0].node.status().avoidedLinks.some(({ peer }) => peer === NAMES[3]);

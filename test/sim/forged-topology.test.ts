@@ -174,7 +174,7 @@ test("a member that connects with another member's name and UID is refused", () 
       network.run(1_000);
       assert.equal(attacker.mesh.status(network.nowMs, 0).peers.length, 1);
     }
-    assert.deepEqual([...victim.sockets.keys()], before, 'nothing has happened to the other one');
+    assert.deepEqual([...victim.sockets.keys()], before, "the victim's connections are unchanged");
   }
 });
 
@@ -206,6 +206,6 @@ test('a forged topology entry with the same version as the real one is replaced 
   const seen = (): string | undefined => other.mesh.topology.peers.get(victim.name)?.nickname;
   assert.notEqual(seen(), 'new');
   removeHosts(members[2] ?? assert.fail(), [attacker.name]);
-  network.runUntil(() => seen() === 'new', 5_000, 'the true entry');
+  network.runUntil(() => seen() === 'new', 5_000, 'the genuine topology entry');
   converge(network, [victim, middle, other], 5_000);
 });

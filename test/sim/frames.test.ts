@@ -54,7 +54,7 @@ function start(random: SeededRandom): {
   const isSparse = (): boolean =>
     nodes.every(({ mesh }) => mesh.topology.self.connections.size <= 8) && isConverged(nodes);
   network.run(MINUTE);
-  network.runUntil(isSparse, 10 * MINUTE, 'few connections');
+  network.runUntil(isSparse, 10 * MINUTE, 'a sparse mesh');
   return {
     network,
     hosts,
@@ -88,9 +88,12 @@ test('no pings are lost and no broadcast loops occur when all workloads start se
     });
     const unlucky = unanswered.filter((missed) => missed > MAX_UNANSWERED);
     const isRare = unlucky.length <= MAX_UNLUCKY_PAIRS;
-    assert.ok(isRare && Math.max(...unanswered) < PINGS / 2, `pairs miss ${unlucky} answers`);
+    assert.ok(
+      isRare && Math.max(...unanswered) < PINGS / 2,
+      `replies lost by the worst host pairs: ${unlucky}`,
+    );
     const copies = Math.max(...workloads.flatMap(({ questions }) => [...questions.values()]));
-    t.diagnostic(`a question arrived at most ${copies} times`);
-    assert.ok(copies <= MAX_COPIES, `a question arrived ${copies} times`);
+    t.diagnostic(`a request was delivered at most ${copies} times`);
+    assert.ok(copies <= MAX_COPIES, `a request was delivered ${copies} times`);
   });
 });

@@ -52,7 +52,7 @@ for (const [name, { count, isClosed = () => false, optionsOf = () => ({}) }] of 
         nodes.push(node);
         network.run(random.below(1_000));
       }
-      network.runUntil(() => isConverged(nodes), 10 * MINUTE, 'one mesh');
+      network.runUntil(() => isConverged(nodes), 10 * MINUTE, 'mesh convergence');
       network.run(MINUTE);
       for (let check = 0; check < CHECKS; check++) {
         network.run(random.below(MINUTE / 2));

@@ -115,13 +115,16 @@ test('when two standalone hosts connect, the initiating host assigns new address
     watch(fixture, 20 * SECOND, () => true);
     assert.deepEqual([...listener.workloads.keys()], before);
     assert.equal(workloads.get(listener.name)?.moved.size, 0);
-    assert.ok((workloads.get(dialer)?.moved.size ?? 0) > 0, 'both began with the first address');
+    assert.ok(
+      (workloads.get(dialer)?.moved.size ?? 0) > 0,
+      'the dialer renumbers, since both hosts allocated the first address',
+    );
     // Stop dropping messages so that retransmissions get through.
     world.loss = 0;
     world.run(15 * SECOND);
     for (const host of world.up) {
       assert.deepEqual(host.status().duplicates, []);
-      assert.ok(workloads.get(host.name)?.hasData, `host${host.name} stays cut off`);
+      assert.ok(workloads.get(host.name)?.hasData, `traffic on host${host.name} is still held`);
     }
     expectIpamConverged(world);
   });
@@ -137,7 +140,11 @@ test('two hosts exchange no workload traffic until they agree on an IPAM ring, e
   watch(fixture, 5 * SECOND, () => true);
   for (const host of world.up) {
     assert.ok(fixture.workloads.get(host.name)?.hasData);
-    assert.deepEqual(host.status().duplicates, [], 'over as soon as the addresses are replaced');
+    assert.deepEqual(
+      host.status().duplicates,
+      [],
+      'duplicates clear once the addresses are replaced',
+    );
   }
 });
 
@@ -257,16 +264,16 @@ test('after a power cut, hosts keep their addresses and can allocate new ones, e
     }
     watch(fixture, 12 * SECOND, () => true);
     for (const host of back) {
-      assert.deepEqual([...host.workloads.keys()], before.get(host), 'every address as before');
+      assert.deepEqual([...host.workloads.keys()], before.get(host), 'all addresses are unchanged');
       host.allocate();
     }
     world.run(10 * SECOND);
-    for (const host of back) assert.equal(host.waiting.size, 0, 'new ones can be given');
+    for (const host of back) assert.equal(host.waiting.size, 0, 'no allocation is left pending');
     const advisedBy = (host: IpamHost): string | undefined =>
       /'weave rmpeer ([\d:a-f]+)'/.exec(`${ipamCheckLines(host.allocator, world.nowMs)}`)?.[1];
     assert.ok(
       back.every((host) => advisedBy(host) === undefined),
-      'it may boot slowly',
+      'rmpeer is not suggested while the peer may still be booting',
     );
     world.run(10 * 60 * SECOND, 5 * SECOND);
     const advised = advisedBy(random.pick(back));

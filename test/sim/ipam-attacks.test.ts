@@ -141,7 +141,11 @@ function expectUnharmed(
 ): void {
   for (const host of world.up) {
     if (host === attacker) continue;
-    assert.equal(showRanges(host), before.get(host) ?? '', `what host${host.name} owns`);
+    assert.equal(
+      showRanges(host),
+      before.get(host) ?? '',
+      `the ranges of host${host.name} changed`,
+    );
     assert.deepEqual(host.status().stranded, []);
     for (const other of world.up) {
       const { universe, entries } = other.status();
@@ -203,7 +207,7 @@ test('a malicious member cannot steal the address ranges of a running host', () 
     const had = victim.workloads.size;
     victim.allocate();
     world.run(3 * SECOND);
-    assert.equal(victim.workloads.size, had + 1, 'the victim still hands out addresses');
+    assert.equal(victim.workloads.size, had + 1, 'the victim still allocates addresses');
     for (const address of victim.workloads.keys()) {
       assert.ok(owned.some((range) => rangeContains(range, address)));
     }

@@ -235,7 +235,8 @@ simulate('hosts with different allocation ranges report a conflict', 240_000, (r
     const { conflict, entries } = host.status();
     const range = formatIpv4Cidr(universeOf(host.name));
     const isOdd = world.up.some(({ name }) => formatIpv4Cidr(universeOf(name)) !== range);
-    if (isOdd && entries.length > 0) assert.ok(conflict !== null, `host${host.name} says nothing`);
+    if (isOdd && entries.length > 0)
+      assert.ok(conflict !== null, `host${host.name} does not report the range conflict`);
   }
 });
 

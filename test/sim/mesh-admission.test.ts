@@ -68,12 +68,16 @@ for (const [what, left, right, text] of [
         assert.ok(['failed', 'retrying'].includes(state), state);
         assert.equal(outbound, node === b);
         assert.match(lastError?.text ?? '', text);
-        assert.equal(node.mesh.topology.peers.size, 1, 'nobody got in');
+        assert.equal(node.mesh.topology.peers.size, 1, 'no peer was admitted');
       }
       // The error clears once the password is corrected.
       const corrected = network.restart(b, { password: passwordOf(left) });
       corrected.connect([a]);
-      network.runUntil(() => only(a).state === 'established', MINUTE, 'the right password');
+      network.runUntil(
+        () => only(a).state === 'established',
+        MINUTE,
+        'connection with the right password',
+      );
     });
   });
 }
@@ -101,7 +105,7 @@ test("frames are unencrypted only if both peers trust each other's subnet", () =
       const trusting = { password, trustedSubnets };
       const { network, a, b } = pair(random, trusting, mutual ? trusting : { password });
       network.runUntil(() => isFullMesh([a, b]), MINUTE, 'connection');
-      assert.equal(only(a).encrypted, true, 'the TCP session stays sealed');
+      assert.equal(only(a).encrypted, true, 'the TCP session stays encrypted');
       for (const node of [a, b]) {
         const [link] = node.overlays[0]?.links.values() ?? [];
         assert.equal(link?.peering.sessionKey === null, mutual);
@@ -146,11 +150,15 @@ test('a peer with no common cipher is refused, and both peers report the reason'
     assert.match(only(b).lastError?.text ?? '', /theirs: aes-256-gcm; ours: nacl/);
     for (const node of [a, b]) {
       assert.equal(only(node).lastError?.code, 'no-common-cipher');
-      assert.equal(node.mesh.topology.peers.size, 1, 'nobody got in');
+      assert.equal(node.mesh.topology.peers.size, 1, 'no peer was admitted');
     }
     const corrected = network.restart(b, { password });
     corrected.connect([a]);
-    network.runUntil(() => only(a).state === 'established', MINUTE, 'a cipher in common');
+    network.runUntil(
+      () => only(a).state === 'established',
+      MINUTE,
+      'connection with a common cipher',
+    );
     // Without a password, cipher settings are ignored.
     const clear = pair(random, { ciphers: ['aes-256-gcm'] }, { ciphers: ['nacl'] });
     clear.network.runUntil(() => isFullMesh([clear.a, clear.b]), MINUTE, 'connection');
@@ -268,7 +276,7 @@ test('an inbound connection waiting in the accept queue does not replace a newer
     a.connect([b]);
     network.run(200);
     b.connect([a]);
-    network.runUntil(() => isFullMesh([a, b]), 2_000, 'connection that need not wait');
+    network.runUntil(() => isFullMesh([a, b]), 2_000, 'connection without delay');
     network.run(8_000);
     assert.equal(b.status().counters['connections-ended-lost-by-peer'], undefined);
   });
@@ -326,7 +334,7 @@ test('weave connect --replace and weave forget update the peer list without clos
     c.kill();
     network.run(5_000);
     assert.equal(a.sockets.size, 1);
-    assert.equal(a.status().connections.length, 1, 'nobody calls the forgotten');
+    assert.equal(a.status().connections.length, 1, 'a forgotten target is not dialled');
   });
 });
 
@@ -339,7 +347,7 @@ test('stopping the mesh closes all sessions cleanly and rejects new connections'
     assert.equal(a.sockets.size, 0);
     assert.equal(b.mesh.topology.peers.size, 1);
     network.run(MINUTE);
-    assert.equal(a.mesh.topology.peers.size, 1, 'callers are turned away');
+    assert.equal(a.mesh.topology.peers.size, 1, 'inbound connections are refused');
     assert.ok((a.status().counters['connections-rejected-accept-rate'] ?? 0) > 0);
   });
 });
@@ -358,7 +366,7 @@ test('a router discards its session keys and reconnects when its running VM is c
     const before = keys();
     assert.equal(before.length, 3);
     copied.input((nowMs) => copied.mesh.handleCloned(nowMs));
-    assert.deepEqual(keys(), [], 'nothing is sealed with the old ones any more');
+    assert.deepEqual(keys(), [], 'the old keys are no longer in use');
     network.runUntil(() => isFullMesh(nodes), 5_000, 'full mesh with new keys');
     assert.ok(keys().every((key) => !before.includes(key)));
   });
@@ -367,5 +375,5 @@ test('a router discards its session keys and reconnects when its running VM is c
   a.connect([b]);
   network.runUntil(() => isFullMesh([a, b]), MINUTE, 'connection without a password');
   a.input((nowMs) => a.mesh.handleCloned(nowMs));
-  assert.ok(isFullMesh([a, b]), 'a new time of day interrupts nothing that has no keys');
+  assert.ok(isFullMesh([a, b]), 'clone detection does not close unencrypted connections');
 });

@@ -60,7 +60,8 @@ test('a chain of routers with peer discovery disabled relays frames and gossip f
     for (const [i, node] of nodes.entries()) if (i > 0) node.connect([nodes[i - 1] as SimNode]);
     converge(network, nodes, MINUTE);
     network.run(MINUTE);
-    for (const node of nodes) assert.ok(node.sockets.size <= 2, 'nobody dialled what was gossiped');
+    for (const node of nodes)
+      assert.ok(node.sockets.size <= 2, 'gossiped addresses are not dialled');
     assertBroadcastsArriveOnce(network, nodes);
     const [first, last] = [nodes[0], nodes[5]] as [SimNode, SimNode];
     assert.equal(first.sender().unicast(last.name, new Uint8Array([104, 105])), true);
@@ -108,7 +109,11 @@ test('a partitioned mesh reconnects and exchanges missed gossip when the partiti
     converge(network, nodes, 2 * MINUTE);
     const [left, right] = [nodes.slice(0, 3), nodes.slice(3)];
     network.partition(left, right);
-    network.runUntil(() => isConverged(left) && isConverged(right), 4 * MINUTE, 'two halves');
+    network.runUntil(
+      () => isConverged(left) && isConverged(right),
+      4 * MINUTE,
+      'convergence within each partition',
+    );
     const peersGone = new Set((left[0] as SimNode).gone);
     assert.deepEqual(peersGone, new Set(right.map(({ name }) => name)));
     // Give each half some state that the other half must receive after the partition heals.
@@ -116,11 +121,15 @@ test('a partitioned mesh reconnects and exchanges missed gossip when the partiti
     right[0]?.sender().neighbours(wordsOf(right[0], 'right'));
     network.run(5_000);
     network.heal();
-    network.runUntil(() => isFullMesh(nodes) && isConverged(nodes), 12 * MINUTE, 'healing');
+    network.runUntil(
+      () => isFullMesh(nodes) && isConverged(nodes),
+      12 * MINUTE,
+      'convergence after the partition heals',
+    );
     network.runUntil(
       () => nodes.every(({ words }) => words.words.has('left') && words.words.has('right')),
       2 * MINUTE,
-      'exchange of words',
+      'gossip from both partitions on every host',
     );
   });
 });
@@ -136,7 +145,11 @@ test('a restarted router can rejoin the mesh under the same name', () => {
       restarted.connect([nodes[0] as SimNode]);
       network.run(random.below(3_000));
     }
-    network.runUntil(() => isFullMesh(nodes) && isConverged(nodes), 5 * MINUTE, 'restarts');
+    network.runUntil(
+      () => isFullMesh(nodes) && isConverged(nodes),
+      5 * MINUTE,
+      'convergence after the restarts',
+    );
     for (const node of nodes) assert.deepEqual(node.status().warnings, []);
   });
 });
@@ -150,7 +163,7 @@ test("crashed routers are removed from every peer's topology", () => {
     converge(network, nodes, 2 * MINUTE);
     for (const node of nodes) {
       const forgotten = new Set(node.overlays[0]?.forgotten);
-      for (const { name } of dead) assert.ok(forgotten.has(name), 'the data path was told');
+      for (const { name } of dead) assert.ok(forgotten.has(name), 'the data plane was notified');
     }
   });
 });
@@ -162,7 +175,11 @@ test('when two peers have the same short ID, the peer with the lower name keeps 
     for (const node of nodes.slice(1)) node.connect([nodes[0] as SimNode]);
     converge(network, nodes, 2 * MINUTE);
     assertUniqueShortIds(nodes);
-    assert.equal(nodes[0]?.mesh.topology.self.shortId, 7, 'the lowest name keeps it');
+    assert.equal(
+      nodes[0]?.mesh.topology.self.shortId,
+      7,
+      'the lowest peer name keeps the short ID',
+    );
   });
 });
 
@@ -173,7 +190,11 @@ test('a connection carries gossip but no frames while UDP is blocked', () => {
     network.blockUdp(a, b);
     b.connect([a]);
     c.connect([a]);
-    network.runUntil(() => a.mesh.routes.unicast.get(b.name) === c.name, MINUTE, 'way around');
+    network.runUntil(
+      () => a.mesh.routes.unicast.get(b.name) === c.name,
+      MINUTE,
+      'a route through the relay',
+    );
     const pending = a.status().connections.filter(({ state }) => state === 'pending');
     assert.deepEqual(
       pending.map(({ peer }) => peer?.name),

@@ -40,11 +40,11 @@ test('gossip reaches all routers, including those that join later', () => {
     first.words.words.add('alpha');
     first.sender().neighbours(new WordSetGossip(['alpha']));
     const allKnow = (): boolean => nodes.every(({ words }) => words.words.has('alpha'));
-    network.runUntil(allKnow, 5_000, 'alpha everywhere');
+    network.runUntil(allKnow, 5_000, 'alpha gossiped to every host');
     const late = network.addNode({ name: 50 as SimNode['name'] });
     late.connect([nodes[4] as SimNode]);
     nodes.push(late);
-    network.runUntil(allKnow, 2_000, 'alpha at the newcomer with its first messages');
+    network.runUntil(allKnow, 2_000, "alpha in the new host's initial gossip");
   });
 });
 
@@ -115,7 +115,7 @@ test('invalid gossip is counted as an error without closing the connection', () 
     network.runUntil(
       () => second.status().counters['gossip-failed'] === 1,
       5_000,
-      'a counted error',
+      'the gossip-failed counter',
     );
     assert.deepEqual(
       second.status().connections.map(({ lastError }) => lastError),
@@ -152,7 +152,7 @@ test('all leaves of a large star topology learn of a new peer within 5 s', () =>
     const newcomer = network.addNode({ name: 99 as SimNode['name'], discovery: false });
     newcomer.connect([hub]);
     const allKnow = () => nodes.every(({ mesh }) => mesh.topology.peers.has(newcomer.name));
-    network.runUntil(allKnow, 5_000, 'news of the newcomer');
+    network.runUntil(allKnow, 5_000, 'all hosts learn of the new host');
   });
 });
 

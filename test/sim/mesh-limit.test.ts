@@ -22,12 +22,12 @@ const linkCounts = (nodes: readonly SimNode[]): number[] =>
 function expectOneMesh(network: SimNetwork, nodes: readonly SimNode[], limit: number): void {
   const settled = (): boolean =>
     isConverged(nodes) && linkCounts(nodes).every((count) => count >= 1 && count <= limit);
-  network.runUntil(settled, 5 * MINUTE, `one mesh with at most ${limit} links each`);
+  network.runUntil(settled, 5 * MINUTE, `convergence with at most ${limit} links per host`);
   const before = nodes.map((node) => node.status().terminationCount);
   network.run(5 * MINUTE);
   assert.ok(settled(), network.describe());
   const ended = nodes.map((node, i) => node.status().terminationCount - (before[i] as number));
-  assert.ok(Math.max(...ended) <= 4, `connections come and go: ${ended}`);
+  assert.ok(Math.max(...ended) <= 4, `connections are flapping: ${ended}`);
 }
 
 test('all hosts join the mesh even if they simultaneously dial one peer and exceed its connection limit', () => {

@@ -226,7 +226,7 @@ test('multicast traffic reaches only hosts that joined the group, and starts wit
       mesh.network.run(random.below(1_500));
       mesh.check(ANNOUNCE_MS);
     }
-    mesh.network.runUntil(() => mesh.isLean(), 5 * MINUTE, 'only what is needed');
+    mesh.network.runUntil(() => mesh.isLean(), 5 * MINUTE, 'multicast forwarding is pruned');
   });
 });
 
@@ -249,7 +249,7 @@ test('multicast recovers after restarts, connection resets and partitions', () =
       mesh.network.run(RESYNC_MS);
       mesh.check(RESYNC_MS);
     }
-    mesh.network.runUntil(() => mesh.isLean(), 10 * MINUTE, 'only what is needed');
+    mesh.network.runUntil(() => mesh.isLean(), 10 * MINUTE, 'multicast forwarding is pruned');
   });
 });
 
@@ -263,7 +263,7 @@ test('a restarted host receives all multicast groups until it announces its subs
     const back = mesh.hosts[2] as Host;
     const others = mesh.hosts.filter((host) => host !== back);
     assert.ok(others.every((host) => GROUPS.every((group) => host.sendsTo(back, group))));
-    mesh.network.runUntil(() => mesh.isLean(), 5 * MINUTE, 'only what is needed');
+    mesh.network.runUntil(() => mesh.isLean(), 5 * MINUTE, 'multicast forwarding is pruned');
   });
 });
 
@@ -276,7 +276,7 @@ test('multicast state for a host is removed when the host leaves', () => {
     mesh.network.runUntil(
       () => mesh.hosts.every(({ node }) => !node.mesh.topology.peers.has(gone.node.name)),
       10 * MINUTE,
-      'the end of a host',
+      'removal of the host from the topology',
     );
     mesh.network.run(1_000);
     for (const { needs, table } of mesh.hosts) {

@@ -101,7 +101,7 @@ test('a DNS name change reaches all peers within a second', () => {
     mesh.network.run(MINUTE);
     for (let i = 0; i < 20; i++) {
       mesh.change();
-      mesh.network.runUntil(() => mesh.agrees(), 1_000, 'agreement');
+      mesh.network.runUntil(() => mesh.agrees(), 1_000, 'DNS convergence');
     }
   });
 });
@@ -111,7 +111,7 @@ test('both sides of a partition keep updating DNS names and converge after it he
     const mesh = new NamesMesh(random, 6);
     converge(mesh.network, nodesOf(mesh.peers), 2 * MINUTE);
     for (let i = 0; i < 20; i++) mesh.change();
-    mesh.network.runUntil(() => mesh.agrees(), MINUTE, 'agreement before');
+    mesh.network.runUntil(() => mesh.agrees(), MINUTE, 'convergence before the partition');
     const [left, right] = [mesh.peers.slice(0, 3), mesh.peers.slice(3)];
     mesh.network.partition(nodesOf(left), nodesOf(right));
     for (let i = 0; i < 20; i++) {
@@ -121,10 +121,14 @@ test('both sides of a partition keep updating DNS names and converge after it he
     mesh.network.runUntil(
       () => mesh.agrees(left) && mesh.agrees(right),
       4 * MINUTE,
-      'each half without the other',
+      'convergence within each partition',
     );
     mesh.network.heal();
-    mesh.network.runUntil(() => mesh.agrees(), 14 * MINUTE, 'agreement after');
+    mesh.network.runUntil(
+      () => mesh.agrees(),
+      14 * MINUTE,
+      'convergence after the partition heals',
+    );
   });
 });
 
@@ -138,7 +142,7 @@ test('when a peer restarts with no saved state, all peers remove its old DNS nam
       if (random.chance(0.5)) mesh.restart(random.below(4));
       else mesh.network.breakConnection();
     }
-    mesh.network.runUntil(() => mesh.agrees(), 5 * MINUTE, 'agreement');
+    mesh.network.runUntil(() => mesh.agrees(), 5 * MINUTE, 'DNS convergence');
   });
 });
 
@@ -147,13 +151,13 @@ test('the DNS names of a crashed peer are removed after the grace period', () =>
     const mesh = new NamesMesh(random, 5);
     converge(mesh.network, nodesOf(mesh.peers), 2 * MINUTE);
     for (let i = 0; i < 20; i++) mesh.change();
-    mesh.network.runUntil(() => mesh.agrees(), MINUTE, 'agreement');
+    mesh.network.runUntil(() => mesh.agrees(), MINUTE, 'DNS convergence');
     const [dead] = mesh.peers.splice(2, 1);
     dead?.node.kill();
     mesh.network.runUntil(
       () => mesh.agrees(),
       UNREACHABLE_PEER_DNS_RETENTION_MS + 5_000,
-      'its names gone',
+      "expiry of the unreachable peer's DNS records",
     );
   });
 });

@@ -69,7 +69,7 @@ test('a clone of a running host is refused, and the error names the host that al
     const before = snapshot(nodes);
     const copy = copyOf(network, owner);
     copy.connect(random.chance(0.5) ? others : [random.pick(others)]);
-    network.runUntil(() => copy.lostTo !== null, 1_000, 'the copy to give up the name');
+    network.runUntil(() => copy.lostTo !== null, 1_000, 'the clone to give up the name');
     assert.equal(copy.lostTo?.nickname, `host${owner.name}`);
     assert.match(copy.lostTo?.address ?? '', /^10\.0\.0\.1:/);
     network.run(MINUTE);
@@ -86,7 +86,7 @@ test('a slow host keeps its peer name when a clone with the same key and passwor
     lagMs = random.below(1_500);
     const copy = network.addNode({ name: owner.name, password: PASSWORD }, COPY_IP);
     copy.connect(others);
-    network.runUntil(() => copy.lostTo !== null, 20_000, 'the copy to give up the name');
+    network.runUntil(() => copy.lostTo !== null, 20_000, 'the clone to give up the name');
     lagMs = 0;
     network.run(MINUTE);
     assert.equal(owner.lostTo, null);
@@ -101,7 +101,7 @@ test('a clone must give up its peer name whether it dials the original host or a
     const before = snapshot(nodes);
     const copy = copyOf(network, owner);
     copy.connect([random.pick([owner, nodes[3] as SimNode])]);
-    network.runUntil(() => copy.lostTo !== null, 1_000, 'the copy to give up the name');
+    network.runUntil(() => copy.lostTo !== null, 1_000, 'the clone to give up the name');
     network.run(MINUTE);
     assert.equal(snapshot(nodes), before);
   });
@@ -117,7 +117,11 @@ test('when two standalone hosts share a peer name, the one with the longer uptim
     const [dialer, listener] = random.chance(0.5) ? [older, younger] : [younger, older];
     dialer.connect([listener]);
     const loser = network.nowMs > 20_000 ? younger : null;
-    network.runUntil(() => older.lostTo !== null || younger.lostTo !== null, 5_000, 'a decision');
+    network.runUntil(
+      () => older.lostTo !== null || younger.lostTo !== null,
+      5_000,
+      'one host to give up the name',
+    );
     network.run(MINUTE);
     assert.equal([older, younger].filter(({ lostTo }) => lostTo !== null).length, 1);
     if (loser !== null) assert.notEqual(loser.lostTo, null);
@@ -147,7 +151,7 @@ test('a VM cloned from a memory snapshot gives up its peer name, and the origina
     const copy = network.addNode({ name: original.name, uid }, COPY_IP);
     copy.input((nowMs) => copy.mesh.handleCloned(nowMs));
     copy.connect(others);
-    network.runUntil(() => copy.lostTo !== null, 1_000, 'the copy to give up the name');
+    network.runUntil(() => copy.lostTo !== null, 1_000, 'the clone to give up the name');
     network.run(MINUTE);
     assert.equal(original.lostTo, null);
     assert.ok(isFullMesh(nodes));
@@ -163,7 +167,7 @@ test('a restarted host regains its peer name immediately, even if neighbours hav
       host = network.restart(host);
       host.connect(others);
       const isBack = (): boolean => isFullMesh([host, ...others]);
-      network.runUntil(isBack, 2_000, 'all its connections');
+      network.runUntil(isBack, 2_000, 'all connections restored');
       network.run(random.below(3_000));
       assert.equal(host.lostTo, null);
     }
@@ -178,7 +182,7 @@ test('a host restored from backup takes over the peer name of a host that lost p
     dead.losePower();
     const restored = copyOf(network, dead);
     restored.connect(others);
-    network.runUntil(() => isFullMesh([restored, ...others]), 5_000, 'all its connections');
+    network.runUntil(() => isFullMesh([restored, ...others]), 5_000, 'all connections restored');
     network.run(MINUTE);
     assert.equal(restored.lostTo, null);
   });
@@ -196,7 +200,7 @@ test('a clone gives up its duplicate peer name within 15 s, even if only legacy 
     network.run(MINUTE);
     const copy = network.addNode({ name: owner.name, discovery: false }, COPY_IP);
     copy.connect([b]);
-    network.runUntil(() => copy.lostTo !== null, 15_000, 'the copy to give up the name');
+    network.runUntil(() => copy.lostTo !== null, 15_000, 'the clone to give up the name');
     network.run(MINUTE);
     assert.equal(owner.lostTo, null);
     assert.ok(isConverged([a, b, owner]), network.describe());
@@ -217,7 +221,7 @@ test('the original host keeps its peer name when it and its clone connect to the
     assert.equal(owner.lostTo, null);
     converge(network, [hub, owner], MINUTE);
     const isRefused = copy.status().connections.every(({ state }) => state !== 'established');
-    assert.ok(copy.lostTo !== null || isRefused, 'the copy has no connection');
+    assert.ok(copy.lostTo !== null || isRefused, 'the clone has no connection');
   });
 });
 
@@ -228,7 +232,7 @@ test('exactly one of several clones that start simultaneously keeps the peer nam
     const copies = [1, 2, 3].map((i) => network.addNode({ name }, `10.0.9.${i}`));
     for (const copy of copies) copy.connect([random.pick(nodes), random.pick(copies)]);
     const owners = (): SimNode[] => copies.filter(({ lostTo }) => lostTo === null);
-    network.runUntil(() => owners().length === 1, 30_000, 'a single holder');
+    network.runUntil(() => owners().length === 1, 30_000, 'a single owner of the name');
     converge(network, [...nodes, ...owners()], MINUTE);
   });
 });
@@ -246,7 +250,7 @@ test('a clone started during a partition gives up its peer name when the partiti
     network.run(MINUTE + random.below(10 * MINUTE));
     assert.equal(copy.lostTo, null);
     network.heal();
-    network.runUntil(() => copy.lostTo !== null, 2 * MINUTE, 'the copy to give up the name');
+    network.runUntil(() => copy.lostTo !== null, 2 * MINUTE, 'the clone to give up the name');
     network.run(MINUTE);
     assert.equal(owner.lostTo, null);
     converge(network, nodes, 5 * MINUTE);
@@ -279,7 +283,7 @@ test('a reinstalled host regains its peer name within 15 s, before its old conne
     again.connect([others[0] as SimNode]);
     const { uid } = again.mesh.topology.self;
     const knows = ({ mesh }: SimNode): boolean => mesh.topology.peers.get(again.name)?.uid === uid;
-    network.runUntil(() => others.every(knows), 15_000, 'the new run in all topologies');
+    network.runUntil(() => others.every(knows), 15_000, 'the restarted peer in all topologies');
     converge(network, [again, ...others], MINUTE);
     assert.equal(again.lostTo, null);
   });
@@ -294,7 +298,7 @@ test('when several new hosts with different keys use the same peer name, at most
     );
     for (const clone of clones) clone.connect([random.pick(nodes)]);
     const owners = (): SimNode[] => clones.filter(({ lostTo }) => lostTo === null);
-    network.runUntil(() => owners().length <= 1, 30_000, 'a single holder');
+    network.runUntil(() => owners().length <= 1, 30_000, 'a single owner of the name');
     // In about 2% of runs, every host gives up the name. That is acceptable, because each then
     // picks a new name.
     network.run(MINUTE);
@@ -314,7 +318,7 @@ test('if two long-running hosts have the same peer name, only one keeps it after
     network.run(30 * MINUTE);
     network.heal();
     const owners = (): SimNode[] => [owner, other].filter(({ lostTo }) => lostTo === null);
-    network.runUntil(() => owners().length < 2, 3 * MINUTE, 'one to give up the name');
+    network.runUntil(() => owners().length < 2, 3 * MINUTE, 'one host to give up the name');
     converge(network, [...others, ...owners()], 5 * MINUTE);
     assert.equal(owners().length, 1);
   });
@@ -336,7 +340,7 @@ test('when a partition heals, a host reclaims its peer name from its clone only 
     // mesh keeps the name.
     const hasKeys = owner.status().encryption;
     const [stays, leaves] = hasKeys ? [copy, owner] : [owner, copy];
-    network.runUntil(() => leaves.lostTo !== null, MINUTE, 'one to give up the name');
+    network.runUntil(() => leaves.lostTo !== null, MINUTE, 'one host to give up the name');
     assert.equal(stays.lostTo, null);
     converge(network, [...others, stays], 5 * MINUTE);
   });
@@ -370,7 +374,7 @@ test('peer names end up unique after a random sequence of host cloning, restarts
     }
     network.heal();
     const owners = (): SimNode[] => hosts.filter(({ lostTo }) => lostTo === null);
-    network.runUntil(() => owners().length === 1, 10 * MINUTE, 'a single holder');
+    network.runUntil(() => owners().length === 1, 10 * MINUTE, 'a single owner of the name');
     converge(network, [...others, ...owners()], 10 * MINUTE);
   });
 });

@@ -60,7 +60,7 @@ test('a peer that shut down cleanly is not reported as failed for the first hour
     assert.deepEqual(statesOf(seenOf(first, others)), ['peer-stopped']);
     assert.ok(others.every(({ mesh }) => mesh.isExpectedAbsent(first.name)));
     const again = network.restart(first);
-    network.runUntil(() => isFullMesh([again, ...others]), 20 * SECOND, 'return');
+    network.runUntil(() => isFullMesh([again, ...others]), 20 * SECOND, 'reconnection');
     // After the restart, the earlier clean stop no longer applies, so a crash counts as a failure.
     network.run(MINUTE);
     again.kill();
@@ -84,7 +84,7 @@ test('peers forget a host that permanently leaves the network, even if it had on
     network.run(5 * SECOND);
     first.kill();
     const again = network.restart(first);
-    network.runUntil(() => isFullMesh([again, ...others]), 20 * SECOND, 'return');
+    network.runUntil(() => isFullMesh([again, ...others]), 20 * SECOND, 'reconnection');
     network.run(random.below(3 * SECOND));
     stop(again, true);
     network.run(5 * SECOND);
@@ -136,14 +136,14 @@ test('removing or forgetting a dead peer on one host stops all hosts from dialli
     assert.deepEqual(seenOf(dead, rest), []);
     assert.deepEqual(seenOf(forgotten, rest), []);
     const gone = [dead, away, forgotten].map(({ name }) => user.mesh.hasLeftPermanently(name));
-    assert.deepEqual(gone, [true, false, false], 'who is only forgotten may come back');
-    for (const { targets } of rest) assert.deepEqual(targets, [], 'saved for the next start');
+    assert.deepEqual(gone, [true, false, false], 'a peer that was only forgotten may return');
+    for (const { targets } of rest) assert.deepEqual(targets, [], 'the saved target list is empty');
     assert.equal(seenOf(away, rest).length, rest.length);
     // A host that was partitioned during the removal learns of it when it reconnects.
     network.heal();
     dead.kill();
     forgotten.kill();
-    network.runUntil(() => isFullMesh([away, ...rest]), 2 * MINUTE, 'return');
+    network.runUntil(() => isFullMesh([away, ...rest]), 2 * MINUTE, 'reconnection');
     network.run(MINUTE);
     assert.deepEqual(seenOf(dead, [away, ...rest]), []);
     // A later `weave connect` overrides the removal.
@@ -192,10 +192,10 @@ test('an attacker cannot forge a record that marks another host as having left t
       assert.equal(first.mesh.peerState(second.name), 'missing');
       assert.ok(
         !first.mesh.hasLeftPermanently(second.name),
-        'nobody would remove it as one that left',
+        'a missing peer must not count as having left permanently',
       );
       network.heal();
-      network.runUntil(() => isFullMesh(victims), 2 * MINUTE, 'return');
+      network.runUntil(() => isFullMesh(victims), 2 * MINUTE, 'reconnection');
     }
   });
 });

@@ -80,6 +80,6 @@ test('all hosts converge on the genuine replicated records despite restarts, par
       }
     }
     network.run(3 * MINUTE);
-    assert.ok(isEqual(), 'and they stay equal');
+    assert.ok(isEqual(), 'the record stores stay equal');
   });
 });

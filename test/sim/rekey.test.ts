@@ -91,7 +91,11 @@ test('peers reconnect and carry traffic after a connection breaks during a rekey
     network.run(20 * SECOND);
     assert.equal(exchangeFrames(hosts, 5 * SECOND, 20), 0);
   });
-  assert.deepEqual([...changes].sort(), ['0 0', '0 1', '1 1'], 'before, between and after');
+  assert.deepEqual(
+    [...changes].sort(),
+    ['0 0', '0 1', '1 1'],
+    'the connection broke before, during and after a rekey',
+  );
 });
 
 test('an attacker with a memory dump of a router can decrypt traffic only until the next rekey', (t) => {

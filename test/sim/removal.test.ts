@@ -70,16 +70,16 @@ test('a removed host is disconnected from all peers within 5 s and cannot rejoin
     const before = network.nowMs;
     removeHosts(random.pick(hosts).members, [stolen.node.name]);
     const isOver = (): boolean => hosts.every(({ node }) => isGone(stolen, node));
-    network.runUntil(isOver, 5_000, 'all to drop the host');
+    network.runUntil(isOver, 5_000, 'all peers to drop the host');
     t.diagnostic(`gone after ${network.nowMs - before} ms`);
     const copy = startCopy(network, stolen, hosts);
     for (let i = 0; i < 100; i++) {
       network.run(MINUTE / 10);
-      assert.ok(isOver(), 'the copy is in');
+      assert.ok(isOver(), 'the clone was admitted');
     }
     const codes = copy.status().connections.map(({ lastError }) => lastError?.code);
     assert.ok(codes.length >= 19 && codes.every((code) => code === 'removed'), codes.join());
-    assert.ok(isFullMesh(hosts.map(({ node }) => node)), 'the others have lost nothing');
+    assert.ok(isFullMesh(hosts.map(({ node }) => node)), 'the other hosts stay fully connected');
   });
 });
 
@@ -97,7 +97,7 @@ test('a clone of a running member cannot obtain the password that is rotated whe
     copy.connect([remover, member, ...others].map(({ node }) => node));
     for (let i = 0; i < 60; i++) {
       network.run(1_000);
-      assert.notEqual(stolen.password(), newest, 'the copy has the new password');
+      assert.notEqual(stolen.password(), newest, 'the removed host learned the new password');
     }
     assert.equal(member.node.lostTo, null);
     assert.ok(isFullMesh([remover, member, ...others].map(({ node }) => node)));
@@ -117,11 +117,11 @@ test('a host removed on one side of a partition is disconnected everywhere when 
     network.run(MINUTE);
     assert.ok(
       nodes.slice(4).every((node) => !isGone(stolen, node)),
-      'there it is a member',
+      'the host is still a member in the other partition',
     );
     network.heal();
     const isOver = (): boolean => isFullMesh(nodes) && nodes.every((node) => isGone(stolen, node));
-    network.runUntil(isOver, 10 * MINUTE, 'the halves to meet');
+    network.runUntil(isOver, 10 * MINUTE, 'the partitions to merge');
     network.run(10 * MINUTE);
     assert.ok(isOver());
     assert.equal(

@@ -123,7 +123,11 @@ test('access rules stay consistent across a partition, even if the hosts that cr
       mesh.records.recordsFrom(name, HOST_RECORD_TYPE.rules),
     );
     const bytes = pages.reduce((sum, { content }) => sum + content.length, 0);
-    assert.equal(bytes, encodeRuleRecords(hosts.disks.get(second.name) ?? []).length, 'each once');
+    assert.equal(
+      bytes,
+      encodeRuleRecords(hosts.disks.get(second.name) ?? []).length,
+      'each rule is stored once',
+    );
   });
 });
 
@@ -310,6 +314,6 @@ test('when the host that created an access rule leaves a 1,000-host network, onl
       holders.map(({ self }) => self),
       [4, 1000],
     );
-    assert.ok(written < 20, `${written} pages`);
+    assert.ok(written < 20, `${written} records written`);
   });
 });

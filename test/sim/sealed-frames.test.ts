@@ -77,7 +77,7 @@ test('traffic fails over to an end-to-end encrypted relay path within 1.6 s of a
         pauseMs = answered.size > before ? 0 : pauseMs + 10;
         longestMs = Math.max(longestMs, pauseMs);
       }
-      assert.ok(longestMs > 500 && longestMs <= 1600, `no answer for ${longestMs} ms`);
+      assert.ok(longestMs > 500 && longestMs <= 1600, `no reply for ${longestMs} ms`);
     }
   });
 });

@@ -33,7 +33,7 @@ function start(random: SeededRandom, count: number): { network: SimNetwork; node
 function settle(network: SimNetwork, nodes: readonly SimNode[]): void {
   const isSettled = (): boolean =>
     nodes.every((node) => linksOf(node).size <= RING_LINKS) && isConverged(nodes);
-  network.runUntil(isSettled, 10 * MINUTE, `one mesh with at most ${RING_LINKS} links each`);
+  network.runUntil(isSettled, 10 * MINUTE, `convergence with at most ${RING_LINKS} links per host`);
 }
 
 const endedConnections = (nodes: readonly SimNode[]): number =>
@@ -54,7 +54,7 @@ test('a large mesh settles on a few stable connections per host', () => {
     const before = endedConnections(nodes);
     network.run(3 * MINUTE);
     assert.ok(isConverged(nodes), network.describe());
-    assert.equal(endedConnections(nodes), before, 'connections come and go');
+    assert.equal(endedConnections(nodes), before, 'connections are flapping');
   });
 });
 
@@ -64,7 +64,7 @@ test('a sparse mesh reconverges within 10 s when a fifth of its hosts crash', ()
     settle(network, nodes);
     const rest = nodes.filter(({ name }) => name % 5 !== 0);
     for (const node of nodes) if (!rest.includes(node)) node.kill();
-    network.runUntil(() => isConverged(rest), 10_000, 'one mesh without the dead');
+    network.runUntil(() => isConverged(rest), 10_000, 'convergence without the dead peers');
     settle(network, rest);
   });
 });
@@ -86,12 +86,16 @@ test('two hosts in a partial mesh keep a direct connection only while they excha
     for (let i = 0; i < 5; i++) {
       talk();
       network.run(30_000);
-      assert.ok(isDirect(), 'it ended while frames passed');
+      assert.ok(isDirect(), 'the direct connection closed while carrying traffic');
     }
-    network.runUntil(() => !isDirect(), LINK_IDLE_TIMEOUT_MS + 2 * MINUTE, 'its end');
+    network.runUntil(
+      () => !isDirect(),
+      LINK_IDLE_TIMEOUT_MS + 2 * MINUTE,
+      'the idle connection to close',
+    );
     const before = endedConnections(nodes);
     network.run(3 * MINUTE);
-    assert.equal(endedConnections(nodes), before, 'connections come and go');
+    assert.equal(endedConnections(nodes), before, 'connections are flapping');
   });
 });
 
@@ -102,7 +106,7 @@ test('a router configured for a full mesh stays connected to every host, even if
     const eager = network.addNode({ name: 99 as PeerName, eager: Number.POSITIVE_INFINITY });
     eager.connect([random.pick(nodes)]);
     const hasAll = (): boolean => linksOf(eager).size === nodes.length;
-    network.runUntil(hasAll, 2 * MINUTE, 'connections with all');
+    network.runUntil(hasAll, 2 * MINUTE, 'connections to all peers');
     network.run(3 * MINUTE);
     assert.ok(hasAll() && isConverged([...nodes, eager]), network.describe());
     assert.ok(nodes.every((node) => linksOf(node).size <= RING_LINKS + 1));
@@ -115,6 +119,6 @@ test('a sparse mesh becomes a full mesh when it shrinks to ten hosts', () => {
     settle(network, nodes);
     const rest = nodes.slice(0, EAGER);
     for (const node of nodes.slice(EAGER)) node.kill();
-    network.runUntil(() => isFullMesh(rest), 2 * MINUTE, 'a connection of all with all');
+    network.runUntil(() => isFullMesh(rest), 2 * MINUTE, 'a full mesh');
   });
 });

@@ -141,7 +141,11 @@ test("a malicious member cannot take over another host's peer name", () => {
         const isThere = mesh.routes.unicast.has(victim.name);
         assert.ok(isThere, `host${name} has no route to the victim after ${round / 2} s`);
         const { uid } = mesh.topology.peers.get(victim.name) ?? {};
-        assert.equal(uid, victim.mesh.topology.self.uid, `host${name} is misled`);
+        assert.equal(
+          uid,
+          victim.mesh.topology.self.uid,
+          `host${name} has the wrong UID for the victim`,
+        );
       }
     }
   });

@@ -254,10 +254,14 @@ test('only running containers keep their addresses and DNS names, even if contai
           .join('');
       assert.equal(sorted(world.held.keys()), ids, 'addresses');
       assert.equal(sorted(world.names), ids, 'names');
-      assert.equal(new Set(world.held.values()).size, expected.length, 'an address is held twice');
+      assert.equal(
+        new Set(world.held.values()).size,
+        expected.length,
+        'an address was allocated twice',
+      );
       assert.ok(
         expected.every(({ port }) => port !== null),
-        'attached',
+        'every workload is attached',
       );
     }
   });

@@ -132,7 +132,7 @@ export async function prepareHosts(
   await waitConnected(hosts);
   const workloads = await attachWorkloadPerHost(hosts.slice(0, 2));
   const [w1, w2] = workloads as [Workload, Workload];
-  await waitFor('answer', 10_000, () => w1.reaches(w2.address));
+  await waitFor('reply', 10_000, () => w1.reaches(w2.address));
   return { hosts, workloads, switchNetns };
 }
 
@@ -187,13 +187,13 @@ async function breakPath(
   const stream = new PingStream(h1.lab.start(w1.netns, argv, { label }));
   const flows = (): boolean => stream.countSince(Date.now() - 1_000) > 0;
   try {
-    await waitFor('answers', 5_000, () => stream.answered().length > 50);
+    await waitFor('replies', 5_000, () => stream.answered().length > 50);
     const [relay, held, startedMs] = [await nextHop(hosts), await timesHeld(h1), Date.now()];
     assert.equal(relay === h2, fault.before === undefined);
     fault.begin?.(hosts, relay);
     setMtu(fault.mtu ?? MTU);
     await holdFor(BROKEN_MS);
-    await waitFor('answers', MAX_PAUSE_MS, flows);
+    await waitFor('replies', MAX_PAUSE_MS, flows);
     if (fault.stays) assert.equal(await timesHeld(h1), held, 'the router abandoned a usable path');
     return stream.longestPause(startedMs - 500).ms;
   } finally {
@@ -219,7 +219,7 @@ export const BROKEN_PATHS = Object.fromEntries(
     async (stage: BrokenPathFixture, _lab: Lab, t: TestContext) => {
       const pauseMs = await breakPath(fault, stage, `ping-${index}`);
       t.diagnostic(`${pauseMs} ms`);
-      assert.ok(pauseMs <= generousTimeoutMs(MAX_PAUSE_MS), `no answer for ${pauseMs} ms`);
+      assert.ok(pauseMs <= generousTimeoutMs(MAX_PAUSE_MS), `no reply for ${pauseMs} ms`);
     },
   ]),
 );

@@ -124,21 +124,21 @@ export type Remedy = FaultCode | IpamFaultCode | FirewallKind | 'ip6tables' | 'n
  * entry for every fix.
  */
 const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
-  'no-tun': 'the module belongs to the kernel of this machine',
+  'no-tun': 'the tun module is shared with the machine that runs the tests',
   'no-router': { inject: ({ here }) => here.ok('weave stop'), isCheap: true },
   'port-taken': {
     inject: ({ here }) => here.ok(`weave stop; ${listen(6783)}`),
     rest: ({ here }, output) => here.ok(`${stopNamed(output)}; weave launch`),
   },
-  'not-root': 'it needs no test: `sudo` is not ours',
+  'not-root': 'the fix is just to use `sudo`',
   'forwarding-off': {
     inject: ({ here, target }) =>
       here.ok(`ip route add default via ${target}; sysctl -w net.ipv4.ip_forward=0`),
     cleanUp: ({ here }) => here.ok('ip route del default'),
     isCheap: true,
   },
-  'names-silent': 'it only looks',
-  'path-mtu': 'it needs a reboot; boot/reboot pastes it',
+  'names-silent': 'the suggested commands are only diagnostic',
+  'path-mtu': 'it needs a reboot; boot/reboot runs this fix',
   'pod-path-mtu': 'it needs a Kubernetes cluster',
   'vm-port-down': 'e2e/machines/protection runs this fix',
   'vm-port-isolated': 'e2e/machines/protection runs this fix',
@@ -171,10 +171,10 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     ...otherProgram,
     rest: ({ there }) => there.ok(`${stopOther} weave launch ${PASSWORD}`),
   },
-  lossy: 'it only measures; e2e/router/doctor has the fault',
-  slow: 'it only measures',
-  'multicast-limit': 'it is for the authors of the program that sends',
-  'multicast-copies': 'it only looks',
+  lossy: 'the suggested commands only measure the path; e2e/router/doctor covers the fault',
+  slow: 'the suggested commands only measure the path',
+  'multicast-limit': 'the fix is a change to the sending application',
+  'multicast-copies': 'the suggested commands are only diagnostic',
   'rule-unmatched': 'only the author of the rule knows which target was intended',
   'rule-not-enforced': 'the cause is unknown, so the commands only help to find it',
   'other-program': {
@@ -192,7 +192,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     },
     needsTarget: true,
   },
-  namesake: 'minutes must pass; unit/api/host-health has the fault',
+  namesake: 'the fault takes minutes to appear; unit/api/host-health covers it',
   'no-datagrams': {
     // A router that is limited to the cipher of Weave Net 2 does not fall back to TCP.
     inject: relaunch(`${PASSWORD} --cipher=nacl`, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
@@ -203,7 +203,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     inject: relaunch(PASSWORD, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
     on: 'both',
   },
-  'addresses-first': 'it ends by itself; the remedy only looks',
+  'addresses-first': 'the fault clears automatically, and the commands are only diagnostic',
   'wrong-password': { inject: relaunch('--password=a-first-password', '--password=a-second-one') },
   'password-only-remote': { inject: relaunch('--password-file=', PASSWORD) },
   'password-only-local': { inject: relaunch(PASSWORD, '--password-file=') },
@@ -224,15 +224,15 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
       await here.type(`weave launch ${PASSWORD} ${target}`);
     },
   },
-  'missed-password': 'it takes a third host; the remedy is that of password-only-local',
+  'missed-password': 'it needs a third host; its fix is the same as for `password-only-local`',
   'no-certificate': 'its fix is the same as for `removed`',
   'name-held': 'its fix is the same as for `removed`',
   'peer-uncertified': 'its fix is the same as for `password-only-local`',
   'peer-name-held': 'its fix is the same as for `password-only-local`',
   'other-ca': 'e2e/mesh/remove follows this fix',
   'legacy-needs-admin': 'it needs a Weave Net 2 router',
-  'legacy-over-ipv6': 'it takes a router of Weave Net 2',
-  'name-collision': 'it takes a router of Weave Net 2',
+  'legacy-over-ipv6': 'it needs a Weave Net 2 router',
+  'name-collision': 'it needs a Weave Net 2 router',
   'no-common-cipher': {
     inject: relaunch(`${PASSWORD} --cipher=nacl`, `${PASSWORD} --cipher=aes-256-gcm`),
     rest: together,
@@ -244,7 +244,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     ),
     rest: together,
   },
-  'connected-to-self': 'no fault for `weave doctor`: one list of peers may serve all hosts',
+  'connected-to-self': '`weave doctor` ignores it, because all hosts may share one peer list',
   'no-owners': {
     inject: async (hostPair) => {
       await reset(hostPair);
@@ -254,25 +254,25 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     expectedFinding: /allocation range has not been divided among peers yet/,
     rest: together,
   },
-  'not-told': 'it takes an observer, which only clusters have',
-  'cut-off': 'the remedy only looks; sim/ipam-golden has the fault',
-  'owner-gone': 'minutes must pass; sim/ipam-arrival pastes it',
-  'none-free': 'it is for people who know their workloads',
+  'not-told': 'it needs an IPAM observer, which only clusters have',
+  'cut-off': 'the suggested commands are only diagnostic; sim/ipam-golden covers the fault',
+  'owner-gone': 'the fault takes minutes to appear; sim/ipam-arrival runs this fix',
+  'none-free': 'the fix requires an operator who knows the workloads',
   'ring-full': 'the fault requires forged gossip, which unit/ipam/healing sends',
-  'range-disputed': 'it takes a router of Weave Net 2',
+  'range-disputed': 'it needs a Weave Net 2 router',
   'ranges-differ': {
     inject: relaunch(`${PASSWORD} --ipalloc-range=10.50.0.0/16`, PASSWORD),
     expectedFinding: /unable to synchronise IPAM state with/,
   },
-  'used-twice': 'it takes a division; e2e/ipam/mesh has the fault',
-  stranger: 'it is for people who know their workloads',
+  'used-twice': 'it needs a network partition; e2e/ipam/mesh covers the fault',
+  stranger: 'the fix requires an operator who knows the workloads',
   'strict-routes': {
     inject: ({ here }) => here.ok(`${ownUplink} sysctl -w net.ipv4.conf.all.rp_filter=1`),
     expectedFinding: /blocks .*strict reverse-path filter/,
     cleanUp: ({ here }) => here.ok(noUplink),
     isCheap: true,
   },
-  firewalld: 'it needs systemd; boot/manual pastes it',
+  firewalld: 'it needs systemd; boot/manual runs this fix',
   ufw: {
     inject: ({ here }) => here.ok(`${listen(8000)} ${ufw('6783')}`),
     expectedFinding: toService,

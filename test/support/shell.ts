@@ -45,7 +45,7 @@ export async function runOk(argv: readonly string[], options: RunOptions = {}): 
   const result = await run(argv, options);
   if (result.code !== 0) {
     throw new Error(
-      `${argv.join(' ')} ended with ${result.code}: ${result.stderr}${result.stdout}`,
+      `${argv.join(' ')} exited with ${result.code}: ${result.stderr}${result.stdout}`,
     );
   }
   return result.stdout;
@@ -62,7 +62,7 @@ export function runSync(argv: readonly string[], input = ''): string {
   });
   if (result.status !== 0) {
     const why = result.error?.message ?? result.stderr;
-    throw new Error(`${argv.join(' ')} ended with ${result.status}: ${why}${input}`);
+    throw new Error(`${argv.join(' ')} exited with ${result.status}: ${why}${input}`);
   }
   return result.stdout;
 }

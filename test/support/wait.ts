@@ -53,7 +53,7 @@ export async function waitFor<T>(
     await delay(Math.min(Math.max(intervalMs, waitedMs / 20), MAX_INTERVAL_MS));
   }
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
-  throw new Error(`no ${what} within ${seconds} s; last error: ${last}`);
+  throw new Error(`timed out after ${seconds} s waiting for ${what}; last error: ${last}`);
 }
 
 /** Sleeps for a duration that is part of the scenario, such as a one-minute partition. */

@@ -93,7 +93,7 @@ test('a rolling update starts the new pod before stopping the old one', () => {
   // With host networking, every declared port is a host port, which only one pod can use at a time.
   for (const { ports, env, livenessProbe, readinessProbe } of template.spec?.containers ?? []) {
     assert.equal(ports, undefined);
-    assert.equal(livenessProbe, undefined, 'slow is not dead');
+    assert.equal(livenessProbe, undefined, 'a liveness probe would kill a slow router');
     // Either pod could answer an HTTP probe on the host's address, so readiness is read from a
     // per-pod file.
     assert.ok(readinessProbe?.exec?.command?.at(-1)?.includes('/run/ready/'));
@@ -311,7 +311,7 @@ chartTest(
     const own = render({ passwordSecret });
     assert.ok(
       own.every(({ kind }) => kind !== 'Secret'),
-      'Helm would refuse to take it over',
+      'Helm would refuse to adopt the Secret',
     );
     const [other] = daemonSetSpec(own).template.spec?.containers ?? [];
     const password = other?.env?.find(({ name }) => name === 'WEAVE_PASSWORD');

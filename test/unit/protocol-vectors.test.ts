@@ -72,11 +72,11 @@ function scriptedRandom(numbers: readonly string[], id = '0'): Random {
   const left = numbers.map(fromHex);
   return {
     bytes: (count) => {
-      assert.equal(left[0]?.length, count, 'random numbers are drawn in another order');
+      assert.equal(left[0]?.length, count, 'random bytes were drawn in an unexpected order');
       return left.shift() as Uint8Array;
     },
     uint64: () => BigInt(id),
-    float: () => assert.fail('no fractions are drawn'),
+    float: () => assert.fail('unexpected request for a random fraction'),
   };
 }
 

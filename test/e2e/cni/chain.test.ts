@@ -192,7 +192,11 @@ e2e(
     assert.deepEqual([first, second], ['10.77.0.20', '10.77.0.21']);
     await stream(h1, one.netns, two.netns, first, POD_PORT);
     await stream(h1, one.netns, h2.netns, h1.address, HOST_PORT);
-    assert.deepEqual([...(await getAddressOwners(h1)).keys()], ['10.77.0.1'], 'the bridge, no pod');
+    assert.deepEqual(
+      [...(await getAddressOwners(h1)).keys()],
+      ['10.77.0.1'],
+      'only the bridge address remains allocated',
+    );
     await chain.del(one, PORTS);
     // host-local does not reuse an address until it wraps around its range.
     assert.equal(addressOf(await chain.add(one)), '10.77.0.22');

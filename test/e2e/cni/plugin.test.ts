@@ -72,7 +72,7 @@ e2eOnEitherPath(
     );
     // The bridge has been exposed as the gateway, so it responds to pings.
     await waitFor('reply from the gateway', DEADLINE_MS, () => reaches(h1, p1, gateway));
-    assert.deepEqual(await one.ok('ADD', p1), added, 'the same again');
+    assert.deepEqual(await one.ok('ADD', p1), added, 'a repeated ADD returns the same result');
     const other = addressOf(await two.ok('ADD', p2));
     await waitFor('reply from the other host', DEADLINE_MS, () => reaches(h1, p1, other));
     assert.match(await portsOf(h1), /hairpin on/);
@@ -239,7 +239,11 @@ e2e('addresses of pods that did not survive a reboot are released', [], async (l
   await h1.stopRouter('SIGKILL');
   lab.removeNetns(p1.netns);
   await h1.startRouter({ args: ARGS });
-  assert.equal((await allocatedAddresses(h1)).length, 3, 'the runtime may still start it again');
+  assert.equal(
+    (await allocatedAddresses(h1)).length,
+    3,
+    'the address is kept because the runtime may restart the pod',
+  );
   await h1.stopRouter('SIGKILL');
   simulateReboot(join(h1.folder, 'dbworkloads.json'));
   await h1.startRouter({ args: ARGS });
@@ -259,7 +263,7 @@ e2e(
     assert.equal(new Set(addresses).size, CONCURRENT_PODS);
     const first = pods[0] as Pod;
     const last = addresses.at(-1) as string;
-    await waitFor('answer between pods', DEADLINE_MS, () => reaches(h1, first, last));
+    await waitFor('reply between pods', DEADLINE_MS, () => reaches(h1, first, last));
     // The runtime reports only the first ten attachments as valid.
     const valid = pods.slice(0, 10).map(({ id }) => ({ containerID: id, ifname: 'eth0' }));
     await runtime.ok('GC', null, { 'cni.dev/valid-attachments': valid });

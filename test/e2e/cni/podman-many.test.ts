@@ -58,7 +58,7 @@ e2e(
       await h1.startRouter({ args: ARGS });
       const all = names('c', CONTAINER_COUNT);
       const addresses = await Promise.all(all.map((name) => podman.start(name)));
-      assert.equal(new Set(addresses).size, CONTAINER_COUNT, 'no address twice');
+      assert.equal(new Set(addresses).size, CONTAINER_COUNT, 'an address was allocated twice');
       assert.deepEqual([...(await allocatedAddresses(h1)).values()].sort(), [...addresses].sort());
       assert.equal((await portsOn(h1)).length, CONTAINER_COUNT);
 
@@ -66,10 +66,14 @@ e2e(
       const dead = all.slice(0, MONITORS_KILLED);
       for (const name of dead) await podman.crash(name);
       const starts = names('d', STARTS_KILLED).map((name) => podman.begin(name));
-      namespaces = await waitFor('interfaces of those that start', DEADLINE_MS, async () => {
-        const found = await portsOn(h1);
-        return found.length === CONTAINER_COUNT + STARTS_KILLED ? found : null;
-      });
+      namespaces = await waitFor(
+        'the interfaces of the starting containers',
+        DEADLINE_MS,
+        async () => {
+          const found = await portsOn(h1);
+          return found.length === CONTAINER_COUNT + STARTS_KILLED ? found : null;
+        },
+      );
       for (const start of starts) start.kill('SIGKILL');
       await Promise.all(starts.map(({ ended }) => ended));
       const living = all.slice(MONITORS_KILLED);
@@ -78,7 +82,7 @@ e2e(
         'cni.dev/valid-attachments': ids.map((id) => ({ containerID: id, ifname: 'eth0' })),
       };
       // A plugin process can outlive the killed Podman process, so repeat GC until it has finished.
-      await waitFor('an end of what was begun', DEADLINE_MS, async () => {
+      await waitFor('GC to clean up the interrupted starts', DEADLINE_MS, async () => {
         await new CniRuntime(h1).ok('GC', null, gc);
         return (
           (await allocatedAddresses(h1)).size === living.length &&
@@ -90,7 +94,9 @@ e2e(
         ids.map((id, index) => [id, addresses[MONITORS_KILLED + index]]).sort(),
       );
       const [first, second] = [living[0] as string, addresses[MONITORS_KILLED + 1] as string];
-      await waitFor('answer between two', DEADLINE_MS, () => podman.reaches(first, second));
+      await waitFor('a reply between two containers', DEADLINE_MS, () =>
+        podman.reaches(first, second),
+      );
 
       // DEL must succeed for containers that were already garbage-collected.
       await podman.close();

@@ -47,12 +47,18 @@ e2e(
       await h1.startRouter({ args: ARGS, peers: [h2.address] });
       await waitFullMesh([h1, h2], DEADLINE_MS);
       assert.deepEqual(await allocatedAddresses(h1), [a]);
-      await waitFor('answer after the restart', DEADLINE_MS, () => two.reaches('b', a));
+      await waitFor('reply after the restart', DEADLINE_MS, () => two.reaches('b', a));
       const names = Array.from({ length: CONCURRENT_CONTAINERS }, (_, index) => `c${index}`);
       const more = await Promise.all(names.map((name) => one.start(name)));
-      assert.equal(new Set([a, b, ...more]).size, CONCURRENT_CONTAINERS + 2, 'no address twice');
+      assert.equal(
+        new Set([a, b, ...more]).size,
+        CONCURRENT_CONTAINERS + 2,
+        'an address was allocated twice',
+      );
       assert.deepEqual(await allocatedAddresses(h1), [a, ...more].sort());
-      await waitFor('reply from a new one', DEADLINE_MS, () => two.reaches('b', more[0] as string));
+      await waitFor('a reply from a new container', DEADLINE_MS, () =>
+        two.reaches('b', more[0] as string),
+      );
 
       // Removal releases the address even if the container was killed or the router is down.
       await one.ok('kill', '-s', 'KILL', 'c0');
@@ -91,8 +97,8 @@ e2e(
       assert.ok(await podman.reaches('a', b));
       assert.match(await podman.ok('exec', 'a', 'cat', '/etc/hosts'), new RegExp(`^${a}\t`, 'm'));
       await podman.ok('restart', '-t', '0', 'a');
-      await waitFor('answer after the restart', DEADLINE_MS, () => podman.reaches('b', a));
-      await waitFor('name', DEADLINE_MS, async () => {
+      await waitFor('reply after the restart', DEADLINE_MS, () => podman.reaches('b', a));
+      await waitFor('the DNS record', DEADLINE_MS, async () => {
         return (await h1.weave('dns-lookup', 'a')).stdout === `${a}\n`;
       });
       const id = (await podman.ok('inspect', '--format', '{{.Id}}', 'a')).slice(0, 12);

@@ -68,7 +68,7 @@ e2e(
     await browser.view(WIDE);
     await browser.waitFor('summary', `${summary} === 'All 3 hosts are connected'`);
     await browser.waitFor('own address', `${textOf('own')}.includes('${address}')`);
-    await browser.waitFor('round trips', `/ ms/.test(${textOf('map')})`);
+    await browser.waitFor('RTTs on the map', `/ ms/.test(${textOf('map')})`);
     const ping = ['ping', '-n', '-i', '0.05', '-s', '1300', w2?.address ?? ''];
     lab.start(w1?.netns ?? '', ping, { label: 'ping' });
     await browser.waitFor('throughput', TRAFFIC);
@@ -82,12 +82,18 @@ e2e(
     await h3.stopRouter('SIGKILL');
     // The host disappears from the topology, but the dashboard and other diagnostics still report
     // it.
-    await browser.waitFor('verdict', `/^host3 can't be reached/.test(${summary})`);
     await browser.waitFor(
-      'reason',
+      'the summary to report host3 as unreachable',
+      `/^host3 can't be reached/.test(${summary})`,
+    );
+    await browser.waitFor(
+      'the reason why host3 is unreachable',
       `/^host3: .*no router is running on that host/.test(${textOf('problems')})`,
     );
-    await browser.waitFor('event', `/host3: .*no router/.test(${textOf('events')})`);
+    await browser.waitFor(
+      'the event about host3',
+      `/host3: .*no router/.test(${textOf('events')})`,
+    );
     assert.match(await h1.weaveOk('events'), /host3 has joined\n(.*\n)*.* host3: .*no router/);
     assert.match(
       await h1.weaveOk('top', '--interval', '0.2'),
@@ -104,10 +110,10 @@ e2e(
     assert.match(await browser.evaluate(`${uptimes}[1].textContent`), /^\d+ (s|min)$/);
     await h2.weaveOk('password', 'rotate', '--yes');
     await browser.waitFor(
-      'password',
+      'the password rotation event',
       `/host2 changed the network password/.test(${textOf('events')})`,
     );
-    assert.deepEqual(browser.errors, [], 'no error, and nothing that the policy refuses');
+    assert.deepEqual(browser.errors, [], 'no browser errors or CSP violations');
   },
 );
 
@@ -200,14 +206,14 @@ test('the dashboard is legible with 1 to 300 hosts, on phone and desktop, in lig
     for (const view of [WIDE, PHONE]) {
       await browser.view(view);
       await browser.waitFor(
-        'the map fits',
+        'the map to fit its container',
         `document.getElementById('${isLarge ? 'matrix' : 'map'}').clientWidth ===
           document.getElementById('map-place').clientWidth`,
       );
       const what = `${count} hosts, ${view.width} pixels`;
       if (!isLarge) assert.deepEqual(await browser.evaluate(COLLISIONS), [], what);
       assert.deepEqual(await browser.evaluate(LOW_CONTRAST), [], what);
-      assert.equal(await browser.evaluate(OVERFLOW), 0, `nothing to scroll sideways: ${what}`);
+      assert.equal(await browser.evaluate(OVERFLOW), 0, `the page overflows horizontally: ${what}`);
     }
     if (screenshotDir !== '') await takeScreenshots(browser, control, count, faults);
     if (count > 1) continue;
@@ -240,7 +246,7 @@ test('the dashboard lists failing hosts first among 300, and supports search and
   // Using only the keyboard, search for a host, open its details, and select a pair in the matrix.
   await browser.press('/');
   for (const letter of 'shop-250') await browser.press(letter);
-  await browser.waitFor('search', `${rows}.length === 1`);
+  await browser.waitFor('the search result', `${rows}.length === 1`);
   await browser.evaluate("document.querySelector('#hosts button').focus()");
   await browser.press('Enter');
   await browser.waitFor('details', `/Peer name7a:/.test(${textOf('details')})`);
@@ -249,14 +255,17 @@ test('the dashboard lists failing hosts first among 300, and supports search and
   await browser.evaluate("document.getElementById('matrix').focus()");
   for (const key of ['ArrowDown', 'ArrowDown', 'ArrowRight']) await browser.press(key);
   await browser.waitFor(
-    'a pair',
+    'the details of a host pair',
     `/^(ams-\\S+) – (ams-\\S+): 0\\.\\d+ msweave trace \\1 \\2$/.test(${textOf('pair')})`,
   );
   await browser.evaluate(`document.addEventListener('copy', () => {
     window.copied = getSelection().toString();
   }); document.querySelector('#pair button').focus()`);
   await browser.press('Enter');
-  await browser.waitFor('a copy', '/^weave trace \\S+ \\S+\\s*$/.test(window.copied)');
+  await browser.waitFor(
+    'the command to be copied',
+    '/^weave trace \\S+ \\S+\\s*$/.test(window.copied)',
+  );
   assert.deepEqual(browser.errors, []);
 });
 

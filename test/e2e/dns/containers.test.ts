@@ -40,7 +40,7 @@ async function start(lab: Lab, args: readonly string[]) {
   };
   const ask = (name: string) => digShort(lab, host.netns, '127.0.0.1', name);
   const becomes = (name: string, addresses: readonly string[]) =>
-    waitFor(`${name} as "${addresses}"`, DEADLINE_MS, async () => {
+    waitFor(`${name} to resolve to "${addresses}"`, DEADLINE_MS, async () => {
       return `${await ask(name)}` === `${addresses}`;
     });
   return { host, engine, options, run, ask, becomes };
@@ -194,7 +194,7 @@ e2e(
     assert.equal(await host.weaveOk('dns-args'), '--dns=10.2.1.100 --dns-search=weave.local.');
     assert.deepEqual(await names('10.2.1.100'), ['10.1.0.1']);
     dnsmasq.kill('SIGKILL');
-    await waitFor('the bridge of Docker', DEADLINE_MS, async () =>
+    await waitFor('the Docker bridge address in dns-args', DEADLINE_MS, async () =>
       (await host.weaveOk('dns-args')).includes('172.17.0.1'),
     );
   },

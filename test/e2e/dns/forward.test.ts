@@ -72,7 +72,7 @@ e2e(
       return `${await ask('www.example')}` === '192.0.2.81';
     });
     writeFileSync(resolvConf, '');
-    await waitFor('no resolver', 5_000, async () => {
+    await waitFor('SERVFAIL without an upstream resolver', 5_000, async () => {
       return (await dig(lab, h1.netns, '127.0.0.1', 'www.example')).status === 'SERVFAIL';
     });
     await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'still.weave.local');
@@ -135,7 +135,7 @@ e2e(
     assert.equal((await queryFromRemoteNetwork()).status, 'REFUSED');
     assert.deepEqual(await digShort(lab, h2.netns, h1.address, 'one.weave.local'), ['10.1.0.1']);
     // The DNS thread publishes its counters four times per second.
-    await waitFor('the count', 30_000, async () => {
+    await waitFor('the refused query in the metrics', 30_000, async () => {
       const metrics = await h1.api('GET', '/metrics');
       return /^weave_dns_drops_total\{reason="stranger"\} 1$/m.test(metrics.body);
     });

@@ -68,7 +68,7 @@ e2e('two hosts resolve each other by name, including after a reboot', [], async 
   assert.equal(await addressOf(h1, 'host2'), two);
   // `weave hide` removes the host's name from all hosts, and persists across restarts.
   await h2.weaveOk('hide');
-  await waitFor('end of the name', DEADLINE_MS, async () => {
+  await waitFor('removal of host2 from the hosts file', DEADLINE_MS, async () => {
     return !readFileSync(hostsFile(h1), 'utf8').includes('host2');
   });
   assert.equal(readFileSync(hostsFile(h2), 'utf8'), INITIAL_HOSTS_FILE);
@@ -162,14 +162,14 @@ e2e(
     const serve = ['socat', 'TCP-LISTEN:22,bind=10.32.7.7,fork', 'PIPE'];
     lab.start(h2.netns, serve, { label: 'server' });
     const call = () => lab.exec(h1.netns, ['bash', '-c', 'echo > /dev/tcp/10.32.7.7/22']);
-    await waitFor('server', DEADLINE_MS, async () => (await call()).code === 0);
+    await waitFor('the server to listen', DEADLINE_MS, async () => (await call()).code === 0);
     const session = ['bash', '-c', 'exec 3<>/dev/tcp/10.32.7.7/22; sleep 1000'];
     lab.start(h1.netns, session, { label: 'session' });
-    await waitFor('session', DEADLINE_MS, async () => {
+    await waitFor('the TCP connection', DEADLINE_MS, async () => {
       return (await lab.exec(h1.netns, ['ss', '-Htn', 'dst', '10.32.7.7'])).stdout !== '';
     });
     await start(h1);
-    await waitFor('decision', DEADLINE_MS, async () => {
+    await waitFor('the underlay overlap warning', DEADLINE_MS, async () => {
       return (await h1.weaveOk('status')).includes('10.32.7.7 is in use on the underlay');
     });
     assert.equal((await call()).code, 0);
@@ -188,7 +188,7 @@ e2e('--no-expose removes an overlay address that was assigned automatically', []
   const args = ['--no-expose', '--ipalloc-range=10.32.0.0/16', '--host-root', host.folder];
   await host.startRouter({ password: PASSWORD, args });
   const show = ['ip', '-4', '-o', 'address', 'show', 'dev', 'weave'];
-  await waitFor('end of the address', DEADLINE_MS, async () => {
+  await waitFor('the address to be removed', DEADLINE_MS, async () => {
     return (await lab.exec(host.netns, show)).stdout === '';
   });
   assert.equal(readFileSync(hostsFile(host), 'utf8'), INITIAL_HOSTS_FILE);

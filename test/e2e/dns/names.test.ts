@@ -110,7 +110,7 @@ e2e(
     });
     // Weave Net 2 smoke test 210: responses are shuffled to balance load across replicas.
     const firsts = new Set<string>();
-    await waitFor('both orders', 10_000, async () => {
+    await waitFor('both orderings of the DNS records', 10_000, async () => {
       const { answers } = await dig(lab, c1.netns, serverOf(h1), 'web.weave.local');
       firsts.add(answers[0] ?? '');
       return firsts.size === 2;
@@ -137,7 +137,7 @@ e2e(
     const [h1, h2] = hosts;
     const ask = (name: string) => digShort(lab, c2.netns, serverOf(h2), name);
     const waitForAddresses = (name: string, addresses: readonly string[]) =>
-      waitFor(`${name} as ${addresses.join(' ')}`, REMOVAL_MS, async () => {
+      waitFor(`${name} to resolve to ${addresses.join(' ')}`, REMOVAL_MS, async () => {
         return `${await ask(name)}` === `${addresses}`;
       });
     // Weave Net 2 smoke test 240: each form of dns-add and dns-remove.

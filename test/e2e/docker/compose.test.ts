@@ -54,7 +54,7 @@ e2e(
         await h2.startRouter({ args: [...range, ...second.routerArgs], peers: [h1.address] });
         await h1.waitEstablished(h2);
         const up = async (host: Host, docker: DockerHost, ...services: string[]): Promise<void> => {
-          await waitFor('network weave', SOON_MS, async () => {
+          await waitFor('the Docker network weave', SOON_MS, async () => {
             return (await docker.docker('network', 'inspect', 'weave')).code === 0;
           });
           const dns = (await host.weaveOk('expose')).trim();
@@ -66,7 +66,7 @@ e2e(
         await up(h1, first, 'web', 'db');
         await up(h2, second, 'job');
         const reaches = (docker: DockerHost, from: string, to: string): Promise<true> =>
-          waitFor(`${to} from ${from}`, SOON_MS, async () => {
+          waitFor(`${from} to reach ${to}`, SOON_MS, async () => {
             const reply = await docker.exec(`shop_${from}_1`, 'ping', '-c', '1', '-w', '5', to);
             return / 0% packet loss/.test(reply);
           });
@@ -75,7 +75,7 @@ e2e(
         await reaches(second, 'job', 'web');
 
         const address = await second.addressOf('shop_job_1');
-        await waitFor('answer to multicast from the other host', SOON_MS, async () => {
+        await waitFor('reply to multicast from the other host', SOON_MS, async () => {
           const replies = await first.exec('shop_web_1', 'ping', '-c', '3', '-w', '5', GROUP);
           return replies.includes(`from ${address}:`);
         });

@@ -75,7 +75,7 @@ e2e(
       await host.weaveOk('detach', 'any');
       assert.match(await host.weaveOk('status'), /Weave Net 2 router.*"docker rm -f weave"/);
       await docker.ok('rm', '-f', 'weave');
-      await waitFor('end of the warning', SOON_MS, async () => {
+      await waitFor('the warning to clear', SOON_MS, async () => {
         return !(await host.weaveOk('status')).includes('docker rm -f weave');
       });
       // The poll that cleared the warning also attaches waiting containers, but must skip the

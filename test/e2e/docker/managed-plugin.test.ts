@@ -133,8 +133,8 @@ e2e(
           return (await docker.ok('ps', '-q', '-f', `name=${name}.`)) || null;
         });
       const [web, db] = [await taskOf(manager, 'web'), await taskOf(worker, 'db')];
-      await waitFor('db from web', START_MS, () => reaches(manager, web, 'db'));
-      await waitFor('web from db', START_MS, () => reaches(worker, db, 'web'));
+      await waitFor('web to reach db', START_MS, () => reaches(manager, web, 'db'));
+      await waitFor('db to reach web', START_MS, () => reaches(worker, db, 'web'));
       await checkContainers(manager);
       await manager.ok('service', 'rm', 'web', 'db');
       await manager.ok('plugin', 'disable', '-f', PLUGIN);

@@ -51,7 +51,7 @@ function pluginTest(name: string, body: (rig: Rig) => Promise<void>, options: Do
 }
 
 const waitForNetwork = (docker: DockerHost): Promise<true> =>
-  waitFor('network weave', SOON_MS, async () => {
+  waitFor('the Docker network weave', SOON_MS, async () => {
     return (await docker.docker('network', 'inspect', 'weave')).code === 0;
   });
 
@@ -103,7 +103,7 @@ pluginTest(
     assert.match(taken.stderr, /10\.36\.8\.9\/24 is already in use on this host by c1/);
     await docker.ok('network', 'disconnect', 'own', 'c1');
     await waitForName(host, 'till', '');
-    assert.ok(await reaches(docker, 'c1', second), 'the other network stays');
+    assert.ok(await reaches(docker, 'c1', second), 'the other network is still reachable');
 
     // Docker's built-in IPAM could pick an address that is in use on another host.
     await docker.ok('network', 'create', '--driver=weavemesh', '--subnet=10.36.9.0/24', 'foreign');
@@ -147,7 +147,7 @@ pluginTest(
     };
     await check('at first');
     await docker.ok('restart', '-t', '0', 'c1');
-    await check('after the restart of one');
+    await check('after restarting one container');
     // Start the containers in a different order. A container created in between must not take
     // either address.
     await docker.ok('stop', '-t', '0', 'c2', 'c1');
@@ -155,19 +155,19 @@ pluginTest(
     assert.equal(await docker.addressOf('c3'), '10.36.0.3');
     await docker.ok('rm', '-f', 'c3');
     await docker.ok('start', 'c1', 'c2');
-    await check('after a stop of both');
+    await check('after stopping both containers');
 
     await host.stopRouter('SIGKILL');
     await host.startRouter({ args });
-    await check('after the router');
+    await check('after a router restart');
     await docker.ok('restart', '-t', '0', 'c2');
-    await check('after router and container');
+    await check('after restarting the router and a container');
 
     await docker.stop();
     await docker.start();
-    await check('after the engine');
+    await check('after a dockerd restart');
     await docker.ok('restart', '-t', '0', 'c1');
-    await check('after engine and container');
+    await check('after restarting dockerd and a container');
 
     // Restart the router while the container is stopped.
     await docker.ok('stop', '-t', '0', 'c1');

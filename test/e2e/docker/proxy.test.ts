@@ -75,7 +75,7 @@ e2e(
         const listen = ['--proxy', '-H', `unix://${join(host.folder, 'proxy.sock')}`];
         const args = [...range, '--resolv-conf=', ...docker.routerArgs, ...listen];
         await host.startRouter({ args });
-        await waitFor('network weave', SOON_MS, async () => {
+        await waitFor('the Docker network weave', SOON_MS, async () => {
           return (await docker.docker('network', 'inspect', 'weave')).code === 0;
         });
         const variables = await host.weaveOk('env');
@@ -93,7 +93,7 @@ e2e(
         assert.deepEqual(await addressesIn('-e', 'WEAVE_CIDR=none'), []);
         // Many hosts run `docker system prune` nightly, which deletes unused networks.
         await docker.ok('network', 'prune', '--force');
-        await waitFor('network weave again', SOON_MS, async () => {
+        await waitFor('the Docker network weave to work again', SOON_MS, async () => {
           return (await docker.docker('run', '--rm', '--net=weave', IMAGE, 'true')).code === 0;
         });
         // `hostname -i` must return the overlay address, because applications advertise it to their

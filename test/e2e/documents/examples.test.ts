@@ -176,7 +176,7 @@ for (const { title, text } of sections) {
         assert.equal(result.code, code, shown);
         assert.ok(
           matchesDocumentedOutput(result.output, output),
-          `${shown}is not\n${output.join('\n')}`,
+          `${shown}does not match the documented output:\n${output.join('\n')}`,
         );
         return shown;
       };

@@ -37,13 +37,13 @@ for (const [program, received] of Object.entries(PROGRAMS)) {
       const options = program === 'iperf' ? '' : ' -v';
       const argv = (command: string): string[] => ['sh', '-c', `exec ${command}`];
       const output = lab.start(listener.netns, argv(listen + options), { label: 'listener' });
-      await waitFor('a membership', LIMIT_MS, async () => {
+      await waitFor('the multicast group membership', LIMIT_MS, async () => {
         const { stdout } = await lab.exec(listener.netns, ['cat', '/proc/net/igmp']);
         return stdout.includes(MEMBERSHIP);
       });
       lab.start(sender.netns, argv(send), { label: 'sender' });
       const hasReceived = (): boolean => received.test(readFileSync(output.logPath, 'utf8'));
-      await waitFor('what was sent', LIMIT_MS, hasReceived);
+      await waitFor('the multicast datagram', LIMIT_MS, hasReceived);
     },
   );
 }

@@ -57,7 +57,7 @@ e2e(
     for (const address of [v4, v6]) {
       assert.equal((await app.ping(address)).received, 3, address);
       // Workloads without a configured DNS server use the one on their host.
-      await waitFor(`name of ${address}`, SOON_MS, async () => {
+      await waitFor(`the PTR record for ${address}`, SOON_MS, async () => {
         return (await resolves(app, '-x', address)) === 'web.weave.local.';
       });
     }

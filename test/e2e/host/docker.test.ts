@@ -114,7 +114,11 @@ dockerTest(
     const written = await names();
     // Docker regenerates /etc/hosts on restart, and the router adds its entries again.
     await docker.ok('restart', '-t', '0', 'c1');
-    await waitFor('the same file', SOON_MS, async () => (await names()) === written);
+    await waitFor(
+      'the /etc/hosts entries to be restored',
+      SOON_MS,
+      async () => (await names()) === written,
+    );
     await host.weaveOk('detach', 'c1');
     assert.equal(
       await names(),
@@ -147,22 +151,22 @@ dockerTest(
     const killedMs = performance.now();
     for (const name of ['c1', 'c2']) {
       await waitFor(
-        `end of the name ${name}`,
+        `removal of the DNS record for ${name}`,
         SOON_MS,
         async () => (await lookup(host, name)) === '',
       );
     }
     await waitFor(
-      'release of the one',
+      'release of the first address',
       SOON_MS,
       async () => (await allocations(host)).length === 2,
     );
     assert.deepEqual(await allocations(host), [`${killed} 10.36.0.1`, `${stays} 10.36.0.3`]);
-    await waitFor('release of the other', RELEASE_DEADLINE_MS, async () => {
+    await waitFor('release of the second address', RELEASE_DEADLINE_MS, async () => {
       return (await allocations(host)).length === 1;
     });
     const tookMs = performance.now() - killedMs;
-    assert.ok(tookMs > 25_000, `a killed one keeps its address for half a minute: ${tookMs} ms`);
+    assert.ok(tookMs > 25_000, `a killed container's address was released after only ${tookMs} ms`);
     assert.deepEqual(await allocations(host), [`${stays} 10.36.0.3`]);
     assert.equal(await lookup(host, 'c3'), '10.36.0.3');
     // A new container can reuse the name, which then resolves to its new address.
@@ -188,40 +192,56 @@ dockerTest(
       const inside = ['nsenter', '-t', pid, '-n'];
       return (await run([...inside, 'ping', '-c', '1', '-W', '2', '10.36.0.2'])).code === 0;
     };
-    await waitFor('answer', SOON_MS, works);
+    await waitFor('reply', SOON_MS, works);
 
     await host.stopRouter('SIGKILL');
     await host.startRouter({ args });
-    assert.deepEqual(await allocations(host), before, 'after the router');
-    await waitFor('name', SOON_MS, async () => (await lookup(host, 'c1')) === '10.36.0.1');
+    assert.deepEqual(await allocations(host), before, 'after a router restart');
+    await waitFor(
+      'the DNS record',
+      SOON_MS,
+      async () => (await lookup(host, 'c1')) === '10.36.0.1',
+    );
     assert.equal(await lookup(host, 'c2'), '10.36.0.2');
     assert.ok(await works());
 
     const followed = subscriptionCount(host);
     await docker.stop();
     assert.ok(await works());
-    assert.deepEqual(await allocations(host), before, 'without the daemon');
+    assert.deepEqual(await allocations(host), before, 'while dockerd is down');
     assert.equal(await lookup(host, 'c1'), '10.36.0.1');
     await docker.start();
-    await waitFor('events again', 30_000, () => subscriptionCount(host) > followed);
-    assert.deepEqual(await allocations(host), before, 'after the daemon');
+    await waitFor(
+      'a new Docker event subscription',
+      30_000,
+      () => subscriptionCount(host) > followed,
+    );
+    assert.deepEqual(await allocations(host), before, 'after a dockerd restart');
     assert.equal(await lookup(host, 'c2'), '10.36.0.2');
 
     // A restarted container has a new namespace, which the router attaches with the same address
     // and name.
     await docker.ok('restart', '-t', '0', 'c1');
     pid = await docker.pidOf('c1');
-    await waitFor('answer', SOON_MS, works);
-    assert.deepEqual(await allocations(host), before, 'after the container');
-    await waitFor('name', SOON_MS, async () => (await lookup(host, 'c1')) === '10.36.0.1');
+    await waitFor('reply', SOON_MS, works);
+    assert.deepEqual(await allocations(host), before, 'after a container restart');
+    await waitFor(
+      'the DNS record',
+      SOON_MS,
+      async () => (await lookup(host, 'c1')) === '10.36.0.1',
+    );
 
     // The container is also reattached if it restarted while the router was down.
     await host.stopRouter();
     await docker.ok('restart', '-t', '0', 'c1');
     await host.startRouter({ args });
     pid = await docker.pidOf('c1');
-    await waitFor('answer after a start without router', SOON_MS, works);
-    assert.deepEqual(await allocations(host), before, 'after router and container');
+    await waitFor('a reply from a container started while the router was down', SOON_MS, works);
+    assert.deepEqual(
+      await allocations(host),
+      before,
+      'after restarting the router and the container',
+    );
     await holdFor(35_000);
     assert.deepEqual(await allocations(host), before, 'half a minute later');
   },

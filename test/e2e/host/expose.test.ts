@@ -225,10 +225,10 @@ test('the iptables rules for exporting and importing services in the Weave Net 2
   }
   const call = (netns: string, place: string): Promise<string> =>
     rig.inside(netns, 'bash', '-c', `cat < /dev/tcp/${place}`).catch(() => '');
-  await waitFor('service of the workload', 5000, async () => {
+  await waitFor("a reply from the workload's service", 5000, async () => {
     return (await call(external, '192.0.2.1/2211')) === 'workload';
   });
-  await waitFor('service of the world', 5000, async () => {
+  await waitFor('a reply from the external service', 5000, async () => {
     return (await call(a, '10.2.1.100/3322')) === 'world';
   });
 });
@@ -267,7 +267,7 @@ test('traffic between workloads is not masqueraded when the host exposes an addr
   await rig.inside(b, 'nft', 'add rule ip seen arrived ip saddr 10.2.1.1 counter');
   await network.expose(EXPOSED, { masquerade: true });
   assert.deepEqual([await rig.pings(a, '10.2.2.2'), await rig.pings(b, '10.2.1.1')], [true, true]);
-  assert.ok((await packetsFrom(rig, b, '10.2.1.1')) > 0, 'each sees who the other is');
+  assert.ok((await packetsFrom(rig, b, '10.2.1.1')) > 0, 'the source address is not masqueraded');
 });
 
 test('a third-party masquerade rule for 10.0.0.0/8 does not affect traffic between workloads', async (t) => {

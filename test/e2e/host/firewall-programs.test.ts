@@ -54,11 +54,11 @@ async function startFirewalld(t: TestContext, rig: HostFixture): Promise<void> {
   );
   start(t, rig, ['dbus-daemon', `--config-file=${folder}/bus.conf`, '--nofork']);
   const options = ['--nofork', '--nopid', '--system-config', folder];
-  await waitFor('message bus', START_MS, () =>
+  await waitFor('the D-Bus socket', START_MS, () =>
     rig.inside(rig.host, 'test', '-S', `${folder}/bus`).then(() => true),
   );
   start(t, rig, ['firewalld', ...options], { DBUS_SYSTEM_BUS_ADDRESS: bus });
-  await waitFor('rules of firewalld', START_MS, async () =>
+  await waitFor('the firewalld rules', START_MS, async () =>
     (await rig.rules()).includes('reject with icmpx'),
   );
 }
@@ -82,7 +82,7 @@ for (const [name, tools, startFirewall] of [
     await network.expose(`${HOST_ADDRESS}/24`, { masquerade: true });
     for (const transport of ['+notcp', '+tcp']) {
       const ask = ['dig', '+short', '+tries=1', '+time=2', transport, `@${HOST_ADDRESS}`, 'web'];
-      const answer = await waitFor(`answer over ${transport}`, START_MS, () =>
+      const answer = await waitFor(`reply over ${transport}`, START_MS, () =>
         rig.inside(workload, ...ask),
       );
       assert.equal(answer, '10.2.1.9\n');

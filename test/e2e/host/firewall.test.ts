@@ -74,7 +74,7 @@ test("a workload cannot lower the host's IPv4 path MTU to a peer with a forged I
     withNetns(`/run/netns/${workload}`, () => sendFrame('ethwe', frame));
     return await rig.ip('route', 'get', '192.0.2.2');
   };
-  assert.match(await pathAfterwards(), /mtu/, 'the kernel believes it');
+  assert.match(await pathAfterwards(), /mtu/, 'the kernel accepts the ICMP error');
   network.setNeighbours([parseIp('192.0.2.2')]);
   assert.equal(await network.reconcile(), false);
   assert.doesNotMatch(await pathAfterwards(), /mtu/);
@@ -99,7 +99,7 @@ test("a workload cannot lower the host's IPv6 path MTU to a peer with a forged I
     withNetns(`/run/netns/${workload}`, () => sendFrame('ethwe', frame));
     return await rig.ip('route', 'get', '2001:db8::2');
   };
-  assert.match(await pathAfterwards(), /mtu 1280/, 'the kernel believes it');
+  assert.match(await pathAfterwards(), /mtu 1280/, 'the kernel accepts the ICMP error');
   network.setNeighbours([parseIp('2001:db8::2')]);
   assert.equal(await network.reconcile(), false);
   assert.doesNotMatch(await pathAfterwards(), /mtu/);
@@ -160,7 +160,11 @@ test('ICMP errors cannot lower the path MTU to a peer below 1280', async (t) => 
     withNetns(`/run/netns/${external}`, () => sendFrame('eth0', frame));
     return /mtu (\d+)/.exec(await rig.ip('route', 'get', '192.0.2.3'))?.[1];
   };
-  assert.equal(await cachedMtuAfterError(600, Protocol.icmp), '600', 'the kernel believes it');
+  assert.equal(
+    await cachedMtuAfterError(600, Protocol.icmp),
+    '600',
+    'the kernel accepts the ICMP error',
+  );
   network.setNeighbours([parseIp('192.0.2.3')]);
   assert.equal(await network.reconcile(), false);
   assert.equal(await cachedMtuAfterError(600, Protocol.icmp), undefined);
@@ -194,7 +198,7 @@ test("a workload cannot reach services on the host's loopback address", async (t
   // Stop the router first, or it would repair the chain.
   await rig.end();
   await rig.inside(rig.host, 'nft', 'flush chain ip weave loopback');
-  assert.deepEqual(await seen(), ['0', '1'], 'the kernel lets it through');
+  assert.deepEqual(await seen(), ['0', '1'], 'the packet passes once the chain is flushed');
 });
 
 test('a workload can reach a loopback address through a DNAT rule on the host', async (t) => {
@@ -436,7 +440,11 @@ test('the router adds accept rules to a default-reject nftables chain and restor
   assert.deepEqual(await passes(site), [true, true]);
   assert.equal(network.counters().ruleRepairs, 1);
   await rig.inside(rig.host, 'nft', 'flush chain inet firewalld filter_FORWARD');
-  assert.equal(await network.reconcile(), true, 'an open chain needs nothing of ours beside it');
+  assert.equal(
+    await network.reconcile(),
+    true,
+    'our rules are removed once the chain stops blocking',
+  );
   assert.equal(await network.reconcile(), false);
   await reload();
   assert.equal(await network.reconcile(), true);
@@ -557,7 +565,7 @@ test('an iptables-legacy DROP policy causes a warning and is not modified', asyn
   try {
     await legacy('-P', 'FORWARD', 'DROP');
   } catch {
-    t.skip('this kernel has no tables of iptables-legacy');
+    t.skip('this kernel does not support iptables-legacy');
     return;
   }
   const before = await legacy('-S');
@@ -588,7 +596,7 @@ test('when iptables-legacy drops DNS queries from workloads, the warning include
   try {
     await legacy('-P', 'INPUT', 'DROP');
   } catch {
-    t.skip('this kernel has no tables of iptables-legacy');
+    t.skip('this kernel does not support iptables-legacy');
     return;
   }
   await legacy('-A', 'INPUT', '-p', 'udp', '--dport', '6783:6784', '-j', 'ACCEPT');
@@ -676,7 +684,7 @@ test('the warning about leftover Weave Net 2 rules in iptables-legacy includes c
       if (!rule.includes(' -m ')) await legacy(...rule.split(' '));
     }
   } catch {
-    t.skip('this kernel has no tables of iptables-legacy');
+    t.skip('this kernel does not support iptables-legacy');
     return;
   }
   const network = await rig.up();

@@ -82,7 +82,9 @@ class Fixture {
     this.write(this.frameTo(LINK_GROUP, last));
     const both = [this.listener, this.idle] as const;
     for (const agent of both) {
-      await waitFor('a frame for all', LIMIT_MS, async () => (await agent.seen()).has(last));
+      await waitFor('the flooded marker frame', LIMIT_MS, async () =>
+        (await agent.seen()).has(last),
+      );
     }
     return [(await both[0].seen()).has(mark), (await both[1].seen()).has(mark)];
   }
@@ -115,15 +117,23 @@ test('the bridge forwards IPv4 multicast only to group members, and floods IPv6 
     /mcast_snooping 1/.test(await rig.ip('-d', 'link', 'show', 'dev', 'weave'));
   await network.reconcile(0);
   await network.reconcile(299_999);
-  assert.equal(await snoops(), false, 'the kernel may have just turned it off');
+  assert.equal(await snoops(), false, 'the kernel may have just disabled snooping');
   await network.reconcile(300_000);
   assert.equal(await snoops(), true);
-  assert.deepEqual(await fixture.reached(UNKNOWN), [true, true], 'nobody has asked yet');
+  assert.deepEqual(
+    await fixture.reached(UNKNOWN),
+    [true, true],
+    'multicast is flooded until the first IGMP query',
+  );
 
   const query = ipv4({ from: '0.0.0.0', to: '224.0.0.1' }, Protocol.igmp, igmpQuery('0.0.0.0', 1));
   const macs = { from: OTHER_HOST, to: '01:00:5e:00:00:01' };
   fixture.write(ethernet(macs, EtherType.ipv4, query));
-  await waitFor('the filter', LIMIT_MS, async () => !(await fixture.reached(UNKNOWN))[0]);
+  await waitFor(
+    'multicast filtering to start',
+    LIMIT_MS,
+    async () => !(await fixture.reached(UNKNOWN))[0],
+  );
   assert.deepEqual(await fixture.reached(GROUP), [true, false]);
   assert.deepEqual(await fixture.reached(UNKNOWN), [false, false]);
   await fixture.leaves(UNKNOWN);

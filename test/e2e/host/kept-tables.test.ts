@@ -144,7 +144,9 @@ test('a restarted router keeps the existing nftables table until its initial syn
   assert.match(await elements(), /192\.0\.2\.50/);
   // If the table is missing, the startup rules are applied.
   lab.nft(netns, 'delete table inet kept');
-  await waitFor('start rules', LIMIT_MS, async () => (await elements()).includes('192.0.2.99'));
+  await waitFor('the startup rules', LIMIT_MS, async () =>
+    (await elements()).includes('192.0.2.99'),
+  );
   second.rules.handleSynced();
   await second.rules.settle();
   assert.match(await elements(), /\{ 192\.0\.2\.60 \}/);

@@ -162,7 +162,7 @@ for (const [attach, kinds] of Object.entries(WORKLOADS)) {
     }
 
     const leftovers = await launch(machine, attach, kinds);
-    assert.deepEqual([...new Set(leftovers)], leftovers, 'each once');
+    assert.deepEqual([...new Set(leftovers)], leftovers, 'each leftover is listed once');
     const routes = (): Promise<string> => machine.run(ROUTES);
     const ownRoutes = await waitFor('a route', REPAIR_MS, async () => (await routes()) || null);
     for (const [name, script] of Object.entries(DISTURBANCES)) {

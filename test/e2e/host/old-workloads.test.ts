@@ -116,7 +116,7 @@ const KINDS: Readonly<Record<string, (fixture: Fixture) => Promise<Sample>>> = {
     const sleep = ['unshare', '--net', 'sleep', '3000'];
     const program = lab.start(host.netns, sleep, { label: 'process' });
     const netns = `/proc/${program.pid}/ns/net`;
-    await waitFor('its namespace', 5000, async () => {
+    await waitFor("the workload's network namespace", 5000, async () => {
       const links = ['nsenter', `--net=${netns}`, 'ip', 'link', 'show', 'eth0'];
       return (await lab.exec(host.netns, links)).code !== 0;
     });
@@ -181,7 +181,7 @@ const EVENTS: Readonly<Record<string, (fixture: Fixture) => Promise<unknown>>> =
   'the MTU is increased': (fixture) => fixture.restart({ mtu: ['--mtu', '1390'] }),
   'the bridge is deleted': async ({ lab, host }) => {
     lab.ip(host.netns, ['link del weave']);
-    await waitFor('a new one', 20_000, async () => {
+    await waitFor('the bridge to be recreated', 20_000, async () => {
       return (await lab.exec(host.netns, ['ip', 'route', 'show', 'dev', 'weave'])).stdout !== '';
     });
   },
@@ -293,7 +293,7 @@ async function compareAll(
         is = await describeNetwork(fixture, fresh);
         return was === is;
       };
-      await waitFor('equality', SETTLE_MS, isSame).catch(() => {
+      await waitFor('the workload configurations to match', SETTLE_MS, isSame).catch(() => {
         differences.push(`${event}: ${kind}\n${was}\n--- but a new one:\n${is}`);
       });
       await fresh.end();
@@ -345,6 +345,6 @@ e2e(
 );
 
 const waitForNetwork = (docker: DockerHost): Promise<true> =>
-  waitFor('the network weave', 20_000, async () => {
+  waitFor('the Docker network weave', 20_000, async () => {
     return (await docker.docker('network', 'inspect', 'weave')).code === 0;
   });

@@ -58,14 +58,18 @@ e2e(
     await load.stop();
     const late = new Set(given.filter(({ askedMs }) => askedMs > metMs).map(({ cidr }) => cidr));
     for (const cidr of late) {
-      assert.equal(given.filter((other) => other.cidr === cidr).length, 1, `${cidr} given again`);
+      assert.equal(
+        given.filter((other) => other.cidr === cidr).length,
+        1,
+        `${cidr} was allocated twice`,
+      );
     }
     for (const [host, ident, other] of [
       [h1, 'before-1', 'before-2'],
       [h2, 'before-2', 'before-1'],
     ] as const) {
       const text = new RegExp(`in use twice: here by ${ident}, and at .* by ${other}`);
-      await waitFor(`the duplicate on ${host.label}`, 30_000, async () =>
+      await waitFor(`the duplicate address finding on ${host.label}`, 30_000, async () =>
         (await findings(host)).some((finding) => text.test(finding)),
       );
       assert.match(await ipamSummary(host), /^addresses conflict with /);

@@ -43,10 +43,14 @@ e2e(
       '10.99.0.7 10.36.0.50\n',
     );
     const w2 = await Workload.join(h2, 'w2');
-    await waitFor('answer across hosts', 5_000, () => w1.reaches(w2.address));
+    await waitFor('reply across hosts', 5_000, () => w1.reaches(w2.address));
     const exposed = (await h1.weaveOk('expose')).trim();
     assert.equal(exposed, '10.36.0.2');
-    assert.equal((await h1.weaveOk('expose')).trim(), exposed, 'the same again');
+    assert.equal(
+      (await h1.weaveOk('expose')).trim(),
+      exposed,
+      'a repeated expose returns the same address',
+    );
     await waitFor('reply from the host', 5_000, () => w1.reaches(exposed));
     // The address stays allocated while it is still exposed with another prefix length.
     await h1.weaveOk('expose', `${exposed}/16`);
@@ -96,7 +100,7 @@ e2e('a failed attach leaves no address allocated', [], async (lab) => {
   assert.deepEqual([a.address, b.address], ['10.36.7.1', '10.36.7.2']);
   const argv = [process.execPath, WEAVE, '--socket', h1.socketPath, 'attach', ...small];
   const late = lab.start(h1.netns, [...argv, lab.addNetns('c')], { label: 'late' });
-  await waitFor('explanation', 10_000, () =>
+  await waitFor('the "Waiting for an address" message', 10_000, () =>
     /Waiting for an address[\s\S]*10\.36\.7\.0\/30/.test(readFileSync(late.logPath, 'utf8')),
   );
   assert.equal(await ipamSummary(h1), 'waiting for IP(s) to become available');
@@ -128,7 +132,7 @@ e2e(
       await h1.startRouter({ args: ARGS });
       const kept = new Set(await allocatedAddresses(h1));
       for (const address of given)
-        assert.ok(kept.has(address), `${address} was given and forgotten`);
+        assert.ok(kept.has(address), `${address} was allocated but not persisted`);
       for (let index = 0; index < 24; index += 1) await h1.api('DELETE', `/ip/r${round}-${index}`);
     }
     await h1.weaveOk('expose');
@@ -143,10 +147,18 @@ e2e(
     );
     assert.equal(readFileSync(`${file}.damaged-1`, 'utf8'), damaged);
     // Addresses in use are discovered on the bridge, and are not allocated again.
-    await waitFor('claims', 15_000, async () => (await allocatedAddresses(h1)).length === 2);
+    await waitFor(
+      'both addresses to be claimed',
+      15_000,
+      async () => (await allocatedAddresses(h1)).length === 2,
+    );
     assert.deepEqual(await allocatedAddresses(h1), ['10.36.0.1', '10.36.0.2']);
     assert.equal((await Workload.join(h1, 'w2')).address, '10.36.0.3');
-    assert.equal(await h1.weaveOk('attach', w1.netns), '10.36.0.1\n', 'and still its own');
+    assert.equal(
+      await h1.weaveOk('attach', w1.netns),
+      '10.36.0.1\n',
+      'the workload keeps its address',
+    );
     await h1.weaveOk('reset');
     assert.deepEqual(listStateFiles(join(h1.folder, 'db')), [], 'reset leaves no state');
   },
@@ -212,7 +224,11 @@ e2e('addresses of deleted workloads are released', [], async (lab, t) => {
   main.kill('SIGKILL');
   lab.removeNetns(inside);
   engine.say('destroy', id);
-  await waitFor('release at once', 3_000, async () => (await allocatedAddresses(h1)).length === 2);
+  await waitFor(
+    'immediate release of the address',
+    3_000,
+    async () => (await allocatedAddresses(h1)).length === 2,
+  );
   // Freed addresses are not reused immediately, because other hosts may still cache their previous
   // owner.
   assert.equal(await allocate(h1, 'next'), '10.36.0.5/24');

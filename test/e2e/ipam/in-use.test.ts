@@ -24,7 +24,7 @@ e2e(
     await startMesh(hosts, { args: ARGS });
     const w1 = await Workload.attach(h1, 'w1', FIXED);
     const w2 = await Workload.attach(h2, 'w2', '10.99.0.8/24');
-    await waitFor('answer across hosts', 10_000, () => w1.reaches(w2.address));
+    await waitFor('reply across hosts', 10_000, () => w1.reaches(w2.address));
     // The first address that each host would allocate.
     const taken = ['10.36.0.1', '10.36.0.128'];
     for (const address of taken) lab.ip(w1.netns, [`address add ${address}/24 dev ethwe`]);
@@ -87,15 +87,19 @@ e2e(
     await startMesh(hosts, { args: ['--ipalloc-range='] });
     const w1 = await Workload.attach(h1, 'w1', FIXED);
     const w2 = await Workload.attach(h2, 'w2', '10.99.0.8/24');
-    await waitFor('answer across hosts', 10_000, () => w2.reaches(w1.address));
+    await waitFor('reply across hosts', 10_000, () => w2.reaches(w1.address));
     // Retry, because the ARP reply may arrive too late on a busy machine.
-    const refused = await waitFor('refusal', 60_000, async () => {
+    const refused = await waitFor('the attach to be refused', 60_000, async () => {
       const answer = await h2.weave('attach', FIXED, w2.netns);
       if (answer.code === 0) await h2.weaveOk('detach', FIXED, w2.netns);
       return answer.code === 0 ? null : answer;
     });
     assert.match(refused.stderr, /10\.99\.0\.7\/24 is already in use by an interface with MAC /);
-    assert.equal(await h1.weaveOk('attach', FIXED, w1.netns), '10.99.0.7\n', 'its own it may have');
+    assert.equal(
+      await h1.weaveOk('attach', FIXED, w1.netns),
+      '10.99.0.7\n',
+      'the owner can attach with its address again',
+    );
     await h2.weaveOk('attach', FIXED, '--anycast', w2.netns);
   },
 );
@@ -124,7 +128,7 @@ e2e(
       30_000,
       async () => !(await getAddressOwners(h1)).has(moving),
     );
-    await waitFor('agreement', 30_000, async () => (await ipamSummary(h2)) === 'ready');
+    await waitFor('IPAM to become ready', 30_000, async () => (await ipamSummary(h2)) === 'ready');
     assert.ok((await getAddressOwners(h2)).has(moving));
   },
 );

@@ -31,7 +31,7 @@ e2e(
     await h2.startRouter({ ...OPTIONS, peers: [h1.address] });
     await h1.waitEstablished(h2);
     const client = await Workload.join(h2, 'client');
-    await waitFor('web', 10_000, () => client.reaches(web.address));
+    await waitFor('a reply from web', 10_000, () => client.reaches(web.address));
 
     await h3.startRouter(OPTIONS);
     h3.givesGateway = true;
@@ -56,7 +56,10 @@ e2e(
     const { WeaveNet } = await h3.report();
     const renumbered = WeaveNet?.Ipam?.Renumbered ?? [];
     const line = renumbered.find((text) => text.startsWith(`${blue.netns}: ${blue.address} -> `));
-    assert.ok(line !== undefined, `it says which: ${renumbered.join(', ')}`);
+    assert.ok(
+      line !== undefined,
+      `the renumbered workload is not reported: ${renumbered.join(', ')}`,
+    );
     const now = line.split(' ').at(-1) as string;
     await waitFor('blue at its new address', 10_000, () => client.reaches(now));
     // The default route follows the host's new overlay address.

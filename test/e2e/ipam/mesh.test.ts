@@ -60,7 +60,7 @@ e2e(
     }
 
     const alive = await h1.weave('rmpeer', h3.name);
-    assert.equal(alive.code, 1, `a living peer keeps its range: ${alive.stdout}`);
+    assert.equal(alive.code, 1, `a live peer keeps its range: ${alive.stdout}`);
     assert.match(alive.stderr, new RegExp(`${h3.nickname} is alive`));
     await h3.stopRouter('SIGKILL');
     await waitFor('unreachable owner', 60_000, async () =>
@@ -68,11 +68,11 @@ e2e(
     );
     const early = await h1.weave('rmpeer', h3.nickname);
     assert.match(early.stderr, /may come back/);
-    const advice = await waitFor('advice', 120_000, async () =>
+    const advice = await waitFor('the rmpeer suggestion', 120_000, async () =>
       /'weave (rmpeer [\d:a-f]+)' on an admin/.exec((await findings(h1)).join('\n')),
     );
     // The suggested command also works on another host.
-    const answer = await waitFor('take-over', 30_000, async () => {
+    const answer = await waitFor('the range takeover', 30_000, async () => {
       const { code, stdout } = await h2.weave(...(advice[1] as string).split(' '));
       return code === 0 ? stdout : null;
     });
@@ -119,7 +119,7 @@ e2e(
     lab.nft(h1.netns, cut(h2));
     lab.nft(h2.netns, cut(h1));
     for (const host of hosts) {
-      await waitFor(`${host.label} alone`, 60_000, async () =>
+      await waitFor(`${host.label} to report an unreachable owner`, 60_000, async () =>
         (await getRangeShares(host)).some(({ unreachable }) => unreachable),
       );
     }
@@ -128,7 +128,7 @@ e2e(
     for (const host of hosts) lab.nft(host.netns, 'delete table inet cut');
     await waitFullMesh(hosts, 60_000);
     for (const host of hosts) {
-      await waitFor(`${host.label} sees both`, 30_000, async () =>
+      await waitFor(`${host.label} to report all owners as reachable`, 30_000, async () =>
         (await getRangeShares(host)).every(({ unreachable }) => !unreachable),
       );
       assert.equal(await ipamSummary(host), 'ready');

@@ -72,11 +72,11 @@ e2e(
     await h4.stopRouter('SIGKILL');
     const lostMs = performance.now();
     const living = [h1, h2, h3].map(({ name }) => name);
-    await waitFor('take-over', RECLAIM_MS + AGREE_DEADLINE_MS, async () => {
+    await waitFor('the range takeover', RECLAIM_MS + AGREE_DEADLINE_MS, async () => {
       return !(await ownersOn(h2)).includes(h4.name);
     });
     const tookMs = performance.now() - lostMs;
-    assert.ok(tookMs > 0.9 * RECLAIM_MS, `not before its time: ${tookMs} ms`);
+    assert.ok(tookMs > 0.9 * RECLAIM_MS, `the range was reclaimed too early, after ${tookMs} ms`);
     for (const host of [h1, h2, h3]) {
       await waitFor(`new owners on ${host.label}`, 20_000, async () => {
         return `${await ownersOn(host)}` === `${living}`;
@@ -103,14 +103,17 @@ e2e(
     h3.block(h1, h2);
     h1.block(h3);
     h2.block(h3);
-    assert.match(await allocate(h3, 'early'), /^10\.36\.0\./, 'at first it goes on');
+    assert.match(await allocate(h3, 'early'), /^10\.36\.0\./, 'allocation continues at first');
     await waitFor('allocation to pause', RECLAIM_MS / 2 + AGREE_DEADLINE_MS, async () => {
       return (await ipamSummary(h3)).startsWith('allocation paused: most range owners');
     });
     assert.match((await findings(h3)).join('\n'), /most range owners are unreachable/);
-    assert.ok((await ownersOn(h1)).includes(h3.name), 'it stops before it loses its range');
+    assert.ok(
+      (await ownersOn(h1)).includes(h3.name),
+      'the host pauses allocation before it loses its range',
+    );
     const waiting = startAllocation(h3, 'late');
-    await waitFor('take-over', RECLAIM_MS + AGREE_DEADLINE_MS, async () => {
+    await waitFor('the range takeover', RECLAIM_MS + AGREE_DEADLINE_MS, async () => {
       return !(await ownersOn(h1)).includes(h3.name);
     });
     // Stay within h1's original range, because the reclaimed range contains addresses that h3 is
@@ -123,10 +126,14 @@ e2e(
     await waitFullMesh(hosts, 60_000);
     const late = await waiting;
     assertDistinct([...given, w3.cidr, ...meanwhile, late]);
-    await waitFor('all well', 60_000, async () => {
+    await waitFor('IPAM to be ready with no findings', 60_000, async () => {
       return (await ipamSummary(h3)) === 'ready' && (await findings(h3)).length === 0;
     });
-    assert.equal(await h3.weaveOk('attach', w3.netns), `${w3.address}\n`, 'in use, and kept');
+    assert.equal(
+      await h3.weaveOk('attach', w3.netns),
+      `${w3.address}\n`,
+      'the workload keeps the address it is using',
+    );
     // One initial address per host, plus `early`, `late` and w3, plus those allocated during the
     // partition.
     assert.equal((await getAddressOwners(...hosts)).size, 3 + 3 + MEANWHILE);

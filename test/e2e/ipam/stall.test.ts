@@ -43,7 +43,7 @@ e2e(
     lab.nft(h3.netns, `add table inet cut; ${chain} ${refuse(h1)} ${refuse(h2)}`);
     const before = load.given.length;
     await waitFor(
-      'take-over',
+      'the range takeover',
       120_000,
       async () => (await h1.api('DELETE', `/peer/${h3.nickname}?deleted=true`)).status === 200,
     );

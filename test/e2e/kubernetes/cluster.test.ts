@@ -49,7 +49,7 @@ e2e(
     for (const object of objects) api.put('nodes', object);
     const pods: BackgroundProcess[] = nodes.map((node) => node.start({}));
     const [podA, podB] = pods as [BackgroundProcess, BackgroundProcess];
-    await waitFor('three nodes in the record', LIMIT_MS, () => recorded(api).size === 3);
+    await waitFor('three nodes in the peer list', LIMIT_MS, () => recorded(api).size === 3);
     for (const { name, host } of nodes) assert.equal(recorded(api).get(name), host.name);
     for (const node of nodes) {
       await waitFor(`an address on ${node.name}`, LIMIT_MS, async () => {
@@ -57,7 +57,9 @@ e2e(
       });
     }
     const ipam = async (host: Host): Promise<string> => await host.weaveOk('status', 'ipam');
-    await waitFor('a share for node-c', LIMIT_MS, async () => (await ipam(h1)).includes(h3.name));
+    await waitFor('an IPAM range for node-c', LIMIT_MS, async () =>
+      (await ipam(h1)).includes(h3.name),
+    );
 
     // Expire the resource versions and end the watches, which forces the router to list the nodes
     // again.
@@ -86,13 +88,17 @@ e2e(
     const formerAddress = await nodeC.bridgeAddress();
     // Kill both the router and its container, as in a power failure.
     await h3.lab.exec(h3.netns, ['sh', '-c', `kill -9 $(ip netns pids ${h3.netns} | grep -v $$)`]);
-    await waitFor('the end of the record', 2 * LIMIT_MS, () => !recorded(api).has('node-c'));
+    await waitFor(
+      'removal of node-c from the peer list',
+      2 * LIMIT_MS,
+      () => !recorded(api).has('node-c'),
+    );
     assert.ok(!(await ipam(h1)).includes(h3.name));
     const notices = [podA, podB].map((pod) => logOf(pod).split(LEFT).length - 1);
     assert.equal(
       notices.reduce((sum, count) => sum + count),
       1,
-      'one node took its addresses over',
+      'exactly one node reclaimed the addresses',
     );
 
     // Assign the node's former address to another host.
@@ -100,14 +106,24 @@ e2e(
 
     // Restart the node while the API server is down.
     api.down();
-    await waitFor('a warning', LIMIT_MS, () => logOf(podA).includes('node list may be stale'));
+    await waitFor('the stale node list warning', LIMIT_MS, () =>
+      logOf(podA).includes('node list may be stale'),
+    );
     const returned = nodeC.start({ LABEL: 'returned' });
-    await waitFor('a wait', LIMIT_MS, () => /the API server|ready/.test(logOf(returned)));
+    await waitFor('the pod to wait for the API server or become ready', LIMIT_MS, () =>
+      /the API server|ready/.test(logOf(returned)),
+    );
     api.up();
     api.put('nodes', objects[2] as (typeof objects)[0]);
-    await waitFor('its return', LIMIT_MS, () => recorded(api).get('node-c') === h3.name);
+    await waitFor(
+      'node-c to return to the peer list',
+      LIMIT_MS,
+      () => recorded(api).get('node-c') === h3.name,
+    );
     assert.match(logOf(returned), /was removed from the cluster/);
-    await waitFor('its network', LIMIT_MS, () => logOf(returned).includes('node network is ready'));
+    await waitFor('the node network to be ready', LIMIT_MS, () =>
+      logOf(returned).includes('node network is ready'),
+    );
     assert.notEqual(await nodeC.bridgeAddress(), formerAddress);
   },
 );

@@ -47,7 +47,7 @@ e2e(
       KUBE_API: api.url,
     };
     const pod = lab.start(h1.netns, inTree(entry), { label: 'image', cwd: '/', env });
-    await waitFor('the condition', LIMIT_MS, () => {
+    await waitFor('the node condition', LIMIT_MS, () => {
       assert.ok(pod.running(), logOf(pod));
       return api.patches[0];
     });

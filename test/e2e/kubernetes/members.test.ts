@@ -114,11 +114,11 @@ e2e('rotations go through the Secret, and an outside worker survives them', [], 
     previousCaKey: toHex(new SigningKey(caSeed).publicKey),
     removedPeers: [],
   });
-  await waitFor('the completion', LIMIT_MS, () =>
+  await waitFor('the interrupted rotation to complete', LIMIT_MS, () =>
     pods.some((pod) => logOf(pod).includes('completing an interrupted rotation')),
   );
   await waitFor(
-    'an admin on node-b',
+    'node-b to become an admin',
     LIMIT_MS,
     async () => (await h2.weave('join-token')).code === 0,
   );
@@ -160,14 +160,14 @@ e2e(
     api.remove('nodes', { metadata: { name: 'legacy' } });
     await waitFor('the rotation', LIMIT_MS, () => stored() !== first);
     await waitFor(
-      'the end of the session',
+      'the session to close',
       LIMIT_MS,
       async () => !(await h1.weaveOk('status', 'connections')).includes('established'),
     );
     assert.equal(countInLog(pods[1], 'membership records have not arrived'), 0);
 
     putNode(api, 'node-b', h2.address);
-    await waitFor('its return', LIMIT_MS, async () =>
+    await waitFor('the peer to reconnect', LIMIT_MS, async () =>
       (await h1.weaveOk('status', 'connections')).includes('established'),
     );
   },

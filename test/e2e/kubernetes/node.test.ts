@@ -41,7 +41,7 @@ e2e(
       LABEL: 'old',
       PASSWORD_SECRET: 'kube-system/weave-password/password',
     });
-    const patch = await waitFor('the condition', LIMIT_MS, () => api.patches[0]);
+    const patch = await waitFor('the node condition', LIMIT_MS, () => api.patches[0]);
     assert.equal(patch.path, '/api/v1/nodes/node-a/status');
     assert.equal(patch.type, 'application/strategic-merge-patch+json');
     assert.equal(patch.authorization, 'Bearer token-1');
@@ -56,7 +56,7 @@ e2e(
     const address = await node.bridgeAddress();
     assert.match(address, /^10\.44\.\d+\.\d+\/16$/);
     assert.match(logOf(old), /is not allowed to patch nodes\/status/);
-    await waitFor('the end of policies', LIMIT_MS, async () => {
+    await waitFor('removal of the weave-npc rules', LIMIT_MS, async () => {
       const { stdout } = await lab.exec(h1.netns, ['nft', 'list', 'tables']);
       return stdout.includes('weave-ports') && !stdout.includes('weave-npc');
     });
@@ -68,20 +68,22 @@ e2e(
     // Match only this network namespace, because the test machine may run its own router.
     const kill = 'pkill -KILL -x weaver --ns $$ --nslist net';
     assert.equal((await lab.exec(h1.netns, ['sh', '-c', kill])).code, 0);
-    await waitFor('its return', LIMIT_MS, async () => {
+    await waitFor('the router to be ready again', LIMIT_MS, async () => {
       return (await h1.api('GET', '/readyz').catch(() => null))?.status === 200;
     });
     api.up();
-    await waitFor('the router again', LIMIT_MS, () => networksIn(old) === 2);
+    await waitFor('the old pod to restart its router', LIMIT_MS, () => networksIn(old) === 2);
     assert.ok(old.running());
 
     // An administrator's edits to the CNI configuration are preserved.
     const edited = JSON.stringify({ cniVersion: '1.0.0', name: 'edited', plugins: [] });
     writeFileSync(join(node.root, CONFLIST), edited);
     const next = node.start({ LABEL: 'next' });
-    await waitFor('its network', LIMIT_MS, () => networksIn(next) === 1);
-    await waitFor('stand-by', LIMIT_MS, () => logOf(old).includes('waiting on standby'));
-    assert.ok(old.running(), 'the old one waits for the kubelet to end it');
+    await waitFor("the new pod's network to be ready", LIMIT_MS, () => networksIn(next) === 1);
+    await waitFor('the old pod to enter standby', LIMIT_MS, () =>
+      logOf(old).includes('waiting on standby'),
+    );
+    assert.ok(old.running(), 'the old pod waits for the kubelet to stop it');
     assert.equal(await node.bridgeAddress(), address);
     assert.equal(readFileSync(join(node.root, CONFLIST), 'utf8'), edited);
     old.kill('SIGTERM');
@@ -94,13 +96,15 @@ e2e(
     api.put('pods', { metadata });
     api.put('pods', { metadata: { name: 'last', namespace: 'kube-system' } });
     next.kill('SIGTERM');
-    await waitFor('the wait', LIMIT_MS, () => logOf(next).includes('is being replaced'));
+    await waitFor('the "is being replaced" log line', LIMIT_MS, () =>
+      logOf(next).includes('is being replaced'),
+    );
     assert.equal((await h1.api('GET', '/readyz')).status, 200);
     const last = node.start({ LABEL: 'last', IPALLOC_RANGE: '10.45.0.0/16' });
     assert.equal(await next.ended, 0);
     assert.match(logOf(last), /taking over from the running router/);
     // The route to the old range is removed, because no pod uses its gateway any more.
-    await waitFor('the end of the former network', LIMIT_MS, async () => {
+    await waitFor('removal of the previous range', LIMIT_MS, async () => {
       const { stdout } = await lab.exec(h1.netns, ['ip', 'route', 'show', 'dev', 'weave']);
       return stdout.includes('10.45.0.0/16') && !stdout.includes('10.44.0.0/16');
     });
@@ -129,12 +133,14 @@ e2e(
     const old = node.start({ LABEL: 'old' });
     await waitFor('readiness', LIMIT_MS, () => node.readiness('old') === 'ok');
     const next = node.start({ LABEL: 'next' });
-    await waitFor('stand-by', LIMIT_MS, () => logOf(old).includes('waiting on standby'));
-    await waitFor('its network', LIMIT_MS, () => networksIn(next) === 1);
+    await waitFor('the old pod to enter standby', LIMIT_MS, () =>
+      logOf(old).includes('waiting on standby'),
+    );
+    await waitFor("the new pod's network to be ready", LIMIT_MS, () => networksIn(next) === 1);
     // The standby pod must stay ready, or the DaemonSet controller would delete it.
     assert.equal(node.readiness('old'), 'ok');
     await lab.exec(h1.netns, ['sh', '-c', `kill -9 ${next.pid} $(pgrep -P ${next.pid})`]);
-    await waitFor('the return', LIMIT_MS, () => networksIn(old) === 2);
+    await waitFor('the old pod to restart its router', LIMIT_MS, () => networksIn(old) === 2);
     assert.match(
       logOf(old),
       /restarting the router in this pod reason="the replacement router has exited"/,
@@ -175,7 +181,7 @@ e2e(
     const addresses = [{ type: 'InternalIP', address: h2.address }];
     api.put('nodes', { metadata: { name: 'node-b' }, status: { addresses } } as never);
     const lost = node.start({ LABEL: 'lost', KUBE_PEERS: h2.address, HOSTNAME: 'node-b' });
-    await waitFor('its reason', LIMIT_MS, () =>
+    await waitFor('the readiness failure reason', LIMIT_MS, () =>
       node.readiness('lost').startsWith('this pod is not on the host network of node "node-b"'),
     );
     lost.kill('SIGTERM');
@@ -192,9 +198,9 @@ e2e('a node that moves to another cluster discards its old network state', [], a
   api.put('namespaces', cluster('first'));
   const node = new KubeNode(h1, 'node-a', api.url);
   const former = node.start({ WEAVE_EXPOSE_IP: '10.44.7.7/16' });
-  await waitFor('the first condition', LIMIT_MS, () => api.patches[0]);
+  await waitFor('the first node condition', LIMIT_MS, () => api.patches[0]);
   const listed = join(h1.folder, 'dbcluster.json');
-  await waitFor('its cluster', LIMIT_MS, () => existsSync(listed));
+  await waitFor('the cluster state file', LIMIT_MS, () => existsSync(listed));
   former.kill('SIGTERM');
   await former.ended;
   assert.equal(await node.bridgeAddress(), '10.44.7.7/16');
@@ -209,9 +215,11 @@ e2e('a node that moves to another cluster discards its old network state', [], a
   await lab.exec(h1.netns, ['ip', 'link', 'add', 'vethwepl1', 'type', 'bridge']);
   api.down();
   const hasty = node.start({ LABEL: 'hasty' });
-  await waitFor('its start', LIMIT_MS, () => logOf(hasty).includes('failed to check whether'));
+  await waitFor('the failed check in the log', LIMIT_MS, () =>
+    logOf(hasty).includes('failed to check whether'),
+  );
   api.up();
-  await waitFor('the second record', LIMIT_MS, () => stored() !== before);
+  await waitFor('the stored state to change', LIMIT_MS, () => stored() !== before);
   hasty.kill('SIGTERM');
   await hasty.ended;
   await lab.exec(h1.netns, ['ip', 'link', 'delete', 'vethwepl1']);
@@ -220,9 +228,11 @@ e2e('a node that moves to another cluster discards its old network state', [], a
   api.down();
   const shown = api.patches.length;
   const moved = node.start({ LABEL: 'moved' });
-  await waitFor('a wait', LIMIT_MS, () => /waiting for the API server|ready/.test(logOf(moved)));
+  await waitFor('the pod to wait for the API server or become ready', LIMIT_MS, () =>
+    /waiting for the API server|ready/.test(logOf(moved)),
+  );
   api.up();
-  await waitFor('its condition', LIMIT_MS, () => api.patches[shown]);
+  await waitFor('a new node condition', LIMIT_MS, () => api.patches[shown]);
   assert.match(logOf(moved), /previously belonged to another cluster/);
   // The old address may belong to another node in the new cluster.
   assert.notEqual(await node.bridgeAddress(), '10.44.7.7/16');
@@ -248,13 +258,15 @@ e2e(
       // This address is already in use, which must not prevent the node from becoming ready.
       WEAVE_METRICS_ADDR: new URL(api.url).host,
     });
-    await waitFor('the wait', LIMIT_MS, () => logOf(pod).includes('policies are not enforced'));
+    await waitFor('the "policies are not enforced" log line', LIMIT_MS, () =>
+      logOf(pod).includes('policies are not enforced'),
+    );
     assert.equal(node.has(CONFLIST), false);
     api.forbidden = null;
-    await waitFor('the configuration', LIMIT_MS, () => node.has(CONFLIST));
+    await waitFor('the CNI configuration', LIMIT_MS, () => node.has(CONFLIST));
     assert.equal(await node.bridgeAddress(), '10.44.7.7/16');
     await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
-    assert.equal(api.watchCount, 4, 'one for each kind of objects');
+    assert.equal(api.watchCount, 4, 'one watch per resource kind');
     await waitFor('the warning', LIMIT_MS, () =>
       /failed to start the metrics listener: .* another program uses this address/.test(logOf(pod)),
     );

@@ -94,17 +94,21 @@ e2e(
     await runtime.run(early);
     const node = new KubeNode(h1, 'node-a', api.url);
     node.start(ENVIRONMENT);
-    await waitFor('the plugin', LIMIT_MS, () => runtime.plugins === 1);
+    await waitFor('the NRI plugin to register', LIMIT_MS, () => runtime.plugins === 1);
     const first = pods.add('first', 'true');
     // The router is still starting.
     assert.equal((await runtime.run(first)).refusal, null);
-    await waitFor('its container', LIMIT_MS, async () => {
+    await waitFor('the container to be created', LIMIT_MS, async () => {
       const { refusal } = await runtime.createContainer(first);
       assert.match(refusal ?? 'waiting for', /waiting for/);
       return refusal === null;
     });
     assert.match(await pods.links(first), /net1 +inet 198\.18\.\d+\.\d+\/16/);
-    await waitFor('its status', LIMIT_MS, () => pods.condition('first')?.status === 'True');
+    await waitFor(
+      'the pod condition to become True',
+      LIMIT_MS,
+      () => pods.condition('first')?.status === 'True',
+    );
     const [net1] = pods.interfaces('first');
     assert.equal(net1?.interface, 'net1');
     assert.ok((await pods.links(first)).includes(`inet ${net1?.ips[0]}/16`));
@@ -119,7 +123,7 @@ e2e(
     await runtime.run(greedy);
     const outside = /10\.96\.0\.1 is not in 198\.18\.0\.0\/16, the range of this network/;
     assert.match((await runtime.createContainer(greedy)).refusal ?? '', outside);
-    await waitFor('its event', LIMIT_MS, () => outside.test(api.events.join('\n')));
+    await waitFor('the Kubernetes event', LIMIT_MS, () => outside.test(api.events.join('\n')));
     assert.equal(pods.condition('greedy')?.status, 'False');
     assert.doesNotMatch(await pods.links(greedy), /net1/);
 
@@ -133,7 +137,11 @@ e2e(
     await waitFor('the free address', LIMIT_MS, async () => {
       return (await runtime.createContainer(second)).refusal === null;
     });
-    await waitFor('the second status', LIMIT_MS, () => pods.interfaces('second').length > 0);
+    await waitFor(
+      "the second pod's network status",
+      LIMIT_MS,
+      () => pods.interfaces('second').length > 0,
+    );
     assert.deepEqual(pods.interfaces('second'), [
       { interface: 'lan0', mac: '02:00:00:00:00:07', ips: net1?.ips },
     ]);
@@ -167,13 +175,23 @@ e2e(
     const one = pods.add('one', 'true');
     await runtime.run(one);
     const startedMs = performance.now();
-    await waitFor('its interface', LIMIT_MS, async () => (await pods.links(one)).includes('net1'));
+    await waitFor('net1 in the pod', LIMIT_MS, async () =>
+      (await pods.links(one)).includes('net1'),
+    );
     t.diagnostic(`after ${Math.round(performance.now() - startedMs)} ms`);
-    await waitFor('its status', LIMIT_MS, () => pods.condition('one')?.status === 'True');
+    await waitFor(
+      'the pod condition to become True',
+      LIMIT_MS,
+      () => pods.condition('one')?.status === 'True',
+    );
     assert.ok((await pods.links(one)).includes(`inet ${pods.interfaces('one')[0]?.ips[0]}/16`));
     const wrong = pods.add('wrong', 'net1/x');
     await runtime.run(wrong);
-    await waitFor('the reason', LIMIT_MS, () => pods.condition('wrong')?.status === 'False');
+    await waitFor(
+      'the pod condition to become False',
+      LIMIT_MS,
+      () => pods.condition('wrong')?.status === 'False',
+    );
     assert.match(pods.condition('wrong')?.message ?? '', /expected "true", or an IP address/);
     assert.match((await h1.api('GET', '/status')).body, /Connected: 1 \(1 waiting\)/);
   },

@@ -65,7 +65,7 @@ e2e(
     const before = await stateOf(h1);
     const node = new KubeNode(h1, 'node-a', api.url);
     const installed = node.start({});
-    await waitFor('the condition', LIMIT_MS, () => api.patches[0]);
+    await waitFor('the node condition', LIMIT_MS, () => api.patches[0]);
     await chain.add(pod, PORTS);
     const [name, cache] = chain.cacheOf(pod, PORTS);
     const results = join(node.state, 'cni/results');

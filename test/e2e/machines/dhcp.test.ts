@@ -22,7 +22,9 @@ async function start<Count extends number>(lab: Lab, count: Count): Promise<Host
   await startMesh(hosts, { args: [...ARGS, '--ipalloc-init', `consensus=${count}`] });
   const named = new RegExp(`host${count}.weave.local`);
   for (const host of hosts) {
-    await waitFor('its hosts', 20_000, async () => named.test(await host.weaveOk('status')));
+    await waitFor('the host names in the status', 20_000, async () =>
+      named.test(await host.weaveOk('status')),
+    );
   }
   return hosts;
 }
@@ -50,7 +52,7 @@ e2e(
       t.diagnostic(`${client}: ${Math.round(tookMs)} ms`);
       const address = (await machine.address()) as string;
       await waitFor(
-        'its name',
+        "the VM's DNS record",
         10_000,
         async () => (await resolve(h2, `vm-${client}`)) === address,
       );
@@ -62,7 +64,7 @@ e2e(
     }
     const second = new VirtualMachine(h2, 'second', 9);
     await second.requestLease('udhcpc', 'vm-udhcpc');
-    await waitFor('another name for it', 10_000, () => resolve(h1, 'vm-udhcpc-0009'));
+    await waitFor("the VM's alternative DNS name", 10_000, () => resolve(h1, 'vm-udhcpc-0009'));
     assert.match(await h1.weaveOk('status'), /Service: dhcp\n +Status: on\n/);
   },
 );
@@ -81,12 +83,12 @@ e2e(
     const lines = 'for i in $(seq 150); do echo $i; sleep 0.1; done';
     const stream = client.exec(['sh', '-c', `(${lines}) | socat -t5 - TCP:${address}:80,retry=30`]);
     await waitFor(
-      'the stream',
+      'the TCP connection',
       5_000,
       async () => (await machine.exec('ss', '-Htn')).stdout !== '',
     );
     machine.moveTo(h2);
-    await waitFor('its name at the other host', 10_000, async () => {
+    await waitFor("the VM's DNS record on the other host", 10_000, async () => {
       const entries = (await h3.report()).DNS?.Entries ?? [];
       return entries.some(
         (one) => one.Address === address && one.Origin === h2.name && one.Tombstone === 0,
@@ -96,7 +98,7 @@ e2e(
     lab.ip(h1.netns, ['link set eth0 down']);
     const { stdout } = await stream;
     assert.equal(stdout.trim().split('\n').length, 150);
-    await waitFor('end of the first host', 60_000, async () => {
+    await waitFor('the first host to disconnect', 60_000, async () => {
       const states = (await h3.connections()).map(({ State }) => State);
       return states.filter((state) => state === 'established').length < 2;
     });
@@ -136,7 +138,7 @@ e2e(
       const machine = new VirtualMachine(host, `vm${index}`, index + 1);
       await machine.requestLease('udhcpc', `vm${index}`);
       assert.match((await machine.address()) ?? '', /^10\.36\.0\.2[1-5]\d$/);
-      await waitFor('the status', 10_000, async () =>
+      await waitFor('the status to report another DHCP server', 10_000, async () =>
         /dhcp\n +Status: off: another DHCP server is running at 10\.36\.0\.200/.test(
           await host.weaveOk('status'),
         ),

@@ -101,16 +101,16 @@ e2eOnBothPaths(
         await holdFor(100);
       }
       const rate = (1000 * ((await admitted()) - before)) / (performance.now() - startedMs);
-      t.diagnostic(`to ${to}: ${Math.round(rate)} frames a second`);
+      t.diagnostic(`to ${to}: ${Math.round(rate)} frames per second`);
       // Allow 20% extra for the rate limit's burst.
       assert.ok(
         rate > 0 && rate < 1.2 * BRIDGE_LOOP_MAX_FRAMES_PER_SECOND,
-        `to ${to}: ${rate} frames a second`,
+        `to ${to}: ${rate} frames per second`,
       );
     }
     await lab.exec(h1.netns, ['sh', '-c', fixCommand]);
     for (const host of hosts) {
-      await waitFor(`the end of the loop on ${host.label}`, 20_000, async () => {
+      await waitFor(`the loop warning to clear on ${host.label}`, 20_000, async () => {
         return !(await host.weaveOk('status')).includes('forwarding loop');
       });
     }

@@ -45,10 +45,18 @@ e2e(
       await configureAddress(machine, address, first.address);
     for (const { machine, address } of machines) {
       const expected = `${machine.mac} ${machine.mac} ${address}/24`;
-      await waitFor('the machine', 5_000, async () => (await lineOf(h1, machine)) === expected);
+      await waitFor(
+        'the VM to be listed',
+        5_000,
+        async () => (await lineOf(h1, machine)) === expected,
+      );
       machine.switchOff();
       const off = `${expected} (off)`;
-      await waitFor('its end', 5_000, async () => (await lineOf(h1, machine)) === off);
+      await waitFor(
+        'the VM to be listed as off',
+        5_000,
+        async () => (await lineOf(h1, machine)) === off,
+      );
     }
     await h1.stopRouter();
     await h1.startRouter({ args: ARGS, peers: [h2.address] });

@@ -59,7 +59,9 @@ e2e(
     const address = await pingByName();
     await shutDown();
     const off = `guest ${MAC} ${address}/23 (off)`;
-    await waitFor('its end', 5_000, async () => (await h1.weaveOk('ps')).includes(off));
+    await waitFor('the VM to be listed as off', 5_000, async () =>
+      (await h1.weaveOk('ps')).includes(off),
+    );
     // For speed, most addresses are allocated without attaching a workload.
     const attached = searchSize(BATCH_SIZE, WORKLOADS);
     const given = await allocateMany(h1, WORKLOADS - attached, 4);
@@ -75,7 +77,7 @@ e2e(
     for (const host of hosts) assert.deepEqual(await findings(host), []);
     assert.match((await h1.weave('detach', 'guest')).stderr, /shut it down/);
     await shutDownAgain();
-    await waitFor('its release', 5_000, () => h1.weaveOk('detach', 'guest'));
+    await waitFor('the VM to be detached', 5_000, () => h1.weaveOk('detach', 'guest'));
     assert.ok(!(await h1.weaveOk('ps')).includes(MAC));
   },
 );

@@ -30,7 +30,7 @@ const BACK_WITHIN_MS = 5_000;
 
 async function expectRecovery(what: string, from: Workload, to: Workload): Promise<void> {
   const startedMs = performance.now();
-  await waitFor(`answer ${what}`, BACK_WITHIN_MS, () => from.reaches(to.address));
+  await waitFor(`reply ${what}`, BACK_WITHIN_MS, () => from.reaches(to.address));
   const tookMs = Math.round(performance.now() - startedMs);
   console.log(`back ${what} after ${tookMs} ms`);
   assert.ok(tookMs <= underLoad(BACK_WITHIN_MS), `${what}: ${tookMs} ms`);
@@ -50,7 +50,7 @@ e2e(
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('reply', 5_000, () => w1.reaches(w2.address));
 
     renumber(h1, 11);
     await expectRecovery('from a new address', w1, w2);
@@ -88,7 +88,7 @@ e2eOnBothPaths(
     await waitFor('single connection', 10_000, async () => (await h2.connections()).length === 1);
     await waitFullMesh(hosts);
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('reply', 5_000, () => w1.reaches(w2.address));
     const isFirst = (await h2.waitEstablished(h1)).Address.includes(h1.address);
     // Drop packets without taking the link down, so that only a timeout can reveal the failure.
     lab.nft(
@@ -100,7 +100,7 @@ e2eOnBothPaths(
         }
       }`,
     );
-    await waitFor('answer by the other card', 40_000, () => w1.reaches(w2.address));
+    await waitFor('a reply through the other NIC', 40_000, () => w1.reaches(w2.address));
     const other = isFirst ? far[0] : h1.address;
     assert.match((await h2.waitEstablished(h1)).Address, new RegExp(other));
   },

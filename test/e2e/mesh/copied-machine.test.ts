@@ -28,15 +28,17 @@ e2e(
     await h1.startRouter({ password: PASSWORD, peers: [h2.address], env });
     await h1.waitEstablished(h2);
     const [w1, w2] = (await attachWorkloadPerHost([h1, h2])) as [Workload, Workload];
-    await waitFor('answer', DEADLINE_MS, () => w1.reaches(w2.address));
+    await waitFor('reply', DEADLINE_MS, () => w1.reaches(w2.address));
     const log = (): string => readFileSync(h1.router?.logPath ?? '', 'utf8');
     const added = (): number => log().match(/connection added/g)?.length ?? 0;
 
     const before = added();
     h1.router?.kill('SIGWINCH');
-    await waitFor('end', DEADLINE_MS, async () => /ended.*code=host-cloned/.test(log()));
+    await waitFor('the connection to close with host-cloned', DEADLINE_MS, async () =>
+      /ended.*code=host-cloned/.test(log()),
+    );
     await waitFor('new connection', DEADLINE_MS, async () => added() > before);
-    await waitFor('answer with new keys', DEADLINE_MS, () => w1.reaches(w2.address));
+    await waitFor('reply with new keys', DEADLINE_MS, () => w1.reaches(w2.address));
     assert.match(log(), /this machine was cloned or suspended.*sign="system clock jumped forward"/);
   },
 );

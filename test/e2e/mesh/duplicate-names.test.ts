@@ -57,7 +57,7 @@ async function network(lab: Lab, count: number) {
   await waitFor('connection', DEADLINE_MS, () => isConnected(h1, 1));
   const w1 = await Workload.join(h1, 'w1');
   const w2 = await Workload.join(h2, 'w2');
-  await waitFor('answer', DEADLINE_MS, () => w2.reaches(w1.address));
+  await waitFor('reply', DEADLINE_MS, () => w2.reaches(w1.address));
   return { hosts, w1, w2 };
 }
 
@@ -68,7 +68,11 @@ e2e(
     const { hosts, w1, w2 } = await network(lab, 3);
     const [h1, h2, h3] = hosts;
     const name = await nameOf(h1);
-    assert.notEqual(name, await nameOf(h2), 'two new hosts on one machine');
+    assert.notEqual(
+      name,
+      await nameOf(h2),
+      'two new hosts on one machine get different peer names',
+    );
     copyState(h1, h3);
     const later = await Workload.join(h1, 'later');
 
@@ -77,7 +81,7 @@ e2e(
     await h3.startRouter(options);
     const w3 = await Workload.join(h3, 'w3');
     await waitFor('full mesh', DEADLINE_MS, () => isConnected(h3, 2));
-    await waitFor('answer', DEADLINE_MS, () => w3.reaches(w1.address));
+    await waitFor('reply', DEADLINE_MS, () => w3.reaches(w1.address));
     for (const { sent, received, output } of await pings) assert.equal(received, sent, output);
 
     assert.equal(await nameOf(h1), name);
@@ -97,7 +101,7 @@ e2e(
 
     await h3.stopRouter();
     await h3.startRouter(options);
-    assert.equal(await nameOf(h3), own, 'permanently');
+    assert.equal(await nameOf(h3), own, 'the new peer name is persistent');
   },
 );
 
@@ -114,7 +118,7 @@ e2e("a host restored from a dead host's disk keeps its peer name", [], async (la
   await waitFor('connection', DEADLINE_MS, () => isConnected(h3, 1));
   const w3 = await Workload.join(h3, 'w3');
   assertDistinct([w1, w2, w3].map(({ cidr }) => cidr));
-  await waitFor('answer', DEADLINE_MS, () => w3.reaches(w2.address));
+  await waitFor('reply', DEADLINE_MS, () => w3.reaches(w2.address));
   assert.deepEqual(await findings(h2), []);
 });
 
@@ -132,10 +136,14 @@ e2e(
     h3.block(h1);
     await h3.startRouter(options);
     h3.heal();
-    assert.equal(await h3.router?.ended, 1, 'they meet when it runs');
+    assert.equal(await h3.router?.ended, 1, 'the router exits on a name collision at runtime');
     assert.match(logOf(h3), isOver);
     copyState(h1, h3);
-    assert.equal(await h3.spawnRouter(options).ended, 1, 'they meet while it starts');
+    assert.equal(
+      await h3.spawnRouter(options).ended,
+      1,
+      'the router exits on a name collision at startup',
+    );
     assert.match(logOf(h3), isOver);
     await h1.stopRouter();
     assert.equal(await h3.spawnRouter(options).ended, 1);
@@ -156,13 +164,17 @@ e2e(
     copyState(h1, h3);
     h3.block(h1, h2);
     await h3.startRouter({ password: PASSWORD, args: ARGS, peers: [h2.address] });
-    assert.equal(await nameOf(h3), name, 'nobody has told it yet');
+    assert.equal(await nameOf(h3), name, 'the clone has not detected the collision yet');
     const w3 = await Workload.join(h3, 'w3');
     const later = await Workload.join(h1, 'later');
-    assert.ok([w1.cidr, later.cidr].includes(w3.cidr), 'an address that is in use twice');
+    assert.ok([w1.cidr, later.cidr].includes(w3.cidr), 'the clone allocates a duplicate address');
     const pings = w2.ping(w1.address, PINGS);
     h3.heal();
-    await waitFor('another name', DEADLINE_MS, async () => (await nameOf(h3)) !== name);
+    await waitFor(
+      'the clone to change its peer name',
+      DEADLINE_MS,
+      async () => (await nameOf(h3)) !== name,
+    );
     await waitFor('full mesh', DEADLINE_MS, () => isConnected(h3, 2));
     const { sent, received, output } = await pings;
     assert.equal(received, sent, output);

@@ -21,7 +21,7 @@ e2e('two IPv6-only hosts connect and carry workload traffic', [], async (lab) =>
   await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
   await waitFullMesh(hosts);
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+  await waitFor('reply', 5_000, () => w1.reaches(w2.address));
   const connections = await h2.weaveOk('status', 'connections');
   assert.match(connections, /^-> \[2001:db8:1::1\]:6783 +established/m);
   assert.match(await h1.weaveOk('status', 'connections'), /^<- \[2001:db8:1::2\]:\d+ +estab/m);
@@ -38,7 +38,7 @@ e2e('IPv4-only and IPv6-only hosts communicate through a dual-stack relay', [], 
   await waitFullMesh([h1, h3]);
   await waitFullMesh([h2, h3]);
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('answer through the host with both', 20_000, () => w1.reaches(w2.address));
+  await waitFor('a reply through the dual-stack host', 20_000, () => w1.reaches(w2.address));
   // A peer in an unreachable address family is not reported as a failed connection.
   for (const host of [h1, h2]) {
     assert.doesNotMatch(await host.weaveOk('status', 'connections'), /failed|retrying/);

@@ -28,7 +28,7 @@ e2e(
     for (const host of hosts) await allocate(host, 'first');
     await h3.weaveOk('stop');
     for (const host of [h1, h2]) {
-      await waitFor('the end of the connection', 10_000, async () =>
+      await waitFor('the connection to close', 10_000, async () =>
         (await host.connections()).some(({ State }) => State === 'stopped'),
       );
       assert.match(
@@ -47,7 +47,7 @@ e2e(
     await waitFullMesh(hosts);
     await h3.weaveOk('reset');
     for (const host of [h1, h2]) {
-      await waitFor('nothing left of it', 10_000, async () => {
+      await waitFor('the peer to disappear from the status', 10_000, async () => {
         const pages = [await host.weaveOk('status', 'connections'), await doctorOn(host)];
         return !new RegExp(`host3|${h3.address}`).test(pages.join());
       });

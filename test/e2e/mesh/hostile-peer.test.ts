@@ -44,7 +44,7 @@ e2e(
       args: ['--no-discovery', '--ipalloc-range=10.32.0.0/12'],
     });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
     const netns = lab.addNetns('hostile');
     lab.addVethPair({ netns: switchNetns, device: 'hostile' }, { netns, device: 'eth0' }, 1500);
     lab.ip(switchNetns, ['link set hostile master br0']);
@@ -78,16 +78,22 @@ e2e(
       const facts =
         `${Math.round(resident / 1e6)} MB, longest turn ${delay} s, ` + `API after ${answerMs} ms`;
       t.diagnostic(`${verb} ${stdout.trim()}: ${facts}, ${during.received} of 30 pings`);
-      assert.ok(h1.router?.running() && h1.router.pid === pid, `${verb}: the router lives`);
+      assert.ok(
+        h1.router?.running() && h1.router.pid === pid,
+        `${verb}: the router exited or restarted`,
+      );
       assert.ok(resident < MAX_RESIDENT_BYTES, `${verb}: ${resident} bytes in use`);
-      assert.ok(during.received >= 27, `${verb}: traffic goes on meanwhile: ${during.output}`);
+      assert.ok(
+        during.received >= 27,
+        `${verb}: too much loss during the attack: ${during.output}`,
+      );
       await h1.waitEstablished(h2, API_DEADLINE_MS);
     }
     const { body } = await h1.api('GET', '/metrics');
     assert.match(
       body,
       /event="topology-keyless-peers-refused"\} [1-9]/,
-      'the attacks were listened to',
+      'the router processed the hostile messages',
     );
   },
 );

@@ -64,7 +64,7 @@ e2e(
     const [h1] = hosts as [Host, Host];
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
     const attackerNetns = addAttackerHost(lab, switchNetns);
     const before = h1.residentBytes();
     const logBefore = statSync(h1.router?.logPath ?? '').size;
@@ -74,7 +74,7 @@ e2e(
       ...(['garbage', h1.address, '6783', `${GARBAGE_COUNT}`, '1'] as const),
     );
     const during = await w1.ping(w2.address, { count: 50 });
-    assert.ok(during.received >= 45, `traffic goes on meanwhile: ${during.output}`);
+    assert.ok(during.received >= 45, `too much loss during the attack: ${during.output}`);
     const { tcp, udp } = await flood;
     assert.ok(tcp > 100 && udp === GARBAGE_COUNT);
     assert.ok(h1.router?.running());
@@ -96,9 +96,9 @@ e2e(
     const [h1] = hosts as [Host, Host];
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
     const attacker = await Workload.attach(h1, 'attacker', '10.40.1.66/16');
-    await waitFor('an answer to the attacker', 5_000, () => attacker.reaches(w2.address));
+    await waitFor('a reply to the attacker', 5_000, () => attacker.reaches(w2.address));
     const { stdout } = await w2.exec(['cat', '/sys/class/net/ethwe/address']);
     for (const segmentBytes of ['1', '48']) {
       const attack = ['segments', 'ethwe', stdout.trim(), segmentBytes, '300'] as const;

@@ -25,19 +25,19 @@ e2e(
     await outsider.startRouter({ args: MULTICAST, password: `${PASSWORD}-not` });
     await waitFullMesh(members, LIMIT_MS);
     // Once connected, peers are tracked by gossip and are removed from the targets.
-    await waitFor('no targets', LIMIT_MS, async () =>
+    await waitFor('empty target lists', LIMIT_MS, async () =>
       (await Promise.all(members.map((host) => host.weaveOk('status', 'targets')))).every(
         (text) => text.trim() === '',
       ),
     );
-    await waitFor('strangers are counted', LIMIT_MS, async () => {
+    await waitFor('non-members to be counted in the metrics', LIMIT_MS, async () => {
       const { body } = await h1.api('GET', '/metrics');
       return /lan-other-password"\} [1-9]/.test(body);
     });
     assert.doesNotMatch(await h1.weaveOk('status', 'peers'), new RegExp(outsider.name));
     // A restarted router is discovered again.
     await h3.stopRouter('SIGKILL');
-    await waitFor('its absence', LIMIT_MS, async () => {
+    await waitFor('host3 to leave the peer list', LIMIT_MS, async () => {
       return !(await h1.weaveOk('status', 'peers')).includes(h3.name);
     });
     await h3.startRouter({ args: MULTICAST, password: PASSWORD });

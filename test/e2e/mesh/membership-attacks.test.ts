@@ -131,7 +131,9 @@ class Database {
   }
 
   async waitOpen(): Promise<void> {
-    await waitFor('open database', DEADLINE_MS, () => this.#isReachedBy(this.#guest));
+    await waitFor('the database to be reachable by the guest', DEADLINE_MS, () =>
+      this.#isReachedBy(this.#guest),
+    );
   }
 
   /**
@@ -139,7 +141,7 @@ class Database {
    */
   async waitClosed(): Promise<void> {
     await waitFor(
-      'closed database',
+      'the database to be reachable only by web',
       DEADLINE_MS,
       async () => (await this.#isReachedBy(this.#web)) && !(await this.#isReachedBy(this.#guest)),
     );

@@ -78,7 +78,7 @@ e2e("a connection is unencrypted only if both hosts trust each other's subnet", 
   assert.match(await h1.weaveOk('status'), /TrustedSubnets: 198\.51\.100\.0\/24, 2001:db8:1::\/64/);
   const [w1, w2, w3] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload, Workload];
   for (const other of [w2, w3]) {
-    await waitFor('answer', 5_000, () => w1.reaches(other.address));
+    await waitFor('reply', 5_000, () => w1.reaches(other.address));
   }
 });
 
@@ -86,7 +86,7 @@ e2e('traffic is unencrypted when no password is set', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 2);
   await startMesh(hosts);
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+  await waitFor('reply', 5_000, () => w1.reaches(w2.address));
   const connection = (await w1.host.connections())[0];
   assert.equal(connection?.Attrs?.encrypted, undefined);
   assert.match(await w1.host.weaveOk('status'), /Encryption: disabled/);

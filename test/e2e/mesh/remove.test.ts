@@ -50,7 +50,7 @@ async function waitNeighbours(
   limitMs = KNOWN_DEADLINE_MS,
 ): Promise<void> {
   const wanted = hosts.filter((other) => other !== host).map(({ name }) => name);
-  await waitFor(`${host.label} is connected with ${wanted}`, limitMs, async () => {
+  await waitFor(`${host.label} to connect to ${wanted}`, limitMs, async () => {
     const found = await neighbours(host);
     if (found.join() === wanted.sort().join()) return true;
     throw new Error(`it is connected with ${found}`);
@@ -238,7 +238,7 @@ e2e(
       env: { WEAVE_PASSWORD: PASSWORD },
     });
     assert.equal(code, 0, stderr);
-    await waitFor('the refusal', KNOWN_DEADLINE_MS, async () => {
+    await waitFor('the forged record to be rejected', KNOWN_DEADLINE_MS, async () => {
       return (await h1.report()).WeaveNet?.Counters['records-forged'] === 1;
     });
     // `weave forget` on another member does not exclude the host either.

@@ -109,7 +109,7 @@ for (const family of [4, 6] as const) {
       await h2.startRouter({ ...trusting, peers: [h1.address] });
       const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
       await h2.waitOverlay(h1, 'fastdp');
-      await waitFor('answer', 5_000, () => w2.reaches(w1.address));
+      await waitFor('reply', 5_000, () => w2.reaches(w1.address));
       const frame = await captureFrame(lab, family, w2, w1);
 
       const arrived = await w1.collect(PORT, { count: 2 });

@@ -81,17 +81,20 @@ e2eWithSharedFixture<Fixture>(
       async ({ hosts, workloads, exit }, lab) => {
         const [h1, h2] = hosts;
         const [w1, w2] = workloads as [Workload, Workload];
-        await waitFor('answer', 10_000, () => w1.reaches(w2.address));
+        await waitFor('reply', 10_000, () => w1.reaches(w2.address));
         lab.ip(
           h1.netns,
           set.map((route) => `${route} via ${exit} dev weave`),
         );
         await setTimeout(ROUTED_MS);
-        assert.ok(await w1.reaches(w2.address), 'cut off');
+        assert.ok(await w1.reaches(w2.address), 'the routes broke overlay connectivity');
         await h1.waitEstablished(h2);
-        assert.ok((await lab.exec(h1.netns, ['ping', '-c1', '-W2', exit])).code === 0, 'exit');
+        assert.ok(
+          (await lab.exec(h1.netns, ['ping', '-c1', '-W2', exit])).code === 0,
+          'the exit address is unreachable',
+        );
         lab.ip(h1.netns, restore);
-        await waitFor('rules to go', 10_000, async () => {
+        await waitFor('the routing rules to be removed', 10_000, async () => {
           const { stdout } = await lab.exec(h1.netns, ['ip', 'rule']);
           return !stdout.includes('22351');
         });

@@ -73,12 +73,14 @@ e2e(
     cluster.isolate('broken', {
       podSelector: { matchExpressions: [{ key: 'x', operator: 'Odd' }] },
     });
-    await waitFor('the problem', LIMIT_MS, () => log().includes('shop/isolate-broken'));
+    await waitFor('the broken policy in the log', LIMIT_MS, () =>
+      log().includes('shop/isolate-broken'),
+    );
     assert.match(await host.weaveOk('status', 'npc'), /shop\/isolate-broken/);
 
     // Rules stay in place while the API server is down, and updates resume when it returns.
     cluster.setApi(false);
-    await waitFor('the absence', LIMIT_MS, () =>
+    await waitFor('the stale policies warning', LIMIT_MS, () =>
       log().includes('network policies are not being updated'),
     );
     await becomes({ 80: true, 81: false });
@@ -177,7 +179,11 @@ e2e(
     await cluster.waitForReachability(a, b, { 80: true });
 
     api.installCrd('clusternetworkpolicies', 'v1beta1');
-    await waitFor('the failure', LIMIT_MS, async () => (await cluster.phase(0)) === 'waiting');
+    await waitFor(
+      'the enforcer to enter the waiting phase',
+      LIMIT_MS,
+      async () => (await cluster.phase(0)) === 'waiting',
+    );
     const late = await cluster.addPod('late', 0);
     await holdFor(1000);
     await cluster.waitForReachability(a, late, { 80: false });

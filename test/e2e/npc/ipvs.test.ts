@@ -82,7 +82,7 @@ test('network policies apply to packets that IPVS forwards to local pods', async
     // test's packets also have.
     const bySockets = { ...plain, ownPackets: 'sockets' } as const;
     bridges.nft(0, renderRulesetChange(plain, bySockets));
-    await waitFor('a datagram of the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
+    await waitFor('a datagram from the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
 
     const withIpvs = { ...plain, ownPackets: 'addresses' } as const;
     bridges.nft(0, `${NFT_FIB_SUPPORT_TEST_SCRIPT}${renderRulesetChange(bySockets, withIpvs)}`);
@@ -90,6 +90,6 @@ test('network policies apply to packets that IPVS forwards to local pods', async
     assert.equal(await arrives(PODS.free, PODS.shut), false, 'ingress');
     assert.equal(await arrives(PODS.silent, PODS.guest), false, 'egress');
     // Traffic from the node itself, such as kubelet probes, is still allowed.
-    await waitFor('a datagram of the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
+    await waitFor('a datagram from the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
   });
 });

@@ -289,25 +289,33 @@ e2e(
     };
     assert.equal(await reaches(mallory, early), false, 'before any rule');
     cluster.setApi(true);
-    await waitFor('open pods', LIMIT_MS, () => reaches(mallory, early));
+    await waitFor('the pod to become reachable', LIMIT_MS, () => reaches(mallory, early));
 
     // The API server has not reported this pod yet.
     const unknown = await cluster.attach('unknown', 0);
-    assert.equal(await reaches(mallory, unknown), false, 'not known yet');
-    assert.equal(await reaches(unknown, mallory), false, 'not known yet');
+    assert.equal(await reaches(mallory, unknown), false, 'an unknown pod is isolated');
+    assert.equal(await reaches(unknown, mallory), false, 'an unknown pod is isolated');
     cluster.put('pods', cluster.podObject('unknown', 0, ''));
-    await waitFor('an open pod', LIMIT_MS, () => reaches(mallory, unknown));
+    await waitFor('the pod to become reachable', LIMIT_MS, () => reaches(mallory, unknown));
 
     // The pod stays isolated while the router is down and while it restarts.
     const later = await cluster.attach('later', 0);
     await cluster.host(0).stopRouter('SIGKILL');
-    assert.equal(await reaches(mallory, later), false, 'without the router');
-    assert.equal(await reaches(mallory, early), true, 'older pods go on');
+    assert.equal(
+      await reaches(mallory, later),
+      false,
+      'a new pod is isolated while the router is down',
+    );
+    assert.equal(await reaches(mallory, early), true, 'existing pods stay reachable');
     await cluster.startRouter(0);
-    assert.equal(await reaches(mallory, later), false, 'with the next one');
-    assert.equal(await reaches(mallory, early), true, 'older pods go on');
+    assert.equal(
+      await reaches(mallory, later),
+      false,
+      'the new pod is still isolated after the restart',
+    );
+    assert.equal(await reaches(mallory, early), true, 'existing pods stay reachable');
     cluster.put('pods', cluster.podObject('later', 0, ''));
-    await waitFor('an open pod', LIMIT_MS, () => reaches(mallory, later));
+    await waitFor('the pod to become reachable', LIMIT_MS, () => reaches(mallory, later));
   },
 );
 
@@ -385,7 +393,7 @@ e2eWithSharedFixture(
         const { stdout } = await lab.exec(near.pod.netns, argv);
         return Number(/(\d+) received/.exec(stdout)?.[1] ?? 0);
       };
-      await waitFor('answers', LIMIT_MS, async () => (await answers()) === 40);
+      await waitFor('replies', LIMIT_MS, async () => (await answers()) === 40);
       const claims: Uint8Array[] = [];
       for (const victim of [near, far, away]) {
         for (const operation of [1, 2]) {
@@ -415,7 +423,7 @@ e2eWithSharedFixture(
       const received = await answers();
       isOver = true;
       await attack;
-      assert.ok(received >= 39, `${received} of 40 answers`);
+      assert.ok(received >= 39, `${received} of 40 replies`);
       const { stdout } = await lab.exec(near.pod.netns, ['ip', 'neigh', 'show', far.ip]);
       assert.match(stdout, new RegExp(far.mac));
     },
@@ -445,9 +453,9 @@ e2eWithSharedFixture(
       for (const { netns } of cluster.hosts) {
         lab.start(netns, [process.execPath, '-e', server], { label: 'listener' });
       }
-      await waitFor('an answer', LIMIT_MS, () => connects(pod.pod.netns, bridge, 7777));
+      await waitFor('a reply', LIMIT_MS, () => connects(pod.pod.netns, bridge, 7777));
       for (const address of ['172.17.0.1', other.address]) {
-        await waitFor('an answer', LIMIT_MS, () => connects(docker, address, 7777));
+        await waitFor('a reply', LIMIT_MS, () => connects(docker, address, 7777));
       }
       for (const address of [bridge, own.address, other.address]) {
         assert.equal(await connects(pod.pod.netns, address, 6783), false, `pod to ${address}`);
@@ -455,7 +463,9 @@ e2eWithSharedFixture(
       for (const address of ['172.17.0.1', own.address, other.address]) {
         assert.equal(await connects(docker, address, 6783), false, `container to ${address}`);
       }
-      await waitFor('another host', LIMIT_MS, () => connects(other.netns, own.address, 6783));
+      await waitFor('a connection from another host', LIMIT_MS, () =>
+        connects(other.netns, own.address, 6783),
+      );
     },
     'policy enforcement is restored after bridge netfilter is disabled or rules are flushed':
       async (cluster, lab, t) => {
@@ -469,7 +479,7 @@ e2eWithSharedFixture(
         lab.sysctl(host.netns, 'net/bridge/bridge-nf-call-iptables', '0');
         await mallory.raw.frames([datagram(mallory, victim, first)]);
         lab.ip(host.netns, ['link set weave type bridge nf_call_iptables 0']);
-        await waitFor('the option of the bridge', LIMIT_MS, async () => {
+        await waitFor("the bridge's sysfs option to be set", LIMIT_MS, async () => {
           const argv = ['cat', '/sys/class/net/weave/bridge/nf_call_iptables'];
           return (await lab.exec(host.netns, argv)).stdout.trim() === '1';
         });

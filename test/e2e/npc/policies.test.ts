@@ -56,7 +56,7 @@ async function runCases(
       steps += 1;
     }
   }
-  t.diagnostic(`${connections} connections after ${steps} changes of rules`);
+  t.diagnostic(`${connections} connections after ${steps} rule changes`);
   return connections;
 }
 

@@ -223,7 +223,7 @@ e2e(
     for (const [way, packets] of Object.entries(ways)) {
       lab.ip(near.netns, ['neigh flush dev eth0']);
       await near.agent.datagrams(`${victim.ipv6}%eth0`, 9, [fixture.mark()]);
-      await waitFor('the neighbour', LIMIT_MS, async () =>
+      await waitFor('the neighbour table entry', LIMIT_MS, async () =>
         (await neighbour()).includes(victim.mac),
       );
       const frames = packets.map((packet) => frameOf(mallory, near, packet));
@@ -417,7 +417,11 @@ e2e(
       });
       return fixture.arrivals(from, near, sent);
     };
-    assert.deepEqual(await arrivals(overlay), [false, false, false, true], 'of another host');
+    assert.deepEqual(
+      await arrivals(overlay),
+      [false, false, false, true],
+      'frames from another host',
+    );
     assert.deepEqual(await arrivals(mallory), [false, false, false, true]);
     lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsRouters: true }));
     assert.deepEqual(await arrivals(mallory), [true, true, true, true]);

@@ -106,7 +106,9 @@ test('real connections match the reference model under random network policies',
         assert.deepEqual(await bridges.attempt(tries), [], title);
         for (const { expected } of tries) counts[expected ? 'allowed' : 'denied'] += 1;
       }
-      t.diagnostic(`seed ${seed}: ${counts.allowed} passed, ${counts.denied} did not, as expected`);
+      t.diagnostic(
+        `seed ${seed}: ${counts.allowed} allowed and ${counts.denied} denied, as expected`,
+      );
       assert.ok(counts.allowed > 100 && counts.denied > 100);
     }
   });

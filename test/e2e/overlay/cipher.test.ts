@@ -17,7 +17,7 @@ import { waitFor } from '../../support/wait.js';
 /** Waits for traffic and path MTU discovery, then returns the cipher that each host reports. */
 async function negotiatedCiphers(hosts: readonly [Host, Host]): Promise<(string | undefined)[]> {
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+  await waitFor('reply', 5_000, () => w1.reaches(w2.address));
   const ciphers: (string | undefined)[] = [];
   for (const host of hosts) {
     const { Attrs, Info } = await waitFor('path MTU', 5_000, async () =>

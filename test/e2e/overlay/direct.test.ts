@@ -43,7 +43,7 @@ async function start(
     await Workload.attach(a.host, 'w3', '10.40.0.3/16'),
     await Workload.attach(b.host, 'w4', '10.40.0.4/16'),
   ] as const;
-  await waitFor('first answer', 20_000, () => workloads[0].reaches(workloads[1].address));
+  await waitFor('first reply', 20_000, () => workloads[0].reaches(workloads[1].address));
   return { open, homes: [a, b], workloads };
 }
 

@@ -65,7 +65,7 @@ async function exchangeGroups(from: Workload, host: string): Promise<void> {
 }
 
 async function exercise(t: TestContext, w1: Workload, w2: Workload): Promise<void> {
-  await waitFor('first answer', 10_000, () => w1.reaches(w2.address));
+  await waitFor('first reply', 10_000, () => w1.reaches(w2.address));
   await Promise.all([checkTransfer(w1, w2, '5001'), checkTransfer(w2, w1, '5002')]);
   w2.agent('echo', '5010');
   await echoSizes(w1, w2.address, [1, 9000, 61]);
@@ -74,7 +74,7 @@ async function exercise(t: TestContext, w1: Workload, w2: Workload): Promise<voi
   const { lab } = w1.host;
   lab.ip(w1.netns, ['addr add fd00:40::1/64 dev ethwe nodad']);
   lab.ip(w2.netns, ['addr add fd00:40::2/64 dev ethwe nodad']);
-  await waitFor('first answer over IPv6', 10_000, () => w1.reaches('fd00:40::2'));
+  await waitFor('first reply over IPv6', 10_000, () => w1.reaches('fd00:40::2'));
   await echoSizes(w1, 'fd00:40::2', [1, 9000, 251]);
   await exchangeGroups(w1, 'fd00:40::2');
   await vlanPing(t, w1, w2);

@@ -22,7 +22,7 @@ e2eOnEitherPath(
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
 
     for (const host of hosts) host.lose(20);
     const lossy = await w1.ping(w2.address, { count: 100, intervalSeconds: 0.05 });
@@ -43,7 +43,7 @@ e2eOnEitherPath(
     assert.equal(await w1.reaches(w2.address), false);
     const pids = hosts.map((host) => host.router?.pid);
     for (const host of hosts) host.heal();
-    await waitFor('answer after the partition', HEAL_DEADLINE_MS, () => w1.reaches(w2.address));
+    await waitFor('reply after the partition', HEAL_DEADLINE_MS, () => w1.reaches(w2.address));
     assert.deepEqual(
       hosts.map((host) => [host.router?.pid, host.router?.running()]),
       [

@@ -21,7 +21,7 @@ for (const password of [PASSWORD, '']) {
     const args = ['--sample-flows'];
     await startMesh(hosts, { args, ...(password === '' ? {} : { password }) });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('reply', 5_000, () => w1.reaches(w2.address));
     const ping = ['ping', '-n', '-i', '0.05', '-s', `${PING_BYTES}`, w2.address];
     lab.start(w1.netns, ping, { label: 'ping' });
     const rateOn = async (host: Host, from: Workload, to: Workload): Promise<number> => {

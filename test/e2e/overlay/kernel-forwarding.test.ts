@@ -30,7 +30,7 @@ async function twoHosts(
   await startMesh(hosts);
   const workloads = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitOverlays(...hosts, 'fastdp');
-  await waitFor('first answer', 5_000, () => workloads[0].reaches(workloads[1].address));
+  await waitFor('first reply', 5_000, () => workloads[0].reaches(workloads[1].address));
   return [...hosts, ...workloads];
 }
 
@@ -106,7 +106,7 @@ e2e(
     const fault =
       'add table inet no_vxlan; add chain inet no_vxlan in { type filter hook input priority 0; }';
     lab.nft(h2.netns, `${fault}; add rule inet no_vxlan in udp dport 6784 drop`);
-    await waitFor('answer by sleeve', ANSWER_LIMIT_MS, () => w1.reaches(w2.address));
+    await waitFor('a reply over sleeve', ANSWER_LIMIT_MS, () => w1.reaches(w2.address));
     await waitOverlays(h1, h2, 'sleeve');
     // Either host can detect the failure first, depending on which one sends a frame first.
     const lines = [await statusLine(h1, h2), await statusLine(h2, h1)];
@@ -149,7 +149,7 @@ e2e('hosts with and without fastdp interoperate in one network', [], async (lab)
   );
   await Promise.all(
     pairs.map(async ([from, to]) => {
-      await waitFor('first answer', ANSWER_LIMIT_MS, () => from.reaches(to.address));
+      await waitFor('first reply', ANSWER_LIMIT_MS, () => from.reaches(to.address));
       const { received, output } = await from.ping(to.address, { count: 3, intervalSeconds: 0.1 });
       assert.equal(received, 3, output);
       assert.doesNotMatch(output, /DUP/);

@@ -102,7 +102,7 @@ e2e(
         await streams.moved();
         await waitSpread(h2, 3);
         lab.ip(w1.netns, ['neigh flush all']);
-        await waitFor('answer to a broadcast', 10_000, () => w1.reaches(w2.address));
+        await waitFor('reply to a broadcast', 10_000, () => w1.reaches(w2.address));
       },
     );
 
@@ -131,7 +131,7 @@ e2e(
         await h1.weaveOk('remove', '--yes', h3.nickname);
         const counted = countLanes(h3);
         let before = '';
-        await waitFor('silence', 10_000, async () => {
+        await waitFor('the lane counters to stop increasing', 10_000, async () => {
           await w1.reaches(w2.address);
           const [last, now] = [before, `${await counted()}`];
           before = now;

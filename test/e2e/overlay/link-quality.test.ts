@@ -52,7 +52,7 @@ for (const percent of [30, 60]) {
       t.diagnostic(`${lost} of 200 pings lost`);
       assert.ok(lost < 2, `${lost} of 200 pings were lost`);
       const explanation = /direct link is avoided because of (\d+% packet loss|repeated outages)/;
-      await waitFor('explanation', 20_000, async () =>
+      await waitFor('the reason in the connection status', 20_000, async () =>
         explanation.test(await h1.weaveOk('status', 'connections')),
       );
       if (percent === 30) assert.match((await h1.weave('doctor')).stdout, explanation);

@@ -30,7 +30,7 @@ e2eOnBothPaths('the overlay carries jumbo frames over a 9000-byte underlay', [],
   const mtu = overlayMtu(w1.host);
   await waitFor('overlay MTU above 8900', 20_000, async () => (await mtu()) >= 8900);
   assert.ok((await mtu()) <= 9000);
-  await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+  await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
   // The IPv4 and ICMP headers take 28 bytes of the workload's 8900-byte MTU.
   const large = await w1.ping(w2.address, { payloadBytes: 8900 - 28, df: true });
   assert.equal(large.received, 3, large.output);
@@ -45,19 +45,19 @@ e2eOnBothPaths(
     const { hosts } = switchedHosts(lab, 2, { mtu: 1280, underlay: '6' });
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
     const mtu = overlayMtu(w1.host);
-    await waitFor('known MTU', 20_000, async () => (await mtu()) > 0);
+    await waitFor('path MTU discovery', 20_000, async () => (await mtu()) > 0);
     assert.ok((await mtu()) < 1280 && (await mtu()) >= 1172, `${await mtu()}`);
     for (const [index, { netns }] of [w1, w2].entries()) {
       lab.ip(netns, [`addr add fd00:40::${index + 1}/64 dev ethwe nodad`]);
     }
-    await waitFor('first answer over IPv6', 10_000, () => w1.reaches('fd00:40::2'));
+    await waitFor('first reply over IPv6', 10_000, () => w1.reaches('fd00:40::2'));
     // 1280 bytes is the minimum IPv6 MTU, of which 48 bytes are headers.
     const least = await w1.ping('fd00:40::2', { payloadBytes: 1280 - 48 });
     assert.equal(least.received, 3, least.output);
     // The workload learns the path MTU from the first oversized packet.
-    await waitFor('answers to larger packets', 10_000, async () => {
+    await waitFor('replies to larger packets', 10_000, async () => {
       return (await w1.ping('fd00:40::2', { payloadBytes: 1376 - 48 })).received === 3;
     });
     for (const address of [w2.address, 'fd00:40::2']) {
@@ -100,7 +100,7 @@ e2eOnBothPaths(
     lab.nft(hosts[0].netns, `table inet narrow { chain in { ${rule} }; }`);
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('the MTU of the narrow path', RECOVERY_MS, async () => {
+    await waitFor('the reduced path MTU', RECOVERY_MS, async () => {
       const mtu = await overlayMtu(w2.host)();
       return mtu > 600 && mtu < 700;
     });
@@ -113,9 +113,9 @@ e2eOnBothPaths(
 async function shrinkUnderLoad(lab: Lab, hosts: Host[], shrink: () => void): Promise<void> {
   await startMesh(hosts, { password: PASSWORD });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+  await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
   const mtu = overlayMtu(w1.host);
-  await waitFor('overlay MTU of the wide path', 20_000, async () => {
+  await waitFor('the initial overlay MTU', 20_000, async () => {
     const now = await mtu();
     return now > SMALL_MTU && now < 1500;
   });
@@ -124,16 +124,16 @@ async function shrinkUnderLoad(lab: Lab, hosts: Host[], shrink: () => void): Pro
     lab.ip(host.netns, ['link set eth0 gso_max_segs 1']);
   }
   const client = startStream(lab, w1, w2);
-  await waitFor('stream under way', 10_000, () => bytesSeen(w2).then((bytes) => bytes > 1e6));
+  await waitFor('the stream to start', 10_000, () => bytesSeen(w2).then((bytes) => bytes > 1e6));
   shrink();
   // Wait for 20 MB, because up to 10 MB may already be queued along the path.
   const wanted = (await bytesSeen(w2)) + 20e6;
-  await waitFor('stream moving again', RECOVERY_MS, async () => (await bytesSeen(w2)) > wanted);
+  await waitFor('the stream to resume', RECOVERY_MS, async () => (await bytesSeen(w2)) > wanted);
   await waitFor('smaller overlay MTU', RECOVERY_MS, async () => (await mtu()) < SMALL_MTU);
   client.kill('SIGKILL');
   // The reverse path has carried only small packets, so its MTU is not discovered until large ones
   // are sent.
-  await waitFor('answers larger than the path', RECOVERY_MS, async () => {
+  await waitFor('replies to pings above the path MTU', RECOVERY_MS, async () => {
     return (await w1.ping(w2.address, { payloadBytes: 1348 })).received === 3;
   });
 }
@@ -157,8 +157,8 @@ e2eOnBothPaths(
     const { hosts } = switchedHosts(lab, 2);
     await startMesh(hosts, { password: PASSWORD, args: ['--mtu', '8900'] });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
-    await waitFor('known MTU', 20_000, async () => (await overlayMtu(w1.host)()) > 0);
+    await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
+    await waitFor('path MTU discovery', 20_000, async () => (await overlayMtu(w1.host)()) > 0);
     for (const { netns } of [w1, w2]) {
       const quiet = 'type filter hook input priority 0; meta l4proto icmp drop;';
       lab.nft(netns, `table inet quiet { chain in { ${quiet} }; }`);

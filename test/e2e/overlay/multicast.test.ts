@@ -52,7 +52,7 @@ async function measureJoinAndLeave(group: string, workloads: readonly Workload[]
   const stream = sender.agent('stream', group, `${PORT}`, `${PAYLOAD_BYTES}`, `${PER_SECOND}`);
   const isQuiet = async (): Promise<boolean> =>
     (await rates(hosts.slice(1))).every((bytes) => bytes < QUIET_BYTES);
-  await waitFor('silence without listeners', SETTLED_MS, isQuiet);
+  await waitFor('multicast to stop without listeners', SETTLED_MS, isQuiet);
   const listening = listener.agentResult<MulticastStats>(
     ...[120_000, 'listen', group, `${PORT}`, `${LISTENING_MS}`],
   );
@@ -63,9 +63,9 @@ async function measureJoinAndLeave(group: string, workloads: readonly Workload[]
   assert.ok(firstMs !== null && firstMs < underLoad(200), `first datagram after ${firstMs} ms`);
   assert.ok(datagrams > 0);
   for (const bytes of [second, fourth, fifth]) {
-    assert.ok((bytes as number) < (third as number) / 100, `${bytes} of ${third} bytes a second`);
+    assert.ok((bytes as number) < (third as number) / 100, `${bytes} of ${third} bytes per second`);
   }
-  await waitFor('end of the stream', 3_000, isQuiet);
+  await waitFor('the stream to stop', 3_000, isQuiet);
   const endedMs = performance.now() - leftMs;
   stream.kill('SIGKILL');
   await stream.ended;

@@ -39,7 +39,7 @@ const allowUdp = (host: Host): void => host.lab.nft(host.netns, 'delete table in
 
 async function waitOverTcp(host: Host, reason: RegExp): Promise<void> {
   const line = new RegExp(` established .*over TCP: ${reason.source}`);
-  await waitFor(`${host.label} says "${reason.source}"`, NOTICE_DEADLINE_MS, async () =>
+  await waitFor(`${host.label} to report "${reason.source}"`, NOTICE_DEADLINE_MS, async () =>
     line.test(await host.weaveOk('status', 'connections')),
   );
 }
@@ -73,13 +73,13 @@ e2e(
     assert.doesNotMatch(await h2.weaveOk('status', 'connections'), /UDP datagram/);
 
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('reply', 5_000, () => w1.reaches(w2.address));
     denyUdp(h2);
-    await waitFor('answer over TCP', 5_000, () => w1.reaches(w2.address));
+    await waitFor('reply over TCP', 5_000, () => w1.reaches(w2.address));
     await waitBothOverTcp(h1, h2);
     allowUdp(h2);
     await waitFullMesh(hosts, 5_000);
-    await waitFor('answer after the interruption', 5_000, () => w1.reaches(w2.address));
+    await waitFor('reply after the interruption', 5_000, () => w1.reaches(w2.address));
   },
 );
 
@@ -91,9 +91,9 @@ e2e(
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload, Workload];
-    await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('reply', 5_000, () => w1.reaches(w2.address));
     denyUdp(h2, h1);
     assert.equal(await w1.reaches(w2.address), false);
-    await waitFor('answer by way of h3', NOTICE_DEADLINE_MS, () => w1.reaches(w2.address));
+    await waitFor('a reply via h3', NOTICE_DEADLINE_MS, () => w1.reaches(w2.address));
   },
 );

@@ -36,7 +36,7 @@ e2eOnBothPaths(
     await h1.waitEstablished(h2);
     await h3.waitEstablished(h2);
     const [w1, w2, w3] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload, Workload];
-    await waitFor('answer through the middle', 20_000, () => w1.reaches(w3.address));
+    await waitFor('a reply through the relay', 20_000, () => w1.reaches(w3.address));
     for (const [from, to] of [[w1, w3] as const, [w3, w1] as const, [w2, w3] as const]) {
       const pinged = await from.ping(to.address, { count: 10 });
       assert.equal(pinged.received, 10, pinged.output);
@@ -45,7 +45,7 @@ e2eOnBothPaths(
     await transfer(w1, w3, '5001', STREAM_BYTES);
     await transfer(w3, w1, '5002', STREAM_BYTES);
     const direct = (await h1.connections()).find((c) => c.Info.includes(h3.name));
-    assert.notEqual(direct?.State, 'established', 'h1 and h3 have no connection of their own');
+    assert.notEqual(direct?.State, 'established', 'h1 and h3 have no direct connection');
   },
 );
 
@@ -60,7 +60,7 @@ e2eOnBothPaths('a host behind NAT can send and receive overlay traffic', [], asy
   const [gateway] = underlayAddresses(254, defaultUnderlay(), FAR);
   assert.match(inbound.Address, new RegExp(`^\\[?${gateway}\\]?:4\\d{4}$`));
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('answer', 5_000, () => w2.reaches(w1.address));
+  await waitFor('reply', 5_000, () => w2.reaches(w1.address));
   for (const [from, to] of [[w1, w2] as const, [w2, w1] as const]) {
     const pinged = await from.ping(to.address, { count: 10 });
     assert.equal(pinged.received, 10, pinged.output);

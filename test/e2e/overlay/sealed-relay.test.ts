@@ -25,7 +25,7 @@ async function capture(lab: Lab, lastArgs: readonly string[], verdict: string): 
   await h1.waitEstablished(h2);
   await h3.waitEstablished(h2);
   const [w1, , w3] = (await attachWorkloadPerHost([h1, h2, h3])) as [Workload, Workload, Workload];
-  await waitFor('answer through the middle', 20_000, () => w1.reaches(w3.address));
+  await waitFor('a reply through the relay', 20_000, () => w1.reaches(w3.address));
   await waitTrace([h1, h3], verdict);
   return await countMarkers(h2, w1, w3);
 }

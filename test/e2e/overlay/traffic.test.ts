@@ -45,13 +45,13 @@ e2eOnBothPaths(
       transfer(w1, w2, STREAM_BYTES),
     );
     const down = await w2.host.connections();
-    assert.equal(down[0]?.State, 'established', 'the connection outlived the load');
+    assert.equal(down[0]?.State, 'established', 'the connection survives the load');
   },
 );
 
 async function pingBothWays(w1: Workload, w2: Workload): Promise<void> {
   for (const [from, to] of [[w1, w2] as const, [w2, w1] as const]) {
-    await waitFor('first answer', 5_000, () => from.reaches(to.address));
+    await waitFor('first reply', 5_000, () => from.reaches(to.address));
     const result = await from.ping(to.address, { count: 10 });
     assert.equal(result.received, 10, result.output);
   }
@@ -61,7 +61,7 @@ async function ping6(w1: Workload, w2: Workload): Promise<void> {
   const { lab } = w1.host;
   lab.ip(w1.netns, ['addr add fd00:40::1/64 dev ethwe nodad']);
   lab.ip(w2.netns, ['addr add fd00:40::2/64 dev ethwe nodad']);
-  await waitFor('first answer over IPv6', 10_000, () => w1.reaches('fd00:40::2'));
+  await waitFor('first reply over IPv6', 10_000, () => w1.reaches('fd00:40::2'));
   // The IPv6 and ICMPv6 headers take 48 bytes of the 1376-byte MTU.
   for (const payloadBytes of [56, 1376 - 48, 4000]) {
     const result = await w1.ping('fd00:40::2', { payloadBytes });

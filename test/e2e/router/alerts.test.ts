@@ -74,7 +74,7 @@ async function watch(lab: Lab, netns: string, targets: readonly string[]) {
   };
   const until = (what: string, isSo: () => Promise<boolean>): Promise<unknown> =>
     waitFor(what, DEADLINE_MS, isSo, INTERVAL_MS);
-  await until('scrapes of all', async () =>
+  await until('scrapes of all targets', async () =>
     (await query('count(count_over_time(up[1m]) > 3)')).startsWith(`{} => ${targets.length} `),
   );
   return {
@@ -82,7 +82,7 @@ async function watch(lab: Lab, netns: string, targets: readonly string[]) {
     fires: (name: string, target: string, more = ''): Promise<unknown> =>
       until(`${name} for ${target}`, async () => (await firing(name, target, more)) !== ''),
     ends: (name: string, target = ''): Promise<unknown> =>
-      until(`end of ${name}`, async () => (await firing(name, target)) === ''),
+      until(`${name} to resolve`, async () => (await firing(name, target)) === ''),
   };
 }
 
@@ -212,7 +212,7 @@ e2e(
 );
 
 test('every alert in alerts.yaml is triggered by a test', (t) => {
-  if (firedAlerts.length === 0) return t.skip('no alert was tried');
+  if (firedAlerts.length === 0) return t.skip('no alert was tested');
   const all = [...RULES.matchAll(/- alert: (\w+)/g)].map(([, name = '']) => name);
   assert.deepEqual([...firedAlerts].sort(), all.sort());
 });

@@ -19,12 +19,16 @@ e2e('weave attach and weave detach add and remove individual addresses', [], asy
   const [h1] = hosts;
   await startMesh(hosts, { password: PASSWORD });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+  await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
 
   assert.equal(await h1.weaveOk('attach', '10.41.0.1/24', w1.netns), '10.41.0.1\n');
   assert.match(await addresses(w1), /10\.40\.0\.1\/16[\s\S]*10\.41\.0\.1\/24/);
   assert.match(await h1.weaveOk('ps'), /10\.40\.0\.1\/16/);
-  assert.equal(await h1.weaveOk('attach', '10.41.0.1/24', w1.netns), '10.41.0.1\n', 'again');
+  assert.equal(
+    await h1.weaveOk('attach', '10.41.0.1/24', w1.netns),
+    '10.41.0.1\n',
+    'attach is idempotent',
+  );
   assert.equal(await h1.weaveOk('detach', '10.41.0.1/24', w1.netns), '10.41.0.1\n');
   assert.ok(await w1.reaches(w2.address), 'the other address is untouched');
   assert.equal(await h1.weaveOk('detach', w1.cidr, w1.netns), '10.40.0.1\n');
@@ -33,7 +37,7 @@ e2e('weave attach and weave detach add and remove individual addresses', [], asy
   assert.notEqual(twice.code, 0);
   // Attach again, this time by namespace path.
   await h1.weaveOk('attach', w1.cidr, `/run/netns/${w1.netns}`);
-  await waitFor('answer after attaching again', 10_000, () => w1.reaches(w2.address));
+  await waitFor('reply after attaching again', 10_000, () => w1.reaches(w2.address));
 });
 
 e2e(
@@ -44,11 +48,11 @@ e2e(
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+    await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
     await h2.weaveOk('detach', w2.cidr, w2.netns);
     // Same address, new MAC, announced by gratuitous ARP.
     await Workload.attach(h1, 'moved', w2.cidr);
-    await waitFor('answer at the new place', 10_000, () => w1.reaches(w2.address));
+    await waitFor('a reply after the move', 10_000, () => w1.reaches(w2.address));
   },
 );
 
@@ -62,7 +66,7 @@ e2e('weave expose and weave hide work on a host without IPv6', ['unshare'], asyn
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   const hostReaches = async (host: Host, address: string): Promise<boolean> =>
     (await lab.exec(host.netns, ['ping', '-n', '-c', '1', '-W', '1', address])).code === 0;
-  assert.equal(await hostReaches(h1, w2.address), false, 'not before expose');
+  assert.equal(await hostReaches(h1, w2.address), false, 'unreachable before expose');
   assert.equal(await h1.weaveOk('expose', '10.40.1.1/16'), '10.40.1.1\n');
   await h2.weaveOk('expose', '10.40.1.2/16', '--without-masquerade');
   for (const address of [w1.address, w2.address, '10.40.1.2']) {
@@ -75,11 +79,11 @@ e2e('weave expose and weave hide work on a host without IPv6', ['unshare'], asyn
   await h1.stopRouter();
   await h1.startRouter({ password: PASSWORD, peers: [h2.address] });
   await h1.waitEstablished(h2);
-  await waitFor('answer after the restart', 10_000, () => hostReaches(h1, w2.address));
+  await waitFor('reply after the restart', 10_000, () => hostReaches(h1, w2.address));
   assert.equal(await h1.weaveOk('hide', '10.40.1.1/16'), '10.40.1.1\n');
   assert.equal(await w2.reaches('10.40.1.1'), false);
   const again = await h1.weave('hide', '10.40.1.1/16');
-  assert.equal(again.code, 0, 'hiding twice is no error');
+  assert.equal(again.code, 0, 'hide is idempotent');
 });
 
 e2e(

@@ -220,7 +220,7 @@ e2e(
     assert.doesNotMatch(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), /FAULT/);
     // The router allows access to its DNS server automatically.
     await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
-    await waitFor('names', DEADLINE_MS, async () =>
+    await waitFor('DNS resolution', DEADLINE_MS, async () =>
       (await digShort(lab, workload, '10.2.1.100', 'one.weave.local')).includes('10.1.0.1'),
     );
   },

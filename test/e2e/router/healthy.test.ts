@@ -54,7 +54,9 @@ const TOPOLOGIES: Readonly<Record<string, Topology>> = {
     h3.block(h1);
     for (const host of hosts) await host.startRouter({ ...secret, peers: [hosts[1].address] });
     const [from, , to] = await attachWorkloadPerHost(hosts);
-    await waitFor('relay', DEADLINE_MS, () => (from as Workload).reaches((to as Workload).address));
+    await waitFor('a reply through the relay', DEADLINE_MS, () =>
+      (from as Workload).reaches((to as Workload).address),
+    );
     return hosts;
   },
   'IPv6 only': async (lab) => {
@@ -175,7 +177,7 @@ for (const [name, build] of Object.entries(TOPOLOGIES)) {
       }
       return true;
     };
-    await waitFor('no warnings', DEADLINE_MS, isHealthy, INTERVAL_MS);
+    await waitFor('all warnings to clear', DEADLINE_MS, isHealthy, INTERVAL_MS);
     await new Promise((resolve) => setTimeout(resolve, RECHECK_DELAY_MS));
     assert.ok(await isHealthy());
   });

@@ -34,7 +34,7 @@ e2e('the router runs and logs a warning when /proc/sys is read-only', ['unshare'
   const hosts = switchedHosts(lab, 2, { kinds }).hosts as [Host, Host];
   await startMesh(hosts, { password: PASSWORD });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('first answer', DEADLINE_MS, () => w1.reaches(w2.address));
+  await waitFor('first reply', DEADLINE_MS, () => w1.reaches(w2.address));
   const status = await hosts[0].weaveOk('status');
   assert.match(status, /Warning: failed to set sysctls \(EROFS\): .*base_reachable_time/);
 });
@@ -54,18 +54,18 @@ e2e(
     await h2.startRouter({ password: PASSWORD, args: range, peers: [h1.address] });
     await h1.waitEstablished(h2);
     const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
-    await waitFor('first answer', DEADLINE_MS, () => w1.reaches(w2.address));
+    await waitFor('first reply', DEADLINE_MS, () => w1.reaches(w2.address));
 
     const restart = async (): Promise<void> => {
       await h1.stopRouter();
       await h1.startRouter(options);
       await h1.waitEstablished(h2);
-      await waitFor('answer after the restart', DEADLINE_MS, () => w1.reaches(w2.address));
+      await waitFor('reply after the restart', DEADLINE_MS, () => w1.reaches(w2.address));
     };
     const ballast = join(disk, 'ballast');
     assert.match((await run(['dd', 'if=/dev/zero', `of=${ballast}`])).stderr, /No space left/);
     // The journal's last page may have room for a few more entries.
-    await waitFor('a refusal', 2 * DEADLINE_MS, async () => {
+    await waitFor('allocation to fail with 503', 2 * DEADLINE_MS, async () => {
       return (await h1.api('POST', `/ip/c${randomUUID()}`)).status === 503;
     });
     const refused = await h1.weave('attach', lab.addNetns('w3'));
@@ -89,7 +89,7 @@ e2e(
     await restart();
 
     rmSync(ballast);
-    await waitFor('an address again', DEADLINE_MS, async () => {
+    await waitFor('allocation to recover', DEADLINE_MS, async () => {
       return (await h1.api('POST', `/ip/c${randomUUID()}`)).status === 200;
     });
     await h1.stopRouter();

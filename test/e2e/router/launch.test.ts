@@ -42,7 +42,7 @@ e2e(
     assert.match(
       stdout,
       / weave: .* mtu 1200 [\s\S]*Encryption: enabled/,
-      'the stored password counts',
+      'the stored password is used',
     );
   },
 );

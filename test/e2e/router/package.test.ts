@@ -167,7 +167,11 @@ e2e(
     const link = join(out, 'weave-ipam');
     symlinkSync(plugin, link);
     const granted = await new CniRuntime(h1, [node, link]).ok('ADD', pod);
-    assert.deepEqual([granted.ips?.length, granted.interfaces], [2, undefined], 'of both families');
+    assert.deepEqual(
+      [granted.ips?.length, granted.interfaces],
+      [2, undefined],
+      'one address per IP family',
+    );
     await h1.stopRouter();
     await runtime.ok('DEL', pod);
   },

@@ -37,7 +37,7 @@ e2e(
   async (lab, t) => {
     const release = await requirePreviousRelease(t);
     if (release === null) return;
-    t.diagnostic(`beside ${release.tag}`);
+    t.diagnostic(`testing against ${release.tag}`);
     const upgraded = new Set<Host>();
     const old: RouterKind = {
       argv: (host, options) =>

@@ -27,17 +27,25 @@ e2eOnBothPaths(
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', 10_000, () => w1.reaches(w2.address));
+    await waitFor('first reply', 10_000, () => w1.reaches(w2.address));
     const toHost = await h1.weaveOk('ping', 'host2', '--interval', '0.05');
     assert.match(toHost, /^host2: (NOT )?encrypted, (sleeve|fastdp)/);
     assert.match(toHost, /4 probes, 0 % loss; min [\d.]+, median/);
     const toWorkload = await h1.weaveOk('ping', w2.address, '--interval=0.05', '--output=json');
-    assert.equal(JSON.parse(toWorkload).peer, h2.name, 'its host was found by its answer');
+    assert.equal(
+      JSON.parse(toWorkload).peer,
+      h2.name,
+      "the workload's host is identified from its reply",
+    );
     assert.match(await h1.weaveOk('ping', w1.address, '--count=1'), /on this host\n[\d.]+ ms\n/);
     const trace = JSON.parse(await h1.weaveOk('trace', w1.netns, w2.address, '--output', 'json'));
     assert.deepEqual(trace.hops, [h1.name, h2.name]);
     assert.equal(trace.legs[0].details.encrypted, !lab.kernelForwards);
-    await waitFor('measurement', 10_000, async () => ((await roundTripOf(h1))?.Probes ?? 0) > 1);
+    await waitFor(
+      'an RTT measurement',
+      10_000,
+      async () => ((await roundTripOf(h1))?.Probes ?? 0) > 1,
+    );
     assert.match(await h1.weaveOk('status', 'connections'), / rtt=[\d.]+ms loss=[\d.]+%/);
   },
 );

@@ -20,7 +20,7 @@ e2e('a second router refuses to start on a host where one is running', [], async
   const own = ['--db-prefix', join(h1.folder, 'db'), '--socket', h1.socketPath];
   const first = await lab.exec(h1.netns, [...same, ...own], { timeoutMs: 15_000 });
   assert.notEqual(first.code, 0);
-  assert.notEqual(first.code, null, 'it ends by itself');
+  assert.notEqual(first.code, null, 'the router exits without being killed');
   assert.match(first.stderr, /already (running|in use)|another router/i);
 
   // Using different files does not help, because the port and bridge are shared.
@@ -28,9 +28,9 @@ e2e('a second router refuses to start on a host where one is running', [], async
   const away = ['--http-addr', '127.0.0.1:7784', '--status-addr', ''];
   const second = await lab.exec(h1.netns, [...same, ...other, ...away], { timeoutMs: 15_000 });
   assert.notEqual(second.code, 0);
-  assert.notEqual(second.code, null, 'it ends by itself');
+  assert.notEqual(second.code, null, 'the router exits without being killed');
   assert.match(second.stderr, /already (running|in use)|another router/i);
-  assert.equal((await h1.api('GET', '/status')).status, 200, 'the first one goes on');
+  assert.equal((await h1.api('GET', '/status')).status, 200, 'the first router keeps running');
 });
 
 e2e(
@@ -60,7 +60,7 @@ e2e(
     await h2.startRouter({ password: PASSWORD, peers: [h1.address], args }).catch(() => {});
     // Quotes are escaped, because the message is logged as a quoted field.
     const advice = `belongs to the host \\"host1\\" (${h1.address}). Remove the option`;
-    await waitFor('the end of the second one', 20_000, () =>
+    await waitFor("the second router's error message", 20_000, () =>
       Promise.resolve(readFileSync(join(lab.folder, 'h2.log'), 'utf8').includes(advice)),
     );
     const log = readFileSync(h1.router?.logPath ?? '', 'utf8');
@@ -78,7 +78,7 @@ e2e('--check-config reports each invalid option without starting the router', []
   const bad = await check('--port', 'many', '--mtu', '3', '--trusted-subnets', '1.2.3.4/99');
   assert.equal(bad.code, 2);
   for (const field of ['--port', '--mtu', '--trusted-subnets']) {
-    assert.ok(bad.stderr.includes(field), `${field} is named: ${bad.stderr}`);
+    assert.ok(bad.stderr.includes(field), `the error does not mention ${field}: ${bad.stderr}`);
   }
   const links = await lab.exec(h1.netns, ['ip', '-o', 'link']);
   assert.doesNotMatch(links.stdout, /weave/);
@@ -94,7 +94,7 @@ e2e('invalid attach requests fail with an error that names the bad argument', []
   assert.notEqual(address.code, 0);
   assert.match(address.stderr, /999\.1\.1\.1\/24/);
   const itself = await h1.weave('attach', '10.40.0.1/16', `${h1.router?.pid}`);
-  assert.notEqual(itself.code, 0, 'the namespace of the host itself is no workload');
+  assert.notEqual(itself.code, 0, "the host's own namespace cannot be attached");
   const api = await h1.api('POST', '/attach', '{"target":5}', {
     'Content-Type': 'application/json',
   });

@@ -30,7 +30,7 @@ e2eOnEitherPath('traffic resumes after the restart of a killed router', [], asyn
   const [h1, h2] = hosts;
   await startMesh(hosts, { password: PASSWORD });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+  await waitFor('first reply', 5_000, () => w1.reaches(w2.address));
   // Kill the listener first, then the dialler.
   for (const [killed, peers] of [[h1, []] as const, [h2, [h1.address]] as const]) {
     assert.equal(await killed.stopRouter('SIGKILL'), null);
@@ -38,7 +38,7 @@ e2eOnEitherPath('traffic resumes after the restart of a killed router', [], asyn
     assert.equal(await w1.reaches(w2.address), lab.kernelForwards);
     const startedMs = performance.now();
     await killed.startRouter({ password: PASSWORD, peers });
-    await waitFor('answer after the restart', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
+    await waitFor('reply after the restart', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
     const tookMs = performance.now() - startedMs;
     t.diagnostic(`${killed.label}: traffic ${tookMs.toFixed(0)} ms after the start`);
   }
@@ -52,11 +52,14 @@ e2e(
     await h1.startRouter({ password: PASSWORD });
     const [w1] = (await attachWorkloadPerHost([h1])) as [Workload];
     const near = await Workload.attach(h1, 'near', '10.40.0.9/16');
-    await waitFor('answer on the same host', 5_000, () => w1.reaches(near.address));
+    await waitFor('reply on the same host', 5_000, () => w1.reaches(near.address));
     const log = h1.router?.logPath ?? '';
     assert.equal(await h1.stopRouter('SIGTERM'), 0);
     assert.equal(existsSync(h1.socketPath), false, 'the socket file is gone');
-    assert.ok(await w1.reaches(near.address), 'workloads of one host reach each other without it');
+    assert.ok(
+      await w1.reaches(near.address),
+      'local workloads reach each other without the router',
+    );
     assert.doesNotMatch(readFileSync(log, 'utf8'), /^(ERRO|FATA)|unhandled|Error:/im);
     // The restarted router reuses the existing bridge and workloads.
     await h1.startRouter({ password: PASSWORD });
@@ -93,12 +96,16 @@ e2e(
     await h1.waitEstablished(h2, 1_000);
     await h1.stopRouter();
     await h1.startRouter({ password: PASSWORD, args: ['--resume'] });
-    assert.deepEqual(await targetsOf(h1), [], 'forgetting is stored, too');
+    assert.deepEqual(await targetsOf(h1), [], 'weave forget is persisted');
 
     const bad = await h1.weave('connect', 'no:such:thing', h3.address);
     assert.equal(bad.code, 2);
     assert.match(bad.stderr, /invalid peer name "no:such:thing", should be host\[:port\]/);
-    assert.deepEqual(await targetsOf(h1), [h3.address], 'the good target of the call was added');
+    assert.deepEqual(
+      await targetsOf(h1),
+      [h3.address],
+      'the valid target in the request was added',
+    );
   },
 );
 

@@ -39,7 +39,7 @@ e2e(
     assert.equal(getPriority(pid), -15);
 
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', 10_000, () => w1.reaches(w2.address));
+    await waitFor('first reply', 10_000, () => w1.reaches(w2.address));
     // Attach by PID, which requires access to the namespace of another user's process.
     const sleeper = spawn('ip', [
       ...['netns', 'exec', w1.netns, 'setpriv', '--reuid=65534', '--clear-groups'],
@@ -47,7 +47,7 @@ e2e(
     ]);
     try {
       await waitFor(
-        'the other user',
+        'the process to switch to UID 65534',
         5_000,
         () => statusField(sleeper.pid ?? 0, 'Uid') === '65534',
       );
@@ -76,7 +76,7 @@ e2e(
     await h1.stopRouter();
     await h1.startRouter({ password: PASSWORD, peers: [h2.address] });
     await h1.waitEstablished(h2);
-    await waitFor('answer after the restart', 10_000, () => w1.reaches(w2.address));
+    await waitFor('reply after the restart', 10_000, () => w1.reaches(w2.address));
     assert.doesNotMatch(
       readFileSync(h1.router?.logPath ?? '', 'utf8'),
       /^ERRO|EPERM|EACCES|EROFS/m,

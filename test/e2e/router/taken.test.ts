@@ -56,7 +56,7 @@ e2e(
     const taken = [Object.values(ports), [6785], Object.values(sockets)];
     const argv = [process.execPath, '-e', SILENT, JSON.stringify(taken)];
     const program = lab.start(h1.netns, argv, { label: 'another program' });
-    await waitFor('the other program', DEADLINE_MS, async () => {
+    await waitFor('the conflicting process to listen', DEADLINE_MS, async () => {
       return (await lab.exec(h1.netns, ['ss', '-Hltn'])).stdout.includes(':6786');
     });
     const args = [
@@ -65,7 +65,7 @@ e2e(
       ...[`--plugin-mesh-socket=${at('p1')}`, `--plugin-socket=${at('p2')}`],
     ];
     h1.spawnRouter({ password: PASSWORD, args });
-    await waitFor('the start', DEADLINE_MS, () => /ready$/m.test(logOf(h1)));
+    await waitFor('the router to start', DEADLINE_MS, () => /ready$/m.test(logOf(h1)));
     const missing = (Object.keys(all) as OptionalListenerName[]).filter(
       (option) => option !== 'npc-metrics-addr',
     );
@@ -77,7 +77,7 @@ e2e(
       );
     }
     program.kill('SIGKILL');
-    await waitFor('its own socket', DEADLINE_MS, async () => {
+    await waitFor('the port conflict to clear', DEADLINE_MS, async () => {
       const { body } = await h1.api('GET', '/status');
       return body.includes('Service: router') && !body.includes('stop the conflicting program');
     });

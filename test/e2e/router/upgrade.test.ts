@@ -43,7 +43,7 @@ e2eOnEitherPath(
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     const near = await Workload.attach(h1, 'near', '10.40.0.9/16');
-    await waitFor('first answer', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
+    await waitFor('first reply', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
     const before = await deviceNumbers(h1);
     assert.equal(before.length, 2);
     const far = startPing(w1, w2.address, 'ping-far');
@@ -55,7 +55,7 @@ e2eOnEitherPath(
     h1.spawnRouter({ password: PASSWORD, peers: [h2.address], args: ['--take-over'] });
     assert.equal(await old.ended, 4);
     const atEnd = far.answered().at(-1) ?? 0;
-    await waitFor('answers after the hand-over', RESUME_LIMIT_MS, () => {
+    await waitFor('replies after the hand-over', RESUME_LIMIT_MS, () => {
       return (far.answered().at(-1) ?? 0) > atEnd + 10;
     });
     const readiness = await waitFor('readiness', RESUME_LIMIT_MS, async () => {
@@ -65,9 +65,9 @@ e2eOnEitherPath(
     assert.equal(readiness, 'ok: receiving heartbeats over 1 connection\n');
     far.stop();
     local.stop();
-    t.diagnostic(`between hosts: no answer for ${far.longestPauseMs()} ms`);
+    t.diagnostic(`between hosts: no reply for ${far.longestPauseMs()} ms`);
     assert.deepEqual(await deviceNumbers(h1), before, 'bridge and TAP device are the same');
-    assert.equal(local.longestLossMs(), 0, 'traffic on the host lost nothing');
+    assert.equal(local.longestLossMs(), 0, 'no local traffic was lost');
     assert.equal((await h1.report()).Router.Name, h1.name);
   },
 );
@@ -92,7 +92,7 @@ e2e(
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
     const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-    await waitFor('first answer', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
+    await waitFor('first reply', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
     const ping = startPing(w1, w2.address, 'ping');
     const old = h1.router;
     assert.ok(old !== null);
@@ -139,7 +139,7 @@ e2e('--take-over is aborted if the new router has the wrong password or port', [
   const args = ['--ipalloc-range=10.40.0.0/16', '--no-expose'];
   await startMesh(hosts, { password: PASSWORD, args });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('first answer', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
+  await waitFor('first reply', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
   const ping = startPing(w1, w2.address, 'ping-wrong');
   const right = h1.router;
   for (const [name, setting, reason] of WRONG) {
@@ -180,7 +180,7 @@ e2e('a second router without --take-over exits without affecting the first', [],
   assert.equal((await h1.api('GET', '/status')).status, 200);
   h1.router = first;
   // Retry, because the router brings the device back up every few seconds.
-  const refusal = await waitFor('a refusal', RESUME_LIMIT_MS, async () => {
+  const refusal = await waitFor('the readiness check to fail', RESUME_LIMIT_MS, async () => {
     lab.ip(h1.netns, ['link set vethwe-tap down']);
     const answer = await h1.api('GET', '/readyz');
     return answer.status === 503 ? answer.body : null;

@@ -22,7 +22,7 @@ e2e('the packaged weave wrapper script prints the same status as the CLI', [], a
   const source = `require('net').createServer((one) => one.end('${answer}')).listen(6784, '127.0.0.1')`;
   const nobody = ['setpriv', '--reuid=65534', '--clear-groups', process.execPath, '-e', source];
   const impostor = lab.start(h1.netns, nobody, { label: 'impostor' });
-  await waitFor('another program at the port', 10_000, async () =>
+  await waitFor('the conflicting process to listen', 10_000, async () =>
     (await lab.exec(h1.netns, ['ss', '-Hltn', 'sport = 6784'])).stdout.includes('6784'),
   );
   assert.equal(await weave(['status']), 'the program: status\n', 'another user listens');

@@ -73,7 +73,11 @@ const intrusions = ({ heard }: NamespaceSockets): string[] =>
   [...heard].filter((text) => !text.startsWith('allowed'));
 
 const isRefused = (from: NamespaceSockets, to: string, port: number): Promise<boolean> =>
-  waitFor(`refusal of ${to}`, 10_000, async () => !(await from.reaches(to, port)));
+  waitFor(
+    `connections to ${to} to be blocked`,
+    10_000,
+    async () => !(await from.reaches(to, port)),
+  );
 
 e2eWithSharedFixture<Fixture>(
   'allow rules cannot be bypassed',
@@ -104,7 +108,7 @@ e2eWithSharedFixture<Fixture>(
         );
         await changeRule(hosts[0], `web db:${DB}/udp`);
         for (const socket of db.accepted) socket.write('news ');
-        await waitFor('news', 5000, () => echoed === 'news ');
+        await waitFor("the server's message", 5000, () => echoed === 'news ');
         bad?.write('intrusion');
         good?.write('query');
         await waitFor('the echo', 5000, () => echoed === 'news query');
@@ -161,7 +165,7 @@ e2eWithSharedFixture<Fixture>(
       );
       await passes(web, db);
       assert.deepEqual(intrusions(db), []);
-      await waitFor('a line about it', 5000, async () =>
+      await waitFor('the spoofing report in weave allow', 5000, async () =>
         (await hosts[2].weaveOk('allow')).includes(`spoofed source web -> db udp/${DB}`),
       );
     },
@@ -295,9 +299,18 @@ e2eWithSharedFixture<Fixture>(
           /web \(port 22\)/,
         );
         await changeRule(h3, 'web host3', 'remove');
-        assert.ok(await other.reaches(h3.address, SSH, 5000), 'its own network');
-        assert.ok(await attacker.reaches(host.ipv4, 53, 5000), 'its name server');
-        assert.ok(await host.reaches(attackers[0].ipv4, 4000, 5000), 'what it calls');
+        assert.ok(
+          await other.reaches(h3.address, SSH, 5000),
+          'the underlay address stays reachable',
+        );
+        assert.ok(
+          await attacker.reaches(host.ipv4, 53, 5000),
+          "the host's DNS server stays reachable",
+        );
+        assert.ok(
+          await host.reaches(attackers[0].ipv4, 4000, 5000),
+          "the host's outbound connections still work",
+        );
         assert.deepEqual(intrusions(host), []);
         await changeRule(h3, 'nobody host3', 'remove');
       },
@@ -320,12 +333,12 @@ e2eWithSharedFixture<Fixture>(
         for (const to of all) attackers[2].send(to, DB, 'early');
       }, 50).unref();
       await waitFor(
-        'its address',
+        "the VM's DHCP lease",
         30_000,
         async () => (await machine.requestLease('udhcpc', 'backup', 5000)) !== null,
       ).finally(() => clearInterval(fire));
       const address = (await machine.address()) as string;
-      await waitFor('web at the machine', 10_000, () => web.reaches(address, DB));
+      await waitFor('web to reach the VM', 10_000, () => web.reaches(address, DB));
       assert.deepEqual(intrusions(listener), []);
       await isRefused(listener, db.ipv4, DB);
       // IPAM lets a VM claim any address that it uses, so try web's address.
@@ -345,7 +358,7 @@ e2eWithSharedFixture<Fixture>(
       assert.deepEqual(intrusions(db), []);
       lab.ip(machine.netns, [`addr del ${web.ipv4}/32 dev eth0`]);
       await h3.weaveOk('dns-add', address, '-h', 'backup.weave.local');
-      await waitFor('the confirmed machine at db', 10_000, () => listener.reaches(db.ipv4, DB));
+      await waitFor('the confirmed VM to reach db', 10_000, () => listener.reaches(db.ipv4, DB));
     },
 
     'weave trace, weave doctor and the dashboard report denied connections': async ({

@@ -121,7 +121,11 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
     const exitNode = Member.of(h2, [SSH, HTTPS]);
     await h1.weaveOk('allow', 'host1', `host2:${SSH}`, '--yes');
     await h1.weaveOk('allow', 'web', `host2:${HTTPS}`, '--yes');
-    await waitFor('the rules', WAIT_MS, async () => !(await web.reaches(exitNode.ipv4, SSH)));
+    await waitFor(
+      'the rules to take effect',
+      WAIT_MS,
+      async () => !(await web.reaches(exitNode.ipv4, SSH)),
+    );
     await expectConnection(client, h2.address, SSH);
     assert.equal(await web.reaches(h2.address, SSH), false);
     await expectEcho(web.connect(h2.address, HTTPS));

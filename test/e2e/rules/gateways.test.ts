@@ -38,7 +38,7 @@ async function setUp(lab: Lab) {
   const pathTo = async (address: string): Promise<string> =>
     /dev (\S+)/.exec(await shell(h1, `ip route get ${address}`))?.[1] ?? 'blocked';
   const waitForPath = (address: string, device: string) =>
-    waitFor(`the path ${device}`, 20_000, async () => (await pathTo(address)) === device);
+    waitFor(`a route via ${device}`, 20_000, async () => (await pathTo(address)) === device);
   const waitForOutput = (command: string, pattern: RegExp) =>
     waitFor(`${pattern}`, 20_000, async () => pattern.test((await h1.weave(command)).stdout));
   return { h1, h2, h3, office, branch, web, shell, pathTo, waitForPath, waitForOutput };

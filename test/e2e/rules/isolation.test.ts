@@ -103,7 +103,11 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
   'a rule that admits a host does not admit its unattached containers': async (fixture) => {
     const { h1, h2, host, containers, near, far } = fixture;
     await changeRule(h2, `${h1.nickname} far`);
-    await waitFor('the rule', 10_000, async () => !(await near.reaches(far.ipv4, IPP)));
+    await waitFor(
+      'the rules to take effect',
+      10_000,
+      async () => !(await near.reaches(far.ipv4, IPP)),
+    );
     await expectOpen(host, far.ipv4);
     await expectClosed(containers, bothFamilies(far));
     await changeRule(h2, `${h1.nickname} far`, 'remove');
@@ -156,7 +160,11 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
     await expectOpen(attached, PRINTER);
     await expectClosed(containers, targets);
     await h1.weaveOk('detach', attached.netns);
-    await waitFor('the LAN to close', 10_000, async () => !(await attached.reaches(PRINTER, IPP)));
+    await waitFor(
+      'access to the LAN to be blocked',
+      10_000,
+      async () => !(await attached.reaches(PRINTER, IPP)),
+    );
   },
 
   'a route without masquerading admits one bridge until it is removed': async (fixture) => {

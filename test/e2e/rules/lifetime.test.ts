@@ -65,7 +65,11 @@ e2e(
     const start = () => h2.weaveOk('attach', `${DB}/24`, '--name', 'db', netns);
     let stopFlood = startFlood([far, beside], [DB, host.ipv4]);
     await start();
-    await waitFor('fire without rules', 5000, () => db.heard.has('fire') && host.heard.has('fire'));
+    await waitFor(
+      'the flood to arrive before any rule exists',
+      5000,
+      () => db.heard.has('fire') && host.heard.has('fire'),
+    );
     stopFlood();
     await changeRule(h2, 'web db');
     await changeRule(h2, 'web host2');
@@ -123,12 +127,14 @@ e2e(
     const before = await state();
     assert.doesNotMatch(before, /weave-rules/);
     await changeRule(h1, 'nobody db');
-    await waitFor('the tables', 5000, async () => (await state()).includes('weave-rules'));
+    await waitFor('the nftables tables', 5000, async () => (await state()).includes('weave-rules'));
     await lab.exec(h2.netns, ['nft', 'flush', 'ruleset']);
-    await waitFor('their repair', 5000, async () => (await state()).includes('weave-rules'));
+    await waitFor('the tables to be restored', 5000, async () =>
+      (await state()).includes('weave-rules'),
+    );
     assert.equal(await Member.of(h2).reaches(db.ipv4, PORT), false);
     await changeRule(h2, 'nobody db', 'remove');
-    await waitFor('the former state', 10_000, async () => {
+    await waitFor('the original state to be restored', 10_000, async () => {
       assert.equal(await state(), before);
       return true;
     });
@@ -140,7 +146,7 @@ e2e(
     await h3.startRouter({ args: [...NAMED_ARGS, '--no-dns'], peers: [h2.address] });
     const expected = 'web -> db tcp/5432\nNot enforced on: host3 (DNS is disabled)\n';
     for (const host of [h3, h2]) {
-      await waitFor('the rule at a newcomer', 20_000, async () =>
+      await waitFor('the rule to reach the new host', 20_000, async () =>
         (await host.weaveOk('allow')).startsWith(expected),
       );
     }
@@ -156,7 +162,7 @@ e2e('allow rules apply to a VM that starts while the router is down', [], async 
   const db = new NamespaceSockets(lab, machine.netns, [PORT], 'eth0');
   const configure = () => lab.ip(machine.netns, [`addr add ${DB}/24 dev eth0`]);
   configure();
-  await waitFor('its address in the list', 10_000, async () => {
+  await waitFor("the VM's address in weave ps", 10_000, async () => {
     await lab.exec(machine.netns, ['ip', 'neigh', 'flush', 'all']);
     db.send(web.ipv4, PORT, 'hello');
     return (await host.weaveOk('ps')).includes(DB);
@@ -215,7 +221,11 @@ e2e('allow rules coexist with other tools that change the firewall', [], async (
   await t.test('a removed rule that `nft -f` restores is deleted again', async () => {
     await changeRule(host, 'nobody db', 'remove');
     runSync(['ip', 'netns', 'exec', host.netns, 'nft', '-f', saved]);
-    await waitFor('the tables to go', 5000, () => !nft('list tables').includes('weave-rules'));
+    await waitFor(
+      'the tables to be removed',
+      5000,
+      () => !nft('list tables').includes('weave-rules'),
+    );
     assert.ok(await other.reaches(db.ipv4, PORT, 5000));
   });
 });

@@ -70,7 +70,7 @@ async function expectDropped(
 ) {
   for (let round = 0; round < 5; round++) {
     attacker.send(address, IPP, attack);
-    await waitFor(`the witness of: ${attack}`, 15_000, () => {
+    await waitFor(`the control datagram for: ${attack}`, 15_000, () => {
       const hasArrived = target.heard.has(`${attack} ${round}`);
       witness.send(target.ipv4, IPP, `${attack} ${round}`);
       return hasArrived;
@@ -112,7 +112,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     lab.ip(neighbour.netns, ['route del default']);
     await h1.weaveOk('route', 'approve', LAN, 'host2');
     await Member.of(h2).reaches(LAPTOP, IPP);
-    const command = await waitFor('the advice', 45_000, async () => {
+    const command = await waitFor('the fix suggested by weave doctor', 45_000, async () => {
       const { stdout } = await h1.weave('doctor');
       return /return route may be missing.*?'(ip route [^']*)'/s.exec(stdout)?.[1];
     });

@@ -200,7 +200,7 @@ e2eOnEitherPath(
       assert.doesNotMatch(readFileSync(log, 'utf8'), /failed to apply nftables rules/);
     assert.ok(refused > sets.length * 20, `only ${refused} were refused`);
     t.diagnostic(
-      `${sets.length} sets, ${probes.length} trials each, ${refused} refused, ${round} rounds`,
+      `${sets.length} sets, ${probes.length} probes each, ${refused} refused, ${round} rounds`,
     );
   },
 );

@@ -61,7 +61,9 @@ e2eOnBothPaths(
       `${LAN} is routed through host1, falling back to host2.\n` +
       approvals +
       `  host4 uses its own route to ${LAN} instead.\nOn this host:\n`;
-    await waitFor('the list', 15_000, async () => (await h3.weaveOk('route')).startsWith(expected));
+    await waitFor('the route list', 15_000, async () =>
+      (await h3.weaveOk('route')).startsWith(expected),
+    );
     assert.equal(await print(web, printer), '192.168.1.1');
     assert.equal(await print(Member.of(h3), printer), '192.168.1.1');
     assert.equal(await print(Member.of(h4), other), '192.168.1.4');
@@ -69,7 +71,11 @@ e2eOnBothPaths(
     // The gateway applies allow rules to the workload's address, before masquerading.
     await h1.weaveOk('dns-add', PRINTER, '-h', 'printer.weave.local');
     await changeRule(h3, `web printer:${IPP}`);
-    await waitFor('a refusal', 10_000, async () => !(await app.reaches(PRINTER, IPP)));
+    await waitFor(
+      'the connection to be blocked',
+      10_000,
+      async () => !(await app.reaches(PRINTER, IPP)),
+    );
     assert.equal(await print(web, printer), '192.168.1.1');
     await changeRule(h3, `web printer:${IPP}`, 'remove');
 
@@ -77,7 +83,7 @@ e2eOnBothPaths(
     lab.ip(h1.netns, ['link set eth0 down']);
     assert.equal(await print(web, printer), '192.168.1.2');
     lab.ip(h2.netns, ['link set lan down']);
-    await waitFor('its withdrawal', 10_000, async () =>
+    await waitFor('the route to be withdrawn', 10_000, async () =>
       (await h3.weaveOk('route')).startsWith(`Traffic to ${LAN} is blocked`),
     );
     assert.match(
@@ -111,13 +117,13 @@ e2e(
     ];
     await h1.weaveOk('route', 'add', network);
     await h2.weaveOk('route', 'accept', network);
-    await waitFor('a call from the gateway', 10_000, async () => {
+    await waitFor('a connection from the gateway', 10_000, async () => {
       await far.reaches(neighbour, IPP);
       return router.callers.includes(h1.address);
     });
     assert.ok(
       await Member.of(h1).reaches(h2.address, 22, 5000),
-      'an administrator in that network',
+      'SSH from the routed subnet still works',
     );
     // New mesh connections also stay on the underlay.
     await h2.stopRouter();
@@ -139,7 +145,7 @@ e2e(
     assert.match(way.stdout, /dev eth0/);
     await h1.weaveOk('route', 'remove', network);
     await waitFor(
-      'no rules',
+      'the routing rules to be removed',
       10_000,
       async () => !/2235[12]/.test((await lab.exec(h2.netns, ['ip', 'rule'])).stdout),
     );
@@ -159,7 +165,7 @@ e2e("a worker's route is used only while an admin approves it", [], async (lab) 
     return /dev (\S+)/.exec(stdout)?.[1] ?? 'blocked';
   };
   const waitForPath = (device: string) =>
-    waitFor(`the path ${device}`, 20_000, async () => (await path()) === device);
+    waitFor(`a route via ${device}`, 20_000, async () => (await path()) === device);
 
   const offer = await h2.weaveOk('route', 'add', LAN);
   const approve = /Run this on an admin: weave (.*)/.exec(offer)?.[1]?.split(' ') ?? [];

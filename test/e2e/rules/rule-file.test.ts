@@ -47,7 +47,11 @@ e2e(
       10_000,
       async () => (await runWithFile(h2, first, '--check')).code === 0,
     );
-    await waitFor('a refusal', 10_000, async () => !(await evil.reaches(db.ipv4, PORT)));
+    await waitFor(
+      'the connection to be blocked',
+      10_000,
+      async () => !(await evil.reaches(db.ipv4, PORT)),
+    );
 
     const timer = setInterval(() => evil.send(db.ipv4, PORT, 'intrusion'), 2).unref();
     const invalid = await runWithFile(h1, 'any db\nweb api.example.com:443\n');

@@ -23,7 +23,11 @@ import { holdFor, waitFor } from '../../support/wait.js';
 const PORT = 5432;
 
 const waitForRefusal = (from: Member, to: Member): Promise<boolean> =>
-  waitFor(`refusal by ${to.ipv4}`, 10_000, async () => !(await from.reaches(to.ipv4, PORT)));
+  waitFor(
+    `connections to ${to.ipv4} to be blocked`,
+    10_000,
+    async () => !(await from.reaches(to.ipv4, PORT)),
+  );
 
 /** Sends datagrams to the targets until the returned function is called. */
 function startProbing(from: Member, targets: readonly Member[]): () => void {
@@ -68,7 +72,7 @@ e2e("a worker cannot change rules or rename another host's workload", [], async 
     (await h2.weaveOk('status', 'dns')).includes('public'),
   );
   await holdFor(1500);
-  assert.ok(await db.reaches(evil.ipv4, PORT, 5000), 'a forged name does not close a workload');
+  assert.ok(await db.reaches(evil.ipv4, PORT, 5000), 'a forged name does not isolate a workload');
 
   await h2.stopRouter();
   await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });

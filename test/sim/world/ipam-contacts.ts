@@ -91,7 +91,7 @@ export class IpamInvariantChecker {
         if (!b.workloads.has(address)) continue;
         const what = `${formatIpv4(address)} is in use at host${a.name} and host${b.name}`;
         const sinceMs = knownDuplicates.get(address);
-        assert.ok(sinceMs !== undefined, `${what} since they are in contact`);
+        assert.ok(sinceMs !== undefined, `${what}; the duplicate arose after they connected`);
         if (nowMs - sinceMs <= SHOWN_WITHIN_MS) continue;
         const isShownBy = (seen: IpamStatus, one: IpamHost, other: IpamHost): boolean =>
           legacyHosts.includes(one) || isShown(seen, address, other);

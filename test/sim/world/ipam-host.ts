@@ -229,13 +229,21 @@ export class IpamHost {
     let used = 0;
     for (const address of held.keys()) {
       const isOwn = own.some((range) => rangeContains(range, address));
-      assert.notEqual(isOwn, stranded.has(address), `stranded or own: ${formatIpv4(address)}`);
+      assert.notEqual(
+        isOwn,
+        stranded.has(address),
+        `${formatIpv4(address)} must be either stranded or in an owned range`,
+      );
       if (isOwn) used++;
     }
-    assert.equal(status.activeAddresses, used, `host${this.name} counts its addresses wrong`);
+    assert.equal(
+      status.activeAddresses,
+      used,
+      `host${this.name} reports the wrong number of active addresses`,
+    );
     const free = status.owners.find(({ peer }) => peer === this.name)?.free ?? 0;
     const size = own.reduce((sum, { start, end }) => sum + end - start, 0);
-    assert.equal(free + used, size, `host${this.name}: free and used are not all`);
+    assert.equal(free + used, size, `host${this.name}: free and used addresses do not add up`);
   }
 
   #perform(action: IpamAction): void {

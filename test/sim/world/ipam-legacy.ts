@@ -11,7 +11,7 @@ const HANDSHAKE = 3;
  */
 export function toLegacyIpamMessage(payload: Uint8Array, isUnicast: boolean): Uint8Array {
   if (!isUnicast) return encodeIpamState({ ...decodeIpamState(payload), v3: null });
-  assert.notEqual(payload[0], HANDSHAKE, 'a handshake would hang an original');
+  assert.notEqual(payload[0], HANDSHAKE, 'a handshake would hang a legacy peer');
   if (payload[0] !== RING_UPDATE) return payload;
   const plain = encodeIpamState({ ...decodeIpamState(payload.subarray(1)), v3: null });
   return Uint8Array.of(RING_UPDATE, ...plain);

@@ -341,7 +341,10 @@ export class IpamWorld {
   #checkGrant(host: IpamHost, address: Ipv4): void {
     this.#contacts.checkGrant(host, address, this.nowMs);
     if (this.options.checksOwners === true) this.#checkOwner(host, address);
-    assert.ok(!host.workloads.has(address), `${formatIpv4(address)} given out twice here`);
+    assert.ok(
+      !host.workloads.has(address),
+      `${formatIpv4(address)} was allocated twice on one host`,
+    );
   }
 
   /**

@@ -152,7 +152,7 @@ export class Browser {
     const id = this.#next++;
     const session = this.#session === null ? {} : { sessionId: this.#session };
     return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => reject(new Error(`${method}: no answer`)), REPLY_TIMEOUT_MS);
+      const timer = setTimeout(() => reject(new Error(`${method}: no response`)), REPLY_TIMEOUT_MS);
       this.#waiting.set(id, ({ result = {}, error }) => {
         clearTimeout(timer);
         this.#waiting.delete(id);

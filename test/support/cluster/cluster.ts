@@ -141,7 +141,7 @@ export class Cluster {
     const cluster = new Cluster(lab, programs, options);
     await cluster.#startControlPlane();
     await Promise.all(cluster.nodes.map((node) => node.boot()));
-    await waitFor('nodes', START_LIMIT_MS, async () => {
+    await waitFor('all nodes', START_LIMIT_MS, async () => {
       const { stdout } = await cluster.kubectl('get', 'nodes', '-o', 'name');
       return stdout.split('\n').filter(Boolean).length === cluster.nodes.length;
     });
@@ -183,7 +183,7 @@ export class Cluster {
   /** Runs kubectl and returns its output. Throws if kubectl fails. */
   async kubectlOk(...args: string[]): Promise<string> {
     const { code, stdout, stderr } = await this.kubectl(...args);
-    if (code !== 0) throw new Error(`kubectl ${args.join(' ')} ended with ${code}: ${stderr}`);
+    if (code !== 0) throw new Error(`kubectl ${args.join(' ')} exited with ${code}: ${stderr}`);
     return stdout;
   }
 
@@ -196,7 +196,7 @@ export class Cluster {
   /** Runs a Helm command and throws if it fails. */
   async helmOk(command: string, ...words: string[]): Promise<void> {
     const { code, stderr } = await this.helm(command, ...words);
-    if (code !== 0) throw new Error(`helm ${command} ended with ${code}: ${stderr}`);
+    if (code !== 0) throw new Error(`helm ${command} exited with ${code}: ${stderr}`);
   }
 
   /** Runs `kubectl apply` on a list of objects or on the text of a manifest. */
@@ -205,13 +205,13 @@ export class Cluster {
     const { code, stderr } = await this.run([this.#programs.kubectl, 'apply', '-f', '-'], {
       input,
     });
-    if (code !== 0) throw new Error(`kubectl apply ended with ${code}: ${stderr}`);
+    if (code !== 0) throw new Error(`kubectl apply exited with ${code}: ${stderr}`);
   }
 
   async delete(manifests: string): Promise<void> {
     const argv = [this.#programs.kubectl, 'delete', '--ignore-not-found', '-f', '-'];
     const { code, stderr } = await this.run(argv, { input: manifests });
-    if (code !== 0) throw new Error(`kubectl delete ended with ${code}: ${stderr}`);
+    if (code !== 0) throw new Error(`kubectl delete exited with ${code}: ${stderr}`);
   }
 
   async pods(namespace: string, selector: string): Promise<readonly PodView[]> {
@@ -302,7 +302,7 @@ export class Cluster {
   async #writeDummyKeys(count: number): Promise<void> {
     const script = `for (let i = 0; i < ${count}; i += 1)
       await fetch('${ETCD_URL}/v3/kv/put', { method: 'POST', body: '{"key":"eA=="}' });`;
-    await waitFor('changes of the store', START_LIMIT_MS, async () => {
+    await waitFor('the dummy keys to be written to etcd', START_LIMIT_MS, async () => {
       return (await this.run([process.execPath, '--input-type=module', '-e', script])).code === 0;
     });
   }

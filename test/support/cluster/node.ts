@@ -121,7 +121,7 @@ export class ClusterNode {
     const argv = [...unshare, '--propagation', 'private', 'sh', join(this.#folder, 'init.sh')];
     const host = this.#lab.start(this.#netns, argv, { label: this.name });
     this.#parts.set('host', host);
-    this.#pid = await waitFor(`first process of ${this.name}`, START_LIMIT_MS, () => {
+    this.#pid = await waitFor(`the init process of ${this.name}`, START_LIMIT_MS, () => {
       if (!host.running()) return -1;
       if (readFileSync(ready, 'utf8') === '') return null;
       const children = readFileSync(`/proc/${host.pid}/task/${host.pid}/children`, 'utf8');
@@ -144,7 +144,7 @@ export class ClusterNode {
     this.#lab.removeNetns(this.#netns);
     // Remove stale cgroups, because the kubelet spends three seconds on each dead container.
     for (const folder of this.#cgroups) {
-      await waitFor(`end of the containers of ${this.name}`, START_LIMIT_MS, () => {
+      await waitFor(`the containers on ${this.name} to exit`, START_LIMIT_MS, () => {
         for (const child of subfolders(folder)) removeFolders(child);
         return subfolders(folder).length === 0;
       });

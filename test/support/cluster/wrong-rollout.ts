@@ -54,7 +54,7 @@ async function pingAll(cluster: Cluster): Promise<Map<readonly ClusterNode[], Pi
     }),
   );
   for (const [, stream] of streams)
-    await waitFor('answers', LIMIT_MS, () => stream.answered().length > 3);
+    await waitFor('replies', LIMIT_MS, () => stream.answered().length > 3);
   return new Map(streams);
 }
 
@@ -104,8 +104,8 @@ export async function rollOutInvalidSetting(
         now.filter((pod) => before.has(revisionOf(pod)) === isOld),
       ) as [Revised[], Revised[]];
       assert.equal(others.filter(isReady).length, cluster.nodes.length, 'the old pods are ready');
-      assert.ok(wrong.length <= 1, `the rollout went on: ${reason}`);
-      assert.ok(!wrong.some(isReady), `the new pod is ready: ${reason}`);
+      assert.ok(wrong.length <= 1, `the rollout continued past the first broken pod: ${reason}`);
+      assert.ok(!wrong.some(isReady), `the misconfigured pod became ready: ${reason}`);
     }
   } finally {
     if (setting.change) await cluster.kubectlOk('rollout', 'undo', ...DAEMON_SET);
@@ -113,7 +113,11 @@ export async function rollOutInvalidSetting(
     await cluster.waitRollout('weave-net', LIMIT_MS);
     if (setting.fillsDisks) await onAllNodes(cluster, `rm ${FILLER}`);
   }
-  await waitFor('the password', LIMIT_MS, async () => (await passwordOf(cluster)) === password);
+  await waitFor(
+    'the original password in the Secret',
+    LIMIT_MS,
+    async () => (await passwordOf(cluster)) === password,
+  );
   started ||= await startNewPod(cluster, reached[0]);
   await waitReachable(cluster, started);
   await cluster.kubectlOk('delete', 'pod', '--force', '--wait=false', started);
@@ -125,8 +129,8 @@ export async function rollOutInvalidSetting(
         : stream.longestPause(startedMs).ms,
     );
   const [quietMs, pauseMs] = [Math.max(0, ...pauses(true)), Math.max(0, ...pauses(false))];
-  assert.ok(quietMs <= underLoad(QUIET_MS), `no answer between other nodes for ${quietMs} ms`);
-  assert.ok(pauseMs <= underLoad(PAUSE_MS), `no answer for ${pauseMs} ms`);
+  assert.ok(quietMs <= underLoad(QUIET_MS), `no reply between other nodes for ${quietMs} ms`);
+  assert.ok(pauseMs <= underLoad(PAUSE_MS), `no reply for ${pauseMs} ms`);
   return { reached, quietMs, pauseMs, reason };
 }
 
@@ -185,7 +189,7 @@ async function startNewPod(cluster: Cluster, nodeName: string | undefined): Prom
 async function waitReachable(cluster: Cluster, name: string): Promise<void> {
   const pod = (await readyPods(cluster, [name])).get(name);
   const other = cluster.nodes.find((node) => node.name !== pod?.spec.nodeName) as ClusterNode;
-  await waitFor(`${nameOf(other)} reaches ${name}`, LIMIT_MS, async () => {
+  await waitFor(`${nameOf(other)} to reach ${name}`, LIMIT_MS, async () => {
     const answer = await queryWebServer(
       inPod(cluster, nameOf(other)),
       pod?.status.podIP ?? '',

@@ -19,7 +19,8 @@ export class ScriptedRandom implements Random {
     const key = this.#key;
     this.#key = null;
     if (key === null) return new Uint8Array(count).fill(NOISE);
-    if (key.length !== count) throw new Error(`script has no ${count} random bytes`);
+    if (key.length !== count)
+      throw new Error(`the scripted random source cannot supply ${count} bytes`);
     return key;
   }
 
@@ -28,6 +29,6 @@ export class ScriptedRandom implements Random {
   }
 
   float(): number {
-    throw new Error('script has no fractions');
+    throw new Error('the scripted random source does not supply fractions');
   }
 }

@@ -144,11 +144,11 @@ function writeFilter(path: string, unsupported: readonly string[]): void {
       bytes.writeBigUInt64LE(BigInt(a), 8);
       bytes.writeBigUInt64LE(BigInt(b), 16);
       if (add(filter, action, number, condition === null ? 0 : 1, getNativeAddress(bytes)) !== 0) {
-        throw new Error(`no filter for ${call}`);
+        throw new Error(`failed to add a seccomp rule for ${call}`);
       }
     }
   }
   const file = openSync(path, 'w');
-  if (write(filter, file) !== 0) throw new Error('the filter cannot be written');
+  if (write(filter, file) !== 0) throw new Error('failed to write the seccomp filter');
   closeSync(file);
 }

@@ -254,7 +254,7 @@ export class ForgedSession {
 
   /** Waits until the router closes the session. Returns its reason for refusing, or `closed`. */
   ended(): Promise<string> {
-    return waitFor('end of the session', REPLY_DEADLINE_MS, () => this.#closeReason());
+    return waitFor('the session to close', REPLY_DEADLINE_MS, () => this.#closeReason());
   }
 
   /** Returns whether the router has sent these bytes, either raw or in hex. */

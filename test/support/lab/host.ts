@@ -216,7 +216,7 @@ export class Host {
   async weaveOk(...args: string[]): Promise<string> {
     const result = await this.weave(...args);
     if (result.code !== 0) {
-      throw new Error(`weave ${args.join(' ')} ended with ${result.code}: ${result.stderr}`);
+      throw new Error(`weave ${args.join(' ')} exited with ${result.code}: ${result.stderr}`);
     }
     return result.stdout;
   }
@@ -251,7 +251,7 @@ export class Host {
           response.on('end', () => resolve({ status: response.statusCode ?? 0, body: text }));
         },
       );
-      call.on('timeout', () => call.destroy(new Error('no answer from the API')));
+      call.on('timeout', () => call.destroy(new Error('no response from the API')));
       call.on('error', reject);
       call.end(body);
     });

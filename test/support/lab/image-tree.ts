@@ -63,7 +63,7 @@ export function buildImageTree(root: string): ImageTree {
   const match = /^ENTRYPOINT (\[.*\])$/m.exec(stage);
   const [init, separator, ...entry] = JSON.parse(match?.[1] ?? '[]') as string[];
   if (init !== 'tini' || separator !== '--' || entry.length === 0) {
-    throw new Error(`${DOCKERFILE}: an entry point by tini was expected`);
+    throw new Error(`${DOCKERFILE}: expected an ENTRYPOINT that runs tini`);
   }
   return { root, entry };
 }

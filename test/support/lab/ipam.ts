@@ -129,7 +129,11 @@ export async function getAddressOwners(...hosts: readonly Host[]): Promise<Map<s
       for (const cidr of addrs) {
         const address = cidr.split('/')[0] as string;
         const before = owned.get(address);
-        assert.equal(before, undefined, `${address}: ${before} and ${host.label} ${containerid}`);
+        assert.equal(
+          before,
+          undefined,
+          `${address} is allocated to both ${before} and ${host.label} ${containerid}`,
+        );
         owned.set(address, `${host.label} ${containerid}`);
       }
     }
@@ -139,7 +143,7 @@ export async function getAddressOwners(...hosts: readonly Host[]): Promise<Map<s
 
 export function assertDistinct(cidrs: readonly string[]): void {
   const addresses = cidrs.map((cidr) => cidr.split('/')[0]);
-  assert.equal(new Set(addresses).size, addresses.length, 'an address was given twice');
+  assert.equal(new Set(addresses).size, addresses.length, 'an address was allocated twice');
 }
 
 export async function getRangeShares(host: Host): Promise<Share[]> {

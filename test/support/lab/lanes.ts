@@ -65,7 +65,9 @@ export interface Streams {
 export async function startStreams(from: Workload, to: Workload, count = 32): Promise<Streams> {
   const { lab } = from.host;
   const server = lab.start(to.netns, ['iperf3', '-s', '--forceflush'], { label: 'server' });
-  await waitFor('server', 5_000, () => readFileSync(server.logPath, 'utf8').includes('listening'));
+  await waitFor('the server to listen', 5_000, () =>
+    readFileSync(server.logPath, 'utf8').includes('listening'),
+  );
   const load = ['-P', `${count}`, '-b', '500K', '-l', '3000', '-t', '600', '--cport', '20000'];
   const client = lab.start(from.netns, ['iperf3', '-c', to.address, ...load], { label: 'client' });
   const acknowledged = async (): Promise<Map<string, number>> => {
@@ -77,7 +79,7 @@ export async function startStreams(from: Workload, to: Workload, count = 32): Pr
   const moved = async (): Promise<number> => {
     const startedMs = performance.now();
     const before = await acknowledged();
-    await waitFor('all streams to move', 10_000, async () => {
+    await waitFor('progress on all streams', 10_000, async () => {
       const now = [...(await acknowledged())];
       // Require more progress than in-flight ACKs could account for.
       const moving = now.filter(([port, bytes]) => bytes > (before.get(port) ?? 0) + 9_000);

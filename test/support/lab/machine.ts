@@ -171,7 +171,7 @@ export class Machine {
   }
 
   async #waitForBoot(): Promise<void> {
-    await waitFor('end of the boot', BOOT_DEADLINE_MS, async () =>
+    await waitFor('the boot to finish', BOOT_DEADLINE_MS, async () =>
       /running|degraded/.test((await this.sh('systemctl is-system-running')).stdout),
     );
   }
@@ -220,7 +220,7 @@ export class Machine {
   /** Runs a shell command in the machine and returns its output. Throws if the command fails. */
   async ok(command: string): Promise<string> {
     const { code, stdout, stderr } = await this.sh(command);
-    if (code !== 0) throw new Error(`${command} ended with ${code}: ${stdout}${stderr}`);
+    if (code !== 0) throw new Error(`${command} exited with ${code}: ${stdout}${stderr}`);
     return stdout;
   }
 }

@@ -118,7 +118,7 @@ export class PodmanHost {
       label: `${this.#host.label}-podman`,
       env: this.#env,
     });
-    await waitFor('service of podman', TIMEOUT_MS, () => existsSync(this.socket));
+    await waitFor('the Podman API socket', TIMEOUT_MS, () => existsSync(this.socket));
   }
 
   /** Starts a container without waiting, and returns a handle to the podman process. */

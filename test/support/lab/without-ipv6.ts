@@ -48,4 +48,4 @@ for (const fd of [0, 1, 2]) fcntl(fd, SET_FD_FLAGS, 0);
 const hide = 'mount -t tmpfs none /proc/sys/net/ipv6; exec "$@"';
 const argv = ['unshare', '-m', '--propagation=slave', 'sh', '-c', hide, 'sh'];
 execvp('unshare', [...argv, ...process.argv.slice(2), null]);
-throw new Error('unshare cannot be started');
+throw new Error('failed to start unshare');

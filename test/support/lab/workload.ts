@@ -128,7 +128,11 @@ export class Workload {
     const { count, group = '-' } = options;
     const agent = this.agent('collect', `${port}`, group, `${count}`, `${this.label}-`);
     const said = (): string => readFileSync(agent.logPath, 'utf8');
-    await waitFor('open port', 20_000, () => !agent.running() || said().includes('listening'));
+    await waitFor(
+      'the agent to listen',
+      20_000,
+      () => !agent.running() || said().includes('listening'),
+    );
     return async () => {
       if ((await agent.ended) !== 0) throw new Error(`agent collect: ${said()}`);
       const last = said().trimEnd().split('\n').at(-1) ?? '';

@@ -112,5 +112,5 @@ async function exchange(
     total.misplaced += wrong.length - changed.length;
     return attempt;
   }
-  throw new Error(`groups of ${segmentBytes} bytes do not get through`);
+  throw new Error(`UDP GSO batches of ${segmentBytes}-byte segments are not delivered`);
 }

@@ -34,10 +34,10 @@ export async function vlanPing(t: TestContext, w1: Workload, w2: Workload): Prom
       const address = `addr add 10.50.0.${index + 1}/24 dev tagged`;
       workload.host.lab.ip(workload.netns, [address, 'link set tagged up']);
     }
-    await waitFor('tagged answer', 5_000, () => w1.reaches('10.50.0.2'));
+    await waitFor('a reply over the VLAN', 5_000, () => w1.reaches('10.50.0.2'));
     return;
   }
-  t.diagnostic('this kernel has no VLAN devices: frames made by hand');
+  t.diagnostic('this kernel has no VLAN support; sending raw tagged frames instead');
   const request: VlanEcho = {
     sourceMac: await macOf(w1),
     destMac: await macOf(w2),

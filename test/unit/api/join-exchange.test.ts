@@ -79,7 +79,7 @@ function join(
   let toHost: Uint8Array = greeting;
   while (host.result === null) {
     toHost = concatBytes(toHost, deliver(responder, toRouter));
-    assert.ok(toHost.length > 0, 'both ends wait');
+    assert.ok(toHost.length > 0, 'deadlock: both ends are waiting');
     toRouter = deliver(host, toHost);
     toHost = NOTHING;
   }
@@ -149,7 +149,7 @@ test('both sides abort the join exchange when the token secret is wrong', () => 
   const other = { ...TOKEN, secret: systemRandom.bytes(16) };
   assert.throws(() => join(router(), newcomer(other)), { code: 'join-refused' });
   // The router sends only a refusal to a host with the wrong secret.
-  const admit = () => assert.fail('let in');
+  const admit = () => assert.fail('the host was admitted');
   const responder = router({ admit });
   const answer = responder.handleBytes(newcomer(other).handleBytes());
   assert.deepEqual(
@@ -162,7 +162,7 @@ test('both sides abort the join exchange when the token secret is wrong', () => 
 test('an attacker who knows a join token cannot impersonate the router that issued it', () => {
   const impostor = router({ identity: identityOf(1) });
   assert.throws(() => join(impostor), { code: 'join-impostor' });
-  assert.equal(impostor.result, null, 'it has not learned who called');
+  assert.equal(impostor.result, null, "the impostor did not learn the client's identity");
   // This attacker has the issuer's public key but not its private key.
   const { publicKey, agreement } = ISSUER.hostKey;
   const agreeWith = (key: Uint8Array) => NEWCOMER.hostKey.agreement.agreeWith(key);

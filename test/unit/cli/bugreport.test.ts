@@ -152,7 +152,7 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
   assert.match(lines[4] ?? '', /^192\.0\.2\.21:6783 +- +connected +0\.50 ms +0 % +84\.0 Mbit\/s /);
   assert.match(stdout, /… and 15 more\n/);
   assert.match(stdout, /1000000 datagrams that failed authentication/);
-  assert.ok(lines.length <= host.rows, 'it fits');
+  assert.ok(lines.length <= host.rows, 'the output fits the terminal');
   const json = JSON.parse((await weave(['top', '--output=json'])).stdout);
   assert.equal(json.hosts.length, 20);
 });

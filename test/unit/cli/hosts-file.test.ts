@@ -16,7 +16,7 @@ test("--rewrite-hosts maps the container's name to its overlay address until it 
   const others = ['10.2.1.9\tdb\n', 'fd00::1\tsix\n'];
   assert.equal(host.hosts, file(line('10.2.1.5'), ...others));
   await weave(['attach', '10.2.1.5/24', ...words]);
-  assert.equal(host.hosts, file(line('10.2.1.5'), ...others), 'nothing twice');
+  assert.equal(host.hosts, file(line('10.2.1.5'), ...others), 'no duplicate entries');
   await weave(['attach', '10.2.2.5/24', '--rewrite-hosts', 'c1']);
   assert.equal(host.hosts, file(line('10.2.1.5'), ...others, line('10.2.2.5')));
   await weave(['detach', '10.2.1.5/24', 'c1']);

@@ -251,13 +251,13 @@ test('weave attach shows why it is waiting when address allocation is slow', asy
     grant = resolve;
   });
   const attaching = weave(['attach', 'c1']);
-  await waitFor('time to explain', 1000, () => host.later.length === 1);
+  await waitFor('the progress message timer', 1000, () => host.later.length === 1);
   for (const work of host.later) work();
-  await waitFor('question of the command', 1000, () => ipam.calls.includes('check'));
+  await waitFor("the command's IPAM check", 1000, () => ipam.calls.includes('check'));
   grant();
   const { code, stdout } = await attaching;
   assert.deepEqual([code, stdout], [0, '10.32.0.1\n']);
-  assert.deepEqual(host.later, [], 'nothing is left to do');
+  assert.deepEqual(host.later, [], 'no timer is left pending');
 });
 
 test('weave prime, weave rmpeer and weave ipam check print the results from the address allocator', async (t) => {

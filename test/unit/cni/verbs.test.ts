@@ -383,13 +383,17 @@ test("CNI ADD gives a pod an IPv4 address, an IPv6 address or both, to match the
   });
   const plan = host.pods.get('cni:net:c1:eth0');
   assert.deepEqual(plan?.addresses.map(formatCidr), ['fd00::a20:9/108']);
-  assert.equal(host.held.get('cni:net:c1:eth0')?.address, '10.32.0.9', 'the allocator has IPv4');
+  assert.equal(
+    host.held.get('cni:net:c1:eth0')?.address,
+    '10.32.0.9',
+    'the allocator stores the IPv4 address',
+  );
   assert.deepEqual(await add('1.0.0', { ipam: { routes: [{ dst: '0.0.0.0/0' }] } }), {
     ips: [{ interface: 1, address: 'fd00::a20:9/108' }],
   });
   host.families = FAMILIES;
   const ipv4Only = { ips: dualIps.slice(0, 1), routes: dualRoutes.slice(0, 1) };
-  assert.deepEqual(await add('1.0.0', { mtu: 1279 }), ipv4Only, 'too small for IPv6');
+  assert.deepEqual(await add('1.0.0', { mtu: 1279 }), ipv4Only, 'the MTU is too small for IPv6');
   host.families = [4];
   assert.deepEqual(await add('1.0.0'), ipv4Only);
 });

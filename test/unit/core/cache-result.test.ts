@@ -15,7 +15,7 @@ test('a cached result is shared by all callers until it expires', async () => {
   const first = [ask(), ask()];
   nowMs = 5000;
   first.push(ask());
-  assert.equal(ends.length, 1, 'it is still under way');
+  assert.equal(ends.length, 1, 'the first call is still in progress');
   ends[0]?.(true);
   assert.deepEqual(await Promise.all(first), [0, 0, 0]);
   nowMs = 5999;

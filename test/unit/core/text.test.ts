@@ -18,7 +18,7 @@ test('a string truncated by clip() does not keep the original string in memory',
   }
   assert.equal(kept.length, 64);
   const grown = process.memoryUsage().heapUsed - before;
-  assert.ok(grown < 128 * 1024 * 1024, `${grown} bytes more in use after cutting 256 MiB`);
+  assert.ok(grown < 128 * 1024 * 1024, `memory grew by ${grown} bytes after truncating 256 MiB`);
 });
 
 test('control characters, line separators and bidirectional marks are escaped', () => {

@@ -130,7 +130,7 @@ test('the dashboard of a large network omits healthy links but shows the address
   const names = [from, to].map((index) => large.hosts[index ?? -1]?.nickname);
   assert.deepEqual(names, [nicknameOf(3), nicknameOf(5)]);
   assert.deepEqual([large.hosts[from ?? -1]?.linkCount, large.hosts[2]?.linkCount], [58, 59]);
-  assert.equal(large.workloads.length, 60, 'hosts are no workloads');
+  assert.equal(large.workloads.length, 60, 'hosts are not counted as workloads');
   const [, second] = large.hosts;
   assert.deepEqual(
     [second?.nickname, second?.address, second?.dnsName, second?.addressesInUse],

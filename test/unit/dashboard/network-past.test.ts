@@ -37,7 +37,7 @@ test('the event log records one event whenever a host joins, fails, recovers or 
   const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
   assert.deepEqual(see(3), [`${one} has joined`, `${two} has joined`]);
-  assert.deepEqual(see(3, { lossy: 1 }, 1), [], 'one look may be an accident');
+  assert.deepEqual(see(3, { lossy: 1 }, 1), [], 'a single lossy sample is ignored');
   assert.deepEqual(see(3), []);
   assert.deepEqual(see(3, { lossy: 1 }, 5), [`${one}: 12 % packet loss`]);
   assert.deepEqual(see(3), [`${one} has recovered`]);
@@ -47,7 +47,7 @@ test('the event log records one event whenever a host joins, fails, recovers or 
     new RegExp(`^${two}: unreachable .*no router is running on that host$`),
   );
   assert.deepEqual(see(4), [`${three} has joined`, `${two} has recovered`]);
-  assert.deepEqual(see(3, {}, 11), [], 'it may come back');
+  assert.deepEqual(see(3, {}, 11), [], 'no event while the host may still return');
   assert.deepEqual(see(3, {}, 3), [`${three} has left`]);
   const removal = {
     atSeconds: 0,
@@ -103,7 +103,7 @@ test('the event log ignores forged peer names and tracks only a limited number o
   events.noteDeparture('7a:00:00:00:00:03');
   assert.deepEqual(see(3, { stopped: 2 }), []);
   events.noteDeparture('7a:00:00:00:00:03');
-  assert.equal(see(3, { stopped: 2 }).length, 2, 'a look makes room');
+  assert.equal(see(3, { stopped: 2 }).length, 2, 'a poll frees space for new departures');
 });
 
 test('the event log survives a router restart without duplicates and records a version upgrade', () => {
@@ -113,7 +113,7 @@ test('the event log survives a router restart without duplicates and records a v
   const stored = JSON.parse(JSON.stringify(events.snapshot)) as StoredEventLog;
   const later = new NetworkEventLog(stored, 0);
   const see = watcher(later);
-  assert.deepEqual(see(3, { stopped: 2 }, 3), [], 'it was off before');
+  assert.deepEqual(see(3, { stopped: 2 }, 3), [], 'the host was already stopped');
   assert.deepEqual(see(3), [`${two} has recovered`]);
   assert.deepEqual(see(3, {}, 2, { version: '3.1.0' }), [`${nicknameOf(0)} was updated to 3.1.0`]);
   assert.equal(later.list.length, 5);

@@ -28,10 +28,10 @@ test('a host republishes its RTT measurements only when they change significantl
     trips.publish(new Map(measured), nowMs);
     return pages.length;
   };
-  assert.equal(measure(10, 10_000), 0, 'more are about to be measured');
+  assert.equal(measure(10, 10_000), 0, 'publishing waits for pending measurements');
   assert.equal(measure(10, 40_000), 1);
-  assert.equal(measure(100, 60_000), 1, 'not that often');
-  assert.equal(measure(12, 700_000), 1, 'nearly the same');
+  assert.equal(measure(100, 60_000), 1, 'republishing is rate-limited');
+  assert.equal(measure(12, 700_000), 1, 'a small change is not republished');
   assert.equal(measure(25, 710_000), 2);
 
   const { decode, onRecords } = reader as unknown as RecordSubscriber<unknown>;

@@ -166,7 +166,7 @@ test('v3 peers exchange DNS names with Weave Net 2 peers through unsigned gossip
   assert.equal(
     gossiped.find(({ origin }) => origin === ALICE)?.version,
     0,
-    'as its host numbers it',
+    "the entry keeps its origin's version",
   );
 });
 
@@ -201,7 +201,7 @@ test('unsigned DNS names are accepted for a host only while its public key is un
   assert.equal([...bob.names.table.entriesOf(ALICE)].length, 0);
   world.known.add(ALICE);
   bob.pass(500);
-  assert.deepEqual(bob.of(ALICE), ['web'], 'back without another word');
+  assert.deepEqual(bob.of(ALICE), ['web'], 'the record is restored without being resent');
 });
 
 test('DNS changes are not broadcast on the legacy channel when all peers are v3 peers', () => {
@@ -218,7 +218,7 @@ test('DNS changes are not broadcast on the legacy channel when all peers are v3 
   assert.deepEqual(
     alice.state().map(([name]) => name),
     ['records', 'nameserver'],
-    'but originals that join later hear it',
+    'the full state still includes the legacy channel',
   );
 });
 

@@ -252,7 +252,7 @@ test('an expired DNS tombstone received by gossip deletes the live entry and is 
   rig.pass(61_000);
   assert.deepEqual(rig.all(), []);
   rig.gossip([old]);
-  assert.deepEqual(rig.all(), [], 'no neighbour brings it back');
+  assert.deepEqual(rig.all(), [], 'gossip does not restore the entry');
 });
 
 test('a gossiped tombstone with a future timestamp removes a live DNS entry and then expires', () => {
@@ -289,7 +289,7 @@ test('a forged DNS entry with the maximum version number cannot remove or restor
   const alive = { ...own, version: MAX_NAME_ENTRY_VERSION, hostname: 'old.weave.local.' };
   others.merge([alive]);
   us.gossip([alive]);
-  assert.deepEqual([...others.lookUp('old.weave.local.')], [], 'nor does one come back');
+  assert.deepEqual([...others.lookUp('old.weave.local.')], [], 'a removed name is not restored');
 });
 
 test('DNS entries from an unknown peer are queued until that peer appears in the topology', () => {
@@ -301,7 +301,11 @@ test('DNS entries from an unknown peer are queued until that peer appears in the
   rig.known.add(unknownPeer);
   rig.pass(1000);
   assert.deepEqual(rig.all(), [entry({ origin: unknownPeer })]);
-  assert.deepEqual(rig.news, [[entry({ origin: unknownPeer })]], 'and are passed on then');
+  assert.deepEqual(
+    rig.news,
+    [[entry({ origin: unknownPeer })]],
+    'the deferred entries are then forwarded',
+  );
 });
 
 test('DNS entries queued for unknown peers are limited in number and eventually expire', () => {
@@ -335,7 +339,7 @@ test('the DNS names of a peer survive a short disconnection but not a long one',
   assert.deepEqual(
     rig.addresses('web.weave.local.'),
     ['10.32.0.1'],
-    'neighbours need not repeat it',
+    'neighbours need not resend the entry',
   );
   rig.known.delete(REMOTE_PEER);
   rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
@@ -351,8 +355,8 @@ test('DNS gossip from a peer with excessive clock skew is ignored without closin
   assert.deepEqual(rig.all(), []);
   assert.deepEqual(rig.warnings, ['clock-skew']);
   assert.equal(rig.names.counters['names-clock-skew'], 1);
-  assert.equal(rig.names.clockSkewS(rig.nowMs), 901, 'the status shows it');
-  assert.equal(rig.names.clockSkewS(rig.nowMs + 200_000), null, 'until it is over');
+  assert.equal(rig.names.clockSkewS(rig.nowMs), 901, 'the clock skew is reported');
+  assert.equal(rig.names.clockSkewS(rig.nowMs + 200_000), null, 'the clock skew report expires');
   assert.notEqual(rig.gossip([entry()], rig.nowS - 899), null);
 });
 
@@ -370,7 +374,7 @@ test('DNS names from a different domain are stored unchanged and raise a warning
   assert.equal(rig.names.counters['names-other-domain'], 1);
   assert.equal(rig.all().length, 2);
   rig.gossip([entry({ hostname: 'web.other.local.' })]);
-  assert.equal(rig.names.counters['names-other-domain'], 1, 'told when it is new');
+  assert.equal(rig.names.counters['names-other-domain'], 1, 'only new entries are counted');
 });
 
 test('when a peer reaches its DNS entry limit, its tombstones are evicted to make room for live entries', () => {
@@ -407,7 +411,7 @@ test('hostile peers cannot exceed the DNS table limit or block local registratio
   );
   table.merge(beyond);
   assert.equal(table.size, MAX_REMOTE_DNS_ENTRIES);
-  assert.ok(before < MAX_REMOTE_DNS_ENTRIES, 'not all of the deep names were taken');
+  assert.ok(before < MAX_REMOTE_DNS_ENTRIES, 'some deeply nested names were rejected');
   const own = entry({ origin: LOCAL_PEER, hostname: 'mine.weave.local.' });
   assert.equal(table.merge([own]).refused, 0);
 });

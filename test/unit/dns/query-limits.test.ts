@@ -101,7 +101,7 @@ test('the DNS forwarding loop warning is raised when a loop appears and cleared 
     upstreams.noteProbeEnd(sent, !comesBack);
   };
   probe(0, false);
-  assert.deepEqual(probed(100_000), [], 'nothing is sent while all is well');
+  assert.deepEqual(probed(100_000), [], 'no probes while the upstreams are healthy');
   upstreams.noteFailure('127.0.0.53', 200_000);
   probe(200_000, true);
   assert.deepEqual([upstreams.loops, upstreams.order(200_000)], [['127.0.0.53'], []]);

@@ -146,7 +146,11 @@ test('the Docker proxy allows one request per connection so that no request can 
   assert.equal(refused.statusCode, 404);
   assert.equal(await textOf(refused), '{}');
   assert.equal(seen.at(-1)?.headers.host, 'localhost');
-  assert.equal(seen.at(-1)?.headers.connection, 'Upgrade, close', 'the engine ends it, too');
+  assert.equal(
+    seen.at(-1)?.headers.connection,
+    'Upgrade, close',
+    'the engine is asked to close the connection',
+  );
 });
 
 test('the Docker proxy rewrites intercepted requests and responses, and reports errors from its hooks', async (t) => {

@@ -94,7 +94,7 @@ test('the Docker plugin socket is not opened if Docker becomes available while t
   const { service } = makeService({ meshSocket, engineSockets: [engineSocket] });
   t.after(() => service.stop());
   const listed = service.handleContainersListed();
-  await waitFor('question', 2000, () => asked.length > 0);
+  await waitFor('the first request', 2000, () => asked.length > 0);
   await service.stop();
   answer();
   await listed;

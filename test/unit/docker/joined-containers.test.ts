@@ -51,7 +51,11 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
     leases.update(CIDR.address, { endpoint: state });
     isUp = false;
     await joined.setUpPending();
-    assert.equal(named.length, Number(digit) - 1, 'the engine is still about to give it addresses');
+    assert.equal(
+      named.length,
+      Number(digit) - 1,
+      'no name is registered before the interface is up',
+    );
     isUp = true;
     await joined.setUpPending();
     await joined.setUpPending();

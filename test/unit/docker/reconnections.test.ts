@@ -63,7 +63,7 @@ test('a failed attempt to reconnect a container is retried, and a warning is sho
   };
   await assert.rejects(reconnections.start(WEB, between), /no address is free/);
   assert.deepEqual(state.calls, ['disconnect', 'released', 'connect as www']);
-  assert.deepEqual(state.saved, [1], 'before it was taken off');
+  assert.deepEqual(state.saved, [1], 'the state was saved before the disconnect');
   assert.match(
     health.all.join(),
     /^failed to reconnect container web .*: no address is free; retrying$/,

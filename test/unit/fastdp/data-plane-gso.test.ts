@@ -132,7 +132,7 @@ test('TCP GSO frames with small segments are rate-limited, and those with segmen
   };
   for (const segmentBytes of [1, 47]) assert.equal(take(segmentBytes, 60_000), 1);
   assert.equal(network.drops(a)['segments-too-small'], 2);
-  assert.equal(take(47, 47), 0, 'a single segment is cut from nothing');
+  assert.equal(take(47, 47), 0, 'a single segment needs no segmentation');
   // The rate limit allows a burst of ten frames of 1,000 segments each, then one such frame every
   // 20 ms.
   for (let i = 0; i < 10; i++) assert.equal(take(48, 48_000), 0);
@@ -159,7 +159,7 @@ test('UDP GSO frames with tiny segments are forwarded at a limited segment rate'
     };
     return a.plane.handleGsoFrame(buildGsoFrame(shape), network.nowMs);
   };
-  assert.equal(take(1, 64), 0, 'to be gathered in few datagrams');
+  assert.equal(take(1, 64), 0, 'tiny segments are left to be batched');
   assert.equal(take(1, 60_000), 1);
   assert.equal(network.drops(a)['segment-flood'], 1);
 });

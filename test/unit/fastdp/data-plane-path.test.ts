@@ -46,7 +46,7 @@ test('an oversized packet triggers an ICMP error if DF is set, and is fragmented
   b.tap.frames.length = 0;
   network.capture(a, broadcast);
   network.run(5);
-  assert.deepEqual(b.tap.frames, [broadcast], 'nobody could tell its sender');
+  assert.deepEqual(b.tap.frames, [broadcast], 'no ICMP error is possible for a broadcast');
   const jumbo = ethernet(0x0806, new Uint8Array(65_500), MAC_A, MAC_B);
   network.capture(a, jumbo);
   assert.equal(network.drops(a)['exceeds-datagram'], 1);
@@ -140,7 +140,7 @@ test('PMTU discovery detects both decreases and increases of the path MTU, with 
   bulk(here, 5_000);
   network.underlay.systemMtu = 1400;
   network.underlay.realMtu = 1400;
-  assert.ok(bulk(here, 2_000) <= 100, 'the system says so at once');
+  assert.ok(bulk(here, 2_000) <= 100, 'the kernel reports the MTU immediately');
   assert.equal(a.attributes.get(aId)?.['mtu'], 1314);
   network.underlay.realMtu = 1300;
   const silentMs = bulk(here, 20_000);
@@ -171,7 +171,7 @@ test('the data plane sends no PMTU probes on an idle path, and one per second on
     network.run(100);
   }
   const added = probeCount() - before;
-  assert.ok(added >= 9 && added <= 10, `${added} tests in 10 s`);
+  assert.ok(added >= 9 && added <= 10, `${added} probes in 10 s`);
 });
 
 test('PMTU timers for idle neighbours are coalesced into one wake-up per second', () => {
@@ -187,7 +187,7 @@ test('PMTU timers for idle neighbours are coalesced into one wake-up per second'
     const timeout = hub.plane.nextTimeout();
     if (timeout?.reason === 'pmtu-verified') wakeUps.add(timeout.atMs);
   }
-  assert.ok(wakeUps.size <= 11, `${wakeUps.size} times in 10 s`);
+  assert.ok(wakeUps.size <= 11, `${wakeUps.size} wake-ups in 10 s`);
 });
 
 test('packet loss alone does not permanently lower the path MTU', () => {

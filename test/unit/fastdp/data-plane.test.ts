@@ -334,7 +334,7 @@ test('stopping a connection discards queued frames and drops further datagrams f
   a.plane.stop(aId);
   a.plane.flush(network.nowMs);
   assert.equal(a.datagrams.sent.length, count);
-  assert.deepEqual([...KEY], new Array(32).fill(7), 'the caller keeps its own');
+  assert.deepEqual([...KEY], new Array(32).fill(7), "the caller's copy of the key is intact");
   network.capture(b, arp(MAC_B));
   network.run(5);
   assert.equal(a.tap.frames.length, 0);

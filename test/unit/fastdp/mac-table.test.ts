@@ -73,7 +73,7 @@ test('a remote MAC address is relearned as local only after frames from it stop 
   table.learnRemote(MAC_A, P, 0);
   for (let ms = 0; ms < 10_000; ms += 500) {
     table.learnRemote(MAC_A, P, ms);
-    assert.equal(table.learnLocal(MAC_A, ms + 3), false, 'our injection came back');
+    assert.equal(table.learnLocal(MAC_A, ms + 3), false, 'an injected frame was looped back');
   }
   const lastMs = 9_500;
   assert.equal(table.learnLocal(MAC_A, lastMs + MAC_MOVE_HOLD_DOWN_MS - 1), false);
@@ -127,7 +127,7 @@ test('MAC learning is rate-limited separately for each peer', () => {
   assert.equal(table.lookup(2049), -1);
   const { changes } = table;
   table.learnLocal(5001, 0);
-  assert.equal(table.changes, changes, 'what others have looked up stays valid');
+  assert.equal(table.changes, changes, 'cached lookups stay valid');
   table.learnRemote(MAC_A, P, 0);
   assert.equal(table.lookup(MAC_A), P);
   table.learnLocal(5001, 10);

@@ -132,11 +132,11 @@ test('frames for a peer without an end-to-end key are queued briefly and never s
   assert.equal(network.drops(a)['no-pair-key'], 70);
   assert.equal(keyRequests.get(a), 1);
   network.capture(a, marked());
-  assert.equal(keyRequests.get(a), 2, 'asked again with the next frame');
+  assert.equal(keyRequests.get(a), 2, 'the next frame requests the key again');
   network.run(10_000);
   assert.equal(b.tap.frames.length, 0);
   assert.equal(sentBy(a, relay).indexOf(MARKER), -1);
-  assert.ok(a.datagrams.sent.length > before, 'heartbeats and probes go on');
+  assert.ok(a.datagrams.sent.length > before, 'heartbeats and probes continue');
 });
 
 test('queued frames are sent in order once the end-to-end key is installed', () => {
@@ -293,7 +293,7 @@ test('the sender lowers its MTU when a relay reports a smaller MTU on the next h
   b.tap.frames.length = 0;
   network.capture(a, udp(1376, true));
   network.run(10);
-  assert.deepEqual(b.tap.frames, [udp(1376, true)], 'in fragments meanwhile');
+  assert.deepEqual(b.tap.frames, [udp(1376, true)], 'the frame is fragmented in the meantime');
   network.capture(a, udp(1376, true));
   const [icmp] = a.tap.frames as [Uint8Array];
   // The downstream link is 100 bytes smaller than usual: 1,402 − 100.

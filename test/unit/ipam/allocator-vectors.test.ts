@@ -68,7 +68,11 @@ for (const { name, steps } of scenarios) {
       const wrong = replay.step(step);
       const deviation = deviations.find((other) => other.step === i);
       if (deviation !== undefined) {
-        assert.notDeepEqual(wrong, [], `step ${i} goes as recorded: ${deviation.why}`);
+        assert.notDeepEqual(
+          wrong,
+          [],
+          `step ${i} no longer deviates from the recording: ${deviation.why}`,
+        );
         if (deviation.only === undefined) return;
       }
       const unexpected = wrong.filter(

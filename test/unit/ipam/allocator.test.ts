@@ -240,7 +240,7 @@ test('a peer that only queries for an existing IPAM ring does not count towards 
   const payload = encodeIpamUnicast({ type: 'ring-update', state: question });
   for (const peer of [7, 8]) allocator.onGossipUnicast(payload, peer as PeerName, rig.nowMs);
   rig.allocate(1, 'c1');
-  assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1'], 'a vote of one is enough');
+  assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1'], 'a quorum of one is enough');
 });
 
 test('a pending allocation is cancelled when its container dies', () => {

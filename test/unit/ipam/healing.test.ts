@@ -87,7 +87,7 @@ test('no addresses are allocated from a range that both this host and a legacy p
   assert.equal(allocator.gauges().conflicts, 1);
   assert.deepEqual(rig.ringOf(2), ['10.0.0.0 1', '10.0.0.128 2']);
   assert.match(ipamCheckLines(allocator, rig.nowMs).join(' '), /disputed .*runs Weave Net 2/);
-  assert.equal(rig.allocate(2, 'waits'), null, 'until its ranges are confirmed again');
+  assert.equal(rig.allocate(2, 'waits'), null, 'allocation waits until the ranges are reconfirmed');
   rig.gossip();
   for (let n = 0; n < 80; n++) rig.allocate(2, `many${n}`);
   assert.ok(rig.addressesOf(2).length > 60);
@@ -430,7 +430,7 @@ test('the addresses used by a peer that is leaving are not reallocated until tha
   rig.deliver();
   for (let i = 0; i < 5; i++) rig.allocate(1, `c${i}`);
   rig.pass(30 * SECOND);
-  assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.4 1'], 'nor given back');
+  assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.4 1'], 'the range is not donated back');
   assert.equal(rig.addressesOf(1).length, 5);
   const late = rig.get(1).allocator.allocate({ ident: 'late', subnet: null, watched: true }, 0);
   rig.drain(rig.get(1));
@@ -475,7 +475,7 @@ test('an IP range that an attacker reassigned to a fake peer is returned to its 
   );
   const forged = encodeIpamState({ ...state, ring: { ...ring, entries } });
   misled.allocator.onGossip(forged, invented, rig.nowMs);
-  assert.notDeepEqual(rig.ringOf(1), before, 'believed while the owner is away');
+  assert.notDeepEqual(rig.ringOf(1), before, 'accepted while the owner is offline');
   rig.down.delete(victim.name);
   rig.introduce();
   for (let i = 0; i < 3; i++) {

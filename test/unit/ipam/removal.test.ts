@@ -65,7 +65,7 @@ test('the suggested weave rmpeer command succeeds on any host once the peer has 
   rig.gossip();
   disconnect(rig, 3);
   rig.pass(MINUTE);
-  assert.equal(adviceFor(rig, 1), '', 'it may only restart');
+  assert.equal(adviceFor(rig, 1), '', 'the peer may just be restarting');
   assert.match(remove(rig, 1, 'host3') ?? '', /may come back/);
   rig.pass(10 * MINUTE);
   const [, advised = ''] = /'weave rmpeer ([\d:]+)' on an admin/.exec(adviceFor(rig, 1)) ?? [];

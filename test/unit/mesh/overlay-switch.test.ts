@@ -139,7 +139,11 @@ test('rate-limits control messages before they reach the data plane', () => {
     9 * OVERLAY_CONTROL_MESSAGE_BURST,
   );
   overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 3, 5, 6), 2000);
-  assert.equal(overlays[0].calls.length, 2 + OVERLAY_CONTROL_MESSAGE_BURST, 'later ones do again');
+  assert.equal(
+    overlays[0].calls.length,
+    2 + OVERLAY_CONTROL_MESSAGE_BURST,
+    'later messages are delivered again',
+  );
 });
 
 test('a peer that advertises no transports uses the old sleeve control message format', () => {
@@ -257,7 +261,7 @@ test('a new session key is ready once every working transport has installed it',
   const key = new Uint8Array(32).fill(8);
   overlaySwitch.renewKey(7, 2, key);
   assert.deepEqual(fastdp.calls.slice(1), ['renew 7 2 8']);
-  assert.deepEqual(sleeve.calls.slice(1), ['renew 7 2 8'], 'each has a copy of its own');
+  assert.deepEqual(sleeve.calls.slice(1), ['renew 7 2 8'], 'each overlay gets its own copy');
   sleeve.onEvent(ready(2));
   assert.deepEqual(poll(), []);
   fastdp.onEvent(ready(2));

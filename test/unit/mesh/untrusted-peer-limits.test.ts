@@ -54,7 +54,7 @@ test('a rate-limited connection is accepted on time even if its delay is not a w
     gate.add(inbound(i));
     nowMs += random.float();
     if (gate.take(nowMs) !== null) continue;
-    nowMs = gate.nextTimeout(nowMs)?.atMs ?? assert.fail('nobody waits');
+    nowMs = gate.nextTimeout(nowMs)?.atMs ?? assert.fail('no connection is queued');
     assert.notEqual(gate.take(nowMs), null, `at ${nowMs}`);
   }
 });
@@ -128,7 +128,11 @@ test('a connection flood from one address does not evict connections from other 
     if (evicted !== null) assert.equal(evicted.remoteAddr.startsWith('198.51.100.7:'), true);
   }
   const late = gate.add({ ...inbound(1001), remoteAddr: '203.0.113.1:5001' });
-  assert.match(late?.remoteAddr ?? '', /^198\.51\.100\.7:/, 'also not when they come last');
+  assert.match(
+    late?.remoteAddr ?? '',
+    /^198\.51\.100\.7:/,
+    "a late arrival evicts one of the flooder's connections",
+  );
   assert.equal(gate.take(0)?.caller.connId, 1);
   assert.equal(gate.take(0)?.caller.connId, 2);
 });
@@ -160,7 +164,7 @@ test('a host that floods the accept queue does not starve other hosts', () => {
   }
   const isOther = (address?: string): boolean => others.includes(address ?? '');
   assert.deepEqual(taken.filter(isOther), others);
-  assert.equal(taken[1], '198.51.100.7:21', 'the oldest has its turn, too');
+  assert.equal(taken[1], '198.51.100.7:21', 'the oldest connection is served too');
 });
 
 test('data received on a connection in the accept queue is buffered up to a limit', () => {
@@ -199,7 +203,7 @@ test('a protocol header received while a connection is in the accept queue is pr
     mesh.handleTimeout(i * ACCEPT_INTERVAL_MS);
     poll();
   }
-  assert.equal(written.size, count, 'each got our encryption flag, the answer to its header');
+  assert.equal(written.size, count, 'each header was answered with the encryption flag');
 });
 
 test('repeated log lines are rate-limited, and the number of suppressed lines is logged', () => {
@@ -291,7 +295,7 @@ test('a router forgets unknown gossip channels once they are idle, and never rel
   sendGossip('digests', 'gossip', 0);
   sendGossip('digests', 'broadcast', 0);
   assert.equal(gossip.next(30)?.channel, 'digests');
-  assert.equal(gossip.next(30), null, 'nothing but our own');
+  assert.equal(gossip.next(30), null, 'only local gossip is queued');
 
   for (let i = 0; i < MAX_RELAY_ONLY_CHANNELS; i++) sendGossip(`invented-${i}`, 'gossip', 0);
   while (gossip.next(30) !== null);
@@ -327,6 +331,6 @@ test('inbound connections that send nothing are limited in number and time out',
     next = mesh.nextTimeout();
   }
   const ids = new Set(actions.flatMap((a) => (a.type === 'close' ? [a.connId] : [])));
-  assert.equal(ids.size, 300, 'all have gone after the header deadline');
-  assert.deepEqual(mesh.status(nowMs, 0).connections, [], 'silent ones are no routers');
+  assert.equal(ids.size, 300, 'all connections close after the header deadline');
+  assert.deepEqual(mesh.status(nowMs, 0).connections, [], 'silent connections are not listed');
 });

@@ -229,7 +229,7 @@ test('a multicast group does not expire while its group-specific query is delaye
   bridge.join(A, ...many);
   bridge.leave(A, ...many);
   bridge.run(1_000);
-  assert.ok(bridge.journal.length < 300, `${bridge.journal.length} questions`);
+  assert.ok(bridge.journal.length < 300, `${bridge.journal.length} queries`);
   assert.equal([...bridge.table.groups].length, 1_000);
   bridge.run(20_000);
   assert.equal(bridge.groups, '');

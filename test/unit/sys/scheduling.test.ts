@@ -30,7 +30,7 @@ test('requesting a short scheduler time slice affects only the calling thread', 
   await worker.terminate();
   assert.equal(getTimeSliceNanoseconds(), before);
   if (!accepted || before === 0) {
-    t.skip('this kernel has no turns of a length to ask for (before 6.12)');
+    t.skip('needs configurable scheduler time slices (Linux 6.12)');
     return;
   }
   assert.equal(turn, SLICE_NS);
@@ -64,7 +64,7 @@ test('changing the nice value affects only the calling thread', async () => {
 
 test('the autogroup nice value is changed only if the process is the session leader', async (t) => {
   if (!existsSync('/proc/self/autogroup')) {
-    t.skip('this kernel does not group processes by session');
+    t.skip('this kernel has no scheduler autogroups');
     return;
   }
   if (!requireRealRoot(t)) return;

@@ -230,7 +230,7 @@ test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnin
     hostname,
     tombstone,
   }));
-  assert.deepEqual(warningsOf({ ...dns, entries }), [], 'removed names are missing rightly');
+  assert.deepEqual(warningsOf({ ...dns, entries }), [], 'removed names cause no warning');
   const others = entries.map((one) => ({ ...one, tombstone: 0 }));
   const server = { ...dns.server, silent: ['192.0.2.53'], emptyResolvConf: '/etc/resolv.conf' };
   const [file, resolver, skew, domain, ...rest] = warningsOf({

@@ -45,7 +45,7 @@ export class PodAgent {
     // The lab stops the agent with SIGKILL. Throw on any other exit, or the test would wait
     // forever.
     child.on('exit', (code, signal) => {
-      if (signal !== 'SIGKILL') throw new Error(`agent in ${netns} ended with ${code ?? signal}`);
+      if (signal !== 'SIGKILL') throw new Error(`agent in ${netns} exited with ${code ?? signal}`);
     });
     lab.onClose(() => child.kill('SIGKILL'));
   }

@@ -128,7 +128,7 @@ export class PolicyRouters {
     ports: Readonly<Record<number, boolean>>,
   ): Promise<void> {
     let found: Record<number, boolean> = {};
-    await waitFor('datagrams as wanted', LIMIT_MS, async () => {
+    await waitFor('the expected verdict on each UDP port', LIMIT_MS, async () => {
       const marks = new Map(Object.keys(ports).map((port) => [port, this.marks(1)]));
       for (const [port, mark] of marks) await from.plain.datagrams(to.ip, Number(port), mark);
       await holdFor(SETTLE_MS);

@@ -222,5 +222,5 @@ test('the gob decoder skips many unknown fields of a large type in linear time',
   assert.deepEqual(decoder.next(gob.slice(small)), []);
   assert.deepEqual(decoder.next(small), { Small: 7 });
   const usedMs = process.cpuUsage(before).user / 1000;
-  assert.ok(usedMs < 2_000, `${bytes.length} bytes took ${usedMs} ms of processor time`);
+  assert.ok(usedMs < 2_000, `${bytes.length} bytes took ${usedMs} ms of CPU time`);
 });

@@ -106,6 +106,6 @@ test('a client that disconnects mid-request is not reported as an error', async 
   socket.destroy();
   const connections = () =>
     new Promise<boolean>((resolve) => server.getConnections((_, count) => resolve(count === 0)));
-  await waitFor('end of the connection', 2_000, connections);
+  await waitFor('the connection to close', 2_000, connections);
   assert.deepEqual(errors, []);
 });

@@ -77,7 +77,7 @@ test('after an event loop stall, the HTTP server times out idle connections but 
   assert.match(refusal as string, /^HTTP\/1\.1 408 /);
   asking.write(question);
   const [next] = await once(asking, 'data');
-  assert.match(String(next), /^HTTP\/1\.1 200 /, 'the connection goes on');
+  assert.match(String(next), /^HTTP\/1\.1 200 /, 'the connection stays open');
 });
 
 test('an accept() error does not crash the HTTP server', async (t) => {
@@ -102,7 +102,7 @@ test('a deleted Unix socket is recreated with the same permissions', async (t) =
     t.mock.timers.tick(1_000);
     rmSync(removed, { recursive: true });
     t.mock.timers.tick(1_000);
-    await waitFor('an answer', 10_000, async () => {
+    await waitFor('a reply', 10_000, async () => {
       return (await transport.send({ method: 'GET', path: '/' })).body === 'fine';
     });
     assert.equal(statSync(path).mode & 0o777, 0o660);

@@ -96,7 +96,7 @@ test('the DNS server keeps answering valid queries while it receives fuzzed pack
     client.send(packet, rig.server.port, '127.0.0.1');
     if (seed % 500 === 0) await rig.tcp(packet);
     if (seed % 50 !== 0) continue;
-    await waitFor(`an answer after packet ${seed}`, 30_000, async () => {
+    await waitFor(`a reply after packet ${seed}`, 30_000, async () => {
       const answer = await rig.udp(query('one.weave.local'));
       return answer !== null && decodeAnswer(answer).answers?.length === 1;
     });
@@ -118,7 +118,11 @@ test('DNS error responses are rate-limited, but normal answers are not', async (
   t.after(() => client.close());
   client.on('message', () => answered++);
   for (let i = 0; i < 200; i++) client.send(bad, rig.server.port, '127.0.0.1');
-  await waitFor('limit', 2000, () => rig.server.status().counts.drops['error-rate'] > 100);
+  await waitFor(
+    'error responses to be rate-limited',
+    2000,
+    () => rig.server.status().counts.drops['error-rate'] > 100,
+  );
   assert.ok(answered < 60, `${answered}`);
   assert.equal((await rig.ask('one.weave.local')).rcode, 'NOERROR');
 });
@@ -169,7 +173,7 @@ test('DNS forwarding falls back to the second resolver if the first is slow or r
   assert.equal((await rig.ask('www.example')).rcode, 'NOERROR');
   assert.equal(good.queries.length, 1);
   await rig.ask('again.example');
-  assert.equal(slow.queries.length, 1, 'the slow one comes last now');
+  assert.equal(slow.queries.length, 1, 'the slow upstream is now tried last');
   // A query refused by one resolver is sent to the other. If both refuse, the client gets REFUSED.
   slow.delayMs = 0;
   assert.equal((await rig.ask('refused.example')).rcode, 'REFUSED');
@@ -262,7 +266,7 @@ test('the DNS server answers pipelined TCP queries and closes idle connections',
   socket.write(Buffer.concat(Array.from({ length: 499 }, () => framed)));
   for (const byte of framed) socket.write(Buffer.from([byte]));
   const answerBytes = 2 + message.length + 16;
-  await waitFor('all answers', 3000, () => received === 500 * answerBytes);
+  await waitFor('all replies', 3000, () => received === 500 * answerBytes);
   socket.destroy();
   await closed;
   const idle = connect(rig.server.port, '127.0.0.1');

@@ -100,7 +100,7 @@ test('after the kernel data path is disabled, a workload cannot inject frames by
     step();
     return status().framesInjected;
   };
-  assert.equal(injected(), 1, 'the kernel says that it came from the other peer');
+  assert.equal(injected(), 1, 'the metadata header attributes the frame to the peer');
   step({ type: 'leave-kernel' });
   assert.equal(injected(), 1);
 });

@@ -72,7 +72,7 @@ test('the offload self-test disables only the UDP offload that corrupts, drops o
     asked.push(grouped);
     return copies(sent);
   };
-  verifyUdpOffloads(offloads, { cut: () => assert.fail('it is switched off'), joined });
+  verifyUdpOffloads(offloads, { cut: () => assert.fail('called although disabled'), joined });
   assert.deepEqual(asked, [false]);
 });
 
@@ -106,7 +106,7 @@ test('the offload self-test disables only the TAP offloads that the device handl
     assert.deepEqual(off(offloads), expected);
   }
   const plain = new OffloadStateTracker(['tap-checksum']);
-  const never = (): TestPacket[] => assert.fail('it is switched off');
+  const never = (): TestPacket[] => assert.fail('called although disabled');
   verifyTapOffloads(plain, { toPlain: never, toCutting: never });
 });
 

@@ -169,11 +169,11 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
     const uses = (...names: OffloadName[]): boolean =>
       !names.some((name) => disabled.includes(name));
     const isSplit = uses('tap-checksum', 'tap-segmentation');
-    assert.equal(left.io.tapReads < segments / 2, isSplit, 'frames split');
+    assert.equal(left.io.tapReads < segments / 2, isSplit, 'frames segmented');
     const isJoined = uses('tap-checksum', 'tap-join');
-    assert.equal(right.io.tapWrites < segments / 2, isJoined, 'frames joined');
+    assert.equal(right.io.tapWrites < segments / 2, isJoined, 'frames coalesced');
     const isGrouped = left.io.messagesSent < left.io.datagramsSent / 2;
-    assert.equal(isGrouped, uses('udp-segment'), 'datagrams grouped');
+    assert.equal(isGrouped, uses('udp-segment'), 'datagrams batched');
     const isOld = left.offloads.some(({ reason }) => reason === 'requires Linux 6.2 or later');
     const isLarge = uses('tap-udp') && !isOld;
     const udp = { isSplit: isSplit && isLarge, isJoined: isJoined && isLarge };

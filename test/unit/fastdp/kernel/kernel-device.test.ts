@@ -327,7 +327,11 @@ test('frames that the router writes to the TAP device reach the bridge', (t) => 
   b.addresses.setAddress(a.mac, SHORT_A);
   const before = a.tables.traffic(SHORT_B).framesReceived;
   b.tap.write(memory.address, frame.length);
-  assert.equal(a.tables.traffic(SHORT_B).framesReceived, before + 1, 'the pod has answered it');
+  assert.equal(
+    a.tables.traffic(SHORT_B).framesReceived,
+    before + 1,
+    'the pod replied to the frame',
+  );
 });
 
 test('the kernel data path drops VXLAN packets from unspecified or unknown source addresses', (t) => {
@@ -503,7 +507,7 @@ test('VXLAN checksum offload is disabled if the NIC driver is known to corrupt c
     withNetns(a.host.path, () => hasTxChecksumOffload('vethwe-vxlan'));
   // The veth pair between the hosts stands in for the faulty NIC.
   assert.equal(avoid(PORT, 'vmxnet3'), null);
-  assert.equal(avoid(4789, 'veth'), null, 'every card knows the standard port');
+  assert.equal(avoid(4789, 'veth'), null, 'NICs support the standard VXLAN port');
   assert.equal(isOffloaded(), true);
   assert.equal(avoid(PORT, 'vmxnet3', 'veth'), 'veth');
   assert.equal(isOffloaded(), false);

@@ -322,11 +322,11 @@ test('the kernel data path stays in use while the remote router process is stall
   network.run(1_000);
   b.isStalled = true;
   network.run(30_000);
-  assert.ok(routeTo(a), 'the kernels go on without it, and sleeve would not');
+  assert.ok(routeTo(a), 'the kernel route survives a stalled remote router');
   for (const workloads of ['idle', 'send'] as const) {
     a.workloads = workloads;
     network.run(10_000);
-    assert.ok(routeTo(a), 'also after a pause');
+    assert.ok(routeTo(a), 'the route remains after a pause');
   }
   b.isStalled = false;
   network.run(2_000);
@@ -358,7 +358,7 @@ test('the kernel data path to a legacy peer survives up to 60 s without heartbea
   network.connect();
   network.run(1_000);
   assert.ok(routeTo(a));
-  assert.ok(a.tables.pairs.has(`${ipOf(B)} ${0xffff_ffff}`), 'it may relay for others');
+  assert.ok(a.tables.pairs.has(`${ipOf(B)} ${0xffff_ffff}`), 'the peer may relay for other peers');
   b.maxDeliveredBytes = 0;
   network.run(30_000);
   assert.ok(routeTo(a));
@@ -405,7 +405,7 @@ test('an encrypted connection removes any existing plaintext kernel data path to
   const clear = network.connect();
   network.run(1_000);
   network.stop(clear);
-  assert.ok(routeTo(a), 'it lingers');
+  assert.ok(routeTo(a), 'the route lingers after the connection stops');
   network.connect({ cipher: 'aes-256-gcm', sessionKey: new Uint8Array(32) });
   for (const end of [a, b]) {
     assert.equal(end.tables.routes.size, 0);
@@ -423,7 +423,7 @@ test('the kernel data path keeps working when the control connection drops and t
   b.paths = network.makePaths(b);
   b.paths.inherit(new Map(b.tables.routes), [{ remoteIp: ipOf(C), vni: 7 }], network.nowMs);
   network.run(VXLAN_ROUTE_REPLACEMENT_DELAY_MS * 2);
-  assert.ok(routeTo(a), 'nothing else leads there');
+  assert.ok(routeTo(a), 'the route is kept while there is no alternative');
   assert.deepEqual(routeTo(b), before);
   network.connect();
   assert.ok(routeTo(a));
@@ -457,13 +457,13 @@ test('after its control connection closes, a kernel data path is kept until it t
   const { a, b } = network;
   network.stop(network.connect());
   network.run(1_000);
-  assert.equal(a.tables.routes.size, 0, 'it was never used');
+  assert.equal(a.tables.routes.size, 0, 'an unused route is not kept');
   const second = network.connect();
   network.run(1_000);
   network.stop(second);
   network.learn(a, [[B, C]]);
   network.run(VXLAN_ROUTE_REPLACEMENT_DELAY_MS - 2_000);
-  assert.ok(routeTo(a), 'the other end may be back in a moment');
+  assert.ok(routeTo(a), 'the route is kept in case the peer reconnects');
   network.run(4_000);
   assert.equal(routeTo(a), undefined);
   assert.ok(routeTo(b));

@@ -146,7 +146,7 @@ test('batch decryption accepts the current or previous key and authenticates eac
   const openAll = (buffer: Buffer): DropReason[] => {
     const results = new Uint8Array(64);
     receive.openGroup(buffer, 0, buffer.length, STRIDE, results);
-    assert.ok(results[0] !== 0, 'opened as a group');
+    assert.ok(results[0] !== 0, 'opened as a batch');
     return texts.map((_, i) => {
       const bytes = Math.min(STRIDE, buffer.length - i * STRIDE);
       return receive.open(buffer, i * STRIDE, bytes, results[i] as DecryptResult);
@@ -215,7 +215,7 @@ test('key material is wiped after use and every cipher context is destroyed', ()
   for (let i = 0; i < 5; i++) {
     ends.changeKey();
     assert.equal(ends.open(ends.seal()), 'x');
-    assert.equal(recorder.alive, 3, 'one to seal, two to open');
+    assert.equal(recorder.alive, 3, 'one sealer and two openers');
   }
   ends.addKey();
   assert.equal(recorder.secrets.length, 28);

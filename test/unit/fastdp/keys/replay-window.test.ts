@@ -14,8 +14,8 @@ test('the replay window covers at least 65,536 datagrams', () => {
   assert.ok(REPLAY_WINDOW_SIZE >= 65_536);
   const window = new ReplayWindow();
   assert.ok(offer(window, REPLAY_WINDOW_SIZE));
-  assert.ok(!offer(window, 0), 'one too old');
-  assert.ok(offer(window, 1), 'just inside');
+  assert.ok(!offer(window, 0), 'just outside the window');
+  assert.ok(offer(window, 1), 'just inside the window');
   assert.ok(!offer(window, 1));
 });
 

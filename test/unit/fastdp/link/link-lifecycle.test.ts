@@ -118,7 +118,7 @@ test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint d
   assert.deepEqual(
     new Set(probedEndpoints(link)),
     new Set(['198.51.100.2:6783']),
-    'that of TCP comes first',
+    "the TCP connection's address is probed first",
   );
   runTo(link, 1_000);
   assert.ok(probedEndpoints(link).includes('2001:db8::2:6783'));
@@ -129,7 +129,7 @@ test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint d
   assert.deepEqual(
     heartbeats.map(({ frameBytes }) => frameBytes),
     [ReachabilityFrame.heartbeat],
-    'the other end takes the same way',
+    'a heartbeat moves the peer to the same path',
   );
 });
 
@@ -200,7 +200,7 @@ test('a link probes its neighbour when it sends frames but receives none', () =>
   assert.equal(probesAfter({}), 1);
   assert.equal(probesAfter(probe), 1);
   assert.equal(probesAfter(frames), 0);
-  assert.equal(probesAfter(frames, true), 1, 'a lane is left before TCP backs off');
+  assert.equal(probesAfter(frames, true), 1, 'a lane is abandoned before TCP backs off');
 });
 
 test('an idle link sends about two keepalive probes per minute', () => {
@@ -234,7 +234,7 @@ test('a link resends its heartbeat acknowledgement to a legacy peer that missed 
     return count;
   };
   assert.equal(answersUntil(1_000, 4_900, 500), 1);
-  assert.equal(answersUntil(5_000, 9_000, 500), 1, 'the other end still sends them quickly');
+  assert.equal(answersUntil(5_000, 9_000, 500), 1, 'the peer is still sending fast heartbeats');
   assert.equal(answersUntil(19_000, 200_000, SLOW_HEARTBEAT_INTERVAL_MS), 0);
 });
 
@@ -261,7 +261,7 @@ test('a link uses kernel IP fragmentation only if its latest probe showed that f
   lifecycle.confirm(0);
   hear(lifecycle, at(6783), 0);
   lifecycle.handleControl(2, new Uint8Array(0), 1);
-  assert.equal(lifecycle.stackFragmentationTrusted, false, 'no test was sent');
+  assert.equal(lifecycle.stackFragmentationTrusted, false, 'no probe was sent');
   lifecycle.handleControl(1, new Uint8Array(0), 2);
   lifecycle.handleControl(2, new Uint8Array(0), 3);
   assert.ok(lifecycle.stackFragmentationTrusted);
@@ -271,7 +271,7 @@ test('a link uses kernel IP fragmentation only if its latest probe showed that f
   }
   actions(lifecycle);
   lifecycle.handleTimeout(300_002);
-  assert.ok(lifecycle.stackFragmentationTrusted, 'without frames nobody has to know');
+  assert.ok(lifecycle.stackFragmentationTrusted, 'an idle link is not probed again');
   traffic.framesSent += 1;
   hear(lifecycle, at(6783), 600_000);
   lifecycle.handleTimeout(600_002);
@@ -289,7 +289,7 @@ test('a decrease in the path MTU triggers a new fragmentation probe', () => {
   lifecycle.handleControl(2, new Uint8Array(0), 1);
   lifecycle.handleTooBig(1500, 2);
   lifecycle.handleControl(3, new Uint8Array([0x05, 0x9e]), 3);
-  assert.ok(lifecycle.stackFragmentationTrusted, 'finding the first size changes nothing');
+  assert.ok(lifecycle.stackFragmentationTrusted, 'initial MTU discovery changes nothing');
   actions(lifecycle);
   lifecycle.handleTooBig(1300, 4);
   lifecycle.handleControl(3, new Uint8Array([0x04, 0xd6]), 5);
@@ -383,7 +383,7 @@ test('a link that works in only one direction keeps probing and reports which di
     lifecycle.handleTimeout(LINK_DOWN_REPORT_DELAY_MS);
     assert.match(reasons(lifecycle).join('|'), reason);
     lifecycle.handleTimeout(2 * LINK_DOWN_REPORT_DELAY_MS);
-    assert.deepEqual(reasons(lifecycle), [], 'said once');
+    assert.deepEqual(reasons(lifecycle), [], 'reported only once');
     assert.equal(lifecycle.state, 'probing');
   }
   heardOnly.handleControl(1, new Uint8Array(0), 20_000);

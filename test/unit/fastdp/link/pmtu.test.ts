@@ -208,7 +208,7 @@ test('the PMTU state machine stays within bounds and terminates for any input se
         nowMs = pmtu.nextTimeout()?.atMs as number;
         pmtu.handleTimeout(nowMs);
       }
-      assert.ok(steps < 500, 'it comes to an end without answers');
+      assert.ok(steps < 500, 'the search terminates without replies');
     }),
   );
 });

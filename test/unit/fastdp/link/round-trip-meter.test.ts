@@ -79,7 +79,7 @@ test('measured loss tracks the underlay loss and returns to zero after recovery'
   assert.ok((linkOf(here)?.totalLost ?? 0) >= lost);
   here.network.underlay.loss = 1;
   sendTraffic(here, 30_000);
-  assert.equal(linkOf(here)?.roundTripMs, null, 'an old figure would look like a working path');
+  assert.equal(linkOf(here)?.roundTripMs, null, 'a stale RTT would suggest a working path');
 });
 
 test('a latency probe is answered only if it fits the path MTU', () => {
@@ -109,7 +109,7 @@ test('the data plane rate-limits its replies to a flood of latency probes', () =
   for (let pong = a.plane.pollPong(); pong !== null; pong = a.plane.pollPong()) {
     answered.add(pong.token);
   }
-  assert.ok(answered.size >= 200 && answered.size <= 260, `${answered.size} answers`);
+  assert.ok(answered.size >= 200 && answered.size <= 260, `${answered.size} replies`);
 });
 
 test('corrupted UDP GSO batches are detected, and random packet loss is not mistaken for corruption', () => {
@@ -126,7 +126,7 @@ test('corrupted UDP GSO batches are detected, and random packet loss is not mist
     return loser;
   };
   assert.equal(sends(true, 0, 8), NAME_B);
-  assert.equal(sends(true, 0, 60, false), null, 'nobody needs groups');
+  assert.equal(sends(true, 0, 60, false), null, 'GSO batches are not in use');
   assert.equal(sends(false, 0, 60), null);
   assert.equal(sends(false, 0.02, 3600), null);
   assert.equal(sends(false, 0.3, 600), null);

@@ -92,7 +92,7 @@ function start(protocol: Protocol): Fixture {
     network.run(forMs);
     return [nb.tap.frames.length, nc.tap.frames.length];
   };
-  assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 1], 'nobody knows a yet');
+  assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 1], 'the sender is not known yet');
   send(b, protocol.request(b.mac, 2, 1));
   network.run(LATER_MS);
   return { network, a, b, c, send };
@@ -141,12 +141,12 @@ for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
 
   test(`${name}: duplicate address probes, announcements and requests from a changed MAC are flooded`, () => {
     const { network, a, b, send } = start(protocol);
-    assert.deepEqual(send(a, protocol.request(a.mac, 0, 2)), [1, 1], 'search for duplicates');
+    assert.deepEqual(send(a, protocol.request(a.mac, 0, 2)), [1, 1], 'a duplicate address probe');
     assert.deepEqual(send(a, protocol.request(a.mac, 1, 1)), [1, 1], 'an announcement');
     assert.deepEqual(send(a, protocol.request(MAC_A + 16, 1, 2)), [1, 1], 'another MAC address');
     network.run(LATER_MS);
     send(b, protocol.request(b.mac, 1, 2));
-    assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 1], 'it was elsewhere');
+    assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 1], 'the address has moved');
   });
 }
 
@@ -162,5 +162,9 @@ test('malformed ARP requests are flooded rather than converted to unicast', () =
     writeU16(frame, at, value);
     assert.deepEqual(send(a, frame), [1, 1], `${at}`);
   }
-  assert.deepEqual(send(a, ARP.request(a.mac, 1, 2).subarray(0, 40)), [1, 1], 'cut short');
+  assert.deepEqual(
+    send(a, ARP.request(a.mac, 1, 2).subarray(0, 40)),
+    [1, 1],
+    'a truncated request',
+  );
 });

@@ -121,7 +121,7 @@ test('the bridge MAC address is set explicitly only if it is wrong or may have b
   assert.deepEqual(
     planBridgeMacChange(options, [bridgeLink()]),
     set,
-    'it would take that of its first port',
+    "the bridge would inherit its first port's MAC",
   );
   const port = link({ name: 'vethwepl1', mac: '82:00:00:00:00:77', master: 'weave' });
   // Setting the MAC address flushes the host's neighbour cache, so it must not be set needlessly.
@@ -130,7 +130,7 @@ test('the bridge MAC address is set explicitly only if it is wrong or may have b
   assert.deepEqual(
     planBridgeMacChange(options, [bridgeLink(), source]),
     set,
-    'it is that of a port',
+    "the bridge has inherited a port's MAC",
   );
   assert.deepEqual(planBridgeMacChange({ ...options, peerMac: '83:00:00:00:00:01' }, []), []);
 });

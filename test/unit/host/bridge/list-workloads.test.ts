@@ -99,7 +99,7 @@ test('listing many workloads queries each namespace once and yields to the event
       asked += 1;
       return inode - 99;
     },
-    nameOf: () => assert.fail('looked through all names for one'),
+    nameOf: () => assert.fail('scanned all names for a single lookup'),
   };
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
   const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;

@@ -68,5 +68,5 @@ test('a workload with a multicast filter still receives IGMP queries', async (t)
     });
   // The columns are the group address, the number of users, and whether the report timer is
   // running.
-  await waitFor('an answer', 1000, () => /030201EF +1 1:/.test(memberships()));
+  await waitFor('a reply', 1000, () => /030201EF +1 1:/.test(memberships()));
 });

@@ -176,7 +176,11 @@ test('a pod added while nftables updates are failing gets its rules once updates
   security.onPorts = () => void notifications.push(security.ports());
   await security.reconcile(BOTH, { ...EMPTY_BRIDGE_SNAPSHOT, mtu: 1400 });
   assert.match(await fixture.table(), new RegExp(`"${FIRST.name}"`));
-  assert.deepEqual(notifications, [[{ ...FIRST, isClosed: false }]], 'its policies are told');
+  assert.deepEqual(
+    notifications,
+    [[{ ...FIRST, isClosed: false }]],
+    'the policy listener is notified of the port',
+  );
 });
 
 test('an unexpected nftables error is reported instead of causing a fallback to simpler rules', async (t) => {

@@ -121,7 +121,7 @@ test('policy routing keeps router-to-router traffic on the underlay without chan
   assert.match(portTo('203.0.113.1', 7000), /dev eth0/, 'a peer with another port');
   assert.match(portTo('10.2.0.9'), /dev br0/, 'a workload');
   const back = netns.ip('route', 'get', '203.0.113.1', 'from', '198.51.100.1');
-  assert.match(back, /dev eth0/, 'as a strict reverse-path filter asks');
+  assert.match(back, /dev eth0/, 'the lookup of a strict reverse-path filter');
   sysctl(netns.name, 'net.ipv4.ip_forward', '1');
   const container = ['from', '192.0.2.7', 'iif', 'eth0'];
   assert.match(portTo('203.0.113.1', 6784, ...container), /via 10\.2\.0\.2 dev br0/, 'forwarded');

@@ -39,7 +39,7 @@ describe('IPAM space requests', () => {
     assert.equal(searches.choose(RANGE, peersOf(ONE, TWO), 0), ONE);
     searches.handleDenied(RANGE, ONE);
     assert.equal(searches.choose(RANGE, peersOf(ONE, TWO), 1), TWO);
-    assert.equal(searches.choose(RANGE, peersOf(ONE), 2), null, 'denied before');
+    assert.equal(searches.choose(RANGE, peersOf(ONE), 2), null, 'the peer already refused');
     searches.forgetDenials();
     assert.equal(searches.choose(RANGE, peersOf(ONE), 3), ONE);
   });
@@ -51,7 +51,7 @@ describe('IPAM space requests', () => {
     const tries: number[] = [];
     for (let nowMs = 0; nowMs <= 4_000; nowMs = searches.nextRepeatMs()) {
       assert.equal(searches.choose(RANGE, peers, nowMs), null);
-      assert.equal(searches.choose(RANGE, peers, nowMs + 1), null, 'nothing new at once');
+      assert.equal(searches.choose(RANGE, peers, nowMs + 1), null, 'no immediate retry');
       tries.push(nowMs);
     }
     assert.deepEqual(tries, [0, 500, 1_500, 3_500]);

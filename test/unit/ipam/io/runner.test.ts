@@ -116,7 +116,7 @@ test('workload traffic is blocked until address conflicts have been saved and re
   await turn();
   assert.deepEqual([told, runner.isArriving], [0, true]);
   await store.finishWrite();
-  await waitFor('word', 1000, () => told === 1, 1);
+  await waitFor('the conflict report', 1000, () => told === 1, 1);
   assert.equal(runner.isArriving, false);
 });
 
@@ -126,7 +126,7 @@ test('IPAM gossip sent during a disk write contains only state that has been sav
   const granted = runner.allocate(any('c1'));
   await turn();
   assert.equal(encode(runner.channel.completeState()), 'state of 0');
-  assert.deepEqual(sent, [], 'news waits for the disk');
+  assert.deepEqual(sent, [], 'gossip waits for the disk write');
   await store.finishWrite();
   await granted;
   assert.deepEqual(sent, ['unicast ring update', 'broadcast']);
@@ -237,12 +237,12 @@ test('an address that answers an ARP probe is not allocated', async () => {
   });
   runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
   const granted = runner.allocate(any('c1'));
-  await waitFor('first question', 1000, () => answers.get(used), 1);
+  await waitFor('the first address probe', 1000, () => answers.get(used), 1);
   answers.get(used)?.();
   const second = nextIp(used);
-  await waitFor('second question', 1000, () => answers.get(second), 1);
+  await waitFor('the second address probe', 1000, () => answers.get(second), 1);
   assert.deepEqual(machine.noted, [toIpv4(used)]);
-  assert.equal(runner.findOwner(used), null, 'given back');
+  assert.equal(runner.findOwner(used), null, 'the address was released');
   answers.get(second)?.();
   assert.equal((await granted).cidr.address, second);
   assert.deepEqual(asked, [used, second, second, nextIp(used, 2)]);

@@ -74,7 +74,7 @@ test('a continuous stream of IPAM handshakes from unknown peers does not block a
   let invented = 1000;
   const write = (): void => allocator.onGossipUnicast(word, invented++ as PeerName, rig.nowMs);
   write();
-  assert.equal(rig.allocate(1, 'first'), null, 'a newcomer may write before it is in the topology');
+  assert.equal(rig.allocate(1, 'first'), null, 'a new peer may send before it is in the topology');
   for (let i = 0; i < 30; i++) {
     write();
     rig.pass(500, false);
@@ -114,7 +114,7 @@ test('a delayed IPAM handshake from an earlier epoch is ignored', () => {
   rig.drain(theirs);
   rig.deliver();
   ours.allocator.onGossipUnicast(early, theirs.name, rig.nowMs);
-  assert.ok(rig.allocate(1, 'after'), 'it has confirmed our ranges since');
+  assert.ok(rig.allocate(1, 'after'), 'the peer has since confirmed the local ranges');
 });
 
 test('the IPAM handshake recovers after one peer briefly sees the other as unreachable', () => {
@@ -134,7 +134,7 @@ test('the IPAM handshake recovers after one peer briefly sees the other as unrea
   assert.equal(rig.allocate(1, 'waiting'), null);
   rig.deliver();
   assert.equal(rig.resultOf(1, again), 'ipam-address-in-use');
-  assert.ok(rig.allocate(1, 'after'), 'new addresses do not wait any more');
+  assert.ok(rig.allocate(1, 'after'), 'allocation is no longer blocked');
 });
 
 test('the memory used by handshakes from unknown peers is bounded', () => {

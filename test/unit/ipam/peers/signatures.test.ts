@@ -43,8 +43,8 @@ test('a signed IPAM handshake verifies only for its sender and recipient, and on
   host.signHandshake(OTHER, payload);
   assert.ok(other.verifyHandshake(HOST, payload, 0));
   assert.ok(!attacker.verifyHandshake(HOST, payload, 0), 'sent to another peer');
-  assert.ok(!other.verifyHandshake(ATTACKER, payload, 0), 'in another name');
-  assert.ok(!other.verifyHandshake(LEGACY, payload, 0), 'of a host without a card');
+  assert.ok(!other.verifyHandshake(ATTACKER, payload, 0), 'attributed to another sender');
+  assert.ok(!other.verifyHandshake(LEGACY, payload, 0), 'from a host without a member identity');
   const changed = payload.slice();
   changed[HANDSHAKE_SIGNATURE_OFFSETS.end + 200] =
     (changed[HANDSHAKE_SIGNATURE_OFFSETS.end + 200] ?? 0) ^ 1;
@@ -66,6 +66,9 @@ test('IPAM signature checks are rate-limited during a flood of forged messages',
   const forged = { ...RANGE_CLAIM, signature: new Uint8Array(64) };
   const signed = host.signClaim(RANGE_CLAIM);
   for (let i = 0; i < 10_000; i++) receiver.verifyClaim(HOST, forged, 0);
-  assert.ok(!receiver.verifyClaim(HOST, signed, 0), 'it is sent again');
+  assert.ok(
+    !receiver.verifyClaim(HOST, signed, 0),
+    'a valid claim is dropped too, and must be resent',
+  );
   assert.ok(receiver.verifyClaim(HOST, signed, 10));
 });

@@ -17,5 +17,5 @@ test('the most recently freed address is the last one to be allocated again', ()
   const next = [1, 2, 3, 4, 5].map(() => space.allocate(all));
   assert.deepEqual(next, [102, 103, 101, 100, null]);
   for (const address of [102, 101, 100]) space.free(address as Ipv4);
-  assert.equal(space.allocate(all), 102, 'has rested');
+  assert.equal(space.allocate(all), 102, 'the reuse delay has passed');
 });

@@ -121,7 +121,7 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
   for (let i = 0; i < 501; i++) api.put('nodes', node(`n${i}`));
   await waitFor('two pages', LIMIT_MS, () => seen.size === 501);
   await waitFor('the watch', LIMIT_MS, () => api.watchCount > 0);
-  assert.equal(api.watchCount, 1, 'for both');
+  assert.equal(api.watchCount, 1, 'the subscribers share one watch');
   api.remove('nodes', node('n0'));
   await waitFor('an event', LIMIT_MS, () => seen.size === 500);
   api.endWatches();
@@ -130,11 +130,11 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
   await waitFor('a new watch', LIMIT_MS, () => seen.size === 499);
   api.down();
   await waitFor('a failure', LIMIT_MS, () => failures.length > 0);
-  assert.equal(seen.size, 499, 'what was known stays');
+  assert.equal(seen.size, 499, 'cached objects are kept');
   api.remove('nodes', node('n2'));
   api.compact();
   api.up();
   await waitFor('the relist', LIMIT_MS, () => seen.size === 498);
   assert.deepEqual(seenByOther, seen);
-  await waitFor('the end of the failure', LIMIT_MS, () => failures.at(-1) === null);
+  await waitFor('recovery', LIMIT_MS, () => failures.at(-1) === null);
 });

@@ -96,7 +96,7 @@ test('the Kubernetes reflector relists all resources when a watch ends early or 
       const endedMs = r.nowMs;
       assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
       assert.ok(r.nowMs - endedMs <= 200);
-      assert.deepEqual(r.sinkCalls, [], 'no alarm');
+      assert.deepEqual(r.sinkCalls, [], 'no failure is reported');
       r.reflector.handlePage(page(3), r.nowMs);
       assert.deepEqual(r.sinkCalls, ['all 3']);
     }

@@ -115,7 +115,7 @@ describe('the peer list in the ConfigMap', () => {
       { annotations: written, resourceVersion: '2', uid: UID },
       rig.nowMs,
     );
-    assert.ok(rig.isIdle, 'once');
+    assert.ok(rig.isIdle, 'the record is written only once');
     assert.ok(
       decodeClusterRecord(encodeClusterRecord(written, removePeerFromClusterRecord(record, B)))
         .isEncrypted,
@@ -264,7 +264,10 @@ describe('address reclamation', () => {
     const marks = annotations(replaced, { [B]: A });
     other.handleRecord({ annotations: marks, resourceVersion: '1', uid: UID }, 10_000);
     assert.equal(other.pollAction(), null);
-    assert.ok((other.nextTimeout()?.atMs ?? LATER_MS) <= 70_000, 'it looks again soon');
+    assert.ok(
+      (other.nextTimeout()?.atMs ?? LATER_MS) <= 70_000,
+      'the next check is scheduled soon',
+    );
     other.handleTimeout(70_000);
     assert.equal(other.pollAction()?.kind, 'read');
     other.handleRecord({ annotations: withdrawn, resourceVersion: '1', uid: UID }, 70_000);
@@ -309,7 +312,7 @@ describe('address reclamation', () => {
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
     assert.equal(rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' })), null);
     rig.membership.handleNodes(new Set(['node-a', 'node-b', 'node-c']), rig.nowMs);
-    assert.ok(rig.isIdle, 'a new node is no reason to look');
+    assert.ok(rig.isIdle, 'a new node does not trigger a check');
     rig.membership.handleNodes(new Set(['node-a', 'node-c']), rig.nowMs);
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
   });
@@ -354,7 +357,7 @@ describe('address reclamation', () => {
     );
     assert.equal(clone.membership.nameConflict, clone.membership.problem);
     const waitMs = (clone.membership.nextTimeout()?.atMs ?? 0) - clone.nowMs;
-    assert.ok(waitMs <= 60_000, 'the other one may have gone just now');
+    assert.ok(waitMs <= 60_000, 'rechecks soon, as the other node may have left');
     const renamed = new AddressRangeReclaimer(
       { peer: A, node: 'node-a' },
       { random: () => 0.5, isReady: (node) => node !== 'node-b' },

@@ -78,7 +78,11 @@ test('node setup uses the CNI directories that containerd reports, such as those
   const reported = { plugins: '/proc/50/root/usr/lib/cni', pluginsOnHost: '/usr/lib/cni' };
   assert.deepEqual(await find(t), { ...MOUNTED, ...reported });
   assert.deepEqual(await find(t, { address: '/var/run/c.sock' }), { ...MOUNTED, ...reported });
-  assert.deepEqual(await find(t, { cut: 3 }), { ...MOUNTED, ...reported }, 'it starts again');
+  assert.deepEqual(
+    await find(t, { cut: 3 }),
+    { ...MOUNTED, ...reported },
+    'while containerd is restarting',
+  );
   const settings = { ...SETTINGS, PluginConfDir: '/var/snap/microk8s/current/args/cni-network' };
   const configurations = `/proc/50/root${settings.PluginConfDir}`;
   assert.deepEqual(await find(t, { settings }), { ...reported, configurations });

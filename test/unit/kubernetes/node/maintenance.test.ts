@@ -114,7 +114,7 @@ test('shows a warning while edits to the CNI configuration disable a setting', a
 test('when the container runtime reports that its network is not initialised, the warning suggests a fix', async () => {
   const node = new FakeNode();
   node.object = { ...HEALTHY, runtimeError: 'cni plugin not initialized' };
-  assert.equal(await node.look(), '', 'it may just have started');
+  assert.equal(await node.look(), '', 'the router may have just started');
   assert.match(await node.look(), /pods cannot start.*restart the runtime/);
   node.invalid = '05-old.conf';
   assert.match(await node.look(), /remove the invalid file 05-old\.conf/);
@@ -129,7 +129,7 @@ test('clears the NetworkUnavailable condition once the router is ready', async (
   node.object = { ...HEALTHY, networkUnavailableReason: 'NoRouteCreated' };
   node.isReady = false;
   await node.look();
-  assert.deepEqual(node.announced, [], 'not while it is true');
+  assert.deepEqual(node.announced, [], 'not cleared while the router is not ready');
   node.isReady = true;
   await node.look();
   assert.deepEqual(node.announced, ['10.50.0.1']);

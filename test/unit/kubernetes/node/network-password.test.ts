@@ -90,5 +90,5 @@ test('a node does not generate a new password if the Secret is emptied while enc
   const secret = new FakeSecret();
   const deps = { ...secret.deps(), isEncryptedRouterRunning: async () => true };
   await assert.rejects(loadOrGeneratePassword(deps), { code: 'password-secret-emptied' });
-  assert.equal(secret.password, null, 'a new one would cut this node off');
+  assert.equal(secret.password, null, 'a new password would isolate this node');
 });

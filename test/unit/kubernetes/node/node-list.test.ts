@@ -51,7 +51,11 @@ test('a node that shares no IP family with this node is counted in the cluster s
   assert.deepEqual(list.peers('none'), ['198.51.100.11', '198.51.100.12', '[fd00::1]']);
   for (const name of ['a', 'ipv6', 'unknown']) {
     const others = name === 'unknown' ? 4 : 3;
-    assert.equal(list.routerCount(name), others + 1, 'or each could found a network of its own');
+    assert.equal(
+      list.routerCount(name),
+      others + 1,
+      'otherwise each node could start its own network',
+    );
   }
 });
 
@@ -79,7 +83,7 @@ test('a node with the same address as the local node counts towards the cluster 
   list.replaceAll([node('a', nat), node('b', nat), node('c', address('InternalIP', '10.0.3.1'))]);
   assert.deepEqual(list.peers('a'), ['10.0.3.1']);
   assert.deepEqual(list.unreachable('a'), ['b']);
-  assert.equal(list.routerCount('a'), 3, 'or both would take all addresses of pods for their own');
+  assert.equal(list.routerCount('a'), 3, 'otherwise both would claim the whole pod range');
   assert.deepEqual(list.peers('c'), ['10.0.2.15', '10.0.2.15']);
 });
 

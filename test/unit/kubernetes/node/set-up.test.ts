@@ -127,11 +127,7 @@ test('node setup detects a Service IP that falls inside the pod address range', 
   for (const other of ['10.96.0.1', 'fd00::1', 'api.test', undefined]) {
     assert.equal(fault(other, '10.32.0.0/12'), null);
   }
-  assert.equal(
-    findServiceRangeOverlap('10.43.0.1', null, []),
-    null,
-    'the router gives no addresses',
-  );
+  assert.equal(findServiceRangeOverlap('10.43.0.1', null, []), null, 'IPAM is disabled');
 });
 
 test('node setup reports when too few nodes are running a router to reach the IPAM quorum', () => {
@@ -143,5 +139,5 @@ test('node setup reports when too few nodes are running a router to reach the IP
     /\(1 running, 3 required\)\. .*kubectl delete node/,
   );
   assert.equal(explainMissingQuorum(report({ Elector: true, KnownNodes: 3, Quorum: 3 })), null);
-  assert.equal(explainMissingQuorum(report(null)), null, 'they have agreed');
+  assert.equal(explainMissingQuorum(report(null)), null, 'consensus has been reached');
 });

@@ -63,7 +63,7 @@ test('the CRI client lists running pods and finds their network namespaces', asy
   };
   const client = await runtime(t, {
     ListPodSandbox: (message) => {
-      assert.equal(message.toString('hex'), '0a021200', 'those that are ready');
+      assert.equal(message.toString('hex'), '0a021200', 'the request filters on the ready state');
       return encodeProtobuf([1, sandbox]);
     },
     PodSandboxStatus: (message) => {

@@ -85,7 +85,10 @@ test("a failure to attach a pod to the secondary network is recorded in the pod'
   assert.deepEqual(due(review, [pod('a')], [], 999), ['tell a False no free address']);
   const condition = buildPodNotConnectedCondition('no free address');
   assert.deepEqual(due(review, [pod('a', { condition })], [], 1000), ['connect a']);
-  assert.ok(!review.handleFailure('a', 'no free address', 1000), 'known already');
+  assert.ok(
+    !review.handleFailure('a', 'no free address', 1000),
+    'the failure was already reported',
+  );
   assert.deepEqual(due(review, [pod('a', { condition })], [], 2999), []);
   assert.deepEqual(due(review, [pod('a', { condition })], [], 3000), ['connect a']);
   assert.deepEqual(due(review, [pod('a', { condition })], [podInterface('a')], 3000), [

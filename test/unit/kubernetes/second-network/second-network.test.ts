@@ -90,7 +90,7 @@ test('a pod that is waiting for an address does not delay other pods', async (t)
   const { api, cni } = await start(t, ['stuck', 'a', 'b']);
   const hasStatus = (name: string): boolean =>
     api.patches.some(({ path }) => path.includes(`/pods/${name}/status`));
-  await waitFor('the status of the others', LIMIT_MS, () => hasStatus('a') && hasStatus('b'));
+  await waitFor('the status of pods a and b', LIMIT_MS, () => hasStatus('a') && hasStatus('b'));
   assert.equal(cni.pods.length, 2);
 });
 
@@ -98,7 +98,7 @@ test('without per-port firewall rules, the router asks the container runtime whi
   const { api, cni } = await start(t, ['a']);
   cni.isAnonymous = true;
   const patchBodies = (): string => api.patches.map(({ body }) => body).join();
-  await waitFor('its status', LIMIT_MS, () => patchBodies().includes('198.18.0.1'));
+  await waitFor("the pod's network status", LIMIT_MS, () => patchBodies().includes('198.18.0.1'));
   await holdFor(1_500);
-  assert.equal(api.events.length, 1, 'the interface came once');
+  assert.equal(api.events.length, 1, 'the interface was added only once');
 });

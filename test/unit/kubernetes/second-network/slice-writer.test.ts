@@ -29,5 +29,5 @@ test('a rejected EndpointSlice in one namespace does not block other namespaces'
     'DELETE /old/endpointslices/s',
   ]);
   await assert.rejects(write(), /exceeded quota/);
-  assert.deepEqual(calls, ['PATCH /full/endpointslices/s'], 'the others are as they have to be');
+  assert.deepEqual(calls, ['PATCH /full/endpointslices/s'], 'the other slices are up to date');
 });

@@ -56,7 +56,7 @@ class Versions implements GossipChannel {
 
   #encodeEntries(keys: readonly number[]): GossipData {
     const payload = Buffer.from(JSON.stringify(keys.map((key) => [key, this.known.get(key)])));
-    return { encode: () => [payload], merge: () => assert.fail('nothing waits') };
+    return { encode: () => [payload], merge: () => assert.fail('unexpected merge') };
   }
 }
 
@@ -71,7 +71,7 @@ function compare(first: Versions, second: Versions): number {
   let [from, to] = [first, second];
   let message: GossipData | null = createDigestSyncRequest(from);
   for (let step = 0; message !== null; step++) {
-    assert.ok(step < 5, 'the exchange ends');
+    assert.ok(step < 5, 'the exchange does not terminate');
     const [payload] = [...message.encode()] as [Uint8Array];
     bytes += payload.length;
     const answer = answerOne(payload, new Map([[to.name, to]]));

@@ -55,7 +55,7 @@ test('a gossip update that encodes to several payloads is sent as one message pe
   const slots = newSlots();
   const data = (payloads: readonly string[]) => ({
     encode: () => payloads.map(encodeUtf8),
-    merge: () => assert.fail('nothing to merge with'),
+    merge: () => assert.fail('unexpected merge'),
   });
   slots.offerGossip('empty', data([]));
   slots.offerGossip('double', data(['x', 'y']));
@@ -71,13 +71,17 @@ test('unicast gossip is queued up to a limit and sent in order, without starving
   assert.equal(slots.offerUnicast('a', name(2), name(3), encodeUtf8('x')), false);
   const messages = drain(slots);
   assert.equal(messages[0], 'unicast a 2: 0');
-  assert.ok(messages.indexOf('gossip a 1: news') <= 16, 'a flood of unicasts holds nothing back');
+  assert.ok(messages.indexOf('gossip a 1: news') <= 16, 'a unicast flood does not starve gossip');
   const unicasts = messages.filter((message) => message.startsWith('unicast'));
   assert.deepEqual(
     unicasts,
     [...Array(MAX_QUEUED_UNICASTS).keys()].map((i) => `unicast a 2: ${i}`),
   );
-  assert.equal(slots.offerUnicast('a', name(2), name(3), encodeUtf8('x')), true, 'room again');
+  assert.equal(
+    slots.offerUnicast('a', name(2), name(3), encodeUtf8('x')),
+    true,
+    'the queue has room again',
+  );
 });
 
 test("the send queue's byte count returns to zero when its messages are sent or dropped", () => {

@@ -145,8 +145,11 @@ test('three routers connected over real TCP sockets deliver a large broadcast an
   a.sender.broadcast(new WordSetGossip([large]));
   await until(() => b.words.words.has(large) && c.words.words.has(large), 'a large message');
   await a.runner.stop();
-  await until(() => b.established() === 1 && c.established() === 1, 'the others notice');
-  await until(() => b.mesh.topology.peers.size === 2, 'the others forget');
+  await until(
+    () => b.established() === 1 && c.established() === 1,
+    'the other peers detect the disconnect',
+  );
+  await until(() => b.mesh.topology.peers.size === 2, 'the peer is removed from the topology');
 });
 
 test('after a process stall, pending socket data is read before timeouts fire', async (t) => {
@@ -186,7 +189,7 @@ test('after a process stall, pending socket data is read before timeouts fire', 
   peer.write('heartbeat');
   // Block the event loop, as if the host were suspended.
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
-  await until(() => events.length === 3, 'both');
+  await until(() => events.length === 3, 'both further events');
   assert.deepEqual(events, ['accepted', 'bytes', 'timeout']);
 });
 
@@ -224,7 +227,7 @@ test('a refused connection, a wrong password and a busy port produce the Weave N
   await until(() => b.lastError() === refused, refused);
   b.runner.connect([await resolveTarget(a.host)], true);
   for (const side of [a, b]) {
-    await until(() => /Unable to decrypt TCP msg/.test(side.lastError()), 'the reason');
+    await until(() => /Unable to decrypt TCP msg/.test(side.lastError()), 'the decryption error');
   }
   const second = new TcpTransport({ addresses: [parseIp(a.host)], port }, { log: silentLogger });
   await assert.rejects(
@@ -306,7 +309,7 @@ test('a peer that stops reading is disconnected after a timeout or when the writ
     });
     t.after(() => tcp.shutDown());
     tcp.dial(dialTo(`127.0.0.1:${port}`));
-    await until(() => errors.length === 1, 'the end');
+    await until(() => errors.length === 1, 'the connection error');
     assert.deepEqual(errors, [code]);
     assert.equal(blocked, true);
   }
@@ -320,7 +323,7 @@ test('slow message processing yields to the event loop between chunks', async (t
   const socket = connect((server.address() as AddressInfo).port, '127.0.0.1');
   let [turns, turnOfLast, bytes, isClosed] = [0, -1, 0, false];
   const onBytes = (chunk: Uint8Array): void => {
-    assert.ok(turns > turnOfLast, 'others had their turn since the last piece');
+    assert.ok(turns > turnOfLast, 'the event loop ran between chunks');
     turnOfLast = turns;
     for (const endMs = performance.now() + 6; performance.now() < endMs; );
     assert.ok(chunk.every((byte) => byte === 7));
@@ -331,7 +334,7 @@ test('slow message processing yields to the event loop between chunks', async (t
   };
   const options = { socket, remoteAddr: '127.0.0.1:1', stallMs: 60_000 };
   new TcpSession(options, { onBytes, onWritable: () => {}, onClosed });
-  await until(() => ++turns > 0 && isClosed, 'the end');
+  await until(() => ++turns > 0 && isClosed, 'the connection to close');
   assert.equal(bytes, 100_000);
 });
 
@@ -361,7 +364,7 @@ test('a peer with a full receive window is not mistaken for a dead peer', async 
   const session = new TcpSession(options, events);
   session.write(new Uint8Array(20 * 1024 * 1024));
   // After this point, the socket buffers on both sides are full.
-  await until(() => !session.failIfLost(false), 'something under way');
+  await until(() => !session.failIfLost(false), 'data in flight');
   assert.equal(session.failIfLost(true), true);
   assert.equal(socket.destroyed, false);
 });

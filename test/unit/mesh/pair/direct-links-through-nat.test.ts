@@ -188,7 +188,7 @@ test('a direct link switches to a new key only after both hosts have installed i
   assert.match(keys[0]?.[0] ?? '', /^key 2 /);
   fixture.deliver(3 * MINUTE + 70);
   assert.deepEqual([a.take(), b.take()], [['use'], ['use']]);
-  assert.equal(a.changes, 1, 'frames keep their way');
+  assert.equal(a.changes, 1, 'the path is unchanged');
 });
 
 test('when a direct link goes silent, traffic is relayed and hole punching restarts immediately', () => {
@@ -201,7 +201,7 @@ test('when a direct link goes silent, traffic is relayed and hole punching resta
   a.run(MINUTE);
   assert.deepEqual(a.take(), ['stop', 'want']);
   a.run(MINUTE + SECOND);
-  assert.deepEqual(a.take(), ['want'], 'until the other end answers');
+  assert.deepEqual(a.take(), ['want'], 'the request is repeated until the peer replies');
   fixture.pair(2, MINUTE + SECOND + 50);
   a.run(MINUTE + SECOND + 100);
   assert.deepEqual(a.take(), ['confirm']);
@@ -221,7 +221,7 @@ test('hole punching is rate-limited so that a peer cannot use it to flood a thir
     }
     return a.take().filter((line) => line === 'confirm').length;
   };
-  assert.equal(attempts(REMOTE_CANDIDATES), 20, 'its router restarts again and again');
+  assert.equal(attempts(REMOTE_CANDIDATES), 20, "the peer's router restarts repeatedly");
   assert.ok(attempts([...REMOTE_CANDIDATES, candidate('192.0.2.1:53')]) <= 5);
 });
 
@@ -276,7 +276,7 @@ test('a change in the observed public address triggers an immediate hole punchin
     a.links.handleSeen(11.1 * SECOND);
     a.run(11.1 * SECOND);
   }
-  assert.ok(a.take().length <= 10, 'however often neighbours say something else');
+  assert.ok(a.take().length <= 10, 'bounded however often the observed address changes');
 });
 
 test('a half-open link closes when the peer fails to punch a hole with the next key', () => {
@@ -329,7 +329,7 @@ test('when one host closes a direct link, the other host stops sending over that
   fixture.deliver(MINUTE);
   assert.deepEqual([b.links.open.size, b.changes], [0, 2]);
   b.run(2 * MINUTE);
-  assert.deepEqual(b.take(), ['stop'], 'the end that gave up asks for another one, if it wants');
+  assert.deepEqual(b.take(), ['stop'], 'only the end that closed the link may request a new one');
 });
 
 test('hole punching skips loopback, multicast, link-local and overlay addresses, and limits the ports tried per address', () => {

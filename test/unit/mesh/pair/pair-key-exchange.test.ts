@@ -165,7 +165,10 @@ test('unanswered key requests are retransmitted with backoff, and a late respons
   const fixture = new Fixture();
   const { a, b } = fixture;
   for (let ms = 0; ms < 30_000; ms += 1_000) a.pairing.requestKey(B, ms);
-  assert.ok(fixture.wire.length >= 6 && fixture.wire.length <= 10, `${fixture.wire.length} asks`);
+  assert.ok(
+    fixture.wire.length >= 6 && fixture.wire.length <= 10,
+    `${fixture.wire.length} requests`,
+  );
   fixture.deliver(fixture.wire[0] as Message, 29_000);
   fixture.deliver(fixture.wire.at(-1) as Message, 29_500);
   assert.equal(last(a), last(b));
@@ -256,7 +259,7 @@ test('a flood of forged key requests triggers at most 200 authentication checks'
   };
   forge(100);
   fixture.deliver(request, 1_000);
-  assert.equal(fixture.wire.length, 1, 'the answer');
+  assert.equal(fixture.wire.length, 1, 'the reply');
   forge(1_000);
   assert.equal(refused, 199);
   assert.equal(b.counts.get('pair-messages-too-often'), 901);

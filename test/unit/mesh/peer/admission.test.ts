@@ -131,7 +131,7 @@ test('a peer is rejected if it advertises no transport that the local router sup
   assert.equal(refusal({ overlays: [] })?.code, 'no-common-overlay');
   assert.equal(refusal({ overlays: null }, { overlays: ['fastdp'] })?.code, 'no-common-overlay');
   const long = refusal({ overlays: ['x'.repeat(100_000)] });
-  assert.ok((long?.text.length ?? 0) < 300, 'what the peer says is cut');
+  assert.ok((long?.text.length ?? 0) < 300, 'text from the peer is truncated');
 });
 
 test('a new connection always replaces an existing connection that the remote peer has already lost', () => {
@@ -154,7 +154,7 @@ test('an existing connection is treated as stale if the peer reconnects and does
   assert.equal(
     isLost(2n, 0, parseOpenConnectionsHandshakeField(undefined)),
     false,
-    'an original router',
+    'a legacy router',
   );
   const none = parseOpenConnectionsHandshakeField(
     buildOpenConnectionsHandshakeField([])[OPEN_CONNECTIONS_FEATURE_KEY],

@@ -164,7 +164,7 @@ test('former neighbours that have left the topology are redialled for one day', 
   dialer.refresh(1000);
   assert.deepEqual(dials(dialer), ['10.0.0.2:6783', '10.0.0.3:7000']);
   dialer.refresh(10 * ABSENT_NEIGHBOUR_EXPIRY_MS);
-  assert.ok(dialer.knows(other), 'alone, nobody is forgotten');
+  assert.ok(dialer.knows(other), 'an isolated host forgets no peers');
 
   world.connections.push({ remoteAddr: '10.0.0.4:6783', outbound: true });
   dialer.refresh(11 * ABSENT_NEIGHBOUR_EXPIRY_MS);
@@ -176,7 +176,7 @@ test('former neighbours that have left the topology are redialled for one day', 
   next.refresh(0);
   assert.deepEqual(dials(next), ['10.0.0.2:6783', '10.0.0.3:7000']);
   next.connect([], true, 1);
-  assert.deepEqual(next.knownPeers(), [], 'a new list of peers replaces them');
+  assert.deepEqual(next.knownPeers(), [], 'a new peer list replaces the known peers');
 });
 
 test('a peer is redialled immediately if its session lasted over a minute, and with backoff otherwise', () => {
@@ -209,7 +209,7 @@ test('an address that belongs to the local host is redialled with a backoff star
     nowMs = tryAtMs;
     dialer.handleTimeout(nowMs);
     assert.ok(dials(dialer).includes('10.0.0.1:6783 direct'));
-    assert.equal(dialer.remoteTargetCount(), 1, 'while it is called again, too');
+    assert.equal(dialer.remoteTargetCount(), 1, 'the local address is excluded during a redial');
   }
 });
 
@@ -269,16 +269,16 @@ test('when a hostname has several addresses, the dialer skips those of the local
   dialer.connect([item('a', '2001:db8::1 10.0.0.1 10.0.0.2')], false, 0);
   dials(dialer);
   dialer.handleEnded(key, { code: CLOSE_CODE_LEGACY_PEER_OVER_IPV6, text: '' }, OTHER, 1, key);
-  assert.deepEqual(dials(dialer), ['10.0.0.1:6783,10.0.0.2:6783 direct'], 'at once');
+  assert.deepEqual(dials(dialer), ['10.0.0.1:6783,10.0.0.2:6783 direct'], 'dialled immediately');
   dialer.handleEnded(key, OURSELF, null, 2, '10.0.0.1:6783');
   assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct']);
   dialer.handleConnected(key, OTHER, 3);
   dialer.handleEnded(key, ENDED, OTHER, 100_000, '10.0.0.2:6783');
-  assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct'], 'from then on');
+  assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct'], 'on later attempts');
   dialer.handleEnded(key, ENDED, null, 100_001, '10.0.0.2:6783');
   assert.deepEqual(dials(dialer), []);
   dialer.handleTimeout(200_000);
-  assert.equal(dials(dialer).length, 1, 'all of them again, if none is left');
+  assert.equal(dials(dialer).length, 1, 'all addresses are retried when none is left');
 });
 
 test('a peer discovered with both IPv4 and IPv6 addresses is dialled over IPv6 first', () => {
@@ -418,7 +418,7 @@ test('a router that is one connection below its limit still backs off when sever
       dialer.handleEnded(address, ENDED, null, nowMs);
     }
   }
-  assert.ok(calls > 2 && calls <= 12, `${calls} calls within ten seconds`);
+  assert.ok(calls > 2 && calls <= 12, `${calls} dials within ten seconds`);
 });
 
 test('the dialer ignores events for unknown addresses', () => {
@@ -499,7 +499,7 @@ test('concurrent dial attempts are limited for discovered addresses but not for 
   dialer.refresh(0);
   const first = dials(dialer);
   assert.equal(first.length, MAX_CONCURRENT_DISCOVERY_DIALS);
-  assert.equal(dialer.nextTimeout(), null, 'no timer for those that wait for a place');
+  assert.equal(dialer.nextTimeout(), null, 'no timer for targets waiting for a dial slot');
   dialer.connect([item('a', '10.0.0.1')], false, 1);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
   const seen = new Set(first);
@@ -509,7 +509,7 @@ test('concurrent dial attempts are limited for discovered addresses but not for 
       dialer.handleAttemptFailed(address, REFUSED, 2 + i);
     }
   }
-  assert.equal(seen.size, count, 'each had its turn');
+  assert.equal(seen.size, count, 'every target was dialled');
 });
 
 test('refreshing the dial targets repeatedly does not rescan a large topology each time', () => {
@@ -536,8 +536,8 @@ test('refreshing the dial targets repeatedly does not rescan a large topology ea
     { random: seededRandom(1), view: () => ({ ...view(), peers: countingPeers }) },
   );
   for (let i = 0; i < 1000; i++) dialer.refresh(0);
-  assert.ok(scans <= 2, `${scans} walks over all peers`);
-  const dueMs = dialer.nextTimeout()?.atMs ?? assert.fail('the last change is not forgotten');
+  assert.ok(scans <= 2, `${scans} scans of all peers`);
+  const dueMs = dialer.nextTimeout()?.atMs ?? assert.fail('the last change was lost');
   assert.ok(dueMs > 0 && dueMs < 100, `${dueMs}`);
   dialer.handleTimeout(dueMs);
   assert.ok(scans > 2);

@@ -103,7 +103,7 @@ test('a connected host keeps its peer name even if a clone claims a longer uptim
   const answer = ask(owner, clone);
   assert.equal(owner.isLost, false);
   clone.claims.handleRefusal(encodePeerNameInUseMessage('', answer), 2 * HOUR);
-  assert.equal(clone.isLost, true, 'an honest copy takes another name');
+  assert.equal(clone.isLost, true, 'an honest clone takes another name');
 });
 
 test('a new host gives up its peer name if a host with a different key is using that name', () => {

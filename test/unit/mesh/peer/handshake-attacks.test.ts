@@ -44,7 +44,7 @@ for (const outbound of [false, true]) {
     assert.equal(rig.written.length, HEADER_BYTES + SHARE_BYTES, 'header, flag and public key');
     const sent = rig.written.length;
     rig.advanceTo(59_000);
-    assert.equal(rig.written.length, sent, 'however long it waits');
+    assert.equal(rig.written.length, sent, 'nothing more is sent after waiting');
     rig.advanceTo(61_000);
     assert.equal(rig.reason?.code, 'password-proof-timeout');
   });

@@ -174,7 +174,7 @@ test('an initiator with the wrong password is rejected before the responder gene
     const responder = end(false, password, { random });
     const [, responderWrites] = connect([end(true, made(6)), responder]);
     assert.equal(responder.reason?.code, 'wrong-password');
-    assert.equal(draws, 1, 'the greeting');
+    assert.equal(draws, 1, 'random bytes are drawn only for the greeting');
     assert.deepEqual(
       responderWrites.map(({ length }) => length),
       [7, 32, 2],

@@ -58,7 +58,7 @@ class Endpoint {
   /** Decrypts and handles the next message from the other side. */
   read(from: Endpoint, nowMs = 0): Uint8Array {
     const message = this.seals.opener.open(from.sent.shift() as Uint8Array);
-    assert.ok(message, 'sealed with another key than expected');
+    assert.ok(message, 'sealed with an unexpected key');
     if (message[0] !== 'x'.charCodeAt(0)) this.machine.handleMessage(message, nowMs);
     return message;
   }

@@ -161,7 +161,7 @@ test("a replicated record is used only while its publisher is in the topology an
   world.keys.set(ALICE, keyFor(ALICE));
   bob.pass(500);
   assert.equal(bob.of(ALICE), 'web');
-  assert.deepEqual(bob.sent, alice.sent, 'and is passed on');
+  assert.deepEqual(bob.sent, alice.sent, 'the record is forwarded');
 
   world.present.delete(ALICE);
   bob.pass(4_000);
@@ -170,7 +170,7 @@ test("a replicated record is used only while its publisher is in the topology an
   assert.equal(bob.of(ALICE), '');
   world.present.add(ALICE);
   bob.pass(500);
-  assert.equal(bob.of(ALICE), 'web', 'back without another word');
+  assert.equal(bob.of(ALICE), 'web', 'the record is restored without being resent');
   world.present.delete(ALICE);
   bob.pass(40_000);
   assert.equal(bob.pages().length, 0);
@@ -187,7 +187,7 @@ test('a replicated record becomes invalid when its publisher changes its signing
   bob.receive(...encodeSignedRecords([signed]), ...alice.sent);
   world.present.add(ALICE);
   bob.pass(500);
-  assert.equal(bob.of(ALICE), 'mine', 'a higher version that waits keeps out no other one');
+  assert.equal(bob.of(ALICE), 'mine', 'a pending higher version does not block a valid record');
   world.keys.set(ALICE, keyFor(MALLORY));
   bob.pass(500);
   bob.receive(...encodeSignedRecords([signed]));

@@ -251,12 +251,12 @@ for (const [what, made] of [
       other.applyUpdate(encodeTopology([entry(1, made)]));
       const told = isShort ? other.encodeCompact([ownName], true) : other.encode([ownName]);
       assert.equal(local.applyUpdate(told).selfChanged, true);
-      assert.equal(local.applyUpdate(told).selfChanged, false, 'once is enough');
+      assert.equal(local.applyUpdate(told).selfChanged, false, 'the entry is overridden only once');
       for (const target of [2, 3]) {
         local.addConnection(link(target));
         other.applyUpdate(isShort ? local.encodeCompact([ownName], true) : local.encode([ownName]));
         const seen = ownEntry() as PeerEntry;
-        assert.ok(seen.connections.has(target as PeerName), `the link to ${target} is believed`);
+        assert.ok(seen.connections.has(target as PeerName), `the link to ${target} is accepted`);
       }
     });
   }

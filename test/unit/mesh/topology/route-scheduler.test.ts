@@ -40,7 +40,7 @@ test('routing tables for a small topology are recalculated on demand without del
   assert.equal(scheduler.current(1000), scheduler.routes);
   assert.equal(tables(), 1);
   scheduler.request(1000);
-  assert.notEqual(scheduler.current(1000), null, 'even at once');
+  assert.notEqual(scheduler.current(1000), null, 'an immediate second request is served');
   assert.equal(scheduler.nextTimeout(), null);
 });
 
@@ -73,7 +73,7 @@ test('broadcasts from many new sources do not make route calculation exceed its 
   const refused = scheduler.walksRefused;
   assert.ok(refused > 1000, `${refused}`);
   ask(1000);
-  assert.ok(scheduler.walksRefused - refused < refused, 'the others have their turn later');
+  assert.ok(scheduler.walksRefused - refused < refused, 'deferred sources are served later');
 });
 
 test('calculating broadcast routes uses at most 10% of a CPU, regardless of CPU speed', () => {
@@ -98,10 +98,13 @@ test('calculating broadcast routes uses at most 10% of a CPU, regardless of CPU 
     }
     const spentMs = walks * walkMs;
     assert.ok(spentMs <= 250 + 6_000 + walkMs, `${walks} walks of ${walkMs} ms in a minute`);
-    assert.ok(source === 2_990 || spentMs > 5_000, `${walks} of ${walkMs} ms is not the share`);
+    assert.ok(
+      source === 2_990 || spentMs > 5_000,
+      `${walks} walks of ${walkMs} ms underuse the CPU budget`,
+    );
     const refused = scheduler.walksRefused;
     for (let i = 0; i < 1_000; i++) scheduler.forGossip(60_000).broadcastHops(2 as PeerName);
-    assert.equal(scheduler.walksRefused, refused, 'what is known costs nothing');
+    assert.equal(scheduler.walksRefused, refused, 'cached routes use no budget');
   }
 });
 

@@ -218,7 +218,7 @@ test('in a symmetric topology, every reachable peer receives each broadcast exac
             const hops = strict ? table.broadcast.get(source)! : table.broadcastAll(source);
             for (const hop of hops) {
               copies.set(hop, (copies.get(hop) ?? 0) + 1);
-              assert.ok(queue.length <= list.length, 'a broadcast circles');
+              assert.ok(queue.length <= list.length, 'a broadcast is looping');
               queue.push(hop);
             }
           }

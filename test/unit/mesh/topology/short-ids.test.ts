@@ -11,14 +11,14 @@ const [A, B, C] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 test('a short ID that several peers claim goes to the lowest-named peer that is still present', () => {
   const ids = new ShortIdRegistry();
   assert.equal(ids.add(B, 5), false, 'a fresh id changes no mapping');
-  assert.equal(ids.add(C, 5), false, 'a higher name waits');
+  assert.equal(ids.add(C, 5), false, 'a higher peer name does not take the ID');
   assert.equal(ids.ownerOf(5), B);
   assert.equal(ids.add(A, 5), true, 'a lower name takes over');
   assert.equal(ids.ownerOf(5), A);
   assert.equal(ids.remove(A, 5), true);
   assert.equal(ids.ownerOf(5), B);
-  assert.equal(ids.remove(C, 5), false, 'a secondary leaves unnoticed');
-  assert.equal(ids.remove(B, 5), false, 'nobody inherits');
+  assert.equal(ids.remove(C, 5), false, 'removing a non-owner changes no mapping');
+  assert.equal(ids.remove(B, 5), false, 'no peer inherits the ID');
   assert.equal(ids.ownerOf(5), null);
   assert.equal(ids.add(C, 5), true, 'an id that was used before counts as changed');
 });
@@ -60,7 +60,7 @@ test('after any sequence of changes, a short ID belongs to the lowest peer name 
           const owner = ids.ownerOf(n);
           assert.equal(owner, names.length === 0 ? null : Math.min(...names));
           const moved = before[n] !== null && owner !== null && before[n] !== owner;
-          if (moved) assert.ok(changed, 'an owner replaced by another goes with a notice');
+          if (moved) assert.ok(changed, 'a change of owner is reported');
         }
       }
     }),

@@ -30,7 +30,7 @@ test('a topology update that is too large for one message is split into several'
     from.channel.onGossip(encodeTopology([peer]), UNKNOWN_PEER, 0);
   }
   const payloads = [...(from.channel.completeState()?.encode() ?? [])];
-  assert.ok(payloads.length > 1, 'the whole is above the limit');
+  assert.ok(payloads.length > 1, 'the full topology exceeds the message limit');
   for (const payload of payloads) assert.ok(payload.length < MAX_CONTROL_FRAME_BYTES - 4096);
   const to = setUp();
   for (const payload of payloads.reverse()) to.channel.onGossip(payload, UNKNOWN_PEER, 0);
@@ -63,5 +63,5 @@ test('truncated nicknames and addresses do not keep the original long strings in
   }
   assert.equal(topology.peers.size, 65);
   const grown = process.memoryUsage().heapUsed - before;
-  assert.ok(grown < 128 * 1024 * 1024, `${grown} bytes more in use after 256 MiB of names`);
+  assert.ok(grown < 128 * 1024 * 1024, `memory grew by ${grown} bytes after 256 MiB of names`);
 });

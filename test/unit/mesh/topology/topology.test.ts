@@ -35,7 +35,7 @@ test('a new link is announced immediately to the peer at its other end, and to a
   topology.linkAdded({ name: NEIGHBOUR, ipv4: null, comparesDigests: true, ...link }, 0);
   assert.deepEqual(sent, []);
   topology.linkEstablished(NEIGHBOUR, true, 10);
-  assert.deepEqual(sent, ['2'], 'it forwards frames only over links that both ends report');
+  assert.deepEqual(sent, ['2'], 'the peer only uses links that both ends report');
   topology.handleTimeout(TOPOLOGY_ANNOUNCEMENT_DELAY_MS);
   assert.deepEqual(sent, ['2', 'all']);
 });

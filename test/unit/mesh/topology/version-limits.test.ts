@@ -61,7 +61,7 @@ test("a forged topology entry for a host is replaced once that host's public key
   withKey.delete(OWNER);
   reader.applyUpdate(forgedEntry(LAST));
   sendOwnEntry();
-  assert.ok(!hasGenuineEntry(reader), 'it may be an original');
+  assert.ok(!hasGenuineEntry(reader), 'the peer may be a legacy router');
   withKey.add(OWNER);
   sendOwnEntry();
   assert.ok(hasGenuineEntry(reader));

@@ -54,7 +54,7 @@ test('the network policies of a terminating namespace stay enforced until the na
   cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p1' });
   assert.ok(isIsolated(cluster));
   cluster.replaceAll('policies', []);
-  assert.ok(isIsolated(cluster), 'after another list');
+  assert.ok(isIsolated(cluster), 'after a relist');
   cluster.delete('namespaces', { name: 'x', uid: 'first' });
   assert.ok(!isIsolated(cluster));
   assert.equal(cluster.policies.size, 0);
@@ -70,7 +70,7 @@ test('a recreated namespace does not inherit the policies of its predecessor', (
   put(cluster, 'second', false);
   assert.ok(isIsolated(cluster));
   cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p2' });
-  assert.ok(!isIsolated(cluster), 'a namespace that stays lets its policies go');
+  assert.ok(!isIsolated(cluster), 'policies in a live namespace can be deleted');
 });
 
 test('a deleted network policy is enforced again if it turns out that its namespace was already terminating', () => {

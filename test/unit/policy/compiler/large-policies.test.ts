@@ -57,7 +57,11 @@ test('the number of nftables rules is not the product of the number of CIDRs and
   });
   assert.ok(parsed.ok);
   const part = compilePolicy(parsed.value, 'ingress');
-  assert.equal(part?.chain.kind === 'policy' && part.chain.rules.length, 2002, 'two of nodes');
+  assert.equal(
+    part?.chain.kind === 'policy' && part.chain.rules.length,
+    2002,
+    'includes two rules for nodes',
+  );
   const source = part?.sources.find(({ type }) => type === 'endpoint');
   const pod = parsePod({
     metadata: { name: 'a' },

@@ -94,7 +94,7 @@ test('a pod cannot impersonate a static pod by forging the mirror pod annotation
 test('per-port filter rules are installed only for pods whose policies can deny traffic', () => {
   const cluster = new ClusterState();
   const compiler = new PolicyCompiler(cluster, NODE, { allowMulticast: false });
-  assert.equal(compiler.compile().ports, null, 'no ports are filed');
+  assert.equal(compiler.compile().ports, null, 'no ports are registered');
   for (const name of ['free', 'open', 'shut']) addPod(cluster, name, '');
   cluster.setPorts([
     port('p1', 'uid-free', '10.0.0.1'),
@@ -108,7 +108,7 @@ test('per-port filter rules are installed only for pods whose policies can deny 
   assert.deepEqual([...(ports?.isolated.egress ?? [])], ['"p3"']);
   assert.deepEqual([...(ports?.own[4] ?? [])], ['"p3" . 10.0.0.3']);
   assert.deepEqual([...(ports?.own[6] ?? [])], ['"p3" . fe80::3']);
-  assert.ok(ingress.has(parseIp('fe80::3')), 'its link-local address is isolated like the others');
+  assert.ok(ingress.has(parseIp('fe80::3')), 'the link-local address is isolated too');
 });
 
 test("a new pod's traffic is unblocked once the network policy rules include the pod", () => {
@@ -117,7 +117,7 @@ test("a new pod's traffic is unblocked once the network policy rules include the
   addPod(cluster, 'known', '');
   const closed = [port('p1', 'uid-known', '10.0.0.1', true), port('p2', 'uid-?', '10.0.0.2', true)];
   cluster.setPorts(closed);
-  assert.deepEqual(compiler.compile().toOpen, closed.slice(0, 1), 'nobody knows the pod of p2');
+  assert.deepEqual(compiler.compile().toOpen, closed.slice(0, 1), 'the pod on p2 is unknown');
   addPod(cluster, '?', '');
   assert.deepEqual(compiler.compile().toOpen, closed);
   cluster.setPorts(closed.map((one) => ({ ...one, isClosed: false })));
@@ -143,7 +143,7 @@ test('a failed or deleted pod stays subject to its network policies while its br
   });
   assert.ok(failed.ok);
   cluster.set('pods', failed.value);
-  assert.deepEqual(isolated(cluster), ['10.0.0.1'], 'its containers are being stopped');
+  assert.deepEqual(isolated(cluster), ['10.0.0.1'], 'the pod is still terminating');
 
   // Simulate `kubectl delete --force`. A StatefulSet immediately creates a new pod with the same
   // name.
@@ -153,9 +153,9 @@ test('a failed or deleted pod stays subject to its network policies while its br
   cluster.setPorts([old, port('p2', 'uid-next', '10.0.0.2')]);
   assert.deepEqual(isolated(cluster), ['10.0.0.1', '10.0.0.2']);
   cluster.replaceAll('pods', []);
-  assert.deepEqual(isolated(cluster), ['10.0.0.1', '10.0.0.2'], 'after another list');
+  assert.deepEqual(isolated(cluster), ['10.0.0.1', '10.0.0.2'], 'after a relist');
   cluster.setPorts([port('p3', 'uid-other', '10.0.0.1')]);
-  assert.deepEqual(isolated(cluster), [], 'its address is free for others');
+  assert.deepEqual(isolated(cluster), [], "the pod's address can be reused");
   assert.equal(cluster.pods.size, 0);
 });
 

@@ -53,7 +53,7 @@ test('pod fields that network policies do not need are discarded when pods are l
   assert.ok(JSON.stringify(kept).length < 500);
   const parsed = parsePod(pod);
   assert.deepEqual(cluster.pods.get('x/a'), parsed.ok ? parsed.value : null);
-  assert.equal(intake.problems().length, 1, 'what is malformed is still named');
+  assert.equal(intake.problems().length, 1, 'the malformed object is still reported');
 });
 
 test("network policies with the policy-for annotation are enforced on the pods' secondary network addresses", () => {

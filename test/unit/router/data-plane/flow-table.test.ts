@@ -21,7 +21,7 @@ test('the flow table aggregates sampled frames into per-flow rates and lists the
     { source: '10.0.0.1', destination: '10.0.0.2', service: 'tcp/80', bytesPerSecond: 400 },
   ]);
   table.handleTimeout(2 * FLOW_MEASUREMENT_PERIOD_MS);
-  assert.deepEqual(table.largest(5), [], 'silence');
+  assert.deepEqual(table.largest(5), [], 'no traffic');
 });
 
 test('the flow table records an IP fragment without port numbers and ignores truncated frames', () => {

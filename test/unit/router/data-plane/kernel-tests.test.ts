@@ -24,5 +24,5 @@ test('a successful kernel self-test is cached until the host reboots or the rout
   assert.equal(new KernelSelfTestCache(store, '3.0.1').isPassed('offloads'), false);
   const [record = ''] = store.state.passedSelfTests;
   store.update({ passedSelfTests: [record.replace(/.$/, '?')] });
-  assert.equal(tests.isPassed('offloads'), false, 'another boot');
+  assert.equal(tests.isPassed('offloads'), false, 'after a reboot');
 });

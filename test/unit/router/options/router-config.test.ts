@@ -214,7 +214,7 @@ test('accepts --option value and --option=value mixed with peer arguments', () =
   assert.deepEqual(config.http, { kind: 'unix', path: '/run/x.sock' });
   assert.deepEqual([config.status, config.socketPath], [null, null]);
   assert.deepEqual(config.metrics, { kind: 'tcp', host: null, port: 9000 });
-  assert.deepEqual(config.ciphers, ['aes-256-gcm', 'nacl'], 'the ranking is fixed');
+  assert.deepEqual(config.ciphers, ['aes-256-gcm', 'nacl'], 'the cipher preference order is fixed');
   assert.deepEqual(loaded(['--cipher=nacl']).config.ciphers, ['nacl']);
   assert.match(given, /^port=7000 name=::1 .*peer1 peer2$/);
 });
@@ -487,7 +487,11 @@ test('when several sources supply a password, the router uses the one with the h
     loaded(['--password='], { files: stored }),
     loaded([], { files: { ...stored, [YAML]: 'password-file: ""\n' } }),
   ]) {
-    assert.deepEqual([given.password, given.warnings], [null, []], 'as the user wants it');
+    assert.deepEqual(
+      [given.password, given.warnings],
+      [null, []],
+      'an explicit choice causes no warning',
+    );
   }
   const empty = { files: { [DEFAULT_PASSWORD_PATH]: '\n' } };
   assert.match(refused([], empty), /^--password-file: expected a password of 1 to/);

@@ -54,10 +54,10 @@ test('a VM cloning event is reported only once, even if both the kernel log and 
   assert.equal(poll({ hardware: HOUR }), 0);
   assert.equal(poll({ wall: HOUR }), 0, 'the guest agent sets the clock');
   machine.texts.push(`usb 1-1: Product: ${NOTICE}`);
-  assert.equal(poll(), 0, 'devices have names of their own choice');
+  assert.equal(poll(), 0, 'a device name cannot spoof the kernel message');
   for (let i = 0; i < 3; i++) {
     machine.texts.push(NOTICE);
-    assert.equal(poll({ hardware: HOUR, wall: HOUR }), 1, 'all signs at once');
+    assert.equal(poll({ hardware: HOUR, wall: HOUR }), 1, 'all indicators together');
   }
   watch.stop();
 });
@@ -69,7 +69,7 @@ test('VM cloning is detected from a hardware clock jump if the hypervisor does n
     assert.equal(poll({ wall: HOUR }), 0);
     assert.equal(poll(), 0);
   }
-  assert.equal(poll({ wall: HOUR, hardware: HOUR }), 1, 'after a suspension both');
+  assert.equal(poll({ wall: HOUR, hardware: HOUR }), 1, 'both clocks jump after a suspend');
   assert.equal(poll(), 0);
   watch.stop();
 });
@@ -85,13 +85,13 @@ test('a large system clock jump is treated as a sign of VM cloning if no other s
 
 test('VM cloning is still detected after the system clock has been stepped', () => {
   const { machine, watch, poll } = watched({ log: true, hardware: true });
-  assert.equal(poll({ wall: 20_000 }), 1, 'a time server, after the start');
+  assert.equal(poll({ wall: 20_000 }), 1, 'an NTP step after startup');
   machine.texts.push(NOTICE);
   assert.equal(poll(), 1);
   watch.stop();
   const silent = watched({ log: false, hardware: true });
   assert.equal(silent.poll({ wall: 20_000 }), 1);
-  assert.equal(silent.poll({ hardware: HOUR }), 1, 'another pause than the one that it awaits');
+  assert.equal(silent.poll({ hardware: HOUR }), 1, 'a jump that does not match the earlier step');
   silent.watch.stop();
 });
 
@@ -104,7 +104,7 @@ test('repeated clock adjustments are not mistaken for VM cloning', () => {
     assert.equal(poll({ wall: -HOUR }), 0);
     assert.equal(poll({ wall: HOUR }), 0, 'two time servers that disagree');
     for (let still = 0; still < 30; still++) assert.equal(poll({ hardware: -2_000 }), 0);
-    assert.equal(poll({ hardware: 60_000 }), 0, 'Linux sets a clock that stands still');
+    assert.equal(poll({ hardware: 60_000 }), 0, 'Linux sets a stalled hardware clock');
   }
   watch.stop();
 });

@@ -28,7 +28,7 @@ test('a dry-run router exits when the IPC channel to its parent closes', async (
   );
   t.after(() => router.kill('SIGKILL'));
   const exit = once(router, 'exit');
-  await waitFor('its socket', LIMIT_MS, () => existsSync(socket));
+  await waitFor('the socket file', LIMIT_MS, () => existsSync(socket));
   router.disconnect();
   assert.deepEqual(await exit, [1, null]);
 });

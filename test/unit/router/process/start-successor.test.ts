@@ -45,19 +45,19 @@ test('the router starts a newly installed version only once and passes it the sa
   assert.equal(successor.upgrade(), true);
   const { pid } = successor;
   assert.ok(pid);
-  assert.equal(successor.start(), true, 'it is starting already');
+  assert.equal(successor.start(), true, 'the successor is already starting');
   assert.equal(successor.pid, pid);
   await waitFor(
-    'the program',
+    'the successor to start',
     DEADLINE_MS,
     () => existsSync(seen) && readFileSync(seen).length > 0,
   );
   // The password is passed in the environment, because any user can read the arguments.
   const expected = ['secret', '--port', '7000', '--take-over'];
   assert.deepEqual(JSON.parse(readFileSync(seen, 'utf8')), expected);
-  await waitFor('its end', DEADLINE_MS, () => successor.pid === null);
+  await waitFor('the successor to exit', DEADLINE_MS, () => successor.pid === null);
   assert.match(errors.join(), /failed to start; the current process keeps running/);
-  assert.equal(errors.length, 2, 'it was asked for twice, and may have missed what was new');
+  assert.equal(errors.length, 2, 'a request during startup causes a second attempt');
 });
 
 test('the old router tells its replacement to reload if settings change while the replacement is starting', async (t) => {

@@ -79,7 +79,7 @@ test('the router is not ready if addresses conflict or its API socket was delete
   const addressFault = 'addresses conflict with host2: 10.32.0.1 in use twice';
   const { subject } = readiness({ states: ['established'], addressFault });
   assert.deepEqual(await subject.ready(), { ok: false, text: addressFault });
-  assert.deepEqual(subject.checkLocal(), { ok: true, text: 'ok' }, 'who is at fault is unknown');
+  assert.deepEqual(subject.checkLocal(), { ok: true, text: 'ok' }, 'the fault may not be local');
 });
 
 test('a router with no reachable peers is ready if its data plane can forward a test frame', async () => {

@@ -252,7 +252,11 @@ test('control characters in peer nicknames are escaped in weave status and weave
   assert.ok(texts.includes('\\u001b[2J'));
   // The only remaining control characters are the output's own newlines.
   assert.doesNotMatch(texts.replaceAll('\n', ''), /[\p{Cc}\u202e]/u);
-  assert.equal((pages[2] as string).split('\n').length, 3, 'a peer, its connection, and the end');
+  assert.equal(
+    (pages[2] as string).split('\n').length,
+    3,
+    'a peer, its connection and a trailing newline',
+  );
 });
 
 test('the router reports its CPU time, memory usage and start time', () => {

@@ -45,7 +45,11 @@ for (const { title, report, pages } of cases) {
       }
       assert.ok(typeof page === 'string', path);
       if (path === '/status/ipam') {
-        assert.equal(page.split('\n')[0], expected.body.split('\n')[0], 'ourselves first');
+        assert.equal(
+          page.split('\n')[0],
+          expected.body.split('\n')[0],
+          'the local peer is listed first',
+        );
       }
       if (path === '/status') {
         // The report and the status were recorded separately, so connection states may differ

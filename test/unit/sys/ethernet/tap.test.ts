@@ -77,7 +77,7 @@ async function pingLost(
   const view = memory.view;
   const bytes = memory.bytes;
   const arp = readFrame(tap, memory, isArp);
-  assert.ok(arp !== null && arp >= 42, 'an ARP question arrived');
+  assert.ok(arp !== null && arp >= 42, 'an ARP request arrived');
   assert.equal(view.getUint16(20), 1);
   // Turn the ARP request into a reply from 02:00:00:00:00:01 by swapping sender and target.
   const mac = Uint8Array.of(2, 0, 0, 0, 0, 1);

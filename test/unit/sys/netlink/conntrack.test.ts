@@ -46,7 +46,7 @@ for (const { family, prefix, bits } of [
     await open(2, 4);
     await open(1, 9);
     await open(1, 4);
-    assert.equal(forget(2), 2, 'from it and to it');
+    assert.equal(forget(2), 2, 'flows from and to the address');
     assert.equal(forget(2), 0);
     assert.equal(forget(3, 7), 1, 'to the service');
     assert.equal(forget(1), 1, 'the last one was left alone');

@@ -63,7 +63,7 @@ test("an nftables table's fingerprint changes only when its configuration change
   lab.nft(netns, 'add element ip t seen { 10.3.0.1 }\nadd element ip t closed { "b" timeout 9s }');
   assert.equal(read(), first);
   lab.nft(netns, 'add element ip t some { 10.1.0.1 }\nadd chain inet t input');
-  assert.equal(read(), first, 'without effect');
+  assert.equal(read(), first, 'no-op updates keep the fingerprint');
   let before = first;
   for (const change of [
     'insert rule ip t input accept',

@@ -8,7 +8,7 @@ test('a flood of traced packets does not block the event loop', (t) => {
   let reads = 0;
   const receive = (): 'lost' => {
     reads += 1;
-    assert.ok(reads < 100_000, 'this would never end');
+    assert.ok(reads < 100_000, 'the read loop does not terminate');
     return 'lost';
   };
   t.mock.method(NetfilterSocket, 'open', () => ({ receive }) as unknown as NetfilterSocket);

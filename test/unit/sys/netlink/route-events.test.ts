@@ -36,7 +36,9 @@ test('the netlink monitor reports address, route and link changes but ignores br
   assert.equal(events.take(), true);
   // The kernel reports asynchronously that the veth peer is down.
   const state = /state LOWERLAYERDOWN/;
-  await waitFor('end of the change', 10_000, () => state.test(netns.ip('link', 'show', 'v1')));
+  await waitFor('the link state to settle', 10_000, () =>
+    state.test(netns.ip('link', 'show', 'v1')),
+  );
   events.take();
   for (const change of [
     ['addr', 'add', '10.9.0.1/24', 'dev', 'v1'],
@@ -55,7 +57,7 @@ test('the netlink monitor reports address, route and link changes but ignores br
   assert.equal(events.take(), true);
   await delay(1100);
   netns.ip('addr', 'change', 'fd00:9::5/64', 'dev', 'v1', ...lifetime('1200'));
-  assert.equal(events.take(), false, 'prolonged, as by each advertisement of a router');
+  assert.equal(events.take(), false, 'a lifetime refresh, as by a router advertisement');
   netns.ip('addr', 'add', '10.9.0.5/24', 'dev', 'v1');
   const netlink = withNetns(netns.path, () => new RouteNetlink());
   t.after(() => netlink.close());

@@ -22,7 +22,7 @@ test('the UDP sender address cache stays correct during a flood of new senders',
     return senders.find(memory, 0);
   };
   const neighbour = find(senderIp(1, false), 6783);
-  assert.equal(find(senderIp(1, false), 6783), neighbour, 'read once');
+  assert.equal(find(senderIp(1, false), 6783), neighbour, 'the cached address is reused');
   for (let number = 0; number < 65536; number += 7) {
     const isIpv6 = number % 2 === 0;
     const ip = senderIp(number, isIpv6);

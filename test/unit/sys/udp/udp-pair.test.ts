@@ -90,7 +90,7 @@ for (const family of FAMILIES) {
       for (const [index, size] of sizes.entries()) {
         batch.add(memory.address + (offsets[index] as number), size, size, toB, 7);
       }
-      assert.ok(batch.count < sizes.length, 'equal neighbours share a message');
+      assert.ok(batch.count < sizes.length, 'consecutive datagrams of equal size share a message');
       batch.flush(none);
       assert.equal(batch.count, 0);
       const got = receive(b, sizes.length);
@@ -129,7 +129,7 @@ for (const grouping of [true, false]) {
     batch.add(memory.address, 50, 50, toB, 1);
     assert.equal(batch.full, false);
     batch.add(memory.address + (offsets[1] as number), groupBytes, 900, toB, 1);
-    assert.equal(batch.count, grouping ? 2 : 65, 'a group finds room however it is sent');
+    assert.equal(batch.count, grouping ? 2 : 65, 'the batch fits with or without GSO');
     assert.ok(batch.full);
     batch.flush(none);
     assert.equal(batch.counters.datagrams, sizes.length);
@@ -370,7 +370,7 @@ test('if UDP GSO keeps failing for one destination, it is disabled for that dest
   // The kernel rejects GSO on a socket that has UDP checksums disabled.
   setIntSocketOption(a.dfFd, SOL_SOCKET, SO_NO_CHECK, 1);
   for (let i = 0; i < 6; i++) assert.equal(send(one), 2);
-  assert.equal(batch.counters.groupRefusals, 4, 'after the fourth none is tried');
+  assert.equal(batch.counters.groupRefusals, 4, 'GSO is not tried after the fourth failure');
   setIntSocketOption(a.dfFd, SOL_SOCKET, SO_NO_CHECK, 0);
   assert.equal(send(other), 1);
   assert.equal(send(one), 2);
@@ -388,8 +388,8 @@ test('the list of destinations where GSO failed is bounded and its entries expir
   }
   for (let number = 0; number < 64; number++) assert.equal(refused.has(host(number), 10), true);
   refused.record(host(1000), 10);
-  assert.equal(refused.has(host(0), 10), false, 'the oldest is forgotten');
+  assert.equal(refused.has(host(0), 10), false, 'the oldest entry is evicted');
   assert.equal(refused.has(host(1), 10), true);
   assert.equal(refused.has(host(1000), 10), false, 'one refusal is not enough');
-  assert.equal(refused.has(host(1), 60_003), false, 'it is over');
+  assert.equal(refused.has(host(1), 60_003), false, 'the entry has expired');
 });

@@ -87,7 +87,7 @@ test('a burst of IP allocations probes each address once with ARP, and probes a 
     const address = nextIp(FIRST, count);
     await probes.findOwner(address, nextOf(address));
   }
-  assert.equal(new Set(state.asked).size, state.asked.length, 'each once');
+  assert.equal(new Set(state.asked).size, state.asked.length, 'each address is probed once');
   assert.ok(state.asked.length < 400);
 });
 
@@ -102,7 +102,11 @@ test('an ARP reply that arrives after the timeout is reported only if its addres
   assert.deepEqual(lateReplies, []);
   late({ address: second, mac: MAC });
   late({ address: nextIp(FIRST, 9), mac: MAC });
-  assert.deepEqual(lateReplies, [{ address: second, mac: MAC }], 'only what was asked');
+  assert.deepEqual(
+    lateReplies,
+    [{ address: second, mac: MAC }],
+    'only probed addresses are reported',
+  );
 });
 
 test('a missing bridge raises one warning and does not block address allocation', async () => {

@@ -92,7 +92,7 @@ test("rebuilding IPAM state does not move an address allocated by Docker's IPAM 
   assert.equal(
     filed.get(formatIpv4(leased.cidr.address))?.ident,
     'c1',
-    'the allocator knows better',
+    "the allocator's owner takes precedence",
   );
 });
 

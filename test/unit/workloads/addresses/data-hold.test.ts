@@ -50,5 +50,5 @@ test('workload traffic stays blocked until conflicting addresses have been repla
   service.runner.onArrived([]);
   assert.notEqual(mesh.dataHold(), null);
   finish();
-  await waitFor('data', 1000, () => mesh.dataHold() === null, 1);
+  await waitFor('the traffic hold to end', 1000, () => mesh.dataHold() === null, 1);
 });

@@ -134,7 +134,7 @@ test('an IPAM journal truncated at any byte is loaded up to its last complete en
   for (let length = 0; length <= whole.length; length++) {
     writeFileSync(rig.journal, whole.subarray(0, length));
     const last = ends.filter((end) => end <= length).length - 1;
-    assert.equal(serialise(rig.open().load()), states[Math.max(0, last)], `cut at ${length}`);
+    assert.equal(serialise(rig.open().load()), states[Math.max(0, last)], `truncated at ${length}`);
   }
 });
 
@@ -152,7 +152,7 @@ test('a corrupt IPAM journal is backed up and loaded up to its last valid state'
       const file = Buffer.from(whole);
       file[at] = (file[at] as number) ^ change;
       writeFileSync(rig.journal, file);
-      assert.ok(states.includes(serialise(rig.open().load())), `changed at ${at}`);
+      assert.ok(states.includes(serialise(rig.open().load())), `corrupted at ${at}`);
     }),
     { numRuns: 300 },
   );

@@ -177,7 +177,7 @@ test('the limit on pending IPAM requests does not count clients that have discon
   assert.equal(await status('one-too-many'), 503);
   for (const call of waiting) call.destroy();
   ipam.waits = false;
-  await waitFor('room', 5_000, async () => (await status('next')) === 200);
+  await waitFor('a free request slot', 5_000, async () => (await status('next')) === 200);
 });
 
 test('looking up a container returns the addresses of all its CNI attachments', async () => {

@@ -12,7 +12,7 @@ test('regexp replacement matches ReplaceAllString in Go', () => {
   const named = '^[^-]+-(?P<appname>[^-]*)-[^-]+$';
   assert.equal(replace('qiuds71-seeone-1io9q', named, '$appname'), 'seeone');
   assert.equal(replace('doesnotmatch', named, '$appname'), 'doesnotmatch');
-  assert.equal(replace('web', '(.*)', 'my-$1'), 'my-web', 'not once more at its end');
+  assert.equal(replace('web', '(.*)', 'my-$1'), 'my-web', 'no extra empty match at the end');
   assert.equal(replace('a-b-c', '-', '.'), 'a.b.c');
   assert.equal(replace('abc', 'x*', '-'), '-a-b-c-');
   assert.equal(replace('web', '(w)(?P<rest>.*)', `\${rest}$1 $1x $2_ $$ $ $gone.`), 'ebw   $ $ .');

@@ -67,7 +67,7 @@ test('a new host with a duplicate nickname gets a suffixed DNS name and keeps it
   const newcomer = mesh.host(2, 'debian');
   newcomer.knowsOthers = false;
   newcomer.check();
-  assert.equal(newcomer.name(), null, 'until it knows the others');
+  assert.equal(newcomer.name(), null, 'no name until the other hosts are known');
   newcomer.knowsOthers = true;
   mesh.sync();
   newcomer.check();

@@ -96,7 +96,7 @@ test('an address attached with DNS disabled gets no automatic DNS name', async (
   await workloads.attached(ID, ['10.1.0.1/24', '10.2.0.1/24'], []);
   names.register('db.weave.local.', ID, { type: 'A', data: '10.1.0.1' });
   const named = ['db.weave.local. 10.1.0.1', 'web.weave.local. 10.2.0.1'];
-  assert.deepEqual(live(), named, 'by hand, and for another network');
+  assert.deepEqual(live(), named, 'manual names and other subnets are unaffected');
 });
 
 test('a renamed container loses its old DNS name unless that name is also its alias or hostname', async () => {

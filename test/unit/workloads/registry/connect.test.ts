@@ -73,7 +73,11 @@ test("a pod's interface is found only by its CNI attachment ID, while other inte
   }
   assert.equal(find({ name: derivePodVethName(pod), alias: pod }, '/run/netns/c1'), false);
   assert.equal(find({ alias: '/run/netns/c1' }, pod), false);
-  assert.equal(find({ alias: '/run/netns/c1' }, '4711'), true, 'the same in other words');
+  assert.equal(
+    find({ alias: '/run/netns/c1' }, '4711'),
+    true,
+    'another reference to the same namespace',
+  );
 });
 
 test('each workload is attached in a separate event loop iteration', async () => {

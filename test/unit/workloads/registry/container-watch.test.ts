@@ -78,15 +78,15 @@ function rig(t: TestContext) {
 test('container state is updated from container engine events and resynchronised after the engine restarts', async (t) => {
   const { engine, watch, seen } = rig(t);
   const states = () => [A, B, C].map((id) => watch.stateOf(id));
-  assert.deepEqual(states(), [null, null, null], 'no engine, no answer');
+  assert.deepEqual(states(), [null, null, null], 'states are unknown without an engine');
   engine.containers = [{ Id: A }, { Id: C, State: 'exited' }];
   await engine.start();
   watch.start();
-  await waitFor('list', 2_000, () => seen.includes('listed'));
+  await waitFor('the container list', 2_000, () => seen.includes('listed'));
   assert.deepEqual(states(), ['running', 'gone', 'stopped']);
   assert.equal(watch.engineOf(A), engine.path);
   const other = join(dirname(engine.path), 'absent.sock');
-  assert.equal(watch.stateOf(B, other), null, 'its own engine is away');
+  assert.equal(watch.stateOf(B, other), null, "the container's engine is unreachable");
   engine.event('start', B);
   // Send a Podman-style event split across two writes, followed by invalid events.
   const died = JSON.stringify({ Type: 'container', status: 'died', Actor: { ID: A } });
@@ -101,7 +101,7 @@ test('container state is updated from container engine events and resynchronised
   engine.event('create', created);
   await waitFor('a new container', 2_000, () => watch.stateOf(created) === 'stopped');
   engine.stop();
-  await waitFor('loss', 2_000, () => watch.stateOf(B) === null);
+  await waitFor('the engine to disconnect', 2_000, () => watch.stateOf(B) === null);
   engine.containers = [];
   await engine.start();
   await waitFor('new list', 5_000, () => seen.at(-1) === 'listed' && seen.length === 6);
@@ -153,10 +153,10 @@ test('watching containers does not start a socket-activated Docker engine', asyn
   });
   t.after(() => watch.stop());
   watch.start();
-  await waitFor('a second look', 5_000, () => asked.length === 2);
+  await waitFor('a second query', 5_000, () => asked.length === 2);
   assert.deepEqual([engine.streams.length, watch.stateOf(A)], [0, null]);
   isUp = true;
-  await waitFor('list', 5_000, () => seen.includes('listed'));
+  await waitFor('the container list', 5_000, () => seen.includes('listed'));
 });
 
 test('a stopped container engine is polled with backoff', async (t) => {

@@ -28,9 +28,13 @@ test("a workload uses the host's first address in the workload's subnet as its g
   const both = '10.2.1.5/24 fd00::a02:105/120';
   const host = '10.9.0.1/16 10.2.1.1/24 fd00::a02:101/120 10.2.1.2/24';
   assert.equal(gateways(both, host, true), '10.2.1.1 fd00::a02:101 10.2.1.1');
-  assert.equal(gateways(both, host, false), '10.2.1.1  10.2.1.1', 'IPv6 would lead nowhere');
+  assert.equal(
+    gateways(both, host, false),
+    '10.2.1.1  10.2.1.1',
+    'an IPv6 gateway would be unusable',
+  );
   assert.equal(gateways('fd00::a02:105/120', host, false), ' fd00::a02:101 fd00::a02:101');
-  assert.equal(gateways('10.2.1.200/28', host, true), '  ', 'no neighbour of it');
+  assert.equal(gateways('10.2.1.200/28', host, true), '  ', 'no host address in the subnet');
   assert.equal(gateways(both, '', true), '  ');
 });
 

@@ -43,7 +43,7 @@ test('subscribers are notified once of a bridge port change, and again only if t
   await workloads.check();
   state.ports = null;
   await workloads.check();
-  assert.deepEqual(calls, [], 'a bridge that is missing for a short time is no change');
+  assert.deepEqual(calls, [], 'a briefly missing bridge is ignored');
   state.ports = ['a', 'b'];
   await assert.rejects(workloads.check(), /not now/);
   fails = false;

@@ -67,8 +67,12 @@ test('a workload without a bridge port is treated as gone after two checks find 
   const { registry, namespaces, state, pass } = rig();
   namespaces.add('blue');
   for (const id of ['blue', 'gone', ID]) registry.expect(id);
-  assert.deepEqual(pass(5 * SECOND), [], 'news of its start may be late');
-  assert.deepEqual(pass(5 * SECOND), ['ended gone'], 'an engine that is away ends nothing');
+  assert.deepEqual(pass(5 * SECOND), [], 'the start event may arrive late');
+  assert.deepEqual(
+    pass(5 * SECOND),
+    ['ended gone'],
+    'an unreachable engine does not end its workloads',
+  );
   assert.ok(registry.mayRun(ID));
   state.container = 'stopped';
   assert.ok(!registry.mayRun(ID));
@@ -83,7 +87,11 @@ test('a stopped container counts as attached only while its bridge port exists, 
   happens('died');
   pass(5 * SECOND);
   ports.clear();
-  assert.deepEqual(pass(30 * SECOND), ['release-addresses abab'], 'since its end');
+  assert.deepEqual(
+    pass(30 * SECOND),
+    ['release-addresses abab'],
+    "the delay counts from the container's exit",
+  );
   registry.expect(ID, 'p1');
   ports.add('p1');
   happens('died');
@@ -147,7 +155,7 @@ test('workloads that exited while the router was down lose their addresses at st
 
 test('a restarted container is reattached with its previous addresses and names', () => {
   const { registry, state, done, happens } = rig();
-  assert.deepEqual(happens('started'), [], 'not attached by us');
+  assert.deepEqual(happens('started'), [], 'not attached by this router');
   registry.addSpec(ID, attachSpec());
   registry.addSpec(
     ID,
@@ -230,15 +238,19 @@ test('a failure to reattach a container is reported and retried', () => {
   assert.deepEqual([registry.warnings(), pass(60 * SECOND)], [[], []]);
   happens('started');
   refuse('container-not-running');
-  assert.deepEqual([registry.warnings(), done()], [[], []], 'it has ended again');
+  assert.deepEqual([registry.warnings(), done()], [[], []], 'the container has exited again');
   happens('started');
   happens('died');
   refuse('ipam-cancelled');
-  assert.deepEqual(registry.warnings(), [], 'it ended while it waited for an address');
+  assert.deepEqual(registry.warnings(), [], 'the container exited while waiting for an address');
   happens('started');
   registry.detach(ID, ['10.36.0.1/16'], true);
   refuse('address-released');
-  assert.deepEqual([registry.warnings(), pass(60 * SECOND)], [[], []], 'it was detached meanwhile');
+  assert.deepEqual(
+    [registry.warnings(), pass(60 * SECOND)],
+    [[], []],
+    'the container was detached in the meantime',
+  );
 });
 
 test('container events missed while the engine was unreachable are reconciled on reconnect', () => {
@@ -252,11 +264,11 @@ test('container events missed while the engine was unreachable are reconciled on
     return done();
   };
   assert.deepEqual(list('running', '10.36.0.1/16'), []);
-  assert.deepEqual(list(null), [], 'the engine is away');
+  assert.deepEqual(list(null), [], 'the engine is unreachable');
   assert.deepEqual(list('running'), ['attach abab 10.36.0.1/16']);
-  assert.deepEqual(list('running'), [], 'under way');
+  assert.deepEqual(list('running'), [], 'already in progress');
   registry.handleAttached(ID, ['10.36.0.1/16'], state.nowMs);
-  assert.deepEqual(list('stopped', '10.36.0.1/16'), ['ended abab'], 'its namespace lives on');
+  assert.deepEqual(list('stopped', '10.36.0.1/16'), ['ended abab'], 'the namespace still exists');
   pass(60 * SECOND);
   assert.ok(registry.isAttached(ID));
   assert.deepEqual(list('gone'), ['ended abab', 'release-addresses abab']);

@@ -67,7 +67,7 @@ test('a VM without a lease gets an address from the host it runs on after a dela
   assert.deepEqual(ask({ wanted: A }), [`later: obtain ${A}`]);
   assert.deepEqual(ask({}, { isBeside: false }), []);
   assert.deepEqual(ask({}, {}, request({ wanted: A, server: OTHER })), []);
-  assert.deepEqual(ask({}, {}, {}), ['later: obtain none'], 'it asks again');
+  assert.deepEqual(ask({}, {}, {}), ['later: obtain none'], 'the VM retransmits its request');
   assert.deepEqual(ask(request({ wanted: A })), [`later: obtain ${A}`]);
 });
 

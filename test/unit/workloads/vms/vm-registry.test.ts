@@ -63,7 +63,7 @@ test('the address of a VM stays reserved for 30 days after the VM was last seen'
   assert.deepEqual(fixture.look(0, ['tap1', '10.32.0.7'], ['tap1', '192.0.2.1']), ['hold']);
   assert.deepEqual(fixture.look(1000, ['tap1', '10.32.0.7']), []);
   assert.deepEqual([...fixture.held], [['10.32.0.7', ID]]);
-  assert.deepEqual(fixture.look(90 * DAY_MS), [], 'it is silent, but on');
+  assert.deepEqual(fixture.look(90 * DAY_MS), [], 'the VM is idle but running');
   fixture.ports.delete('tap1');
   assert.deepEqual(fixture.look(91 * DAY_MS), []);
   assert.equal(fixture.machines.isOn(ID), false);
@@ -78,7 +78,7 @@ test('a conflict is reported when a VM or LAN device uses an address allocated t
   fixture.held.set('10.32.0.7', 'some container');
   assert.deepEqual(fixture.look(0, ['tap1', '10.32.0.7']), ['contest']);
   assert.deepEqual(fixture.look(0, ['eth1', '10.32.0.7', LAN]), ['contest']);
-  assert.deepEqual(fixture.look(0, ['eth1', '10.32.0.8', LAN]), [], 'it is none of our machines');
+  assert.deepEqual(fixture.look(0, ['eth1', '10.32.0.8', LAN]), [], 'not a managed VM');
   assert.deepEqual(fixture.look(0, ['gone', '10.32.0.9']), []);
 });
 
@@ -117,7 +117,7 @@ test('a VM cannot exhaust the IPAM range by spoofing MAC or IP addresses', () =>
     assert.deepEqual(
       fixture.look(99, ['tap3', '10.32.0.7', LAN]),
       ['hold'],
-      `others, after ${name}`,
+      `other VMs, after ${name}`,
     );
   }
 });
