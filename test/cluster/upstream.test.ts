@@ -42,7 +42,8 @@ const DUAL_STACK = [
   'should function for (pod-Service: http|node-Service: udp)',
 ];
 const isThorough = process.env[THOROUGH_VARIABLE] !== undefined;
-const TIMEOUT_MS = isThorough ? 3 * 3600_000 : 20 * 60_000;
+/** This limit is below the test runner's, so that a timeout still reports the suite's output. */
+const TIMEOUT_MS = (isThorough ? 178 : 18) * 60_000;
 const oneOf = (titles: readonly string[]): string => (isThorough ? '' : `(${titles.join('|')})`);
 
 async function checkNetwork(t: TestContext, families: readonly Family[]): Promise<void> {

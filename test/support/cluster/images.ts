@@ -45,10 +45,10 @@ const TEST_TOOLS = {
   'nc.openbsd': 'netcat-openbsd',
 } as const;
 /**
- * Matches the images that the test image replaces. With glibc, agnhost can stand in for the other
- * two.
+ * Matches the images that the test image replaces. With glibc, agnhost can stand in for the
+ * others. The name of the DNS test image depends on the Kubernetes version.
  */
-const TEST_IMAGES = /^\S+\/(agnhost|glibc-dns-testing|pause):\S+$/gm;
+const TEST_IMAGES = /^\S+\/(agnhost|glibc-dns-testing|jessie-dnsutils|pause):\S+$/gm;
 
 /**
  * Returns the tools that are required to build the Kubernetes e2e test image but are not installed.
