@@ -181,7 +181,7 @@ test('the IPAM simulation fails when a bug is deliberately added to ring merging
     const seed = random.uint32();
     comeBack(new SeededRandom(seed), DEFAULT_IPAM_TUNING);
     const broken = (): void => comeBack(new SeededRandom(seed), BROKEN);
-    assert.throws(broken, /is owned twice|ranges overlap|given out by|does not come to rest/);
+    assert.throws(broken, /is owned twice|ranges overlap|was allocated by|did not converge/);
   });
 });
 

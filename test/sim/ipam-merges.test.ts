@@ -391,6 +391,6 @@ test('the IPAM simulation detects duplicate addresses when range ownership check
     keepAllocating(world, random);
     world.run(MINUTE);
     world.link(1 as PeerName, 2 as PeerName);
-    assert.throws(() => finish(world, random), /while host\d uses it|ranges overlap|not shown/);
+    assert.throws(() => finish(world, random), /while host\d uses it|ranges overlap|not reported/);
   });
 });

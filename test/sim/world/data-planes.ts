@@ -316,7 +316,7 @@ export class DataPlaneNetwork {
   run(forMs: number): void {
     const endMs = this.nowMs + forMs;
     for (let steps = 0; ; steps++) {
-      if (steps > 200_000) throw new Error('the network does not come to rest');
+      if (steps > 200_000) throw new Error('the network did not converge');
       const next = this.#nextEventMs();
       if (next > endMs) break;
       this.#events.nowMs = Math.max(this.nowMs, next);

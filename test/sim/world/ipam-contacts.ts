@@ -71,7 +71,7 @@ export class IpamInvariantChecker {
         if (other.workloads.has(address)) knownDuplicates.set(address, nowMs);
         continue;
       }
-      const text = `given out by host${host.name} while host${other.name} uses it`;
+      const text = `was allocated by host${host.name} while host${other.name} uses it`;
       assert.ok(!other.workloads.has(address), `${formatIpv4(address)} ${text}`);
     }
   }
@@ -95,8 +95,8 @@ export class IpamInvariantChecker {
         if (nowMs - sinceMs <= SHOWN_WITHIN_MS) continue;
         const isShownBy = (seen: IpamStatus, one: IpamHost, other: IpamHost): boolean =>
           legacyHosts.includes(one) || isShown(seen, address, other);
-        assert.ok(isShownBy(seenByA, a, b), `${what}, not shown on the first`);
-        assert.ok(isShownBy(seenByB, b, a), `${what}, not shown on the second`);
+        assert.ok(isShownBy(seenByA, a, b), `${what}, not reported by the first host`);
+        assert.ok(isShownBy(seenByB, b, a), `${what}, not reported by the second host`);
       }
     }
   }

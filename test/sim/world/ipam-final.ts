@@ -58,7 +58,7 @@ export function expectIpamConverged(world: IpamWorld): void {
     const seen = world.up.map(
       (host) => `host${host.name}: ${ipamCheckLines(host.allocator, world.nowMs)}`,
     );
-    throw new Error(`does not come to rest: ${seen.join(' | ')}`);
+    throw new Error(`did not converge: ${seen.join(' | ')}`);
   }
 }
 

@@ -359,7 +359,7 @@ export class IpamWorld {
       if (other.isSuspended) continue;
       const entry = other.status().entries.findLast(({ token }) => token <= address);
       if (entry === undefined || entry.peer === host.name) continue;
-      const text = `${formatIpv4(address)} given out by host${host.name}, whose ring is outdated`;
+      const text = `${formatIpv4(address)} was allocated by host${host.name}, whose ring is outdated`;
       const isOutdated = (known.get(entry.token) ?? -1) < entry.version;
       assert.ok(!isOutdated, `${text}: host${other.name} knows that it is host${entry.peer}'s`);
     }
