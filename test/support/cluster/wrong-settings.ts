@@ -112,7 +112,9 @@ export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   // A non-local address and the kubelet's port. The router keeps running and reports the problem in
   // its status.
   ...variables({ WEAVE_HTTP_ADDR: '203.0.113.9:6784', WEAVE_METRICS_ADDR: ':10250' }, true),
-  ...variables({ WEAVE_STATUS_ADDR: ':10250' }, true),
+  // This is kube-proxy's port. The settings are rolled out together, and the router refuses to
+  // start if two of its own listeners have the same port.
+  ...variables({ WEAVE_STATUS_ADDR: ':10256' }, true),
   ...variables({ DB_PREFIX: '/elsewhere/weave-net', HOST_ROOT: '/elsewhere', HOSTNAME: 'nobody' }),
   ...variables({ EXTRA_ARGS: '--port=7000', KUBERNETES_SERVICE_HOST: '203.0.113.9' }),
   ...variables({ SECOND_NETWORK: '1' }),
