@@ -8,7 +8,7 @@
  * router is stopped. Only the exemptions from these rules require the router to have detected an
  * interface.
  */
-import { isDockerBridge } from '../../core/docker-bridges.js';
+import { isDockerBridge, isPodmanBridge } from '../../core/docker-bridges.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -53,6 +53,23 @@ export function listLanBridges(
     .filter(({ kind, name }) => kind === 'bridge' && !isDockerBridge(name, dockerBridges))
     .filter(({ name }) => physical.some(({ master }) => master === name))
     .map(({ index }) => index);
+}
+
+/**
+ * Returns the names of all Docker and Podman bridges. The firewall closes the routers' ports to
+ * these bridges, so the list must never be truncated.
+ * @param dockerBridges The value of `--docker-bridge`.
+ */
+export function listContainerBridges(
+  links: readonly Pick<LinkState, 'name' | 'kind'>[],
+  dockerBridges: readonly string[],
+): string[] {
+  const isContainerBridge = ({ name, kind }: Pick<LinkState, 'name' | 'kind'>): boolean =>
+    isPodmanBridge(name) || (kind === 'bridge' && isDockerBridge(name, dockerBridges));
+  return links
+    .filter(isContainerBridge)
+    .map(({ name }) => name)
+    .sort();
 }
 
 /** Returns the rules for the forward chain, and the chains that those rules jump to. */

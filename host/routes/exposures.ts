@@ -6,7 +6,6 @@
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
-import { isPodmanBridge } from '../../core/docker-bridges.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
   cidrListIncludesAddress,
@@ -27,7 +26,6 @@ import { IPV6_MIN_MTU } from '../../core/limits.js';
 import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
 import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
-import { listDnsClientInterfaces } from '../firewall/foreign-chain-scripts.js';
 import { ThirdPartyFirewallManager } from '../firewall/foreign-chains.js';
 import {
   type DnsRedirect,
@@ -38,7 +36,7 @@ import {
   renderHostRuleset,
   usesConntrack,
 } from '../firewall/host-ruleset.js';
-import { listLanBridges } from '../firewall/isolation-rules.js';
+import { listContainerBridges, listLanBridges } from '../firewall/isolation-rules.js';
 import { TransitFilter } from '../firewall/transit-filter.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
@@ -460,10 +458,9 @@ export class ExposedAddressManager {
     const { bridge, dockerBridges, apiPorts, meshPort, expectNpc } = this.#options;
     const { trustedSubnets, dnsPort } = this.#options;
     const hasKernelPort = links.some(({ name }) => name === VXLAN_DEVICE_NAME);
-    const containerBridges = [
-      ...listDnsClientInterfaces(links, bridge, dockerBridges).slice(1),
-      ...links.map(({ name }) => name).filter(isPodmanBridge),
-    ];
+    const containerBridges = listContainerBridges(links, dockerBridges).filter(
+      (name) => name !== bridge,
+    );
     const others = links.filter(
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );

@@ -639,6 +639,19 @@ test('a host with a default-deny firewall accepts DNS queries from newly created
   assert.equal(await network.reconcile(), false);
 });
 
+test('the mesh ports are closed to every Docker bridge on a host that has many of them', async (t) => {
+  if (!ready(t)) return;
+  const rig = await HostFixture.create(t);
+  const names = Array.from({ length: 70 }, (_, i) => `br-${String(i).padStart(12, '0')}`);
+  for (const name of names) await rig.ip('link', 'add', name, 'type', 'bridge');
+  await rig.up();
+  const rules = await rig.rules();
+  const open = names.filter(
+    (name) => !rules.includes(`iifname "${name}" oifname != "${name}" goto peers`),
+  );
+  assert.deepEqual(open, []);
+});
+
 /**
  * The filter rules that Weave Net 2's network policy controller installs before any policy exists.
  */
