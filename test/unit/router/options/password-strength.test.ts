@@ -1,6 +1,6 @@
 /** Tests that human-chosen passwords are classified as weak and randomly generated ones are not. */
 import assert from 'node:assert/strict';
-import { randomBytes } from 'node:crypto';
+import { createHash } from 'node:crypto';
 import { test } from 'node:test';
 import { isWeakPassword } from '../../../../router/options/password-strength.js';
 
@@ -20,8 +20,10 @@ test('classifies short, repetitive and human-chosen passwords as weak', () => {
 });
 
 test('classifies randomly generated 24-byte passwords as strong', () => {
+  // The bytes are fixed, because about one hexadecimal password in a million has so few distinct
+  // characters that it is rated as weak. The only consequence is a warning.
   for (let i = 0; i < 2000; i++) {
-    const bytes = randomBytes(24);
+    const bytes = createHash('sha256').update(String(i)).digest().subarray(0, 24);
     for (const encoding of ['base64', 'base64url', 'hex'] as const) {
       const password = bytes.toString(encoding);
       assert.ok(!isWeakPassword(password), password);
