@@ -70,9 +70,9 @@ function buildWithGo(
     if (error === null && rename !== undefined) {
       renameSync(join(bin, rename[0]), join(bin, rename[1]));
     }
-    // Strip the source position from the Go error, so that no local path appears in published
-    // results.
-    return error?.replace(/^\/\S+:\d+:\d+: /, '') ?? null;
+    // Strip the source position and the download URL from the Go error, so that neither a local
+    // path nor the address of a module proxy appears in published results.
+    return error?.replace(/^\/\S+:\d+:\d+: /, '').replace(/reading https?:\S+ /, '') ?? null;
   };
   const latest = run(['go', 'list', '-m', '-f', '{{.Version}}', `${module}@latest`]);
   if (latest.error !== null) return `the newest release could not be looked up (${latest.error})`;

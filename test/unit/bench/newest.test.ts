@@ -43,7 +43,7 @@ function prepareNebula(t: TestContext, { go, cached }: FakeHost) {
     if (go === 'broken') return fail('disk full');
     if (go === 'old' && version === 'v1.12.0') return fail('requires go >= 1.27.3 (running 1.26)');
     if (go === 'incomplete' && version === 'v1.12.0')
-      return fail('/go/a.go:1:2: dependency not found');
+      return fail('/go/a.go:1:2: reading https://proxy.example/a.zip: dependency not found');
     install(version);
     return ok();
   };
