@@ -139,7 +139,7 @@ function formatUnreachable(hosts: readonly ListedHost[], isRotation: boolean): s
   const admins = hosts.filter(({ role }) => role === 'admin');
   const risk = isRotation
     ? 'Changes made on an admin host before it reconnects will be lost, and changing the password on it would split the network.'
-    : 'Until an admin host reconnects, the join tokens that it issued stay valid, and a removed host could use them.';
+    : 'Join tokens from an unreachable admin stay valid until that admin reconnects, and a removed host could use them.';
   return [
     ...sentence(
       hosts,

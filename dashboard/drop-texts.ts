@@ -62,7 +62,7 @@ export const DROP_REASON_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
     false,
   ],
   'not-for-lane': [
-    'broadcast or relayed frames that arrived on a forwarding thread reserved for direct unicast traffic',
+    'broadcast or relayed frames that arrived on a UDP port that accepts only direct unicast traffic',
     false,
   ],
   looping: ['looped frames that were already received on another link', true],

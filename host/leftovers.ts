@@ -1,7 +1,7 @@
 /**
  * Lists everything that Weave Net creates on a host, apart from its own directories and log. `weave
  * reset`, `weave doctor` and the uninstaller all rely on this list. Resources are never identified
- * by comments, because other tools may drop comments when they save and restore the configuration.
+ * by firewall rule comments, because other tools may drop those when they save and restore rules.
  * test/e2e/host/leftovers.test.ts checks that the list is complete.
  * Source: docs/reference/host-network.md 3.
  */

@@ -50,7 +50,7 @@ export async function checkRuleTargets(
       before: `${target} (${to}) accepts tcp/${port} from ${from}, `,
     }),
   );
-  const text = `not checked: the probes to ${listTargets(unknown)} could not be traced; the cause is unknown`;
+  const text = `not checked: could not determine whether the kernel dropped the test packets sent to ${listTargets(unknown)}`;
   return [...faults, ...(unknown.length === 0 ? [] : [createSkippedFinding('rules', text)])];
 }
 

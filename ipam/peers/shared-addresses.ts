@@ -11,7 +11,10 @@ import { RangeSet } from '../space/range-set.js';
 import type { AddressWithOwnerId } from './codec.js';
 import type { LocalRangeState, PeerHandshakeState, PeerRangeClaims } from './range-claims.js';
 
-/** How long to wait for peers to report whether they are using an address. */
+/**
+ * The minimum time to wait for peers to report whether they are using an address. It has no timer
+ * of its own, so a silent peer can delay a request until the allocator's next periodic tick.
+ */
 const INQUIRY_MS = 2_000;
 
 export interface RemoteAddressUsageTrackerDeps {

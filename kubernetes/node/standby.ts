@@ -67,8 +67,8 @@ export class StandbyFailoverMonitor {
       return 'the replacement router has exited';
     const silentMs = nowMs - (this.#silentSinceMs ?? nowMs);
     if (silentMs >= UNRESPONSIVE_TIMEOUT_MS) return 'the replacement router is not responding';
-    // The replacement router only has to become ready once. If it becomes unready later, the cause
-    // would most likely affect this pod's router as well.
+    // The replacement router only has to become ready once. If it becomes unready later, switching
+    // back would not help, because the cause would most likely affect this pod's router as well.
     if (!this.#wasReady && nowMs >= this.#readyByMs) {
       return 'the replacement router has not become ready since the handover';
     }

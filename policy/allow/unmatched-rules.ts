@@ -15,7 +15,7 @@ import { isDottedName } from './rule-file.js';
  * can be long in a large network, so they are computed lazily.
  */
 export interface KnownTargets {
-  /** Returns the names of all hosts, and the rule targets that match a local workload or VM. */
+  /** Returns the name of every host, and each name in the rules that selects a local workload. */
   readonly names: () => ReadonlySet<string>;
   /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */
   readonly networks: () => readonly Cidr[];

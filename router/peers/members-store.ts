@@ -237,8 +237,10 @@ export class MembersStore {
   }
 
   /**
-   * Applies the password of a reloaded configuration. The current password makes this host an
-   * admin, and a retired one is ignored. Returns false if the router must restart to apply it.
+   * Applies the password from a reloaded configuration. If it is the network's current password,
+   * this host becomes an admin. A retired password is ignored.
+   *
+   * @returns False if the change takes effect only after the router restarts.
    */
   reloadPassword({ password: text, passwordFile }: ConfiguredPassword): boolean {
     const { members } = this;

@@ -47,7 +47,7 @@ const changeMembersRequest = z.strictObject({
   force: z.boolean('expected true or false').optional(),
   since: z.iso.datetime({ offset: true, error: 'expected a time in RFC 3339 format' }).optional(),
   dryRun: z.boolean('expected true or false').optional(),
-  previewId: z.string('expected the ID of a preview').max(64).optional(),
+  previewId: z.string('expected the previewId that a dry run returned').max(64).optional(),
 });
 
 export type PeerCommandHandlers = Pick<PeerCommands, keyof PeerCommands>;

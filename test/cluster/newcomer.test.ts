@@ -25,7 +25,7 @@ import { requireTun } from '../support/requirements.js';
 
 const chosen = process.env['WRONG_SETTINGS']?.split(',') ?? Object.keys(WRONG_SETTINGS);
 const settingOf = (name: string): WrongSetting =>
-  WRONG_SETTINGS[name] ?? assert.fail(`no setting is called ${name}`);
+  WRONG_SETTINGS[name] ?? assert.fail(`unknown setting: ${name}`);
 
 let lab: Lab | null = null;
 let cluster: Cluster | null = null;

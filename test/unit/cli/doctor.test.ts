@@ -150,7 +150,7 @@ test('weave doctor does not call a rule target closed if its probe cannot be tra
     probeRuleTargets: async () => [{ ...probe, outcome: 'unknown' }],
   });
   assert.equal(state, 'unknown');
-  assert.match(text, /probes to db could not be traced/);
+  assert.match(text, /could not determine whether the kernel dropped the test packets sent to db/);
 });
 
 test('weave doctor reports local faults such as a missing TUN device or a stopped router', async () => {

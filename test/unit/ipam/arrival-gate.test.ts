@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { AddressConflictCheck } from '../../../ipam/arrival-gate.js';
 
-test('the timer of the address conflict check does not get stuck on fractional-millisecond timestamps', () => {
+test('the address conflict check always schedules its timer in the future, even with fractional milliseconds', () => {
   const inputs = { contacts: 1, isAgreed: () => false, isConfirmed: false, undecided: 1 };
   for (let startMs = 0.1; startMs < 100_000; startMs *= 1.01) {
     const check = new AddressConflictCheck();

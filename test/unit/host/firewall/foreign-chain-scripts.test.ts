@@ -148,7 +148,7 @@ test('rules added to third-party iptables and ip6tables chains use only iptables
   ]);
 });
 
-test('third-party input chains get accept rules only for DNS queries from workloads', () => {
+test('the rules added to third-party input chains accept nothing but DNS queries from workloads', () => {
   const input = only(chain('ip', 'filter', 'INPUT', { hook: 'input' }));
   const names = ['br-lan', 'br-0a1b2c3d4e5f', 'docker_gwbridge', 'weave', 'mybr0', 'eth0'];
   const links = names.map((name) => ({ name, kind: name === 'eth0' ? '' : 'bridge' }));

@@ -81,7 +81,7 @@ test('an address is considered free if its ARP probe gets no reply, and the next
   assert.equal(await probes.findOwner(third), null);
 });
 
-test('a burst of IP allocations probes each address once with ARP, and probes a limited number of extra addresses', async () => {
+test('during a burst of IP allocations, each address is probed once with ARP, and the look-ahead is bounded', async () => {
   const { state, probes } = rig();
   for (let count = 0; count < 200; count++) {
     const address = nextIp(FIRST, count);
