@@ -15,7 +15,7 @@ import { isDottedName } from './rule-file.js';
  * can be long in a large network, so they are computed lazily.
  */
 export interface KnownTargets {
-  /** Returns the name of every host, and each name in the rules that selects a local workload. */
+  /** Returns all host names, plus the names in access rules that match a local workload or VM. */
   readonly names: () => ReadonlySet<string>;
   /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */
   readonly networks: () => readonly Cidr[];
