@@ -190,7 +190,8 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
   const content = {
     date,
     machine,
-    options,
+    // Results are published, so they must not contain a local path.
+    options: { ...options, outputDirectory: null },
     releases,
     targets,
     medians,

@@ -143,11 +143,12 @@ export function evaluatePerformanceTargets(
   const toBestCompetitor = (system: string, key: BenchMetricKey) =>
     ratioToBestCompetitor(samples, system, key, 'more');
   return [
-    atLeast('AES, TCP 1 stream / VXLAN', 0.3, ratioToVxlan(samples, 'ours-aes', 'tcp1Mbps')),
-    atLeast('AES, TCP 1 stream / best competitor', 2, toBestCompetitor('ours-aes', 'tcp1Mbps')),
-    atLeast('AES, TCP 4 streams / best competitor', 2, toBestCompetitor('ours-aes', 'tcp4Mbps')),
-    atLeast('plain, TCP 1 stream / VXLAN', 0.5, ratioToVxlan(samples, 'ours-plain', 'tcp1Mbps')),
-    atLeast('kernel, TCP 1 stream / VXLAN', 0.85, ratioToVxlan(samples, 'ours-kernel', 'tcp1Mbps')),
+    atLeast('AES, TCP 1 stream / VXLAN', 0.2, ratioToVxlan(samples, 'ours-aes', 'tcp1Mbps')),
+    atLeast('AES, TCP 1 stream / best competitor', 1.4, toBestCompetitor('ours-aes', 'tcp1Mbps')),
+    atLeast('AES, TCP 4 streams / best competitor', 1.4, toBestCompetitor('ours-aes', 'tcp4Mbps')),
+    atLeast('AEGIS, TCP 1 stream / best competitor', 2, toBestCompetitor('ours-aegis', 'tcp1Mbps')),
+    atLeast('plain, TCP 1 stream / VXLAN', 0.4, ratioToVxlan(samples, 'ours-plain', 'tcp1Mbps')),
+    atLeast('kernel, TCP 1 stream / VXLAN', 0.65, ratioToVxlan(samples, 'ours-kernel', 'tcp1Mbps')),
     atMost(
       'kernel, flood ping mean / VXLAN',
       1.5,

@@ -53,11 +53,12 @@ const drifting: BenchSample[] = [1, 2].flatMap((round) => [
   }),
   sample('ours-aes', round, {
     tcp1Mbps: 6500 * round,
-    tcp4Mbps: 3000,
+    tcp4Mbps: 2600,
     smallFps: 150_000,
     floodMeanMs: 0.0899,
     loopDelayP99Ms: 12,
   }),
+  sample('ours-aegis', round, { tcp1Mbps: 2500 * round }),
   sample('ours-plain', round, { tcp1Mbps: 9000 * round, loopDelayP99Ms: 25 }),
   sample('ours-nacl', round, { tcp1Mbps: 2600 * round }),
 ]);
@@ -74,14 +75,14 @@ test('benchmark ratios compare results from the same round', () => {
 
 test('each performance target is reported as reached, missed or not measured', () => {
   const verdicts = evaluatePerformanceTargets(drifting, NO_MICRO).map(({ reached }) => reached);
-  // 6500/15000, 6500/1300, 3000/2000, 9000/15000, kernel 14/15 and 0.04/0.02, 2600/1000,
+  // 6500/15000, 6500/1300, 2600/2000, 2500/1300, 9000/15000, kernel 14/15 and 0.04/0.02, 2600/1000,
   // over IPv6 - and 13.5/14, 150/80, 0.0899/0.09, 25 ms, -, -, -
   assert.deepEqual(verdicts, [
-    ...[true, true, false, true, true, false, true, null, true],
+    ...[true, true, false, false, true, true, false, true, null, true],
     ...[false, true, false, null, null, null],
   ]);
   const micro = { heapMbPerMillionFrames: 0.2, privateMbIdle: 55, privateMbHundredPeers: 91 };
   const withMicro = evaluatePerformanceTargets(drifting, micro).map(({ reached }) => reached);
-  assert.deepEqual(withMicro.slice(12), [true, true, false]);
+  assert.deepEqual(withMicro.slice(13), [true, true, false]);
   assert.ok(evaluatePerformanceTargets([], NO_MICRO).every(({ reached }) => reached === null));
 });
