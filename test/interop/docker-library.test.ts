@@ -5,6 +5,7 @@
  *
  * Requires the docker-py sources (https://github.com/docker/docker-py) and the Python modules
  * docker, pytest and paramiko: `DOCKER_PY=DIRECTORY npm test -- interop --only docker-library`.
+ * Use docker-py 7.1.0. With Python 3.11, every test of version 5 fails on a deprecation warning.
  *
  * @tools busybox docker iptables python3
  */
