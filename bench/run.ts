@@ -190,7 +190,7 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
   const content = {
     date,
     machine,
-    // Results are published, so they must not contain a local path.
+    // Omit the output directory, because published results must not contain a local path.
     options: { ...options, outputDirectory: null },
     releases,
     targets,

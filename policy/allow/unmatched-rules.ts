@@ -15,7 +15,10 @@ import { isDottedName } from './rule-file.js';
  * can be long in a large network, so they are computed lazily.
  */
 export interface KnownTargets {
-  /** Returns all host names, plus the names in access rules that match a local workload or VM. */
+  /**
+   * Returns the names that are known to refer to something: the name of every host in the network,
+   * and every rule target that matches this host or one of its workloads or VMs.
+   */
   readonly names: () => ReadonlySet<string>;
   /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */
   readonly networks: () => readonly Cidr[];
