@@ -13,6 +13,9 @@ export const mmap = declareCFunction<
 export const munmap = declareCFunction<(address: number, bytes: number) => number>(
   'int munmap(uintptr_t, size_t)',
 );
+export const mprotect = declareCFunction<
+  (address: number, bytes: number, protection: number) => number
+>('int mprotect(uintptr_t, size_t, int)');
 const PROT_READ_WRITE = 3;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
 /**

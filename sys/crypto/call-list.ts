@@ -10,7 +10,7 @@
  */
 import koffi from 'koffi';
 import { declareCFunction } from '../libc.js';
-import { mmap, NativeMemory } from '../memory.js';
+import { mmap, mprotect, NativeMemory } from '../memory.js';
 
 const ENTRY_WORDS = 12;
 /** Maximum number of calls in one batch. */
@@ -64,9 +64,6 @@ const libdl = {
 };
 const copyTo = declareCFunction<(to: number, from: Uint8Array, bytes: number) => number>(
   'uintptr_t memcpy(uintptr_t, const uint8_t*, size_t)',
-);
-const mprotect = declareCFunction<(address: number, bytes: number, protection: number) => number>(
-  'int mprotect(uintptr_t, size_t, int)',
 );
 
 /** Returns the address of a C function. Throws if the library or the symbol is not found. */

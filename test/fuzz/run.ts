@@ -5,12 +5,13 @@
  *
  *   node dist/test/fuzz/run.js [--inputs 1000000] [--seed 1] [--target TEXT] [--list]
  */
-import { availableParallelism } from 'node:os';
-import { Worker } from 'node:worker_threads';
+import { fork } from 'node:child_process';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { availableParallelism, tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { parseProgramOptions } from '../../core/io/program-options.js';
-import type { FuzzJob, FuzzResult } from './fuzz.worker.js';
 import { loadTargets } from './load-targets.js';
-import { MAX_INPUT_BYTES } from './mutator.js';
+import type { FuzzJob, FuzzResult } from './run-target.js';
 
 const HANG_LIMIT_MS = 50;
 /** A target that makes no progress for this long is assumed to be in an infinite loop. */
@@ -21,7 +22,7 @@ const WATCH_INTERVAL_MS = 1_000;
  * it.
  */
 const ALLOWED_GROWTH_BYTES = 6 * 1024 * 1024;
-const WORKER_HEAP_MB = 512;
+const TARGET_HEAP_MB = 512;
 
 const { values: options } = parseProgramOptions({
   options: {
@@ -75,33 +76,31 @@ function findFailures(result: FuzzResult): string[] {
 }
 
 function fuzz(target: string, firstSeed: number, inputs: number): Promise<Outcome> {
-  const shared = new SharedArrayBuffer(8 + MAX_INPUT_BYTES);
-  const progress = new Int32Array(shared, 0, 2);
-  const job: FuzzJob = { target, firstSeed, inputs, shared };
-  const worker = new Worker(new URL('./fuzz.worker.js', import.meta.url), {
-    workerData: job,
-    resourceLimits: { maxOldGenerationSizeMb: WORKER_HEAP_MB },
+  const progressPath = join(progressDirectory, encodeURIComponent(target));
+  writeFileSync(progressPath, String(firstSeed));
+  const currentSeed = (): string => readFileSync(progressPath, 'utf8');
+  const job: FuzzJob = { target, firstSeed, inputs, progressPath };
+  const child = fork(new URL('./run-target.js', import.meta.url), [JSON.stringify(job)], {
+    execArgv: [`--max-old-space-size=${TARGET_HEAP_MB}`],
   });
   return new Promise((resolve) => {
-    let seen = -1;
+    let seen = '';
     let stuckMs = 0;
     const finish = (result: FuzzResult | null, failures: readonly string[]): void => {
       clearInterval(watch);
       resolve({ target, result, failures });
-      void worker.terminate();
-    };
-    const describeCurrentInput = (): string => {
-      const input = Buffer.from(new Uint8Array(shared, 8, Atomics.load(progress, 1)));
-      return `seed ${firstSeed + Atomics.load(progress, 0) - 1}\n  input ${input.toString('hex')}`;
+      child.removeAllListeners('close').kill('SIGKILL');
     };
     const watch = setInterval(() => {
-      const now = Atomics.load(progress, 0);
+      const now = currentSeed();
       stuckMs = now === seen ? stuckMs + WATCH_INTERVAL_MS : 0;
       seen = now;
-      if (stuckMs >= STUCK_LIMIT_MS) finish(null, [`timed out at ${describeCurrentInput()}`]);
+      if (stuckMs >= STUCK_LIMIT_MS) finish(null, [`timed out at seed ${now}`]);
     }, WATCH_INTERVAL_MS);
-    worker.on('message', (result: FuzzResult) => finish(result, findFailures(result)));
-    worker.on('error', (error) => finish(null, [`${error} at ${describeCurrentInput()}`]));
+    child.on('message', (result: FuzzResult) => finish(result, findFailures(result)));
+    child.on('close', (code, signal) =>
+      finish(null, [`${signal ?? `exit code ${code}`} at seed ${currentSeed()}`]),
+    );
   });
 }
 
@@ -112,20 +111,21 @@ function report({ target, result, failures }: Outcome): void {
       ? ''
       : `${String(result.inputs).padStart(9)} inputs, slowest ${result.slowestMs.toFixed(2)} ms, ` +
         `memory ${megabytes(memoryGrowth(result.memory))} MB`;
-  console.log(`${verdict} ${target.padEnd(32)} ${facts}`);
+  console.log(`${verdict} ${target.padEnd(36)} ${facts}`);
   for (const failure of failures) console.log(`     ${failure}`);
 }
 
 const inputs = positive('inputs', options.inputs);
 const seed = positive('seed', options.seed);
-const names = (await loadTargets())
-  .map(({ name }) => name)
-  .filter((name) => name.includes(options.target));
+const selected = (await loadTargets()).filter(({ name }) => name.includes(options.target));
+for (const { name, skip } of selected) if (skip) console.error(`skip ${name}: ${skip}`);
+const names = selected.filter(({ skip }) => !skip).map(({ name }) => name);
 if (options.list || names.length === 0) {
   console.log(names.length === 0 ? `no fuzz target matches "${options.target}"` : names.join('\n'));
   process.exit(names.length === 0 ? 2 : 0);
 }
 
+const progressDirectory = mkdtempSync(join(tmpdir(), 'weave-fuzz-'));
 const startedMs = performance.now();
 const share = Math.ceil(inputs / names.length);
 const waiting = [...names];
@@ -138,6 +138,7 @@ async function runQueuedTargets(): Promise<void> {
   }
 }
 await Promise.all(Array.from({ length: availableParallelism() }, runQueuedTargets));
+rmSync(progressDirectory, { recursive: true });
 
 const failed = outcomes.filter(({ failures }) => failures.length > 0).length;
 const total = outcomes.reduce((sum, { result }) => sum + (result?.inputs ?? 0), 0);

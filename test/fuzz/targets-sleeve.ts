@@ -1,256 +1,201 @@
 /**
- * Fuzzes the data plane, using datagrams and frames from Weave Net 2 as seeds. As in a real router,
- * state persists between inputs.
+ * Fuzzes the data plane with each cipher, as an outsider, a neighbour, a relayed peer and a
+ * workload. As in a real router, state persists between inputs.
  */
-
-import type { AeadFactory, Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import { type Family, parseIp } from '../../core/ip.js';
+import assert from 'node:assert/strict';
+import { ByteWriter, fromHex } from '../../core/bytes.js';
+import { MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
-import { DataPlane } from '../../fastdp/data-plane.js';
-import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import { writeEncryptedFrameHeader } from '../../fastdp/packet/sealed-frame.js';
-import type { DatagramPort, SendFailure } from '../../fastdp/port-interfaces.js';
-import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay.js';
+import {
+  GSO_TCPV4,
+  GSO_TCPV6,
+  GSO_UDP,
+  VNET_FLAG_NEEDS_CHECKSUM,
+  VNET_HEADER_BYTES,
+  VnetHeaderOffset,
+} from '../../fastdp/io/offload/vnet-header.js';
+import { readU16, WIRE_PEER_NAME_BYTES, writeU48 } from '../../fastdp/packet/datagram-layout.js';
+import type { DataCipher } from '../../mesh/overlay.js';
+import { loadAesGcmBackend, loadAndTestAegisBackend } from '../../sys/crypto/load-aead.js';
+import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { loadVectors } from '../support/vectors.js';
+import { buildIpFrame, type IpFrameSpec } from '../unit/fastdp/io/offload/frames.js';
+import { DataPlaneRig, frameRecord, RIG_PEERS, type RigCiphers } from './data-plane-rig.js';
+import { MAX_UDP_PAYLOAD_BYTES } from './guarded-ports.js';
 import type { FuzzTarget } from './target.js';
 
-interface Seeds {
+interface Vectors {
   readonly packets: readonly { readonly encrypted: boolean; readonly packet_hex?: string }[];
   readonly classification: readonly { readonly frame_hex: string }[];
   readonly icmp_frag_needed: readonly { readonly offending_frame_base64: string }[];
   readonly fragmentation: readonly { readonly frame_base64: string }[];
 }
 
-const LOCAL = 0x8200_0000_0002 as PeerName;
-const REMOTE = 0x8200_0000_0001 as PeerName;
-const FAR = 0x8200_0000_0003 as PeerName;
-/** A peer that is reached through REMOTE and has an end-to-end key. */
-const BEHIND = 0x8200_0000_0004 as PeerName;
-const FROM = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
-const ARENA_BYTES = 1 << 18;
+const { remote: REMOTE, local: LOCAL, far: FAR, behind: BEHIND } = RIG_PEERS;
+/** The largest plaintext that fits in a datagram with every cipher. */
+const MAX_RECORDS_BYTES = MAX_UDP_PAYLOAD_BYTES - 32;
+/** The largest frame that fits in a datagram once it is sealed and has a record header. */
+const MAX_SEALED_FRAME_BYTES = MAX_RECORDS_BYTES - 50;
+const BATCH_HEADER_BYTES = 4;
 
-const seeds = loadVectors<Seeds>('sleeve.json');
-const hex = (text: string): Uint8Array => new Uint8Array(Buffer.from(text, 'hex'));
-const base64 = (text: string): Uint8Array => new Uint8Array(Buffer.from(text, 'base64'));
-const packetSeeds = seeds.packets.flatMap(({ encrypted, packet_hex }) =>
-  encrypted || packet_hex === undefined ? [] : [hex(packet_hex)],
-);
-const frameSeeds = [
-  ...seeds.classification.map(({ frame_hex }) => hex(frame_hex)),
-  ...seeds.icmp_frag_needed.map(({ offending_frame_base64 }) => base64(offending_frame_base64)),
-  ...seeds.fragmentation.map(({ frame_base64 }) => base64(frame_base64)),
-];
+const concat = (...parts: Uint8Array[]): Uint8Array => new Uint8Array(Buffer.concat(parts));
 
-/** A port that validates its arguments and discards the datagrams. */
-class SinkPort implements DatagramPort {
-  readonly families: readonly Family[] = [4];
-  readonly arena = new Uint8Array(ARENA_BYTES);
-  onSendFailure: (failure: SendFailure) => void = () => {};
-  #reserved = 0;
-
-  reserve(bytes: number): number {
-    if (bytes < 6 || bytes > 65_507) throw new Error(`region of ${bytes} bytes`);
-    this.#reserved = bytes;
-    return 64;
-  }
-
-  commit(bytes: number, segmentBytes: number, { remote }: UnderlayPath): void {
-    const isPossible = bytes <= this.#reserved && segmentBytes <= bytes && remote.port !== 0;
-    if (!isPossible) throw new Error('bad commit');
-  }
-
-  flush(): void {}
+/** Returns a copy of the frame from the workload of one peer to the workload of another. */
+function between(source: PeerName, destination: PeerName, frame: Uint8Array): Uint8Array {
+  const copy = concat(frame);
+  writeU48(copy, 0, destination);
+  writeU48(copy, 6, source);
+  return copy;
 }
 
+const vectors = loadVectors<Vectors>('sleeve.json');
+const frames = [
+  ...vectors.classification.map(({ frame_hex }) => fromHex(frame_hex)),
+  ...vectors.icmp_frag_needed.map((each) => Buffer.from(each.offending_frame_base64, 'base64')),
+  ...vectors.fragmentation.map(({ frame_base64 }) => Buffer.from(frame_base64, 'base64')),
+].map((frame) => concat(frame));
+const PROTOCOLS = [{}, { udp: true }, { ipv6: true }, { ipv6: true, udp: true }];
+
 /**
- * A fake secretbox that accepts any box starting with a zero byte, so that mutated input gets
- * through.
+ * Encodes a batch of datagrams as one input, so that mutations also change the batch's shape:
+ *
+ *   datagram size u16 ‖ flags u8 ‖ number of the datagram to corrupt u8, or 0 ‖ content
+ *
+ * Flag 01 selects the router's receive slots instead of a buffer that fits exactly.
  */
-const transparentBox: Secretbox = {
-  library: 'none',
-  seal: () => {},
-  open: (buffer, offset) => buffer[offset] === 0,
-};
+function encodeBatch(parts: readonly Uint8Array[], flags = 0, corrupt = 0): Uint8Array {
+  return concat(new ByteWriter().u16be(parts[0]!.length).u8(flags).u8(corrupt).finish(), ...parts);
+}
 
-/** A fake AEAD that accepts any datagram ending in a zero byte. */
-const transparentAead: AeadFactory = {
-  library: 'none',
-  makeSealer: () => ({ seal: () => {}, sealBatch: () => {}, destroy: () => {} }),
-  makeOpener: () => ({
-    open: (buffer, offset, bytes) => buffer[offset + bytes - 1] === 0,
-    openBatch: (buffer, offset, count, stride, bytes, lastBytes, results) => {
-      for (let i = 0; i < count; i++) {
-        const end = offset + i * stride + (i === count - 1 ? lastBytes : bytes);
-        results[i] = buffer[end - 1] === 0 ? 1 : 0;
-      }
-    },
-    destroy: () => {},
-  }),
-};
+function decodeBatch(input: Uint8Array) {
+  const size = Math.min(readU16(input, 0) || 1, MAX_RECORDS_BYTES);
+  const end = Math.min(input.length, BATCH_HEADER_BYTES + 2 * MAX_BATCH_DATAGRAMS * size);
+  const parts: Uint8Array[] = [];
+  for (let at = BATCH_HEADER_BYTES; at < end; at += size) parts.push(input.subarray(at, at + size));
+  return { parts, isExactFit: ((input[2] ?? 0) & 1) === 0, corruptIndex: (input[3] ?? 0) - 1 };
+}
 
-const peering: OverlayConnectionParams = {
-  connId: 1,
-  localPeer: LOCAL,
-  remotePeer: REMOTE,
-  connectionUid: 0xfedc_ba98_7654_3210n,
-  outbound: true,
-  localIp: '198.51.100.2',
-  remoteIp: '198.51.100.1',
-  remotePort: 6783,
-  cipher: 'none',
-  sessionKey: null,
-};
-
-function makePlane(cipher: DataCipher): DataPlane {
-  const tap = {
-    write: (buffer: Uint8Array, offset: number, bytes: number) => {
-      if (bytes < 14 || offset + bytes > buffer.length) throw new Error('bad injection');
-      return true;
-    },
-  };
-  const deps = {
-    datagrams: new SinkPort(),
-    tap,
-    secretbox: transparentBox,
-    aead: transparentAead,
-  };
-  const plane = new DataPlane({ localPeer: LOCAL, maxMacs: 256 }, deps);
-  connect(plane, cipher, 0);
-  plane.setForwarding({
-    peers: new Set([LOCAL, REMOTE, FAR, BEHIND]),
-    unicast: new Map([
-      [REMOTE, REMOTE],
-      [FAR, FAR],
-      [BEHIND, REMOTE],
-    ]),
-    sealed: new Set([BEHIND]),
-    broadcast: new Map([
-      [LOCAL, [REMOTE, FAR]],
-      [REMOTE, [FAR]],
-      [FAR, [REMOTE]],
-    ]),
+/** Returns the frame records of consecutive segments, which the receiver can coalesce. */
+function flow(protocol: Partial<IpFrameSpec>, to: PeerName, count: number): Uint8Array[] {
+  return Array.from({ length: count }, (_, id) => {
+    const payload = new Uint8Array(id === count - 1 ? 13 : 40);
+    const { bytes } = buildIpFrame({ ...protocol, id, sequence: 40 * id, payload });
+    return frameRecord(REMOTE, to, between(REMOTE, to, bytes));
   });
-  return plane;
 }
 
-/**
- * Reconnects both neighbours, whose links would otherwise time out after a minute without
- * heartbeats.
- */
-function connect(plane: DataPlane, cipher: DataCipher, nowMs: number): void {
-  const sessionKey = cipher === 'none' ? null : new Uint8Array(32);
-  for (const connId of [1, 2]) {
-    const remotePeer = connId === 1 ? REMOTE : FAR;
-    plane.stop(connId);
-    plane.prepare({ ...peering, connId, remotePeer, cipher, sessionKey });
-    plane.confirm(connId, nowMs);
-    plane.handleControl(connId, 1, new Uint8Array(0), nowMs);
-  }
-  const key = { cipher: 'aes-256-gcm', key: new Uint8Array(32), epoch: 0 } as const;
-  plane.setPairKey(BEHIND, { ...key, isReady: true }, nowMs);
+function gsoFrame(protocol: Partial<IpFrameSpec>, to: PeerName, bytes: number, size: number) {
+  const frame = buildIpFrame({ ...protocol, payload: new Uint8Array(bytes) });
+  const tcpType = protocol.ipv6 ? GSO_TCPV6 : GSO_TCPV4;
+  const header = Buffer.alloc(VNET_HEADER_BYTES);
+  header[VnetHeaderOffset.flags] = VNET_FLAG_NEEDS_CHECKSUM;
+  header[VnetHeaderOffset.gsoType] = protocol.udp ? GSO_UDP : tcpType;
+  header.writeUInt16LE(size, VnetHeaderOffset.gsoSize);
+  header.writeUInt16LE(frame.transportAt, VnetHeaderOffset.checksumStart);
+  header.writeUInt16LE(frame.checksumAt - frame.transportAt, VnetHeaderOffset.checksumOffset);
+  return concat(header, between(LOCAL, to, frame.bytes));
 }
 
-/**
- * Returns a function that feeds each input to the same data plane, advances the clock and drains
- * events.
- */
-function driver(
-  cipher: DataCipher,
-  use: (plane: DataPlane, input: Uint8Array, nowMs: number) => void,
-): (input: Uint8Array) => void {
-  const plane = makePlane(cipher);
-  let nowMs = 0;
-  return (input) => {
-    nowMs += 1;
-    if (nowMs % 10_000 === 0) connect(plane, cipher, nowMs);
-    use(plane, input, nowMs);
-    plane.flush(nowMs);
-    if ((plane.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY) <= nowMs) {
-      plane.handleTimeout(nowMs);
-    }
-    while (plane.pollEvent() !== null) {
-      // Discard the events so that the queue doesn't grow.
-    }
+const batchSeeds = [
+  ...vectors.packets.flatMap(({ encrypted, packet_hex: hex }) =>
+    encrypted || hex === undefined ? [] : encodeBatch([fromHex(hex).slice(WIRE_PEER_NAME_BYTES)]),
+  ),
+  ...[LOCAL, FAR].flatMap((to) => [
+    ...frames.map((frame) => encodeBatch([frameRecord(REMOTE, to, frame)])),
+    encodeBatch([frameRecord(REMOTE, to, new Uint8Array(MAX_RECORDS_BYTES - 14).fill(2))]),
+    ...PROTOCOLS.flatMap((protocol) => [
+      encodeBatch(flow(protocol, to, 2)),
+      encodeBatch(flow(protocol, to, 5), 0, 3),
+      encodeBatch(flow(protocol, to, MAX_BATCH_DATAGRAMS)),
+      encodeBatch(flow(protocol, to, MAX_BATCH_DATAGRAMS + 6), 1),
+    ]),
+  ]),
+];
+
+/** Batches with a neighbour's name, the current epoch and fresh counters, but no valid tags. */
+const forgedSeeds = [16, 31, 32, 64, 200].flatMap((bytes) =>
+  [1, 3, MAX_BATCH_DATAGRAMS].map((count) => {
+    const header = new ByteWriter().u48be(REMOTE).u16be(1).u64be(1_000_000n).finish();
+    return encodeBatch(new Array(count).fill(concat(header, new Uint8Array(bytes - 16))));
+  }),
+);
+
+const captureSeeds = [
+  ...frames.map((frame) => concat(new Uint8Array(VNET_HEADER_BYTES), frame)),
+  ...[REMOTE, BEHIND].flatMap((to) => [
+    ...frames.map((frame) => concat(new Uint8Array(VNET_HEADER_BYTES), between(LOCAL, to, frame))),
+    ...PROTOCOLS.flatMap((protocol) => [
+      gsoFrame(protocol, to, 100, 48),
+      gsoFrame(protocol, to, 3000, 1000),
+      gsoFrame(protocol, to, 65_000, 1000),
+    ]),
+  ]),
+];
+
+export interface DataPlaneAttack {
+  readonly seeds: Uint8Array[];
+  run(rig: DataPlaneRig, input: Uint8Array, isEncrypted: boolean): void;
+}
+
+export const DATA_PLANE_ATTACKS = {
+  'forged-datagrams': {
+    seeds: forgedSeeds,
+    run(rig, input) {
+      const { parts, isExactFit } = decodeBatch(input);
+      assert.equal(rig.send(parts, isExactFit), 0, 'a forged datagram was accepted');
+    },
+  },
+  datagrams: {
+    seeds: batchSeeds,
+    run(rig, input, isEncrypted) {
+      const { parts, isExactFit, corruptIndex } = decodeBatch(input);
+      const datagrams = parts.map((records) => rig.sealDatagram(records));
+      const corrupt = datagrams[corruptIndex];
+      if (corrupt) corrupt[input.length % corrupt.length]! ^= 0x10;
+      const accepted = rig.send(datagrams, isExactFit);
+      if (isEncrypted) assert.equal(accepted, datagrams.length - (corrupt ? 1 : 0));
+    },
+  },
+  'sealed-frame': {
+    seeds: frames,
+    run(rig, input) {
+      const record = rig.sealFrame(input.subarray(0, MAX_SEALED_FRAME_BYTES));
+      // A relay can truncate a sealed frame before it forwards the original.
+      const truncated = frameRecord(BEHIND, LOCAL, record.subarray(14, 14 + (input.length % 64)));
+      rig.send([rig.sealDatagram(truncated), rig.sealDatagram(record)]);
+    },
+  },
+  'captured-frame': { seeds: captureSeeds, run: (rig, input) => rig.capture(input) },
+  control: {
+    seeds: [[1], [2], [3, 0x05, 0x86], [4, 192, 0, 2, 1, 26, 127]].map((b) => Uint8Array.from(b)),
+    run: (rig, input) => rig.control(input[0] ?? 0, input.subarray(1)),
+  },
+} satisfies Record<string, DataPlaneAttack>;
+
+/** The cipher libraries that a router would choose on this machine. */
+export const ROUTER_CIPHERS: RigCiphers = {
+  secretbox: await loadSecretbox(),
+  aead: loadAesGcmBackend(),
+  aegis: loadAndTestAegisBackend(),
+};
+
+function createTarget(name: string, attack: DataPlaneAttack, cipher: DataCipher): FuzzTarget {
+  const isAvailable = cipher !== 'aegis-256' || ROUTER_CIPHERS.aegis !== null;
+  let rig: DataPlaneRig | undefined;
+  return {
+    name: `sleeve-${name}-${cipher}`,
+    seeds: attack.seeds,
+    ...(!isAvailable && { skip: 'AEGIS-256 is not built; `npm test -- --all-tools` builds it' }),
+    run(input) {
+      rig ??= new DataPlaneRig(cipher, ROUTER_CIPHERS);
+      attack.run(rig, input, cipher !== 'none');
+      rig.settle();
+    },
   };
 }
 
-const sealedSeeds = packetSeeds.map((packet) => {
-  const sealed = new Uint8Array(packet.length + 24);
-  sealed.set(packet.subarray(0, 6));
-  sealed.set(packet.subarray(6), 30);
-  return sealed;
-});
+const CIPHERS = ['none', 'nacl', 'aes-256-gcm', 'aegis-256'] as const;
 
-/**
- * The seed packets in AES-GCM format, alternating between two key epochs, with distinct sequence
- * numbers.
- */
-const gcmSeeds = packetSeeds.map((packet, index) => {
-  const sealed = new Uint8Array(packet.length + 26);
-  sealed.set(packet.subarray(0, 6));
-  sealed[7] = index & 1;
-  sealed[15] = index;
-  sealed.set(packet.subarray(6), 16);
-  return sealed;
-});
-
-/** The seed frames as sealed end to end by BEHIND, with distinct sequence numbers. */
-const relayedSeeds = frameSeeds.map((frame, index) => {
-  const sealed = new Uint8Array(6 + 14 + 20 + frame.length + 16);
-  writeU48(sealed, 0, REMOTE);
-  const at = writeEncapsulationHeader(sealed, 6, BEHIND, LOCAL, sealed.length - 20);
-  writeEncryptedFrameHeader(sealed, at, 0);
-  sealed[at + 19] = index;
-  sealed.set(frame, at + 20);
-  return sealed;
-});
-
-export const targets: FuzzTarget[] = [
-  {
-    name: 'relayed-frame-sealed',
-    seeds: relayedSeeds,
-    run: driver('none', (plane, input, nowMs) => {
-      const copy = input.slice();
-      plane.handleDatagram(copy, 0, copy.length, FROM, nowMs);
-    }),
-  },
-  {
-    name: 'sleeve-datagram-plain',
-    seeds: packetSeeds,
-    run: driver('none', (plane, input, nowMs) => {
-      const copy = input.slice();
-      plane.handleDatagram(copy, 0, copy.length, FROM, nowMs);
-    }),
-  },
-  {
-    name: 'sleeve-datagram-sealed',
-    seeds: sealedSeeds,
-    run: driver('nacl', (plane, input, nowMs) => {
-      const copy = input.slice();
-      plane.handleDatagram(copy, 0, copy.length, FROM, nowMs);
-    }),
-  },
-  {
-    name: 'aes-256-gcm-datagram',
-    seeds: gcmSeeds,
-    run: driver('aes-256-gcm', (plane, input, nowMs) => {
-      const copy = input.slice();
-      plane.handleDatagram(copy, 0, copy.length, FROM, nowMs);
-    }),
-  },
-  {
-    name: 'sleeve-captured-frame',
-    seeds: frameSeeds,
-    run: driver('none', (plane, input, nowMs) => {
-      plane.handleFrame(input, 0, input.length, nowMs);
-    }),
-  },
-  {
-    name: 'sleeve-control',
-    seeds: [new Uint8Array([1]), new Uint8Array([2]), new Uint8Array([3, 0x05, 0x86])],
-    run: driver('none', (plane, input, nowMs) => {
-      plane.handleControl(1, input[0] ?? 0, input.subarray(1), nowMs);
-    }),
-  },
-];
+export const targets: FuzzTarget[] = Object.entries(DATA_PLANE_ATTACKS).flatMap(([name, attack]) =>
+  CIPHERS.map((cipher) => createTarget(name, attack, cipher)),
+);

@@ -1,6 +1,8 @@
 /**
  * Runs every fuzz target briefly, first on its seeds and then on mutated inputs. `npm run fuzz`
  * runs a million inputs.
+ *
+ * @tools aegis
  */
 import { test } from 'node:test';
 import { loadTargets } from '../../fuzz/load-targets.js';
@@ -9,8 +11,8 @@ import { searchSize } from '../../support/thoroughness.js';
 
 const INPUTS = searchSize(300, 20_000);
 
-for (const { name, seeds, run } of await loadTargets()) {
-  test(`the fuzz target ${name} handles mutated input without crashing`, () => {
+for (const { name, seeds, run, skip = false } of await loadTargets()) {
+  test(`the fuzz target ${name} handles mutated input without crashing`, { skip }, () => {
     for (const seed of seeds) run(seed.slice());
     const mutator = new Mutator(seeds);
     for (let number = 1; number <= INPUTS; number++) {

@@ -1,10 +1,10 @@
 /**
- * Runs one fuzz target in a worker thread, so that the runner survives a hang or heap exhaustion
- * and can report the input that caused it.
+ * Runs one fuzz target in a child process, so that the runner survives a hang, heap exhaustion or a
+ * segmentation fault, and can report the input that caused it.
  */
+import { openSync, writeSync } from 'node:fs';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { parentPort, workerData } from 'node:worker_threads';
 import { loadTargets } from './load-targets.js';
 import { Mutator } from './mutator.js';
 
@@ -17,11 +17,8 @@ export interface FuzzJob {
   readonly target: string;
   readonly firstSeed: number;
   readonly inputs: number;
-  /**
-   * Progress shared with the runner: the input count (Int32 at 0), the input length (at 4) and the
-   * current input.
-   */
-  readonly shared: SharedArrayBuffer;
+  /** The file to which the seed of the current input is written, in decimal. */
+  readonly progressPath: string;
 }
 
 export interface FuzzResult {
@@ -51,8 +48,7 @@ function timeOf(run: () => void): number {
 async function work(job: FuzzJob): Promise<FuzzResult> {
   const target = (await loadTargets()).find(({ name }) => name === job.target);
   if (target === undefined) throw new Error(`unknown fuzz target ${job.target}`);
-  const progress = new Int32Array(job.shared, 0, 2);
-  const currentInput = new Uint8Array(job.shared, 8);
+  const progress = openSync(job.progressPath, 'r+');
   const mutator = new Mutator(target.seeds);
   const sampleEvery = Math.max(1, Math.floor(job.inputs / MEMORY_SAMPLES));
   const memory: number[] = [];
@@ -61,9 +57,7 @@ async function work(job: FuzzJob): Promise<FuzzResult> {
   for (let count = 0; count < job.inputs; count += 1) {
     const seed = job.firstSeed + count;
     const input = mutator.make(seed);
-    currentInput.set(input);
-    progress[1] = input.length;
-    Atomics.store(progress, 0, count + 1);
+    writeSync(progress, String(seed), 0);
     // Targets may modify their input, so pass a copy to each run.
     const once = (): void => target.run(input.slice());
     try {
@@ -85,4 +79,4 @@ async function work(job: FuzzJob): Promise<FuzzResult> {
   return { inputs: job.inputs, slowestMs, slowestSeed, memory, crash: null };
 }
 
-parentPort?.postMessage(await work(workerData as FuzzJob));
+process.send?.(await work(JSON.parse(process.argv[2] as string) as FuzzJob));
