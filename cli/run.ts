@@ -20,6 +20,7 @@ import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } fro
 import { buildJsonHelp, formatCommandHelp, formatFullHelp, formatShortHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
 import { findOptionValue } from './parse-args.js';
+import { withProgramPath } from './program-path.js';
 import { assertLocalDockerHost } from './remote-docker-host.js';
 
 export interface CliDeps {
@@ -46,10 +47,12 @@ interface GlobalArgs {
  * Runs a `weave` command line and returns the exit code. Expected failures are printed to stderr,
  * so an exception from this function indicates a bug.
  */
-export async function runCli(argv: readonly string[], deps: CliDeps): Promise<number> {
+export async function runCli(argv: readonly string[], given: CliDeps): Promise<number> {
+  let deps = given;
   let globals: GlobalArgs = { words: [], socket: null, json: false, isLocal: false };
   try {
     globals = parseGlobalOptions(argv);
+    deps = adaptAdviceToClone(globals, given);
     return await runCommand(globals, deps);
   } catch (error) {
     const failure = toCliCommandError(error);
@@ -60,6 +63,18 @@ export async function runCli(argv: readonly string[], deps: CliDeps): Promise<nu
     deps.stderr(`${globals.json ? JSON.stringify({ error: text, exitCode }) : text}\n`);
     return exitCode;
   }
+}
+
+/** Makes suggested commands use the path by which the user ran a clone's `weave` script. */
+function adaptAdviceToClone({ words, json }: GlobalArgs, deps: CliDeps): CliDeps {
+  const path = deps.env['WEAVE_INVOKED_AS'];
+  if (path === undefined || json) return deps;
+  const isForPrograms = ['report', 'completion'].includes(words[0] ?? '');
+  return {
+    ...deps,
+    stdout: (text) => deps.stdout(isForPrograms ? text : withProgramPath(text, path)),
+    stderr: (text) => deps.stderr(withProgramPath(text, path)),
+  };
 }
 
 function usageError(message: string, name: string | undefined): string {

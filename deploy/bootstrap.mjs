@@ -173,7 +173,7 @@ npm start -- --demo [--keep]
   Connects two hosts in private namespaces and measures the overlay. It needs no root and changes
   nothing outside this directory. --keep serves their dashboard until you press Ctrl+C.
 
-\`npm stop\` stops the router. After the first start, \`npx weave launch --help\` lists all options.`;
+\`npm stop\` stops the router. After the first start, \`./weave launch --help\` lists all options.`;
 
 const STOP_HELP = `npm stop [-- --purge]
   Stops the router. The bridge, addresses and password are kept for the next \`npm start\`.

@@ -76,11 +76,7 @@ function runStep(program, args) {
   return status === 0;
 }
 
-/**
- * Creates symlinks to the project's executables in node_modules/.bin, where `npx weave` looks
- * first. Declaring them under `bin` in package.json would be slower, because npx would then check
- * its cached copy of the whole project on every call.
- */
+/** Creates symlinks to the project's executables in node_modules/.bin. */
 function linkPrograms() {
   const directory = join(projectRoot, 'node_modules/.bin');
   for (const [name, program] of Object.entries(PROGRAMS)) {

@@ -5,11 +5,7 @@ import { RouterClient } from '../api/router-client.js';
 import type { CommandContext } from '../cli/command-interface.js';
 import { toCliCommandError } from '../cli/exit.js';
 import { createHostActions } from '../cli/io/host.js';
-
-/**
- * Prefixes the `weave` commands in a message with `npx`, so that they work in a source checkout.
- */
-const withNpx = (text: string): string => text.replace(/(^ +|'|-> )(weave [a-z])/gm, '$1npx $2');
+import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/program-path.js';
 
 /**
  * Creates the context for running `weave` commands from a source checkout.
@@ -21,8 +17,8 @@ export function createSourceCheckoutContext(socket: string | null): CommandConte
     // Disable the interactive output of commands, because `npm start` and `npm stop` print their
     // own summary.
     host: { ...createHostActions(), isTerminal: false },
-    stdout: (text) => process.stdout.write(text),
-    note: (text) => console.error(withNpx(text)),
+    stdout: (text) => process.stdout.write(withProgramPath(text, CLONE_PROGRAM_PATH)),
+    note: (text) => console.error(withProgramPath(text, CLONE_PROGRAM_PATH)),
     json: false,
     env: process.env,
     socketOption: socket,
@@ -42,7 +38,7 @@ export async function runMain(main: () => Promise<number>): Promise<void> {
   } catch (error) {
     const failure = toCliCommandError(error);
     if (failure === null) throw error;
-    console.error(withNpx(failure.message));
+    console.error(withProgramPath(failure.message, CLONE_PROGRAM_PATH));
     process.exitCode = failure.exitCode;
   }
 }

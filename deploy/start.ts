@@ -111,7 +111,7 @@ async function printSummary(headline: string, routerArgs: readonly string[]): Pr
     `\n${headline} ${address}\n`,
     `${await joinInstructions()}\n`,
     `Dashboard:  ${dashboardUrl(routerArgs) ?? 'disabled by --status-addr'}`,
-    'Status:     npx weave status',
+    'Status:     ./weave status',
     'Stop:       npm stop    (npm stop -- --purge also removes the bridge, state and password)',
   ];
   console.log(lines.join('\n'));

@@ -19,7 +19,7 @@ body:
     attributes:
       label: File from weave bugreport
       description: >-
-        Run `sudo weave bugreport` on each affected host (`sudo npx weave bugreport` in a clone), and
+        Run `sudo weave bugreport` on each affected host (`sudo ./weave bugreport` in a clone), and
         attach the files. They contain no passwords, tokens or keys, but they do contain the names
         and addresses of hosts and workloads, so read them first. If you cannot run the command, give
         the Weave Net version, the distribution and the kernel version instead.

@@ -2,7 +2,7 @@
  * Hides secrets on the command line of `weave`, because all local users can read command lines.
  * This file imports no project modules, so that it runs as early as possible.
  *
- * Parent processes such as sudo and npx have the same secrets on their own command lines. If
+ * Parent processes such as sudo have the same secrets on their own command lines. If
  * `weave` runs as root, it also overwrites the secrets in the memory of those processes.
  * Source: proc(5), `/proc/pid/mem` and fields 4, 48 and 49 of `/proc/pid/stat`.
  */

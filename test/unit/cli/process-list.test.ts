@@ -59,7 +59,7 @@ async function watchJoin(
 
 test('a join token passed as an argument is hidden from the process list before the join starts', async (t) => {
   if (!requireRoot(t)) return;
-  // Like sudo and npx, the parent shell keeps running with the token in its own arguments.
+  // Like sudo, the parent shell keeps running with the token in its own arguments.
   const { shown, stderr } = await watchJoin(t, (line) => run(['bash', '-c', line]), TOKEN);
   assert.deepEqual(shown, []);
   assert.match(stderr, /closed the connection|ECONNRESET/, 'the token itself has arrived');
