@@ -1,6 +1,6 @@
 /**
  * A data plane with real ciphers and sockets, whose peers the fuzzer controls. The rig has their
- * keys, so it can encrypt mutated input, and it checks that every datagram it receives is authentic.
+ * keys, so it can encrypt mutated input, and check that every datagram it receives is authentic.
  *
  *   BEHIND ── REMOTE ── LOCAL ── FAR
  */

@@ -149,7 +149,10 @@ export const DATA_PLANE_ATTACKS = {
     seeds: batchSeeds,
     run(rig, input, isEncrypted) {
       const { parts, isExactFit, corruptIndex } = decodeBatch(input);
-      const datagrams = parts.map((records) => rig.sealDatagram(records));
+      // A full-size datagram after the short last one must start a new GSO message.
+      const datagrams = [...parts, ...parts.slice(1, 2)].map((records) =>
+        rig.sealDatagram(records),
+      );
       const corrupt = datagrams[corruptIndex];
       if (corrupt) corrupt[input.length % corrupt.length]! ^= 0x10;
       const accepted = rig.send(datagrams, isExactFit);
