@@ -107,7 +107,7 @@ const FAULTS = {
   },
   'dhcp-no-address': {
     text: 'VMs get no addresses by DHCP, because this host has no overlay address',
-    fix: () => 'weave expose',
+    fix: () => 'weave expose --closed',
   },
   'tcp-econnrefused': {
     text: 'no router is running on that host',

@@ -110,6 +110,8 @@ export interface ExposeRequest {
   readonly addresses: readonly AddressSpec[];
   /** Whether to masquerade workload traffic to other networks. Defaults to true. */
   readonly masquerade?: boolean | undefined;
+  /** Whether the underlay may connect to the addresses' subnets. Defaults to true. */
+  readonly open?: boolean | undefined;
   /**
    * Whether the requested addresses are anycast addresses, which other hosts or workloads may also
    * use.

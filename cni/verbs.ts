@@ -321,7 +321,11 @@ export class CniCommandHandler {
     }
     if (found !== undefined) return found.address;
     const text = `no gateway: the bridge has no IPv${ipFamily(address.address)} address`;
-    throw new CniError(CniErrorCode.failed, text, 'set ipam.gateway or run "weave expose CIDR"');
+    throw new CniError(
+      CniErrorCode.failed,
+      text,
+      'set ipam.gateway or run "weave expose CIDR --closed"',
+    );
   }
 
   /** Removes an attachment. Succeeds even if there is nothing to delete. */

@@ -59,6 +59,7 @@ export interface HostNetworkOptions {
   readonly portSecurity: PortSecurityOptions;
   /** Whether bridged packets between workloads must traverse netfilter. */
   readonly filtersBridge: boolean;
+  readonly isKubernetesNode?: boolean;
   /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
   readonly trustedSubnets?: readonly Cidr[];
 }
@@ -141,6 +142,7 @@ export class HostNetwork {
         store: options.exposureStore,
         dockerBridges: options.dockerBridges ?? [],
         trustedSubnets: options.trustedSubnets ?? [],
+        isKubernetesNode: options.isKubernetesNode ?? false,
         expectNpc: options.portSecurity.expectNpc,
       },
       this.#bridge,
@@ -222,7 +224,8 @@ export class HostNetwork {
   /**
    * Assigns an overlay address to the host's bridge (`weave expose`). `automatic` is true if the
    * router chose the address, and false if the user did. If the host already has the address, the
-   * call updates the address's options, or does nothing if `automatic` is true.
+   * call updates the address's options, or does nothing if `automatic` is true. If `open` is
+   * omitted, a new address is closed to the underlay, and an existing one keeps its setting.
    * @throws {RequestError} `network-taken` if the address's subnet conflicts with a host route.
    */
   expose(
@@ -230,16 +233,22 @@ export class HostNetwork {
     {
       masquerade,
       automatic = false,
-    }: { readonly masquerade: boolean; readonly automatic?: boolean },
+      open,
+    }: { readonly masquerade: boolean; readonly automatic?: boolean; readonly open?: boolean },
   ): Promise<void> {
     return this.#queue.run(async () => {
-      const isNew = !this.#exposures.list().some((exposure) => exposure.cidr === cidr);
+      const existing = this.#exposures.list().find((exposure) => exposure.cidr === cidr);
+      const isNew = existing === undefined;
       const address = parseInterfaceCidr(cidr);
       const wider = automatic ? this.routes.widerRouteConflict(address) : null;
       const problem = isNew ? (this.routes.addressCheck()(address) ?? wider) : null;
       if (problem !== null) throw new RequestError('network-taken', problem, 409);
       if (automatic && !isNew) return;
-      await this.#exposures.expose(cidr, { masquerade, automatic });
+      await this.#exposures.expose(cidr, {
+        masquerade,
+        automatic,
+        open: open ?? existing?.open ?? false,
+      });
       this.routes.check();
     });
   }

@@ -128,6 +128,7 @@ function networkOptions(
     // the primary pod network. In the second case, kube-proxy must be able to apply NAT to Service
     // replies between pods on the same node.
     filtersBridge: expectNpc || config.kubernetes?.isSecond === false,
+    isKubernetesNode: config.kubernetes !== null,
     trustedSubnets: config.trustedSubnets,
     exposureStore: {
       // Read the stored addresses on every call instead of caching them. During an upgrade, the old

@@ -8,7 +8,14 @@ export const hostStateSchema = z.object({
    * routes/exposures.ts.
    */
   exposures: z
-    .array(z.object({ cidr: z.string(), masquerade: z.boolean(), automatic: z.boolean() }))
+    .array(
+      z.object({
+        cidr: z.string(),
+        masquerade: z.boolean(),
+        automatic: z.boolean(),
+        open: z.boolean().default(false),
+      }),
+    )
     .nullable()
     .default(null),
 });

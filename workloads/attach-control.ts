@@ -34,6 +34,11 @@ export interface ExposeOptions {
   readonly anycast?: boolean;
   /** Whether the address is being assigned automatically rather than by the user. */
   readonly automatic?: boolean;
+  /**
+   * Whether machines on the underlay may connect to the addresses' subnets through this host. Set
+   * this only at the operator's request. If it is omitted, new addresses are closed.
+   */
+  readonly open?: boolean;
 }
 
 /**

@@ -80,6 +80,7 @@ const detachRequest = z.strictObject({ target: targetText, addresses: addressLis
 const exposeRequest = z.strictObject({
   addresses: addressList,
   masquerade: z.boolean().default(true),
+  open: z.boolean().default(true),
   anycast: z.boolean().default(false),
 });
 
@@ -170,7 +171,7 @@ function legacyExposeRoutes(attachments: AttachOperations): Route[] {
         const cidr = cidrParameter(request);
         const masquerade = !parseBooleanParameter(request, 'skipNAT');
         try {
-          await attachments.expose([cidr], { masquerade });
+          await attachments.expose([cidr], { masquerade, open: true });
         } catch (error) {
           if (error instanceof RequestError) throw error;
           throw new RequestError('expose-failed', `unable to expose: ${errorText(error)}`, 500);

@@ -19,10 +19,11 @@ import { assertDnsEnabled } from './dns.js';
 
 export const expose: Command = {
   name: 'expose',
-  summary: 'give this host an overlay address and make it the gateway for its workloads',
-  usage: ['expose [ADDRESS...] [--without-masquerade] [--anycast] [-h FQDN]'],
+  summary: 'give this host an overlay address and let its LAN route into the overlay',
+  usage: ['expose [ADDRESS...] [--closed] [--without-masquerade] [--anycast] [-h FQDN]'],
   options: [
     ADDRESS_HELP,
+    ['--closed', 'do not let other machines route into the overlay through this host'],
     ['--without-masquerade', 'do not masquerade traffic from workloads to other networks'],
     ['--anycast', 'allow other hosts or workloads to use the same address'],
     ['-h FQDN', 'DNS name to register for the exposed addresses'],
@@ -30,7 +31,7 @@ export const expose: Command = {
   async run(args, context) {
     const { addresses: requested, rest } = splitAddressArguments(args);
     const { positionals, switches, values } = await parseCommandArgs(rest, {
-      switches: ['without-masquerade', 'anycast'],
+      switches: ['closed', 'without-masquerade', 'anycast'],
       values: ['h'],
     });
     expectNoArgs(positionals);
@@ -46,6 +47,7 @@ export const expose: Command = {
       addresses: requested,
       masquerade,
       ...anycast,
+      ...(switches.has('closed') && { open: false }),
     });
     const { addresses } = await awaitAddressAllocation(context, request);
     if (name !== undefined) for (const cidr of addresses) await addName(name, cidr, context);

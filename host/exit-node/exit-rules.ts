@@ -7,6 +7,7 @@ import { EXIT_NFT_TABLE } from '../../api/host-resources.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, type Endpoint, type Family, type Ip, ipFamily } from '../../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { REDIRECTED_DNS_MARK } from '../firewall/isolation-rules.js';
 import { renderDeleteTablesScript } from '../firewall/table-change.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import { listMeshSourcePorts } from '../linux/underlay-routes.js';
@@ -128,6 +129,7 @@ function inboundChain(family: Family, { bridge }: ExitPlan): string[] {
 function natChains(input: ExitRulesInput): string[] {
   const { via, bridge, internal, attached, routed, exitAddresses } = input;
   const isDns = `${TCP_OR_UDP} th dport 53`;
+  const mark = `meta mark set meta mark | ${REDIRECTED_DNS_MARK}`;
   const nearby = [...EXIT_NODE_BYPASS_NETWORKS, ...attached];
   return [
     // The exit node cannot reach a resolver on this host's LAN, so redirect queries for such
@@ -135,7 +137,7 @@ function natChains(input: ExitRulesInput): string[] {
     ...chain('redirect-dns', null, [
       'fib daddr type local return',
       ...perNetwork(4, 'daddr', [...internal, ...routed], 'return'),
-      ...(via === null ? [] : perNetwork(4, 'daddr', nearby, `dnat to ${via}`)),
+      ...(via === null ? [] : perNetwork(4, 'daddr', nearby, `${mark} dnat to ${via}`)),
     ]),
     ...chain('host-dns', 'nat hook output priority -80', [`${isDns} goto redirect-dns`]),
     ...chain('workload-dns', 'nat hook prerouting priority -80', [

@@ -306,6 +306,8 @@ function forwardRules(chain: ThirdPartyNftChain, { bridge, networks }: AcceptRul
   const ipv4 = chain.family === 'ip6' ? [] : networks.filter((one) => !isIpv6Network(one));
   const rules = [
     bridged,
+    // These rules cannot select replies and DNAT connections, because iptables could not list them.
+    // The `ingress` chain in isolation-rules.ts drops everything else that is not opened.
     ...ipv4.map((network) => `oifname "${bridge}" ip daddr ${network}`),
     ...ipv6.map((network) => `oifname "${bridge}" ip6 daddr ${network}`),
     `iifname "${bridge}"`,

@@ -176,7 +176,7 @@ export class ThirdPartyFirewallManager {
       return `nftables chain "${key}" drops workload traffic and cannot be modified (${errorText(error)}); allow traffic on "${bridge}" in the firewall that owns the chain`;
     }
     return hook === 'prerouting'
-      ? 'firewalld drops workload traffic, and its rules are locked against changes; run "weave expose", or set IPv6_rpfilter=no in firewalld.conf'
+      ? 'firewalld drops workload traffic, and its rules are locked against changes; run "weave expose --closed", or set IPv6_rpfilter=no in firewalld.conf'
       : `firewalld drops workload traffic, and its rules are locked against changes; run "firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload"`;
   }
 

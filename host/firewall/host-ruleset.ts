@@ -19,14 +19,8 @@ import {
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { renderForgedIcmpDropRules, renderTrustedSubnetEgressRules } from './host-guards.js';
-import { renderIsolationRules } from './isolation-rules.js';
+import { type ExposedHostAddress, renderIsolationRules } from './isolation-rules.js';
 import { renderNoMasqueradeChain, type UnmasqueradedLan } from './unmasqueraded-lans.js';
-
-export interface ExposedHostAddress {
-  readonly cidr: Cidr;
-  /** Whether to masquerade traffic that enters or leaves the exposed network. */
-  readonly masquerade: boolean;
-}
 
 /** The IPv4 LANs that are made reachable from the overlay with `weave route`. */
 export interface RoutedLanSubnets {
@@ -44,8 +38,6 @@ export interface RoutedLanSubnets {
   readonly isExitNode?: boolean;
   /** An exit node's directly connected subnets. Even public ones do not count as the Internet. */
   readonly attached?: readonly Cidr[];
-  /** The uplink interfaces from which no connection may be routed into the overlay. */
-  readonly closedUplinks?: readonly string[];
   /** Whether IP forwarding was disabled until the router enabled it. */
   readonly hasEnabledForwarding?: boolean;
 }
@@ -88,6 +80,8 @@ export interface HostRulesetInput {
   /** The port on which the DNS server listens, or null if DNS is disabled. */
   readonly dnsPort?: number | null;
   readonly exposures: readonly ExposedHostAddress[];
+  /** The addresses of the host's interfaces other than the overlay bridge. */
+  readonly otherAddresses?: readonly Cidr[];
   /** The bridges of the Docker and Podman networks that currently exist. */
   readonly containerBridges?: readonly string[];
   /** The interface indexes of the bridges that lead to a physical network. */
@@ -97,6 +91,8 @@ export interface HostRulesetInput {
    * overlay bridge.
    */
   readonly hasLocalBridge?: boolean;
+  /** Whether workloads may be using this host as their gateway, even without masquerading. */
+  readonly isWorkloadGateway?: boolean;
   /** The underlay addresses of the other hosts in the mesh. */
   readonly neighbours?: readonly Ip[];
   /**
@@ -137,12 +133,14 @@ export function renderHostRuleset(input: HostRulesetInput): string {
 /** Returns the input with only the addresses of the given family. */
 function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInput {
   const { exposures, neighbours = [], trustedSubnets = [], keepSourcesTo = null } = input;
-  const { nameServer = null } = input;
+  const { nameServer = null, lans = NO_ROUTED_LAN_SUBNETS } = input;
   const isInFamily = (text: string): boolean => isIpv6(text as Ip) === (family === 6);
   return {
     ...input,
     exposures: exposures.filter(({ cidr }) => isInFamily(cidr.address)),
-    lans: family === 4 ? (input.lans ?? NO_ROUTED_LAN_SUBNETS) : NO_ROUTED_LAN_SUBNETS,
+    // Routes carry only IPv4, but the interfaces of unmasqueraded LANs are filtered in both families.
+    lans:
+      family === 4 ? lans : { ...NO_ROUTED_LAN_SUBNETS, unmasqueraded: lans.unmasqueraded ?? [] },
     neighbours: neighbours.filter(isInFamily),
     trustedSubnets: trustedSubnets.filter(({ address }) => isInFamily(address)),
     keepSourcesTo: keepSourcesTo?.filter(isInFamily) ?? null,
@@ -261,12 +259,16 @@ function isolationRules(family: Family, input: HostRulesetInput) {
     bridgeMac,
     lanBridges,
     vxlanPort: input.meshPort + 1,
-    overlay: exposures.map(({ cidr }) => cidr),
+    overlay: exposures,
+    otherAddresses: input.otherAddresses ?? [],
     remoteLans: lans.remote ?? [],
     unmasqueraded: lans.unmasqueraded ?? [],
     toInternet: family === 4 ? `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }` : null,
-    // Conntrack is needed even without NAT, to recognise replies from containers on other bridges.
-    usesConntrack: usesConntrack(input) || (input.hasLocalBridge === true && exposures.length > 0),
+    // Conntrack is needed even without NAT, to recognise replies from containers on other bridges
+    // and from the underlay.
+    usesConntrack:
+      usesConntrack(input) ||
+      ((input.hasLocalBridge === true || input.isWorkloadGateway === true) && exposures.length > 0),
   });
 }
 

@@ -1,7 +1,8 @@
 /**
- * Builds the nftables rules that stop a host from routing traffic into the overlay from containers
- * that are not attached to it, and from routing between overlay subnets. See "Isolation" in
- * docs/rules.md.
+ * Builds the nftables rules that decide what a host routes into the overlay. Packets from every
+ * other interface are dropped unless a rule in this file admits them, whether they come from the
+ * underlay or from unattached containers. The rules also stop a host from routing between overlay
+ * subnets. See "Isolation" in docs/rules.md.
  *
  * Containers are recognised by the kind of interface on which their packets arrive, not by its
  * name. The rules therefore cover every container engine, and bridges that are created while the
@@ -10,9 +11,17 @@
  */
 import { isDockerBridge, isPodmanBridge } from '../../core/docker-bridges.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
-import { type Cidr, formatCidr } from '../../core/ip.js';
+import { type Cidr, cidrContains, formatCidr, networkOf } from '../../core/ip.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { UnmasqueradedLan } from './unmasqueraded-lans.js';
+
+export interface ExposedHostAddress {
+  readonly cidr: Cidr;
+  /** Whether to masquerade traffic that enters or leaves the exposed network. */
+  readonly masquerade: boolean;
+  /** Whether machines on the underlay may connect to the address's subnet through this host. */
+  readonly open: boolean;
+}
 
 export interface IsolationInput {
   readonly ip: 'ip' | 'ip6';
@@ -20,7 +29,9 @@ export interface IsolationInput {
   readonly bridgeMac: string;
   readonly vxlanPort: number;
   /** This host's overlay addresses in the table's address family. */
-  readonly overlay: readonly Cidr[];
+  readonly overlay: readonly ExposedHostAddress[];
+  /** The addresses of this host's other interfaces. */
+  readonly otherAddresses: readonly Cidr[];
   /** The interface indexes of the bridges that connect to a physical network. */
   readonly lanBridges: readonly number[];
   /** The LANs behind other hosts. */
@@ -36,6 +47,11 @@ export interface IsolationInput {
 
 /** The packet mark bit that identifies traffic from an attached container to a remote LAN. */
 const ATTACHED_MARK = 0x20;
+/**
+ * The packet mark bit that identifies a DNS query that this host redirects to its exit node. Unlike
+ * other DNAT rules, the redirect does not publish its destination.
+ */
+export const REDIRECTED_DNS_MARK = 0x40;
 
 /** The netlink link kinds that connect to a physical network. A physical NIC's kind is empty. */
 const PHYSICAL_KINDS = ['', 'bond', 'team', 'vlan', 'dsa'];
@@ -78,9 +94,17 @@ export function renderIsolationRules(input: IsolationInput): {
   readonly chains: string[];
 } {
   const { bridge, bridgeMac } = input;
-  const subnets = formatUniqueSubnets(input.overlay);
-  const forward = [`iifname != "${bridge}" meta iifkind "bridge" jump from-bridges`];
-  const chains = containerChains(input, subnets);
+  const subnets = subnetsOf(input.overlay);
+  const forward = [`iifname != "${bridge}" jump from-outside`];
+  const chains = [
+    'chain from-outside {',
+    `oifname "${bridge}" goto ingress`,
+    `${fromLocalBridge(input)} goto from-bridges`,
+    '}',
+    ...ingressChain(input),
+    ...containerChains(input, subnets),
+    ...hostAddressChains(input),
+  ];
   if (subnets.length > 1) {
     // With br_netfilter, bridged packets also traverse the forward hook. Match the bridge's own MAC
     // address to select only routed packets.
@@ -94,15 +118,122 @@ export function renderIsolationRules(input: IsolationInput): {
 const admitRepliesAndDnat = ({ usesConntrack }: IsolationInput): string[] =>
   usesConntrack ? ['ct state established,related return', 'ct status dnat return'] : [];
 
+const subnetsOf = (addresses: readonly ExposedHostAddress[]): string[] =>
+  formatUniqueSubnets(addresses.map(({ cidr }) => cidr));
+
+/** Returns an expression that matches packets from a host-only bridge, such as `docker0`. */
+const fromLocalBridge = ({ lanBridges }: IsolationInput): string =>
+  ['meta iifkind "bridge"', ...lanBridges.map((index) => `iif != ${index}`)].join(' ');
+
+/**
+ * Returns rules that drop packets whose source is in the subnet of one of `addresses`. A directly
+ * connected network that shadows part of such a subnet is exempt.
+ */
+function dropOverlaySources(
+  { ip, otherAddresses }: IsolationInput,
+  addresses: readonly ExposedHostAddress[],
+): string[] {
+  const rules = addresses.map(({ cidr }) => {
+    const shadowing = otherAddresses.filter(
+      ({ address, prefixLength }) =>
+        prefixLength > cidr.prefixLength && cidrContains(cidr, address),
+    );
+    const exempt = formatUniqueSubnets(shadowing).map((network) => `${ip} saddr != ${network} `);
+    return `${ip} saddr ${formatCidr(networkOf(cidr))} ${exempt.join('')}counter drop`;
+  });
+  return [...new Set(rules)];
+}
+
+/** Returns rules that admit each LAN that is routed without masquerading, on its own interface. */
+const admitRoutedLans = ({ ip, unmasqueraded }: IsolationInput): string[] =>
+  unmasqueraded
+    .filter(({ isServed, device }) => ip === 'ip' && isServed && device !== null)
+    .map(({ device, network }) => `iifname "${device}" ip saddr ${formatCidr(network)} return`);
+
+const listLanDevices = ({ unmasqueraded }: IsolationInput): string[] => [
+  ...new Set(unmasqueraded.flatMap(({ device }) => device ?? [])),
+];
+
+/** Returns rules that admit traffic to the subnets that `weave expose` has opened. */
+const admitOpenSubnets = ({ ip, overlay }: IsolationInput): string[] =>
+  subnetsOf(overlay.filter(({ open }) => open)).map((subnet) => `${ip} daddr ${subnet} return`);
+
+/** Returns the chain that filters every packet that is routed into the overlay. */
+function ingressChain(input: IsolationInput): string[] {
+  const { ip, overlay } = input;
+  const routedLans = ip === 'ip' ? input.unmasqueraded.map(({ network }) => network) : [];
+  return [
+    'chain ingress {',
+    ...formatUniqueSubnets(input.remoteLans).map(
+      (lan) =>
+        `${ip} daddr ${lan} meta mark & ${ATTACHED_MARK} != 0 meta mark set meta mark ^ ${ATTACHED_MARK} return`,
+    ),
+    ...dropOverlaySources(
+      input,
+      overlay.filter(({ masquerade }) => masquerade),
+    ),
+    ...(input.usesConntrack
+      ? [
+          'ct direction reply return',
+          'ct state related return',
+          `ct status dnat meta mark & ${REDIRECTED_DNS_MARK} == 0 return`,
+          'ct status dnat th dport != 53 return',
+        ]
+      : []),
+    // Workloads that are not masqueraded reach other hosts' published ports over the underlay, so
+    // their source addresses can only be dropped after DNAT connections have been admitted.
+    ...dropOverlaySources(
+      input,
+      overlay.filter(({ masquerade }) => !masquerade),
+    ),
+    ...admitRoutedLans(input),
+    // Even in an open subnet, a routed LAN's addresses are valid only on that LAN's interface, and
+    // no other source is valid there.
+    ...formatUniqueSubnets(routedLans).map((lan) => `ip saddr ${lan} counter drop`),
+    ...listLanDevices(input).map((device) => `iifname "${device}" counter drop`),
+    `${fromLocalBridge(input)} goto unattached`,
+    ...admitOpenSubnets(input),
+    'counter drop',
+    '}',
+  ];
+}
+
+/**
+ * Returns the chains that close this host's own overlay addresses to the underlay. Linux accepts a
+ * packet for any local address on any interface.
+ */
+function hostAddressChains(input: IsolationInput): string[] {
+  const { ip, bridge, overlay } = input;
+  if (overlay.length === 0) return [];
+  const addresses = [...new Set(overlay.map(({ cidr }) => cidr.address))];
+  return [
+    'chain prerouting {',
+    // Run before DNAT, because a port may be published on an overlay address only.
+    'type filter hook prerouting priority -380; policy accept;',
+    `${ip} daddr { ${addresses.join(', ')} } iif != lo iifname != "${bridge}" goto to-host`,
+    // Run before conntrack, so that a forged packet cannot change the state of a connection.
+    ...listLanDevices(input).flatMap((device) =>
+      subnetsOf(overlay).map(
+        (subnet) => `${ip} saddr ${subnet} ${ip} daddr ${subnet} iifname "${device}" counter drop`,
+      ),
+    ),
+    '}',
+    'chain to-host {',
+    `${fromLocalBridge(input)} return`,
+    ...dropOverlaySources(input, overlay),
+    ...admitRoutedLans(input),
+    ...admitOpenSubnets(input),
+    'counter drop',
+    '}',
+  ];
+}
+
 function containerChains(input: IsolationInput, subnets: readonly string[]): string[] {
-  const { ip, bridge, lanBridges, toInternet } = input;
+  const { ip, lanBridges, toInternet } = input;
   const remoteLans = formatUniqueSubnets(input.remoteLans);
-  const admitted = input.unmasqueraded.filter(({ isServed, device }) => isServed && device);
   const dropVxlan = `udp dport ${input.vxlanPort} counter drop`;
   return [
     'chain from-bridges {',
-    ...lanBridges.map((index) => `iif ${index} return`),
-    `oifname "${bridge}" goto unattached`,
     // Drop VXLAN packets from containers. Once masqueraded, they would look to other hosts as if
     // this host's router had sent them. Traffic between local bridges is exempt, because VMs on
     // those bridges may run their own Weave Net routers.
@@ -112,14 +243,7 @@ function containerChains(input: IsolationInput, subnets: readonly string[]): str
     dropVxlan,
     '}',
     'chain unattached {',
-    ...remoteLans.map(
-      (lan) =>
-        `${ip} daddr ${lan} meta mark & ${ATTACHED_MARK} != 0 meta mark set meta mark ^ ${ATTACHED_MARK} return`,
-    ),
     ...admitRepliesAndDnat(input),
-    ...admitted.map(
-      ({ device, network }) => `iifname "${device}" ${ip} saddr ${formatCidr(network)} return`,
-    ),
     // Drop traffic to the overlay and to remote LANs before allowing Internet traffic, because
     // those networks may use public addresses.
     ...[...subnets, ...remoteLans].map((network) => `${ip} daddr ${network} counter drop`),

@@ -19,7 +19,6 @@ import type { NftTableName } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
 import { renderAttachedMarkRules } from './isolation-rules.js';
-import { renderLanIngressChains } from './unmasqueraded-lans.js';
 
 export interface TransitRulesInput {
   readonly bridge: string;
@@ -126,30 +125,9 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
     'counter drop',
     '}',
     ...clampMssChain(bridge),
-    ...(family === 4 && usesConntrack ? uplinkChain(bridge, lans.closedUplinks ?? []) : []),
-    ...renderLanIngressChains(family, bridge, overlay, lans.unmasqueraded ?? []),
     ...(family === 4 && lans.hasEnabledForwarding === true
       ? [`chain ${ENABLED_FORWARDING_CHAIN} {`, '}']
       : []),
-  ];
-}
-
-/**
- * Returns a chain that stops machines on the underlay networks (`uplinks`) from using this host as
- * a gateway into the overlay. Their traffic would be masqueraded, so access rules would treat it as
- * coming from this host.
- */
-function uplinkChain(bridge: string, uplinks: readonly string[]): string[] {
-  if (uplinks.length === 0) return [];
-  return [
-    'chain from-uplinks {',
-    'type filter hook forward priority -8; policy accept;',
-    `iifname != { "${uplinks.join('", "')}" } accept`,
-    'ct direction reply accept',
-    'ct state related accept',
-    'ct status dnat accept',
-    `oifname "${bridge}" counter drop`,
-    '}',
   ];
 }
 

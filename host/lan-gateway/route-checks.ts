@@ -68,7 +68,7 @@ export async function diagnoseRoute(
   );
   if (status.kind === 'blocked') return [createFaultFinding(SUBJECT, text), ...conflicts];
   if (status.kind === 'no-address') {
-    return [{ ...createWarningFinding(SUBJECT, text), fix: "run 'weave expose'" }];
+    return [{ ...createWarningFinding(SUBJECT, text), fix: "run 'weave expose --closed'" }];
   }
   if (status.kind !== 'routed') return [createOkFinding(SUBJECT, text), ...conflicts];
   const problem = `workloads on this host cannot reach ${network}, because IP forwarding is disabled`;

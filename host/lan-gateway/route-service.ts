@@ -365,7 +365,7 @@ export class LanRouteService {
       if (record.notAccepted.includes(network))
         return `${nickname} has not accepted this route; to use it, ${accept}`;
       if (record.unreachable.includes(network))
-        return `${nickname} has no overlay address in the gateway's subnet; run 'weave expose' on that host`;
+        return `${nickname} has no overlay address in the gateway's subnet; run 'weave expose --closed' on that host`;
       if (record.isForwarding) return [];
       return `${nickname} has IP forwarding disabled, so its workloads cannot use this route; ${accept}`;
     });
@@ -419,13 +419,15 @@ export class LanRouteService {
     const serviceTable = this.#services?.select() ?? null;
     if (serviceTable !== this.#serviceTable) this.#lastInputs = '';
     this.#serviceTable = serviceTable;
+    const needsForwarding = isExitNode || store.state.exitNode !== null;
     const isIdle =
-      networks.length + routes.length === 0 && !this.#closesUplinks() && serviceTable === null;
+      networks.length + routes.length === 0 && !needsForwarding && serviceTable === null;
     const settings = [
       routes,
       routeChoices,
       isExitNode,
       store.state.exitNode,
+      store.state.hasEnabledForwarding,
       this.#attachedPorts(),
     ];
     const inputs = JSON.stringify([[...selections], networks, settings, isSynced()]);
@@ -544,14 +546,9 @@ export class LanRouteService {
         const network = parse(offer);
         return { network, device: this.#linkTo(network)?.name ?? null, isServed: isServed(offer) };
       });
-    // An uplink that is routed without masquerading has its own filter (unmasqueraded-lans.ts).
-    const closedUplinks = (this.#closesUplinks() ? this.#uplinks() : []).filter(
-      (uplink) => !unmasqueraded.some(({ device }) => device === uplink),
-    );
     const remote = this.#remoteLans();
     return host.setLans({
       ...(remote.length > 0 && { remote, attachedPorts: this.#attachedPorts() }),
-      ...(closedUplinks.length > 0 && { closedUplinks }),
       ...(unmasqueraded.length > 0 && { unmasqueraded }),
       offered: offers.filter(isServed).map(parse),
       reached: this.#routeStatuses.filter(({ kind }) => kind === 'routed').map(parse),
@@ -616,26 +613,6 @@ export class LanRouteService {
       link.addresses.filter(({ address }) => !isIpv6(address)),
     );
     return [...this.#exposed(), ...containers].map(networkOf);
-  }
-
-  /**
-   * Returns whether connections from the uplinks into the overlay are dropped. They are allowed if
-   * the administrator enabled forwarding, possibly in order to route them, unless this host is or
-   * uses an exit node.
-   */
-  #closesUplinks(): boolean {
-    const { isExitNode, exitNode, hasEnabledForwarding } = this.#deps.store.state;
-    return isExitNode || exitNode !== null || hasEnabledForwarding;
-  }
-
-  /** Returns the underlay interfaces that have a default route. */
-  #uplinks(): string[] {
-    const { ip, netns } = this.#deps.hostDeps;
-    const devices = ip
-      .routes(netns.host)
-      .filter(isDefaultRoute)
-      .map(({ device }) => device);
-    return [...new Set(devices)].filter((device) => !['', this.#options.bridge].includes(device));
   }
 
   #attachedNetworks(): Cidr[] {
@@ -796,7 +773,7 @@ const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr):
 
 const forwardingKey = (device: string): string => `net/ipv4/conf/${device}/forwarding`;
 
-const NO_ADDRESS = "this host has no overlay address; run 'weave expose'";
+const NO_ADDRESS = "this host has no overlay address; run 'weave expose --closed'";
 const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use none' first";
 const NO_FORWARDING = 'IP forwarding is disabled, and the router is not allowed to enable it';
 

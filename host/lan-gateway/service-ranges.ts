@@ -52,7 +52,7 @@ export function planServiceRange(range: string, host: ServiceRangeHost): Service
     return refuse(`the range is public; to use it, run 'weave route accept ${range}'`);
   }
   if (!host.hasOverlayAddress)
-    return refuse("this host has no overlay address; run 'weave expose'");
+    return refuse("this host has no overlay address; run 'weave expose --closed'");
   const text = `${range} (Kubernetes Services) is translated to pod addresses`;
   return { installed: network, text, warning: null };
 }

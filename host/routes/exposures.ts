@@ -29,14 +29,17 @@ import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-wri
 import { ThirdPartyFirewallManager } from '../firewall/foreign-chains.js';
 import {
   type DnsRedirect,
-  type ExposedHostAddress,
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
   type RoutedLanSubnets,
   renderHostRuleset,
   usesConntrack,
 } from '../firewall/host-ruleset.js';
-import { listContainerBridges, listLanBridges } from '../firewall/isolation-rules.js';
+import {
+  type ExposedHostAddress,
+  listContainerBridges,
+  listLanBridges,
+} from '../firewall/isolation-rules.js';
 import { TransitFilter } from '../firewall/transit-filter.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
@@ -61,6 +64,8 @@ export interface ExposedAddressRecord {
    * workloads/addresses/host-address.ts.
    */
   readonly automatic: boolean;
+  /** Whether the operator has opened the address's subnet to the underlay with `weave expose`. */
+  readonly open: boolean;
 }
 
 /**
@@ -99,6 +104,7 @@ export interface ExposedAddressManagerOptions {
   readonly store: ExposedAddressStore;
   /** Whether network policies are enabled. */
   readonly expectNpc: boolean;
+  readonly isKubernetesNode: boolean;
   /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
   readonly trustedSubnets: readonly Cidr[];
 }
@@ -177,10 +183,11 @@ export class ExposedAddressManager {
   }
 
   list(): ExposedAddressRecord[] {
-    return [...this.#exposures].map(([cidr, { masquerade, automatic }]) => ({
+    return [...this.#exposures].map(([cidr, { masquerade, automatic, open }]) => ({
       cidr,
       masquerade,
       automatic,
+      open,
     }));
   }
 
@@ -195,13 +202,21 @@ export class ExposedAddressManager {
     const { log } = this.#deps.env;
     const { bridge } = this.#bridge.require();
     const stored = isLegacyBridge ? null : this.#options.store.read();
+    // Weave Net 2 gives a Kubernetes node an address automatically. On other hosts, assume that the
+    // operator ran `weave expose`, and may rely on routing through this host.
+    const open = isLegacyBridge && !this.#options.isKubernetesNode;
     const found = this.#deps.ipv6Mapping
       .withoutDerived(bridge.addresses)
       .filter((cidr) => !isLinkLocal(cidr))
-      .map((cidr) => ({ cidr: formatCidr(cidr), masquerade: true, automatic: false }));
+      .map((cidr) => ({ cidr: formatCidr(cidr), masquerade: true, automatic: false, open }));
     for (const { cidr, ...rest } of (stored ?? found).slice(0, MAX_EXPOSURES)) {
       this.#exposures.set(cidr, { cidr: parseCidr(cidr), ...rest });
-      log.info('Re-exposing', { cidr, bridge: bridge.name, masquerade: rest.masquerade });
+      log.info('Re-exposing', {
+        cidr,
+        bridge: bridge.name,
+        masquerade: rest.masquerade,
+        open: rest.open,
+      });
     }
     if (isLegacyBridge || (stored === null && found.length > 0))
       this.#options.store.write(this.list());
@@ -443,14 +458,14 @@ export class ExposedAddressManager {
     const { bridge, bridgeMac, exposures } = this.#input;
     // After `weave expose --without-masquerade`, external clients can connect to workloads on other
     // hosts. Only conntrack can recognise the replies.
-    const hasManualAddress = this.list().some(({ automatic }) => !automatic);
+    const { isWorkloadGateway = false } = this.#input;
     await this.#transit.apply({
       bridge,
       bridgeMac,
       hasIpv6: this.#deps.hasIpv6,
       overlay: exposures.map(({ cidr }) => cidr),
       lans: this.#lans,
-      usesConntrack: hasManualAddress || usesConntrack(this.#input),
+      usesConntrack: isWorkloadGateway || usesConntrack(this.#input),
     });
   }
 
@@ -479,6 +494,8 @@ export class ExposedAddressManager {
       ),
       bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
       exposures: this.#withDerivedIpv6(),
+      otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
+      isWorkloadGateway: this.list().some(({ automatic }) => !automatic),
       lans: this.#lans,
       keepSourcesTo: this.#keepSourcesTo,
       hasPolicies: expectNpc,
@@ -512,9 +529,13 @@ export class ExposedAddressManager {
    */
   #withDerivedIpv6(): readonly ExposedHostAddress[] {
     const { ipv6Mapping } = this.#deps;
-    return [...this.#exposures.values()].flatMap(({ cidr, masquerade }) =>
+    return [...this.#exposures.values()].flatMap(({ cidr, masquerade, open }) =>
       ipv6Mapping.withDerived([cidr]).map((one) => {
-        return { cidr: one, masquerade: masquerade && !cidrContains(GLOBAL_IPV6, one.address) };
+        return {
+          cidr: one,
+          open,
+          masquerade: masquerade && !cidrContains(GLOBAL_IPV6, one.address),
+        };
       }),
     );
   }

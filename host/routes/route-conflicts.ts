@@ -122,7 +122,7 @@ export function findConflictWithSupernetRoute(
   );
   if (wider === undefined) return null;
   const shown = formatCidr(network);
-  return `${shown} overlaps this host's route to ${formatRouteDestination(wider.destination)} over "${wider.device}". If ${shown} is unused on that network, run 'weave expose'`;
+  return `${shown} overlaps this host's route to ${formatRouteDestination(wider.destination)} over "${wider.device}". If ${shown} is unused on that network, run 'weave expose --closed'`;
 }
 
 /**

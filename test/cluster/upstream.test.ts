@@ -75,6 +75,10 @@ async function checkNetwork(t: TestContext, families: readonly Family[]): Promis
       });
       // The API server runs outside the nodes in this test, so it needs a route to the pods through
       // a node.
+      for (const node of cluster.nodes.slice(0, 1)) {
+        const exec = ['exec', '-n', 'kube-system', await cluster.podOn(node), '-c', 'weave', '--'];
+        await cluster.kubectlOk(...exec, '/home/weave/weave', '--local', 'expose');
+      }
       for (const [index, { ip }] of podIps.entries()) {
         const network = ip.includes(':') ? `${ip}/64` : '10.32.0.0/12';
         const gateway = cluster.nodes[0]?.addresses[index] ?? '';

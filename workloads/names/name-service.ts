@@ -355,7 +355,7 @@ export class NameService implements DnsNameOperations {
     const address = this.servedAddress();
     if (address !== null) return address;
     const text =
-      "the DNS server is not listening on any address that workloads can reach; run 'weave expose' to give this host an overlay address";
+      "the DNS server is not listening on any address that workloads can reach; run 'weave expose --closed' to give this host an overlay address";
     throw new RequestError('dns-not-served', text, 503);
   }
 

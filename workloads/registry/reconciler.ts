@@ -232,7 +232,7 @@ export function formatMissingGatewayWarning(
   [first]: readonly string[],
 ): string {
   const network = first === undefined ? 'its subnet' : formatCidr(networkOf(parseCidr(first)));
-  return `${workloadName}: no default route or DNS server, because this host has no address in ${network}. To add one, run 'weave expose'`;
+  return `${workloadName}: no default route or DNS server, because this host has no address in ${network}. To add one, run 'weave expose --closed'`;
 }
 
 const displayName = ({ id }: StoredWorkload): string => id.slice(0, 64);

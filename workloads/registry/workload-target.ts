@@ -89,7 +89,7 @@ function openFound(target: string, found: Found, deps: WorkloadTargetDeps): Netn
     handle.close();
     throw new RequestError(
       'host-netns',
-      `"${target}" uses the host's network namespace (as with --net=host) and cannot be attached; to give the host an address, use "weave expose"`,
+      `"${target}" uses the host's network namespace (as with --net=host) and cannot be attached; to give the host an address, use "weave expose --closed"`,
     );
   }
   return handle;

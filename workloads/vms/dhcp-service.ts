@@ -142,7 +142,9 @@ export class DhcpService {
       return `off: another DHCP server is running at ${this.#other.address}`;
     if (this.#requests.error !== null)
       return `off: cannot receive requests: ${this.#requests.error}`;
-    return this.#ownAddress() === null ? "off: this host has no address; run 'weave expose'" : 'on';
+    return this.#ownAddress() === null
+      ? "off: this host has no address; run 'weave expose --closed'"
+      : 'on';
   }
 
   get counters(): Readonly<Record<string, number>> {

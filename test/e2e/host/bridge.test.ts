@@ -220,7 +220,7 @@ test('the router adopts a Weave Net 2 bridge and its workloads, and deletes the 
   assert.match(await linkOf(rig, 'weave'), new RegExp(`mtu 65521 .*${PEER_MAC}`));
   assert.match(await run('ip', '-n', a, 'link', 'show', 'ethwe'), /mtu 65521/);
   assert.deepEqual(network.exposures(), [
-    { cidr: '10.2.1.100/24', masquerade: true, automatic: false },
+    { cidr: '10.2.1.100/24', masquerade: true, automatic: false, open: true },
   ]);
   const list = await network.attachments();
   assert.deepEqual(

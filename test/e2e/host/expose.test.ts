@@ -178,7 +178,7 @@ test('external clients keep their source address when connecting to local worklo
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   await run('ip', '-n', a, 'route', 'add', 'default', 'via', '10.2.1.100');
-  await network.expose(EXPOSED, { masquerade: true });
+  await network.expose(EXPOSED, { masquerade: true, open: true });
   await rig.inside(a, 'nft', 'add table ip seen');
   await rig.inside(a, 'nft', 'add chain ip seen arrived { type filter hook input priority 0; }');
   await rig.inside(a, 'nft', 'add rule ip seen arrived ip saddr 192.0.2.2 counter');
@@ -241,13 +241,13 @@ test("outbound workload traffic uses the host's address only if masquerading is 
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   await run('ip', '-n', a, 'route', 'add', 'default', 'via', '10.2.1.100');
-  await network.expose(EXPOSED, { masquerade: true });
+  await network.expose(EXPOSED, { masquerade: true, open: true });
   assert.equal(await rig.pings(a, '192.0.2.2'), true);
   assert.equal(await packetsFrom(rig, external, '10.2.1.1'), 0);
   assert.ok((await packetsFrom(rig, external, '192.0.2.1')) > 0);
   // The external network can also reach workloads by routing through the host.
   assert.equal(await rig.pings(external, '10.2.1.1'), true);
-  await network.expose(EXPOSED, { masquerade: false });
+  await network.expose(EXPOSED, { masquerade: false, open: true });
   assert.equal(await rig.pings(a, '192.0.2.2'), true);
   assert.ok((await packetsFrom(rig, external, '10.2.1.1')) > 0);
   assert.doesNotMatch(await rig.rules(), /masquerade/);

@@ -376,7 +376,7 @@ test('overlay traffic is forwarded when the iptables-nft FORWARD policy is DROP'
   const before = await iptables('-S');
   const network = await attach(site);
   assert.deepEqual(await passes(site), [false, false]);
-  await network.expose(EXPOSED, { masquerade: true });
+  await network.expose(EXPOSED, { masquerade: true, open: true });
   assert.deepEqual(await passes(site), [true, true]);
   // iptables can still parse its table, and lists the jump to the Weave Net chain first.
   assert.match(await iptables('-S', 'FORWARD'), /^.*\n-A FORWARD -j weave\/FORWARD\n/);
@@ -407,7 +407,7 @@ test("Weave Net's accept rules do not override drops by the KUBE-PROXY-FIREWALL 
     await iptables('-A FORWARD -i docker0 -j DROP');
     await iptables(`-I FORWARD -j ${guard}`);
     const network = await attach(site);
-    await network.expose(EXPOSED, { masquerade: true });
+    await network.expose(EXPOSED, { masquerade: true, open: true });
     assert.deepEqual(await passes(site), [false, true], guard);
     assert.equal(await network.reconcile(), false);
   }
@@ -432,7 +432,7 @@ test('the router adds accept rules to a default-reject nftables chain and restor
   await reload();
   const before = await rig.rules();
   const network = await attach(site);
-  await network.expose(EXPOSED, { masquerade: false });
+  await network.expose(EXPOSED, { masquerade: false, open: true });
   assert.deepEqual(await passes(site), [true, true]);
   await reload();
   assert.deepEqual(await passes(site), [false, false]);
@@ -602,7 +602,7 @@ test('when iptables-legacy drops DNS queries from workloads, the warning include
   await legacy('-A', 'INPUT', '-p', 'udp', '--dport', '6783:6784', '-j', 'ACCEPT');
   const network = await rig.up({ dnsPort: 6787 });
   await network.weaveAttach.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
-  await network.expose(EXPOSED, { masquerade: true });
+  await network.expose(EXPOSED, { masquerade: true, open: true });
   // Redirect port 53 to 6787, as when another DNS server is using port 53.
   const [server = ''] = EXPOSED.split('/');
   await network.setNameServer({ addresses: [server], port: 6787, clientPort: 53 });

@@ -6,7 +6,11 @@ import { renderHostRuleset } from '../../../../host/firewall/host-ruleset.js';
 import { listLanBridges } from '../../../../host/firewall/isolation-rules.js';
 
 const bridgeMac = '82:00:00:00:00:01';
-const exposure = (cidr: string, masquerade: boolean) => ({ cidr: parseCidr(cidr), masquerade });
+const exposure = (cidr: string, masquerade: boolean) => ({
+  cidr: parseCidr(cidr),
+  masquerade,
+  open: false,
+});
 
 test('traffic to address ranges owned by this host is not masqueraded', () => {
   const input = {
@@ -103,7 +107,9 @@ test('workloads and Docker containers are blocked from reaching the mesh ports',
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
   const script = renderHostRuleset({ ...input, containerBridges });
   // The isolation chains are covered by e2e/rules/isolation.
-  const lines = script.replace(/^chain (from-bridges|unattached) .*?^}$/gms, '').split('\n');
+  const lines = script
+    .replace(/^chain (from-outside|ingress|from-bridges|unattached) .*?^}$/gms, '')
+    .split('\n');
   const bridges = '{ "br0", "docker0", "docker_gwbridge", "br-0a1b2c3d4e5f" }';
   assert.deepEqual(
     lines.filter((line) => / (drop|return)$/.test(line) || line.includes('goto')),

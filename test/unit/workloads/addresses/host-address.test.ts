@@ -28,7 +28,7 @@ test('a new host gets an overlay address unless legacy peers are present or the 
 });
 
 test('a host gets no automatic overlay address if it has saved settings from weave expose or weave hide', () => {
-  const exposure = { cidr: '10.32.0.1/12', masquerade: false, automatic: true };
+  const exposure = { cidr: '10.32.0.1/12', masquerade: false, automatic: true, open: false };
   // `weave hide` leaves an empty list.
   for (const stored of [[], [exposure]]) {
     assert.equal(decideHostAddressAssignment(stored, ipam('10.32.0.0/12'), ALONE).kind, 'rest');

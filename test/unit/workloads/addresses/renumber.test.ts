@@ -63,9 +63,9 @@ async function replace(given: Case) {
           ? []
           : [{ ...attachment, ...given.attachment } as unknown as AttachedWorkload],
       exposures: () => [
-        { cidr: '10.32.0.1/12', masquerade: true, automatic: false },
+        { cidr: '10.32.0.1/12', masquerade: true, automatic: false, open: false },
         ...(given.isExposed === true
-          ? [{ cidr: '10.32.0.5/12', masquerade: false, automatic: true }]
+          ? [{ cidr: '10.32.0.5/12', masquerade: false, automatic: true, open: false }]
           : []),
       ],
     },

@@ -1,0 +1,196 @@
+/**
+ * Tests that a machine on the underlay cannot use a host as a gateway into the overlay, unless the
+ * operator opens it. Reverse path filtering is off. The scenarios build on each other.
+ *
+ *   outsider ── [h1] ── underlay ── [h2] ── LAN: printer
+ *        near ───┘                   └──── far
+ */
+import assert from 'node:assert/strict';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
+import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import type { NamespaceSockets } from '../../support/traffic/station.js';
+import { waitFor } from '../../support/wait.js';
+
+type Target = readonly [server: NamespaceSockets, address: string, port?: number];
+
+const DNS = 53;
+const PUBLISHED = 8080;
+
+/** Connects a machine in 172.21.N.0/24 and fd21:N::/64 to a new interface of its gateway `host`. */
+async function addOutsider(host: Host, subnet: number): Promise<Member> {
+  const { lab } = host;
+  const device = `out${subnet}`;
+  const netns = lab.addNetns(device);
+  lab.addVethPair({ netns: host.netns, device }, { netns, device: 'eth0' }, 1500);
+  lab.sysctl(host.netns, `net/ipv4/conf/${device}/rp_filter`, '0');
+  const addresses = (id: number, dev: string): string[] => [
+    `addr add 172.21.${subnet}.${id}/24 dev ${dev}`,
+    `addr add fd21:${subnet}::${id}/64 dev ${dev} nodad`,
+  ];
+  const gateways = [`172.21.${subnet}.1`, `fd21:${subnet}::1`];
+  lab.ip(host.netns, addresses(1, device));
+  lab.ip(netns, [
+    ...addresses(2, 'eth0'),
+    ...gateways.map((one) => `route add default via ${one}`),
+  ]);
+  const outsider = new Member(lab, netns, [IPP], 'eth0');
+  for (const gateway of gateways) await expectOpen(outsider, gateway);
+  return outsider;
+}
+
+const expectOpen = (client: NamespaceSockets, address: string, port = IPP) =>
+  waitFor(`a connection to ${address}`, 30_000, () => client.reaches(address, port));
+
+/** Checks that the client can neither connect to a target nor deliver a datagram to it. */
+async function expectClosed(client: Member, targets: readonly Target[]) {
+  const attempts = targets.map(async ([server, address, port = IPP]) => {
+    const text = `${address} port ${port} at ${performance.now()}`;
+    client.send(address, port, text);
+    return (await client.reaches(address, port)) || server.heard.has(text) ? [text] : [];
+  });
+  assert.deepEqual((await Promise.all(attempts)).flat(), []);
+}
+
+/** Like `expectClosed`, but the client's IPv4 datagrams have a forged source address. */
+async function expectForgeryDropped(lab: Lab, client: Member, source: string, to: Target[]) {
+  lab.nft(
+    client.netns,
+    `table ip forge { chain out {
+      type filter hook postrouting priority 300; ip saddr set ${source}
+    }; }`,
+  );
+  try {
+    await expectClosed(
+      client,
+      to.filter(([, address]) => !address.includes(':')),
+    );
+  } finally {
+    lab.nft(client.netns, 'delete table ip forge');
+  }
+}
+
+async function setUp(lab: Lab) {
+  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+  const printer = printerBehind(lab, 'office', [h2]);
+  for (const host of [h1, h2]) {
+    lab.sysctl(host.netns, 'net/ipv4/ip_forward', '1');
+    lab.sysctl(host.netns, 'net/ipv4/conf/all/rp_filter', '0');
+    lab.sysctl(host.netns, 'net/ipv6/conf/all/forwarding', '1');
+    host.givesGateway = true;
+  }
+  await startNamed([h1, h2], { password: PASSWORD });
+  const near = await Member.attach(h1, ['near'], [IPP]);
+  const far = await Member.attach(h2, ['far'], [IPP]);
+  await h2.weaveOk('route', 'add', LAN);
+  const host = Member.of(h1, [IPP]);
+  const overlay = [near, far, host].flatMap((member): Target[] => [
+    [member, member.ipv4],
+    [member, member.ipv6],
+  ]);
+  overlay.push([host, host.ipv4, DNS]);
+  const targets: Target[] = [...overlay, [printer, PRINTER]];
+  for (const [, address, port] of targets) await expectOpen(near, address, port);
+  lab.nft(
+    h1.netns,
+    `table ip engine { chain in {
+      type nat hook prerouting priority -100
+      meta l4proto { 6, 17 } th dport ${PUBLISHED} dnat to ${far.ipv4}:${IPP}
+    }; }`,
+  );
+  return { h1, h2, host, near, far, overlay, targets, outsider: await addOutsider(h1, 1) };
+}
+
+e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
+  'an outsider reaches no workload, host address or DNS server through a forwarding host': ({
+    outsider,
+    targets,
+  }) => expectClosed(outsider, targets),
+
+  'with a DROP policy, only replies and published ports pass': async (fixture, lab) => {
+    const { h1, host, outsider, near, far, targets } = fixture;
+    lab.nft(
+      h1.netns,
+      'table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }',
+    );
+    for (const address of [outsider.ipv4, outsider.ipv6]) await expectOpen(near, address);
+    await expectOpen(outsider, h1.address, PUBLISHED);
+    await expectClosed(outsider, [...targets, [far, host.ipv4, PUBLISHED]]);
+    lab.nft(h1.netns, 'delete table ip filter');
+  },
+
+  'a route admits only its own LAN, on its own interface': async (fixture, lab) => {
+    const { h1, host, outsider, far, targets } = fixture;
+    const admitted = await addOutsider(h1, 2);
+    await h1.weaveOk('route', 'add', '172.21.2.0/24');
+    await expectClosed(admitted, targets);
+    await h1.weaveOk('route', 'add', '172.21.2.0/24', '--no-masquerade');
+    await expectOpen(admitted, far.ipv4);
+    await expectOpen(admitted, host.ipv4, DNS);
+    await expectClosed(outsider, targets);
+    await expectForgeryDropped(lab, outsider, admitted.ipv4, targets);
+    await h1.weaveOk('route', 'remove', '172.21.2.0/24');
+    await expectClosed(admitted, targets);
+  },
+
+  "an outsider cannot use the host's exit node or its DNS server": async (fixture, lab) => {
+    const { h1, h2, outsider, near } = fixture;
+    const [server, resolver] = ['203.0.113.80', '172.30.0.53'];
+    lab.ip(h2.netns, [`addr add ${server} dev lo`, `route add default via ${PRINTER}`]);
+    const exitNode = Member.of(h2, [IPP]);
+    const targets: Target[] = [
+      [exitNode, server],
+      [exitNode, resolver, DNS],
+    ];
+    await h2.weaveOk('route', 'add', 'default');
+    await waitFor('the exit node', 15_000, () => h1.weaveOk('route', 'use', 'host2'));
+    try {
+      for (const [, address, port] of targets) await expectOpen(near, address, port);
+      await expectClosed(outsider, targets);
+    } finally {
+      await h1.weaveOk('route', 'use', 'none');
+    }
+  },
+
+  'an interface that is added while the router is stopped is closed too': async (fixture) => {
+    const { h1, h2, targets } = fixture;
+    await h1.stopRouter();
+    try {
+      await expectClosed(await addOutsider(h1, 3), targets);
+    } finally {
+      await h1.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h2.address] });
+    }
+  },
+
+  'weave expose opens the automatic address, even after a reboot': async (fixture, lab) => {
+    const { h1, h2, host, outsider, overlay } = fixture;
+    assert.equal((await h1.weaveOk('expose')).trim(), host.ipv4);
+    await h1.stopRouter();
+    lab.nft(h1.netns, 'delete table ip weave; delete table ip6 weave');
+    await h1.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h2.address] });
+    for (const [, address, port] of overlay) await expectOpen(outsider, address, port);
+  },
+
+  'forged overlay sources are dropped, even in an open subnet': (fixture, lab) => {
+    const { h1, outsider, far, targets } = fixture;
+    return expectForgeryDropped(lab, outsider, '10.36.0.250', [
+      ...targets,
+      [far, h1.address, PUBLISHED],
+    ]);
+  },
+
+  'weave expose --closed and weave hide close the subnet again': async (fixture) => {
+    const { h1, outsider, far, targets } = fixture;
+    await h1.weaveOk('expose', '--closed');
+    await expectClosed(outsider, targets);
+    await h1.weaveOk('expose');
+    await expectOpen(outsider, far.ipv4);
+    await h1.weaveOk('hide');
+    // Attaching a workload gives the host an address again.
+    await expectOpen(await Member.attach(h1, ['late']), outsider.ipv4);
+    await expectClosed(outsider, targets);
+  },
+});
