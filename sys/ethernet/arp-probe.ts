@@ -18,6 +18,8 @@ import { ARP_FRAME_BYTES, ETH_P_ARP, getInterfaceMac, writeArpRequest } from './
 import { openPacketSocket } from './packet-socket.js';
 
 const REPLY = 2;
+/** Maximum number of frames per `receive` call, so that a flood cannot block the caller. */
+const MAX_FRAMES = 1024;
 
 /**
  * A socket filter that accepts only ARP replies addressed to 0.0.0.0, which are replies to probes.
@@ -73,14 +75,15 @@ export class ArpProbeSocket {
   receive(): ArpReply[] {
     const answers: ArpReply[] = [];
     const { address, view } = this.#frame;
-    for (;;) {
+    for (let frames = 0; frames < MAX_FRAMES; frames++) {
       const bytes = libc.read(this.#fd, address, ARP_FRAME_BYTES);
-      if (bytes < 0 && errno() === Errno.EAGAIN) return answers;
+      if (bytes < 0 && errno() === Errno.EAGAIN) break;
       checkSyscall(bytes, 'read', 'ARP probe replies');
       if (bytes < ARP_FRAME_BYTES) continue;
       const mac = (view.getUint16(22) * 0x1_0000_0000 + view.getUint32(24)) as Mac;
       answers.push({ address: formatIpv4(view.getUint32(28) as Ipv4), mac });
     }
+    return answers;
   }
 
   close(): void {

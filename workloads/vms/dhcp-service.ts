@@ -1,7 +1,7 @@
 /**
  * Runs the DHCP server for VMs on the bridge. The protocol logic is in dhcp-server.ts. This file
- * performs the I/O, calls the allocator and probes for other DHCP servers. If another server is
- * found, this server does not answer clients.
+ * performs the I/O, calls the allocator and probes for other DHCP servers. Another server only
+ * causes a warning, because any workload can imitate one.
  *
  * Messages arrive in two ways. `DhcpRequestReader` delivers the requests of local VMs with their
  * ingress port, and only those requests can change a VM's name or addresses. A packet socket on the
@@ -60,11 +60,15 @@ export interface DhcpServiceDeps {
 
 const READ_MS = 200;
 const SEARCH_MS = 10 * 60_000;
+/** The interval between probes while another DHCP server answers them. */
+const RECHECK_MS = 30_000;
 /**
  * How long after startup to keep probing for other DHCP servers. After a power failure, another
  * server may need this long to start.
  */
 const SETTLING_MS = 30_000;
+/** How long after startup to wait for other hosts to connect before allocating addresses. */
+const CONNECT_MS = 4_000;
 /**
  * How long to wait for another DHCP server to answer a probe. A server may ping an address before
  * offering it, which takes dnsmasq about 3.2 s.
@@ -92,13 +96,7 @@ export class DhcpService {
   readonly #deps: DhcpServiceDeps;
   readonly #server: DhcpServer;
   #socket: DhcpSocket | null = null;
-  #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '', reach: 0 };
-  /**
-   * The time until which the DHCP server waits for other DHCP servers to answer its probe. No new
-   * addresses are allocated before then. The wait is extended when more hosts connect, because
-   * another DHCP server may be attached to one of them.
-   */
-  #certainMs = Number.POSITIVE_INFINITY;
+  #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '' };
   /**
    * The other DHCP server that was detected, or null if there is none. `search` is the transaction
    * ID of the last probe that it answered.
@@ -106,12 +104,7 @@ export class DhcpService {
   #other: { readonly address: Ip; readonly search: number } | null = null;
   /** The number of consecutive probes that no other DHCP server has answered. */
   #unanswered = 0;
-  /**
-   * The time at which the first probe for other DHCP servers completes. No client is served before
-   * then.
-   */
-  #readyMs = Number.POSITIVE_INFINITY;
-  #settledMs = Number.POSITIVE_INFINITY;
+  readonly #startedMs: number;
   readonly #requests = new DhcpRequestReader();
   /** The transaction ID of each client's last DHCPREQUEST for an address that was unavailable. */
   readonly #failedRequests = new Map<Mac, number>();
@@ -125,6 +118,7 @@ export class DhcpService {
   constructor(options: DhcpServiceOptions, deps: DhcpServiceDeps) {
     this.#options = options;
     this.#deps = deps;
+    this.#startedMs = deps.env.clock.nowMs();
     this.#server = new DhcpServer({
       ownAddress: () => this.#ownAddress(),
       held: (clientMac) => this.#held(vmIdForMac(clientMac)).map(({ address }) => address),
@@ -135,11 +129,8 @@ export class DhcpService {
 
   /** The DHCP server's state as shown by `weave status`, or null if no local VM needs DHCP. */
   get state(): string | null {
-    const isServed = this.#other !== null && this.#deps.vms.isNeeded;
     const isBroken = this.#requests.error !== null && this.#deps.vms.isNeeded;
-    if (!this.#isUsed && !isServed && !isBroken) return null;
-    if (this.#other !== null)
-      return `off: another DHCP server is running at ${this.#other.address}`;
+    if (!this.#isUsed && !isBroken) return null;
     if (this.#requests.error !== null)
       return `off: cannot receive requests: ${this.#requests.error}`;
     return this.#ownAddress() === null
@@ -149,11 +140,6 @@ export class DhcpService {
 
   get counters(): Readonly<Record<string, number>> {
     return { 'dhcp-malformed': this.#malformed };
-  }
-
-  /** The address of another DHCP server on the overlay, or null if none was detected. */
-  get otherServer(): Ip | null {
-    return this.#other?.address ?? null;
   }
 
   get hasAddress(): boolean {
@@ -195,11 +181,10 @@ export class DhcpService {
   }
 
   #poll(): void {
-    const { vms } = this.#deps;
     const { clock } = this.#deps.env;
     const nowMs = clock.nowMs();
     this.#readMessages(nowMs);
-    if (this.#server.nextTimeout() !== null && this.#isCertain(nowMs)) {
+    if (this.#server.nextTimeout() !== null && this.#mayAllocate(nowMs)) {
       this.#server.handleTimeout(nowMs);
     }
     for (let one = this.#server.pollAction(); one !== null; one = this.#server.pollAction()) {
@@ -209,8 +194,20 @@ export class DhcpService {
         });
       });
     }
+    this.#watchOtherServers(nowMs);
+  }
+
+  /** Probes for other DHCP servers while this host has VMs, and warns if one answers. */
+  #watchOtherServers(nowMs: number): void {
+    const { vms, env } = this.#deps;
+    if (!vms.isNeeded) this.#other = null;
+    env.health.set(
+      'other DHCP server',
+      this.#other &&
+        `another DHCP server answers at ${this.#other.address}, so VMs may get their settings from either server; stop that server, or set 'no-dhcp: true' on this host`,
+    );
     const { atMs, number, ports } = this.#search;
-    if (nowMs - atMs < PROBE_TIMEOUT_MS) return;
+    if (!vms.isNeeded || nowMs - atMs < PROBE_TIMEOUT_MS) return;
     this.#unanswered = this.#other?.search === number ? 0 : this.#unanswered + 1;
     if (this.#other !== null && this.#unanswered > 0) {
       // The other DHCP server did not answer. Probe again, because it may just have been busy.
@@ -218,32 +215,20 @@ export class DhcpService {
       this.#probeForServers(nowMs);
       return;
     }
-    const isDue = nowMs - atMs >= SEARCH_MS && vms.isNeeded;
-    const isNew = nowMs < this.#settledMs && this.#other === null;
+    const isDue = nowMs - atMs >= (this.#other === null ? SEARCH_MS : RECHECK_MS);
+    const isNew = nowMs - this.#startedMs < SETTLING_MS && this.#other === null;
     if (isDue || isNew || ports !== vms.externalPortNames) this.#probeForServers(nowMs);
   }
 
   /**
-   * Returns whether the probe for other DHCP servers has finished on all reachable hosts, so that
-   * new addresses may be allocated. Sends a new probe if more hosts have connected since the last
-   * one.
+   * Returns whether new addresses may be allocated. Allocation waits briefly after startup, because
+   * a host that is still connecting may hold the VM's lease.
    */
-  #isCertain(nowMs: number): boolean {
-    const { reach, isPending } = this.#reach();
-    if (reach > this.#search.reach) this.#probeForServers(nowMs);
-    return nowMs >= this.#certainMs && !(isPending && nowMs < this.#settledMs);
-  }
-
-  /**
-   * Measures how much of the mesh this host is connected to. `reach` is the number of known peers
-   * plus the number of established connections. `isPending` is true if any connection is still
-   * being set up.
-   */
-  #reach(): { readonly reach: number; readonly isPending: boolean } {
-    const { peers, connections } = this.#deps.mesh.status();
-    const states = connections.map(({ state }) => state);
-    const reach = peers.length + states.filter((state) => state === 'established').length;
-    return { reach, isPending: states.includes('pending') };
+  #mayAllocate(nowMs: number): boolean {
+    const uptimeMs = nowMs - this.#startedMs;
+    if (uptimeMs >= SETTLING_MS) return true;
+    const { connections } = this.#deps.mesh.status();
+    return uptimeMs >= CONNECT_MS && connections.every(({ state }) => state !== 'pending');
   }
 
   #readMessages(nowMs: number): void {
@@ -281,10 +266,6 @@ export class DhcpService {
     }
   }
 
-  #isServing(nowMs: number): boolean {
-    return this.#other === null && nowMs >= this.#readyMs;
-  }
-
   /** Handles a request that arrived on the VM port with the interface index `port`. */
   #handleLocal(message: DhcpMessage, port: number, nowMs: number): void {
     const { vms } = this.#deps;
@@ -294,21 +275,18 @@ export class DhcpService {
       setBounded(this.#rejectedMacs, port, clientMac);
       return;
     }
-    if (!this.#isServing(nowMs)) return;
     if (INTRODUCTIONS.includes(type) && !vms.admit(clientMac, port, toDnsLabel(hostName))) return;
     if (vms.portOf(clientMac) === port) this.#server.handleMessage(message, true, nowMs);
   }
 
   /** Handles a message whose ingress port is unknown, so that any workload may have sent it. */
   #handleUnverified(message: DhcpMessage, sourceMac: Mac, nowMs: number): void {
-    const { isReply, server, clientMac } = message;
-    // Any reply to a probe proves that another DHCP server exists, even if the reply is late or
-    // answers another router's probe.
-    if (clientMac === DHCP_PROBE_MAC && isReply && server !== null) {
+    const { isReply, server, clientMac, transaction } = message;
+    if (isReply && server !== null && transaction === this.#search.number) {
       this.#other = { address: server, search: this.#search.number };
     }
     if (clientMac === DHCP_PROBE_MAC || isReply || sourceMac !== clientMac) return;
-    if (this.#deps.vms.isRunning(clientMac) || !this.#isServing(nowMs)) return;
+    if (this.#deps.vms.isRunning(clientMac)) return;
     this.#server.handleMessage(message, false, nowMs);
   }
 
@@ -328,11 +306,7 @@ export class DhcpService {
 
   #probeForServers(nowMs: number): void {
     const number = 1 + randomIntBelow(this.#deps.env.random, 0xffff_fffe);
-    const { reach } = this.#reach();
-    if (reach > this.#search.reach) this.#certainMs = nowMs + PROBE_TIMEOUT_MS;
-    this.#search = { number, atMs: nowMs, ports: this.#deps.vms.externalPortNames, reach };
-    this.#readyMs = Math.min(this.#readyMs, nowMs + PROBE_TIMEOUT_MS);
-    this.#settledMs = Math.min(this.#settledMs, nowMs + SETTLING_MS);
+    this.#search = { number, atMs: nowMs, ports: this.#deps.vms.externalPortNames };
     sendFrame(this.#options.bridge, buildDhcpServerProbe(parseMac(this.#bridge().mac), number));
   }
 
@@ -365,7 +339,7 @@ export class DhcpService {
     const { runner, vms } = this.#deps;
     const { clientMac, type } = message;
     const ident = vmIdForMac(clientMac);
-    if (this.#other !== null || !vms.isRunning(clientMac)) return 'no reply';
+    if (!vms.isRunning(clientMac)) return 'no reply';
     for (const { address } of this.#held(ident)) {
       // The VM may have started to use an address from its previous host during the delay.
       if (address === wanted && !this.#isLost(address)) return address;

@@ -56,9 +56,6 @@ export async function checkVmPorts(
  * describes the condition, or null if there is none.
  */
 function checkDhcpServer(dhcp: DhcpService): DiagnosticFinding | null {
-  if (dhcp.otherServer !== null) {
-    return createOkFinding('DHCP', `VMs are served by another DHCP server at ${dhcp.otherServer}`);
-  }
   if (dhcp.receiveError !== null) {
     return createFaultFinding('DHCP', `cannot receive requests from VMs: ${dhcp.receiveError}`);
   }

@@ -6,6 +6,13 @@
  * @tools dhcp-clients dnsmasq socat
  */
 import assert from 'node:assert/strict';
+import { parseIp } from '../../../core/ip.js';
+import {
+  buildDhcpReply,
+  buildDhcpServerProbe,
+  DHCP_PROBE_MAC,
+  parseDhcp,
+} from '../../../workloads/vms/dhcp-message.js';
 import { e2e, startMesh } from '../../support/e2e.js';
 import { DHCP_CLIENTS } from '../../support/lab/dhcp-clients.js';
 import type { Host } from '../../support/lab/host.js';
@@ -41,7 +48,7 @@ e2e(
   DHCP_CLIENTS,
   async (lab, t) => {
     const [h1, h2] = (await start(lab, 2)) as [Host, Host];
-    // Wait for the first lease, because a newly started router first probes for other DHCP servers.
+    // Wait for the first lease, because a newly started router first waits for other hosts.
     assert.ok(await new VirtualMachine(h1, 'early', 8).requestLease('udhcpc', 'early'));
     for (const [index, client] of DHCP_CLIENTS.entries()) {
       // The request is sent before the router has noticed the port, and the client would retry only
@@ -112,38 +119,48 @@ e2e(
   },
 );
 
+/** Returns the UDP payload of an offer that pretends to answer a router's probe. */
+function forgeOffer(): Buffer {
+  const probe = parseDhcp(buildDhcpServerProbe(DHCP_PROBE_MAC, 1));
+  const server = { mac: DHCP_PROBE_MAC, address: parseIp('10.36.0.66') };
+  const lease = { prefixLength: 24, gateway: null, nameServer: null, domain: null, mtuBytes: 1376 };
+  const headerBytes = 14 + 20 + 8;
+  return Buffer.from(buildDhcpReply(probe, server, server.address, lease).subarray(headerBytes));
+}
+
 e2e(
-  'the built-in DHCP server is disabled when a workload runs its own',
+  'a workload that imitates or runs a DHCP server does not disable DHCP on another host',
   ['dnsmasq', 'udhcpc'],
   async (lab) => {
-    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-    const args = [...ARGS, '--ipalloc-init', `seed=${h1.name}`];
-    await h1.startRouter({ args });
-    const server = await Workload.attach(h1, 'dnsmasq', '10.36.0.200/24');
+    const [h1, h2] = (await start(lab, 2)) as [Host, Host];
+    const server = await Workload.join(h1, 'server');
+    const expectLease = async (id: number): Promise<void> => {
+      const machine = new VirtualMachine(h2, `vm${id}`, id);
+      assert.ok(await machine.requestLease('udhcpc', `vm${id}`, 12_000), `vm${id} gets a lease`);
+      assert.match(await h2.weaveOk('status'), /Service: dhcp\n +Status: on\n/);
+    };
+    await expectLease(1);
+    const send = `base64 -d <<< ${forgeOffer().toString('base64')} > /dev/udp/${await resolve(h2, 'host2')}/68`;
+    assert.equal((await server.exec(['bash', '-c', send])).code, 0);
+    await expectLease(2);
+    assert.doesNotMatch(await h2.weaveOk('status'), /another DHCP server/);
+
+    // This server answers the routers' probes, but no VM.
     const options = [
-      '--keep-in-foreground',
-      '--port=0',
-      '--conf-file=/dev/null',
-      '--interface=ethwe',
+      ...['--keep-in-foreground', '--port=0', '--conf-file=/dev/null', '--interface=ethwe'],
+      ...['--dhcp-range=10.36.0.210,10.36.0.250,1h', `--dhcp-leasefile=${lab.folder}/leases`],
+      ...['--no-ping', '--dhcp-vendorclass=set:probe,weave-net-search', '--dhcp-ignore=tag:!probe'],
     ];
-    const range = '--dhcp-range=10.36.0.210,10.36.0.250,1h';
-    const lease = `--dhcp-leasefile=${lab.folder}/leases`;
-    lab.start(server.netns, ['dnsmasq', ...options, range, lease], { label: 'dnsmasq' });
-    await h2.startRouter({ args, peers: [h1.address] });
-    await h2.waitEstablished(h1);
-    await h1.stopRouter();
-    await h1.startRouter({ args, peers: [h2.address] });
-    await h1.waitEstablished(h2);
-    for (const [index, host] of [h1, h2].entries()) {
-      const machine = new VirtualMachine(host, `vm${index}`, index + 1);
-      await machine.requestLease('udhcpc', `vm${index}`);
-      assert.match((await machine.address()) ?? '', /^10\.36\.0\.2[1-5]\d$/);
-      await waitFor('the status to report another DHCP server', 10_000, async () =>
-        /dhcp\n +Status: off: another DHCP server is running at 10\.36\.0\.200/.test(
-          await host.weaveOk('status'),
-        ),
-      );
-    }
+    lab.start(server.netns, ['dnsmasq', ...options], { label: 'dnsmasq' });
+    await waitFor('dnsmasq', 10_000, async () =>
+      (await server.exec(['ss', '-Huln'])).stdout.includes(':67 '),
+    );
+    // A new port makes the router probe again.
+    await expectLease(3);
+    await waitFor('the warning about the other server', 20_000, async () =>
+      (await h2.weaveOk('status')).includes(`another DHCP server answers at ${server.address}`),
+    );
+    await expectLease(4);
   },
 );
 
