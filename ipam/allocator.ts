@@ -98,6 +98,11 @@ export class Allocator implements IpamStateMachine {
   readonly #gossipData: GossipData;
   readonly #election: InitialRingConsensus;
   #uid: bigint;
+  /**
+   * The shortest `--ipalloc-reclaim-after` delay that peers may have on record for this peer. After
+   * the option is raised or removed, the former value applies until they have heard the new one.
+   */
+  #announcedReclaimMs: number | null;
   #nextId = 1;
   #tickAtMs: number | null = null;
   #nowMs = 0;
@@ -120,6 +125,7 @@ export class Allocator implements IpamStateMachine {
   constructor(options: IpamOptions, deps: IpamDeps, tuning: IpamTuning = DEFAULT_IPAM_TUNING) {
     this.#options = options;
     this.#uid = options.uid;
+    this.#announcedReclaimMs = options.reclaimAfterMs;
     const { localPeer } = options;
     const count = (event: string): void => {
       this.counters[event] = (this.counters[event] ?? 0) + 1;
@@ -218,7 +224,9 @@ export class Allocator implements IpamStateMachine {
     );
     if (snapshot !== null && outcome === 'restored') {
       this.#uid = BigInt(snapshot.uid);
-      this.#peers.learnReclaim(snapshot.reclaimAfterMs);
+      if ((snapshot.reclaimAfterMs ?? Infinity) < (this.#announcedReclaimMs ?? Infinity))
+        this.#announcedReclaimMs = snapshot.reclaimAfterMs;
+      else if (snapshot.reclaimAfterMs !== this.#announcedReclaimMs) this.#outbox.save();
     }
     this.#election.begin(this.#uid, outcome === 'restored' ? (snapshot?.vote ?? null) : null);
     const restored = !this.#allocationState.ring.isEmpty;
@@ -471,7 +479,7 @@ export class Allocator implements IpamStateMachine {
       uid: this.#uid,
       allocationState: this.#allocationState,
       vote: this.#election.votes,
-      reclaimAfterMs: this.#options.reclaimAfterMs,
+      reclaimAfterMs: this.#announcedReclaimMs,
     };
   }
 
@@ -558,7 +566,7 @@ export class Allocator implements IpamStateMachine {
       {
         isCloned: peers.isCloned(),
         owners: this.#allocationState.ring.owners(),
-        reclaimAfterMs: peers.reclaimAfterMs,
+        reclaimAfterMs: this.#announcedReclaimMs,
         awaited: this.#handshakes.awaited,
         hasConfirmed: (peer) => this.#handshakes.hasConfirmed(peer),
         known: peers.known,
@@ -568,6 +576,10 @@ export class Allocator implements IpamStateMachine {
       nowMs,
     );
     const { reason } = this.#gate;
+    if (reason === null && this.#announcedReclaimMs !== peers.reclaimAfterMs) {
+      this.#announcedReclaimMs = peers.reclaimAfterMs;
+      this.#outbox.save();
+    }
     // Other peers may be using addresses that this peer owns. Transfer those addresses to them
     // before retrying local requests, which could otherwise allocate the same addresses.
     if (reason === null && this.#hasUpdates) this.#transferUsedAddresses();
@@ -696,7 +708,11 @@ export class Allocator implements IpamStateMachine {
       send: (to, handshake) => {
         // Don't sign thousands of messages that the mesh would drop. They are retransmitted later.
         if (this.#handshakes.isLargeNetwork && !mesh.isReachable(to)) return;
-        const payload = encodeIpamUnicast({ type: 'handshake', handshake });
+        const reclaimAfterMs = this.#options.reclaimAfterMs ?? undefined;
+        const payload = encodeIpamUnicast({
+          type: 'handshake',
+          handshake: { ...handshake, reclaimAfterMs },
+        });
         this.#signatures.signHandshake(to, payload);
         this.#outbox.unicast(to, payload);
       },

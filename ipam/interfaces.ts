@@ -313,9 +313,8 @@ export interface IpamSnapshot {
    */
   readonly uid: string;
   /**
-   * How long a peer must be unreachable before its address ranges are taken over automatically.
-   * This is the shortest `IpamOptions.reclaimAfterMs` value of any known peer, or null if automatic
-   * takeover is disabled.
+   * The shortest `IpamOptions.reclaimAfterMs` value that other peers may have on record for this
+   * peer, or null if it has not permitted automatic takeover.
    */
   readonly reclaimAfterMs: number | null;
 }

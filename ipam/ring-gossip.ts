@@ -145,7 +145,6 @@ export class RingGossip {
     if (ring.isEmpty || this.#peersDigest.revision !== peers.revision) {
       const v3Fields = {
         v3Peers: new Set([...peers.v3Peers].sort((a, b) => a - b)),
-        reclaimAfterMs: peers.reclaimAfterMs,
         ballot: null,
         claim: null,
       };
@@ -245,7 +244,9 @@ export class RingGossip {
           return;
         }
         peers.learnV3Peers(new Set([source]), source);
-        if (!handshakes.handle(source, message.handshake, nowMs)) count('ipam-handshakes-refused');
+        if (handshakes.handle(source, message.handshake, nowMs))
+          peers.learnReclaimDelay(source, message.handshake.reclaimAfterMs);
+        else count('ipam-handshakes-refused');
     }
   }
 
@@ -264,13 +265,12 @@ export class RingGossip {
 
   #stateWithoutRing(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
     const { peers } = this.#deps;
-    const { reclaimAfterMs } = peers;
     return {
       nowSeconds: BigInt(Math.floor(nowMs / 1000)),
       nicknames: new Map([[this.#localPeer, peers.nicknameOf(this.#localPeer)]]),
       paxos: [],
       ring: null,
-      v3: { v3Peers: new Set([this.#localPeer]), reclaimAfterMs, ballot, claim: null },
+      v3: { v3Peers: new Set([this.#localPeer]), ballot, claim: null },
     };
   }
 
@@ -286,14 +286,14 @@ export class RingGossip {
   #state(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
     const { peers, allocationState, election, handshakes, signatures } = this.#deps;
     const { ring } = allocationState;
-    const { v3Peers, reclaimAfterMs } = peers;
+    const { v3Peers } = peers;
     const claim = ring.isEmpty ? null : signatures.signClaim(handshakes.claims.localClaim);
     return {
       nowSeconds: BigInt(Math.floor(nowMs / 1000)),
       nicknames: peers.nicknames,
       paxos: ring.isEmpty ? election.knowledge : null,
       ring: ring.isEmpty ? null : { ...ring.state, peer: this.#localPeer },
-      v3: { v3Peers, reclaimAfterMs, ballot, claim },
+      v3: { v3Peers, ballot, claim },
     };
   }
 
@@ -313,7 +313,6 @@ export class RingGossip {
       // replaces the payload with its own state.
       const speaker = delivery === 'broadcast' ? null : sender;
       const isNew = peers.learnV3Peers(state.v3.v3Peers, speaker);
-      peers.learnReclaim(state.v3.reclaimAfterMs);
       if (isNew) handshakes.retry(nowMs);
     }
     const claim = state.v3?.claim ?? null;

@@ -159,7 +159,7 @@ export class SimulatedAllocators {
   #v3Fields(): NonNullable<IpamGossipState['v3']> {
     const { router, members } = this.#deps;
     const v3Peers = new Set([router, ...members.keys()].sort((a, b) => a - b));
-    return { v3Peers, reclaimAfterMs: null, ballot: null, claim: null };
+    return { v3Peers, ballot: null, claim: null };
   }
 
   /** Computes the same digest as `RingGossip.digestState`. */

@@ -104,6 +104,7 @@ const handshake = gob.struct('Handshake', {
   Transfer: gob.optional(range),
   Accepted: gob.optional(range),
   ConfirmedBy: gob.slice(gob.uint48, '[]mesh.PeerName', MAX_PEERS),
+  ReclaimSeconds: gob.uint32,
 });
 const stateFields = {
   Now: gob.int64,
@@ -115,7 +116,6 @@ const plainState = gob.struct('gossipState', stateFields);
 const fullState = gob.struct('gossipState', {
   ...stateFields,
   V3Peers: gob.optional(gob.map(gob.uint48, gob.uint8)),
-  ReclaimSeconds: gob.uint32,
   Takeover: gob.optional(wireTakeover),
   Claim: gob.optional(wireClaim),
 });
@@ -179,12 +179,6 @@ export interface V3GossipFields {
    * support IPAM handshakes and automatic conflict resolution.
    */
   readonly v3Peers: ReadonlySet<PeerName>;
-  /**
-   * How long a peer must be unreachable before its address ranges are taken over automatically. The
-   * sender reports the shortest value that it has seen configured on any peer. Null if no peer
-   * enables automatic takeover.
-   */
-  readonly reclaimAfterMs: number | null;
   readonly ballot: TakeoverMessage | null;
   /**
    * A signed list of the address ranges owned by the peer that wrote this message's IPAM ring
@@ -275,6 +269,11 @@ export interface RangeHandshakeMessage {
    * message that announces a donation in a large network has this list. See confirmed-donation.ts.
    */
   readonly confirmedBy?: readonly PeerName[] | undefined;
+  /**
+   * How long the sender must be unreachable before its own ranges may be taken over automatically.
+   * It is absent if the sender does not permit that.
+   */
+  readonly reclaimAfterMs?: number | undefined;
 }
 
 export type IpamUnicastMessage =
@@ -308,11 +307,10 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
   };
   const { v3: v3Fields } = state;
   if (v3Fields === null) return new GobEncoder().encode(plainState, value).finish();
-  const { ballot: vote, reclaimAfterMs, claim } = v3Fields;
+  const { ballot: vote, claim } = v3Fields;
   const full = {
     ...value,
     V3Peers: new Map([...v3Fields.v3Peers].map((peer) => [peer as number, EXTENSION_VERSION])),
-    ReclaimSeconds: Math.ceil((reclaimAfterMs ?? 0) / 1000),
     Takeover:
       vote === null
         ? null
@@ -446,6 +444,7 @@ function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
       Transfer: transfer === null ? null : toRange(transfer),
       Accepted: accepted === null ? null : toRange(accepted),
       ConfirmedBy: message.confirmedBy ?? [],
+      ReclaimSeconds: Math.ceil((message.reclaimAfterMs ?? 0) / 1000),
     })
     .finish();
 }
@@ -481,6 +480,7 @@ function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
     })),
     transfer: value.Transfer === null ? null : fromRange(value.Transfer),
     accepted: value.Accepted === null ? null : fromRange(value.Accepted),
+    ...(value.ReclaimSeconds > 0 && { reclaimAfterMs: value.ReclaimSeconds * 1000 }),
     ...(value.ConfirmedBy.length > 0 && { confirmedBy: value.ConfirmedBy.map(peerNameFromNumber) }),
   };
 }
@@ -621,7 +621,6 @@ function fromV3Fields(value: ValueOf<typeof fullState>): V3GossipFields | null {
         .filter(([, version]) => version >= EXTENSION_VERSION)
         .map(([peer]) => peerNameFromNumber(peer)),
     ),
-    reclaimAfterMs: value.ReclaimSeconds === 0 ? null : value.ReclaimSeconds * 1000,
     ballot:
       value.Takeover === null || step === undefined
         ? null

@@ -64,7 +64,11 @@ export class IpamPeerTable {
   readonly #formerOwners = new Map<PeerName, { sinceMs: number; untilMs: number }>();
   /** The peers that were in the mesh topology when `refresh` was last called. */
   #known: ReadonlySet<PeerName>;
-  #reclaimAfterMs: number | null;
+  /**
+   * The `--ipalloc-reclaim-after` delay in each peer's last handshake, with Infinity for never.
+   * Holds at most MAX_PEERS entries.
+   */
+  readonly #reclaimDelaysMs = new Map<PeerName, number>();
   /**
    * The time at which this peer first loaded, created or received an IPAM ring since the router
    * started. Null if it has no ring yet.
@@ -77,12 +81,11 @@ export class IpamPeerTable {
     this.#options = options;
     this.#mesh = mesh;
     this.#known = new Set([options.localPeer]);
-    this.#reclaimAfterMs = options.reclaimAfterMs;
     this.#nicknames.set(options.localPeer, options.nickname);
     this.#v3Peers.add(options.localPeer);
   }
 
-  /** A counter that is incremented whenever `nicknames`, `v3Peers` or `reclaimAfterMs` changes. */
+  /** A counter that is incremented whenever `nicknames` or `v3Peers` changes. */
   get revision(): number {
     return this.#revision;
   }
@@ -100,13 +103,17 @@ export class IpamPeerTable {
     return this.#known;
   }
 
-  /**
-   * How long a peer must be unreachable before its address ranges are taken over automatically.
-   * This is the shortest value that any peer has announced, or null if no peer enables automatic
-   * takeover.
-   */
+  /** This peer's own `--ipalloc-reclaim-after` delay, or null if the option is not set. */
   get reclaimAfterMs(): number | null {
-    return this.#reclaimAfterMs;
+    return this.#options.reclaimAfterMs;
+  }
+
+  /**
+   * Returns the delay after which a peer permits the automatic takeover of its ranges. The result
+   * is Infinity for never, and undefined if the peer has sent no handshake to this router.
+   */
+  reclaimDelayMsOf(peer: PeerName): number | undefined {
+    return this.#reclaimDelaysMs.get(peer);
   }
 
   isReachable(peer: PeerName): boolean {
@@ -240,17 +247,10 @@ export class IpamPeerTable {
     if (peer !== this.#options.localPeer && this.#v3Peers.delete(peer)) this.#revision++;
   }
 
-  /**
-   * Records another peer's `--ipalloc-reclaim-after` delay. Only the shortest delay in the network
-   * is kept. Returns whether the stored delay changed.
-   */
-  learnReclaim(afterMs: number | null): boolean {
-    if (afterMs === null) return false;
-    const credible = Math.max(afterMs, MIN_AUTO_TAKEOVER_DELAY_MS);
-    if (credible >= (this.#reclaimAfterMs ?? Number.POSITIVE_INFINITY)) return false;
-    this.#reclaimAfterMs = credible;
-    this.#revision++;
-    return true;
+  /** Records the delay from a peer's signed handshake. It applies only to that peer's ranges. */
+  learnReclaimDelay(peer: PeerName, afterMs = Number.POSITIVE_INFINITY): void {
+    if (this.#reclaimDelaysMs.size < MAX_PEERS || this.#reclaimDelaysMs.has(peer))
+      this.#reclaimDelaysMs.set(peer, afterMs);
   }
 
   /** Rereads the topology. */
@@ -301,6 +301,11 @@ export class IpamPeerTable {
       if (isUnknown(peer) && this.#nicknames.delete(peer)) this.#revision++;
     for (const peer of this.#v3Peers)
       if (isUnknown(peer) && this.#v3Peers.delete(peer)) this.#revision++;
+    // A handshake can arrive before its sender is in the topology, so keep delays while they fit.
+    if (this.#reclaimDelaysMs.size >= MAX_PEERS) {
+      for (const peer of this.#reclaimDelaysMs.keys())
+        if (isUnknown(peer)) this.#reclaimDelaysMs.delete(peer);
+    }
     for (const peer of this.#uids.keys()) {
       if (!isUnknown(peer)) continue;
       this.#uids.delete(peer);

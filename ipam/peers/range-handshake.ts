@@ -593,7 +593,7 @@ export class RangeHandshakeManager {
 
   #acceptDonation(donor: PeerName, message: RangeHandshakeMessage, nowMs: number): void {
     const { transfer: range, claim } = message;
-    if (range === null || message.confirmedBy === undefined) return;
+    if (range === null || message.confirmedBy === undefined || !this.isLargeNetwork) return;
     if (claim.ring !== this.#deps.localState().ring) return;
     // If a peer has already replied to this host, its reply overrides the donor's list.
     const confirmedBy = message.confirmedBy.filter(

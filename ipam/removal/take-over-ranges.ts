@@ -7,6 +7,7 @@
  *    candidate ── ask ──> peers ── agree | refuse ──> candidate ── all agree ──> ranges transferred
  *
  * An automatic takeover (`--ipalloc-reclaim-after`) also requires a majority of all range owners.
+ * The target must have set that option too, because only then does it stop allocating in time.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
@@ -175,8 +176,9 @@ export class RangeTakeover {
     const all = owners();
     const able = [...all].filter((peer) => peers.known.has(peer) && peers.v3Peers.has(peer));
     if (!all.has(this.#localPeer)) return;
-    const waitMs = afterMs + RETRY_MS * able.filter((peer) => peer < this.#localPeer).length;
+    const staggerMs = RETRY_MS * able.filter((peer) => peer < this.#localPeer).length;
     for (const target of all) {
+      const waitMs = Math.max(afterMs, peers.reclaimDelayMsOf(target) ?? Infinity) + staggerMs;
       if (target === this.#localPeer || peers.goneMs(target, nowMs) < waitMs) continue;
       if (this.#attempts.has(target) || nowMs < (this.#retryAtMs.get(target) ?? 0)) continue;
       this.#retryAtMs.set(target, nowMs + RETRY_MS);
@@ -206,8 +208,9 @@ export class RangeTakeover {
     if (this.#deps.isMember(target) && peers.goneMs(target, nowMs) < RESTART_MS) {
       return 'the peer to be removed disconnected only recently and may be restarting';
     }
-    const afterMs = peers.reclaimAfterMs;
-    if (ifGone && (afterMs === null || peers.goneMs(target, nowMs) < 0.75 * afterMs)) {
+    // A voter that started after the target disappeared relies on the candidate to know the delay.
+    const afterMs = peers.reclaimDelayMsOf(target) ?? peers.reclaimAfterMs ?? Infinity;
+    if (ifGone && peers.goneMs(target, nowMs) < 0.75 * afterMs) {
       return 'the peer to be removed has not been unreachable for long enough';
     }
     const promise = this.#promises.get(target);

@@ -121,7 +121,7 @@ function ringState(change: (ring: Ring) => void): IpamGossipState {
     nicknames: new Map([[OTHER, 'other']]),
     paxos: null,
     ring: { ...ring.state, peer: OTHER },
-    v3: { v3Peers: new Set([OTHER]), reclaimAfterMs: null, ballot: null, claim: RANGE_CLAIM },
+    v3: { v3Peers: new Set([OTHER]), ballot: null, claim: RANGE_CLAIM },
   };
 }
 
@@ -157,7 +157,7 @@ const unicasts = [
     type: 'ring-update',
     state: {
       ...asking,
-      v3: { v3Peers: new Set([OTHER]), reclaimAfterMs: 1000, ballot, claim: RANGE_CLAIM },
+      v3: { v3Peers: new Set([OTHER]), ballot, claim: RANGE_CLAIM },
     },
   }),
 ];

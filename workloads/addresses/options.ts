@@ -139,7 +139,7 @@ export const ipamOptions = {
   ),
   'ipalloc-reclaim-after': valueOption(
     optionSchemaFromThrowingParser(parseReclaimAfter),
-    'take over the IP ranges of a peer that has been unreachable for this long; 0 = never',
+    'take over the IP ranges of a peer that has been unreachable for this long, if that peer sets this option too; 0 = never',
     '0',
   ),
   'ipalloc-allow-overlap': flagOption('start even if the allocation range overlaps a host route'),

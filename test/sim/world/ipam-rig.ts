@@ -86,6 +86,7 @@ export class IpamRig {
     name: number,
     disk: IpamSnapshot | null,
     preClaims: readonly ExistingAllocation[] = [],
+    reclaimAfterMs = this.#options.reclaimAfterMs ?? null,
   ): RigPeer {
     const localPeer = name as PeerName;
     this.#starts.set(localPeer, (this.#starts.get(localPeer) ?? 0) + 1);
@@ -96,7 +97,7 @@ export class IpamRig {
       universe: this.universe,
       defaultSubnet: this.universe,
       init: this.#options.init as IpamInitMode,
-      reclaimAfterMs: this.#options.reclaimAfterMs ?? null,
+      reclaimAfterMs,
     };
     const mesh = {
       peers: () =>

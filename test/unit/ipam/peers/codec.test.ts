@@ -134,7 +134,6 @@ test('an encoded request for address space matches Weave Net 2 byte for byte, ap
 
 const healing = {
   v3Peers: new Set([1, 2] as PeerName[]),
-  reclaimAfterMs: 600_000,
   ballot: { step: 'ask', target: 3 as PeerName, round: 2n ** 63n, reason: 'why' },
   claim: {
     uid: 5n,

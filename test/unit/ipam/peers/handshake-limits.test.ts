@@ -155,7 +155,7 @@ test('a host slows its handshakes while hundreds of peers do not answer', () => 
   const local = rig.get(1);
   for (let name = 1_000; name < 1_600; name++) rig.invented.add(name as PeerName);
   rig.introduce();
-  const v3 = { v3Peers: rig.invented, reclaimAfterMs: null, ballot: null, claim: null };
+  const v3 = { v3Peers: rig.invented, ballot: null, claim: null };
   const state = { nowSeconds: 1n, nicknames: new Map(), paxos: null, ring: null, v3 };
   local.allocator.onGossip(encodeIpamState(state), 1_000 as PeerName, rig.nowMs);
   const recipients = (): number => new Set(rig.sent.flatMap(({ to }) => to ?? [])).size;
