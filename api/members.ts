@@ -87,6 +87,8 @@ export interface MembersChangeSummary {
   readonly sameToken: readonly ListedHost[];
   /** The remaining hosts that this host cannot reach. */
   readonly unreachable: readonly ListedHost[];
+  /** Warnings about target names that end with the removal, and IPAM damage that outlasts it. */
+  readonly aftermath: readonly string[];
   /** The password rotation, or null if the change only revokes the keys of workers. */
   readonly rotation: RotationSummary | null;
 }

@@ -37,6 +37,7 @@ export function formatChangePreview(summary: MembersChangeSummary): string[] {
       sameToken,
     ),
     ...(rotation === null ? [] : formatRotationPreview(rotation, removed)),
+    ...summary.aftermath.map((warning) => `Warning: ${warning}`),
     ...(rotation?.isNewCa === true ? [] : formatUnreachable(unreachable, rotation !== null)),
   ];
 }

@@ -156,6 +156,7 @@ export class Mesh {
       count,
       keys,
       isSigned: deps.isSigned,
+      roles: options.members,
       isPresent: (peer) => this.topology.peers.has(peer),
       nowMs: () => deps.clock?.nowMs() ?? this.#nowMs,
       wallMs: () => deps.clock?.wallMs() ?? 0,
@@ -244,7 +245,8 @@ export class Mesh {
       nowMs,
       records: this.records,
       uidOf: (peer) => table.peers.get(peer)?.uid ?? 0n,
-      isAdmin: (peer) => options.members?.hasAdminCertificate(peer) ?? true,
+      isRevoked: (peer) =>
+        options.members?.revocationReasonOf(peer) === 'removed' && this.isRemoved(peer),
       onChange: () => {
         this.#relayed.direct?.review((peer) => !this.isExpectedAbsent(peer));
         this.#neighbours.dialer.refreshSoon(this.#nowMs);
@@ -306,6 +308,23 @@ export class Mesh {
   /** Returns whether the peer is in the topology and, if not, why it is absent. */
   peerState(peer: PeerName): PeerState {
     return this.#peerStates.stateOf(peer);
+  }
+
+  /**
+   * Returns whether a former member has been removed, so that saved copies of its records must be
+   * deleted. The answer comes from the trust store, so a host that was offline reaches it too.
+   * @param keyId The ID of the key that the member had when the copy was saved. It reveals a
+   *   removal even if the host has joined again since.
+   */
+  isRemoved(peer: PeerName, keyId: string | null = null): boolean {
+    const { members } = this.#options;
+    if (members === null) return false;
+    const reason = members.revocationReasonOf(peer);
+    const holder = members.store.holderOf(peer);
+    if (holder !== null && !members.store.denylist.has(holder.keyId))
+      return reason === 'removed' && keyId !== null && members.store.denylist.has(keyId);
+    // A rotation drops, without a revocation, any certificate that its author had not seen.
+    return reason !== null || (members.rotatedBy !== null && this.isMembershipSynced());
   }
 
   /** Returns true if the peer is absent because it was stopped, has left or was removed. */

@@ -215,6 +215,7 @@ export class RouterInstance {
     const membership = startMembership(this.context, peers, {
       ipam,
       nodeOf,
+      describeEndingNames: rules.describeRemoval,
       ...(kubernetes && { storeInSecret: kubernetes.storeNewPassword.bind(kubernetes) }),
     });
     this.#use('membership', membership);

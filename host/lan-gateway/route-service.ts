@@ -150,7 +150,8 @@ export class LanRouteService {
     this.#approvals = authority && new RouteApprovals({ ...deps, authority });
     this.#approvals?.update();
     const canReach = (peer: PeerName): boolean => mesh.canReach(peer);
-    const hasLeft = (peer: PeerName): boolean => ['left', 'removed'].includes(mesh.peerState(peer));
+    const hasLeft = (peer: PeerName): boolean =>
+      mesh.isRemoved(peer) || ['left', 'removed'].includes(mesh.peerState(peer));
     const isTrusted = (peer: PeerName): boolean =>
       authority?.members.hasAdminCertificate(peer) ?? true;
     const { range, isClusterNode, bridge } = options;

@@ -91,6 +91,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   #tokenEpoch: string;
   /** The cached result of `list`, or null after a change. */
   #summaries: readonly MemberSummary[] | null = null;
+  /** The cached results of `revocationReasonOf`, or null after a change. */
+  #revokedNames: Map<PeerName, KeyRevocation['reason']> | null = null;
 
   /**
    * Restores the saved state, and then applies the join grant or the configured password.
@@ -220,6 +222,16 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** Returns whether a member has an admin certificate. */
   hasAdminCertificate(name: PeerName): boolean {
     return this.#store.acceptedKeyOf(name)?.isAdmin === true;
+  }
+
+  /** Returns why keys of a peer name were revoked, or null if none was. A removal wins. */
+  revocationReasonOf(peer: PeerName): KeyRevocation['reason'] | null {
+    if (this.#revokedNames === null) {
+      this.#revokedNames = new Map();
+      for (const { name, reason } of this.#store.revocations.values())
+        if (this.#revokedNames.get(name) !== 'removed') this.#revokedNames.set(name, reason);
+    }
+    return this.#revokedNames.get(peer) ?? null;
   }
 
   /** Returns the other unrevoked keys that are certified for this host's peer name. */
@@ -585,6 +597,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   #handleChange(change: MembershipChange): void {
     this.#summaries = null;
+    this.#revokedNames = null;
     if (change.caKeyChange !== null) this.#ca = null;
     const entries = change.records.flatMap((record) => record.entries);
     const hasRemoval = entries.some((one) => one.type === 'revocation' && one.reason === 'removed');

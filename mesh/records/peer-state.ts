@@ -22,7 +22,8 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from './record.js';
  *   stopped   Its router shut down cleanly and will probably start again.
  *   left      It ran `weave reset`, or another host ran `weave forget` for it. Its former
  *             neighbours stop dialling it.
- *   removed   A host ran `weave rmpeer`. It is also dropped from lists of configured peers.
+ *   removed   A host ran `weave rmpeer` or `weave remove`. It is also dropped from lists of
+ *             configured peers.
  *   missing   It disappeared without notice, or stopped over an hour ago. This is an error.
  */
 export type PeerState = 'here' | 'stopped' | 'left' | 'removed' | 'missing';
@@ -62,11 +63,8 @@ export interface PeerStateTrackerDeps {
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   /** Returns the host's UID in the topology, or 0 if the host is absent. */
   readonly uidOf: (host: PeerName) => bigint;
-  /**
-   * Returns whether the host has the admin role. Only admin hosts may instruct other hosts to stop
-   * dialling an absent peer.
-   */
-  readonly isAdmin: (host: PeerName) => boolean;
+  /** Returns whether an admin has removed the host with `weave remove`. */
+  readonly isRevoked: (host: PeerName) => boolean;
   readonly nowMs: () => number;
   /**
    * Called when any host announces a new state, or changes its list of forgotten and removed hosts.
@@ -114,6 +112,7 @@ export class PeerStateTracker {
     const present = this.#deps.uidOf(host);
     // A stopped router stays in the topology for a few seconds, so check its announced state too.
     if (present !== 0n && (state === 'here' || uid !== present)) return 'here';
+    if (this.#deps.isRevoked(host)) return 'removed';
     for (const what of ['removed', 'left'] as const) {
       if (state === what || this.#isDismissed(host, what)) return what;
     }
@@ -175,10 +174,8 @@ export class PeerStateTracker {
   }
 
   #isDismissed(host: PeerName, what: PeerDepartureKind): boolean {
-    const { self, isAdmin } = this.#deps;
     for (const origin of this.#dismissed.keys()) {
-      if (this.#isDismissedBy(origin, host, what) && (origin === self || isAdmin(origin)))
-        return true;
+      if (this.#isDismissedBy(origin, host, what)) return true;
     }
     return false;
   }

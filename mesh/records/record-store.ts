@@ -29,10 +29,12 @@ import {
   decodeSignedRecords,
   encodeSignedRecords,
   FIRST_PERSISTENT_RECORD_TYPE,
+  HOST_RECORD_TYPE,
   isRecordSignedBy,
   MAX_RECORD_CONTENT_BYTES,
   MAX_RECORD_VERSION,
   MAX_RECORDS_PER_MESSAGE,
+  RECORD_AUTHORITY,
   type RecordPubSub,
   type RecordSubscriber,
   type SignedRecord,
@@ -103,12 +105,20 @@ const FULL_MESSAGE_RELAY_RATE = { capacity: 16, refillMs: 1_000 } as const;
 const MAX_TRANSFER_MS = 10_000;
 /** Approximate memory overhead of a record, excluding its content. */
 const RECORD_OVERHEAD_BYTES = 400;
+const AUTHORITY_BY_TYPE = new Map(
+  Object.entries(RECORD_AUTHORITY).map(([name, authority]) => [
+    HOST_RECORD_TYPE[name as keyof typeof HOST_RECORD_TYPE] as number,
+    authority,
+  ]),
+);
 
 export interface RecordStoreDeps {
   readonly self: PeerName;
   /** Host keys for signing and verification, or null if records are unsigned and always trusted. */
   readonly keys: MemberKeyring | null;
   readonly isSigned?: SignatureVerifier | undefined;
+  /** The members' roles. Null or absent if the network has no password. */
+  readonly roles?: { hasAdminCertificate(host: PeerName): boolean } | null;
   /** Whether the host is in the topology. */
   readonly isPresent: (host: PeerName) => boolean;
   readonly nowMs: () => number;
@@ -134,6 +144,8 @@ interface Origin {
    * keys.
    */
   key: Uint8Array | null;
+  /** Whether the host was an admin at the last review. */
+  isAdmin: boolean;
   /** Record slots, keyed by record type and number. At most MAX_ORIGIN_BYTES bytes are stored. */
   readonly slots: Map<number, Slot>;
   bytes: number;
@@ -441,7 +453,14 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     let origin = this.#origins.get(name);
     if (origin === undefined) {
       const key = this.#keyOf(name) ?? null;
-      origin = { key, slots: new Map(), bytes: 0, isRefused: false, goneMs: null };
+      origin = {
+        key,
+        isAdmin: this.#isAdmin(name),
+        slots: new Map(),
+        bytes: 0,
+        isRefused: false,
+        goneMs: null,
+      };
       this.#origins.set(name, origin);
     }
     return origin;
@@ -459,6 +478,24 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     }
   }
 
+  #isAdmin(name: PeerName): boolean {
+    return this.#deps.roles?.hasAdminCertificate(name) ?? true;
+  }
+
+  #hasAuthority(name: PeerName, recordType: number): boolean {
+    if (!this.#deps.roles || name === this.#deps.self) return true;
+    const needed = AUTHORITY_BY_TYPE.get(recordType) ?? 'member';
+    return needed === 'member' || (needed === 'admin' && this.#origins.get(name)?.isAdmin === true);
+  }
+
+  /** Shows or hides a host's records after its promotion or demotion. */
+  #reviewRole(name: PeerName, origin: Origin): void {
+    if (origin.isAdmin === this.#isAdmin(name)) return;
+    origin.isAdmin = !origin.isAdmin;
+    for (const [recordType, needed] of AUTHORITY_BY_TYPE)
+      if (needed === 'admin') this.#notifySubscriber(name, recordType);
+  }
+
   #notifySubscriber(name: PeerName, recordType: number): void {
     const subscriber = this.#subscribers.get(recordType);
     if (
@@ -467,7 +504,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     )
       return;
     const slots = this.#slotsOf(name).filter(({ record }) => record.recordType === recordType);
-    const read = slots.filter(({ value }) => value !== null);
+    const read = this.#hasAuthority(name, recordType)
+      ? slots.filter(({ value }) => value !== null)
+      : [];
     read.sort((a, b) => a.record.version - b.record.version);
     subscriber.onRecords(
       name,
@@ -490,6 +529,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
         this.#expire(name, origin, this.#slotsOf(name), nowMs);
         continue;
       }
+      this.#reviewRole(name, origin);
       if (origin.goneMs === null) continue;
       const expiryMs = origin.goneMs + GRACE_MS;
       if (nowMs < expiryMs) this.#reviewBy(expiryMs);

@@ -40,6 +40,35 @@ export const HOST_RECORD_TYPE = {
   versionLimit: 140,
 } as const;
 
+/**
+ * The role that a host needs for its records of each type to take effect. The record store hides
+ * all other records from subscribers. Without a password, every host has every role.
+ *
+ *   member        The record describes only its origin, or needs an admin's separate approval.
+ *   admin         The record changes how hosts treat other hosts or their traffic.
+ *   no-password   A network with a password uses CA-signed trust records instead.
+ *
+ * All records end when their origin's key is revoked. A subscriber that keeps a copy must delete it
+ * once `Mesh.isRemoved` returns true.
+ */
+export const RECORD_AUTHORITY: Readonly<Record<keyof typeof HOST_RECORD_TYPE, RecordAuthority>> = {
+  names: 'member',
+  groups: 'member',
+  facts: 'member',
+  roundTrips: 'member',
+  linkCosts: 'member',
+  rules: 'no-password',
+  ruleFault: 'member',
+  routes: 'member',
+  services: 'admin',
+  exitNode: 'member',
+  ruleNames: 'member',
+  host: 'member',
+  absent: 'admin',
+  versionLimit: 'member',
+};
+export type RecordAuthority = 'member' | 'admin' | 'no-password';
+
 export interface SignedRecord {
   readonly origin: PeerName;
   readonly recordType: number;

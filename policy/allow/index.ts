@@ -25,7 +25,7 @@ export interface AllowRulesConfig {
  */
 export interface AllowRulesFeature
   extends RouterFeature,
-    Pick<RuleService, 'start' | 'connect' | 'admit'> {
+    Pick<RuleService, 'start' | 'connect' | 'admit' | 'describeRemoval'> {
   stop(): Promise<void>;
 }
 
@@ -46,6 +46,7 @@ export function createAllowRulesFeature(
     start: () => service.start(),
     connect: (...args) => service.connect(...args),
     admit: (id) => service.admit(id),
+    describeRemoval: (hosts) => service.describeRemoval(hosts),
     stop: () => service.stop(),
   };
 }

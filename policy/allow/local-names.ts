@@ -12,18 +12,20 @@
  * Otherwise, it could become reachable by everyone by taking the name of a public server.
  */
 import { isContainerId } from '../../core/containers.js';
-import type { Ip } from '../../core/ip.js';
+import { type Ip, isIpv6 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { toSafeWord } from '../../core/untrusted-text.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 import { nameSuffixOf } from '../../workloads/names/host-names.js';
 import { longSuffixOf } from '../../workloads/names/vm-names.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
 import type { WorkloadPort } from './bridge-ports.js';
+import { MAX_NAME_HOLDER_CHARS, type RuleNameWarning } from './name-notices.js';
 import { isNamedEndpoint, stripDnsDomain } from './rule.js';
 import { isAddressRecord, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import type { FormerName, RuleNamesState } from './state.js';
-import { formatRemoveCommand, type PublisherCheck } from './target-names.js';
+import type { PublisherCheck } from './target-names.js';
 
 /** Maximum number of stopped containers, and of deleted VMs, whose names are remembered. */
 const MAX_ABSENT = 500;
@@ -75,12 +77,9 @@ const withSuffix = (label: string, id: string): string[] => [
 ];
 
 export class LocalNames {
+  warnings: RuleNameWarning[] = [];
   /** The DNS names under which this host is the target of an access rule. */
-  hostLabels: readonly string[] = [];
-  /** The previous DNS names of this host and its workloads whose access rules still apply. */
-  formerNames: FormerName[] = [];
-  warnings: string[] = [];
-  #hostNames: readonly string[];
+  hostLabels: readonly string[];
   #hostLabel: LocalNamesState['hostLabel'];
   readonly #workloads: Map<string, string[]>;
   readonly #vms: Map<string, string>;
@@ -88,7 +87,7 @@ export class LocalNames {
   #subjects: LocalSubjects | null = null;
 
   constructor({ hostNames, hostLabel, workloads, vms }: LocalNamesState) {
-    this.#hostNames = hostNames;
+    this.hostLabels = hostNames;
     this.#hostLabel = hostLabel;
     this.#workloads = new Map(workloads);
     this.#vms = new Map(vms);
@@ -96,7 +95,7 @@ export class LocalNames {
 
   get state(): LocalNamesState {
     return {
-      hostNames: [...this.#hostNames],
+      hostNames: [...this.hostLabels],
       hostLabel: this.#hostLabel,
       workloads: [...this.#workloads],
       vms: [...this.#vms],
@@ -109,6 +108,15 @@ export class LocalNames {
    */
   get isHostLabelIgnored(): boolean {
     return this.#hostLabel?.isIgnored === true;
+  }
+
+  /** The previous DNS names of this host and its workloads whose access rules still apply. */
+  get formerNames(): FormerName[] {
+    return this.warnings.flatMap(({ code, name, address }) =>
+      (code === 'former-host' || code === 'former-workload') && address !== undefined
+        ? { name, address }
+        : [],
+    );
   }
 
   formerNamesOf(port: WorkloadPort): readonly string[] {
@@ -125,12 +133,12 @@ export class LocalNames {
   }
 
   update(subjects: LocalSubjects, context: LocalNamesContext): void {
-    this.#subjects = subjects;
-    this.formerNames = [];
     this.warnings = [];
     this.#updateHost(subjects.host, context);
     this.#updateWorkloads(subjects, context);
     this.#updateVms(subjects.vms, context);
+    this.#reportOutranked(subjects, context);
+    this.#subjects = subjects;
   }
 
   /**
@@ -139,7 +147,7 @@ export class LocalNames {
   release(matches: RemovalMatcher): void {
     if (this.#subjects === null) return;
     const { host, workloads, vms } = this.#subjects;
-    this.#hostNames = this.#hostNames.filter(
+    this.hostLabels = this.hostLabels.filter(
       (name) => !matches(name, EXPOSED_HOST_OWNER_ID, host.addresses),
     );
     for (const workload of workloads) {
@@ -153,11 +161,12 @@ export class LocalNames {
   }
 
   #updateHost({ label, addresses }: LocalSubjects['host'], context: LocalNamesContext): void {
-    const { evaluator, domain, publishers } = context;
+    const { evaluator, publishers } = context;
+    const [address] = addresses;
     const hasRules = (name: string): boolean => evaluator.targetsNamed(name).length > 0;
     const chosen = withSuffix(label, formatPeerName(publishers.self));
     const given = namesOf(EXPOSED_HOST_OWNER_ID, context);
-    const saved = this.#hostNames.filter(hasRules);
+    const saved = this.hostLabels.filter(hasRules);
     // Find the rule targets that match this host by address or by a saved name. A new hostname has
     // no effect here, because the evaluator ignores this host's own DNS record.
     const otherTargets = evaluator.targetsOf({ addresses, labels: saved });
@@ -168,11 +177,10 @@ export class LocalNames {
     const isIgnored = (isNew || this.isHostLabelIgnored) && addsRules && otherTargets.length > 0;
     this.#hostLabel = { label, isIgnored };
     const current = [...(isIgnored ? [] : chosen), ...given];
-    this.#hostNames = [...new Set([...saved, ...current.filter(hasRules)])];
-    this.hostLabels = this.#hostNames;
-    for (const name of this.#hostNames.filter((one) => !current.includes(one)))
-      this.#reportFormerName(`the host ${label}`, name, addresses, domain);
-    if (isIgnored) this.warnings.push(describeIgnored(label, addresses, domain));
+    this.hostLabels = [...new Set([...saved, ...current.filter(hasRules)])];
+    for (const name of this.hostLabels.filter((one) => !current.includes(one)))
+      this.warnings.push({ code: 'former-host', holder: label, name, address });
+    if (isIgnored) this.warnings.push({ code: 'host-renamed', name: label, address });
   }
 
   #updateWorkloads({ workloads, isDetached }: LocalSubjects, context: LocalNamesContext): void {
@@ -187,21 +195,27 @@ export class LocalNames {
     for (const workload of workloads.filter(({ id }) => id !== '')) {
       const { id, addresses, isRunning } = workload;
       const current = namesOf(id, context).filter(hasRules);
-      if (current.length > 0) {
+      const former = this.#workloads.get(keyOf(workload)) ?? [];
+      // A name that has rules only through another host's CNAME must not displace a former name.
+      const { applied } = context.evaluator.match({
+        addresses: [],
+        labels: [...current, ...former],
+      });
+      const targets = current.flatMap((name) => context.evaluator.targetsNamed(name));
+      if (targets.some((target) => applied.has(target))) {
         this.#workloads.set(keyOf(workload), current);
         continue;
       }
-      const former = this.#workloads.get(keyOf(workload)) ?? [];
       this.#formerWorkloadNames.set(keyOf(workload), former);
-      const holder = `the workload ${isContainerId(id) ? id.slice(0, 12) : id}`;
+      const holder = isContainerId(id) ? id.slice(0, 12) : toSafeWord(id, MAX_NAME_HOLDER_CHARS);
       for (const name of isRunning ? former : [])
-        this.#reportFormerName(holder, name, addresses, context.domain);
+        this.warnings.push({ code: 'former-workload', holder, name, address: addresses[0] });
     }
     evictAbsent(this.#workloads, present);
   }
 
   #updateVms(vms: LocalSubjects['vms'], context: LocalNamesContext): void {
-    const { evaluator, domain } = context;
+    const { evaluator } = context;
     const targetsOf = (label: string | null, id: string): string[] =>
       label === null ? [] : withSuffix(label, id).flatMap((one) => evaluator.targetsNamed(one));
     const present = new Set(vms.map(({ id }) => id));
@@ -209,6 +223,8 @@ export class LocalNames {
       if (!present.has(id) && targetsOf(label, id).length === 0) this.#vms.delete(id);
     }
     const remote = vms.length === 0 ? new Map<string, never>() : findRemoteVms(context);
+    // Another host cannot name a VM that is already here.
+    for (const { id } of this.#subjects?.vms ?? []) remote.delete(id);
     for (const { id, label: requested, addresses } of vms) {
       const hasRules = (label: string | null): boolean => targetsOf(label, id).length > 0;
       // A VM that migrates here keeps the name that it had on its previous host, so that the same
@@ -216,37 +232,47 @@ export class LocalNames {
       // is used only if the VM would otherwise be unprotected.
       const arrived = remote.get(id);
       const isTrusted = arrived !== undefined && context.publishers.hasRole(arrived.origin, null);
-      const inherited = isTrusted || !hasRules(requested) ? arrived?.label : undefined;
-      const previous = this.#vms.get(id) ?? inherited ?? null;
       const otherTargets = evaluator.targetsOf({ addresses, labels: [] });
+      const isOpen = !hasRules(requested) && otherTargets.length === 0;
+      const inherited = isTrusted || isOpen ? arrived?.label : undefined;
+      const previous = this.#vms.get(id) ?? inherited ?? null;
       const addsRules = targetsOf(requested, id).some((target) => !otherTargets.includes(target));
       const mustKeep = hasRules(previous) || (otherTargets.length > 0 && addsRules);
       const label = (mustKeep ? previous : null) ?? requested;
       if (label !== null && (hasRules(label) || otherTargets.length > 0)) this.#vms.set(id, label);
       else this.#vms.delete(id);
       if (label === null || requested === null || label === requested) continue;
-      const [address] = addresses;
-      const fix =
-        address === undefined
-          ? ''
-          : `; to accept the new name, run '${formatRemoveCommand({ name: label, data: address }, domain)}' on the VM's host`;
-      this.warnings.push(
-        `the VM ${id.slice(VM_OWNER_ID_PREFIX.length)} asked to be named ${requested}, but keeps the name ${label} because rules protect it${fix}`,
-      );
+      const holder = id.slice(VM_OWNER_ID_PREFIX.length);
+      this.warnings.push({
+        code: 'vm-renamed',
+        holder,
+        name: label,
+        requested,
+        address: addresses[0],
+      });
     }
     evictAbsent(this.#vms, present);
   }
 
-  #reportFormerName(holder: string, name: string, addresses: readonly Ip[], domain: string): void {
-    const [address] = addresses;
-    if (address !== undefined) this.formerNames.push({ name, address });
-    const command =
-      address === undefined
-        ? ''
-        : `, or run '${formatRemoveCommand({ name, data: address }, domain)}' on its host`;
-    this.warnings.push(
-      `${holder} is still protected under its former name ${name}; to lift this protection, remove the rules for ${name}${command}`,
-    );
+  /** Warns about the names from other hosts that would have widened access to a local target. */
+  #reportOutranked(
+    { host, workloads, vms }: LocalSubjects,
+    { evaluator, publishers }: LocalNamesContext,
+  ): void {
+    const lanTargets = [...evaluator.namedAddresses.keys()]
+      .filter((address) => !isIpv6(address))
+      .map((address) => ({ address, addresses: [address], labels: [] }))
+      .filter((one) => evaluator.match(one).ignored.size > 0)
+      .filter(({ address }) => publishers.gatewaysOf(address).includes(publishers.self));
+    for (const identity of [
+      { ...host, labels: this.hostLabels },
+      ...workloads.map((one) => ({ ...one, labels: this.formerNamesOf(one) })),
+      ...vms.map((one) => ({ ...one, labels: this.vmLabelsOf(one.id) })),
+      ...lanTargets,
+    ]) {
+      for (const name of evaluator.match(identity).ignored)
+        this.warnings.push({ code: 'outranked', name, address: identity.addresses[0] });
+    }
   }
 }
 
@@ -271,14 +297,6 @@ function findRemoteVms({ evaluator, domain, publishers }: LocalNamesContext) {
       { label: stripDnsDomain(hostname, domain), origin },
     ]),
   );
-}
-
-function describeIgnored(label: string, [address]: readonly Ip[], domain: string): string {
-  const fix =
-    address === undefined
-      ? ''
-      : `; to apply them, run 'weave dns-add ${address} -h ${label}.${domain.slice(0, -1)}' on that host`;
-  return `a protected host was renamed to ${label}, but the existing rules for ${label} do not apply to it${fix}`;
 }
 
 function evictAbsent(saved: Map<string, unknown>, present: ReadonlySet<string>): void {

@@ -42,13 +42,26 @@ export interface DnsNameLookup {
   readonly domain: string;
 }
 
+/**
+ * The rank of a subnet, and of a name that a target's own host has given it. If several rule
+ * targets match a workload, VM or host, only those with the lowest rank apply.
+ */
+export const OWN_NAME_RANK = 0;
+/** The rank of a DNS record that never selects a target. */
+export const UNTRUSTED_NAME_RANK = Number.POSITIVE_INFINITY;
+
+interface TargetMatch {
+  readonly target: string;
+  readonly rank: number;
+}
+
 /** Decides which DNS records are trusted when the names in access rules are resolved. */
 export interface DnsRecordTrustPolicy {
   /**
-   * Returns whether a DNS record is trusted to make `address` the target of an access rule. If
-   * `address` is null, returns whether the record is trusted for all addresses.
+   * Returns the rank with which a DNS record makes `address` the target of an access rule. If
+   * `address` is null, returns the rank that the record has for all addresses.
    */
-  acceptsTarget(entry: DnsNameEntry, address: Ip | null): boolean;
+  rankOf(entry: DnsNameEntry, address: Ip | null): number;
   /** Returns the saved copies of a name's DNS records, including records no longer published. */
   savedRecordsOf(name: string): readonly DnsNameEntry[];
   /** Returns the A and AAAA records that a name resolves to when it is the source of a rule. */
@@ -72,11 +85,11 @@ export class RuleEvaluator {
    * the rules mention.
    */
   readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
-  /** Caches the results of `targetAddresses`. */
-  readonly #targetAddresses = new Map<string, ReadonlySet<Ip>>();
   readonly #policy: DnsRecordTrustPolicy;
-  #targetsByName: ReadonlyMap<string, readonly string[]> | undefined;
-  #liveAddresses: ReadonlySet<Ip> | undefined;
+  readonly #subnetTargets: readonly { readonly target: string; readonly network: Cidr }[];
+  #matchesByName: ReadonlyMap<string, readonly TargetMatch[]> | undefined;
+  #matchesByAddress: ReadonlyMap<Ip, readonly TargetMatch[]> | undefined;
+  #addressesByTarget: ReadonlyMap<string, readonly Ip[]> | undefined;
 
   constructor(
     rules: readonly AllowRule[],
@@ -89,6 +102,9 @@ export class RuleEvaluator {
     this.targets = [...new Set(rules.map(({ to }) => to))];
     this.#names = names;
     this.#derivedIpv6 = ipv6Mapping;
+    this.#subnetTargets = this.targets.flatMap((target) =>
+      this.networksOf(target).map((network) => ({ target, network })),
+    );
   }
 
   /** Returns the A and AAAA records for a name, following CNAMEs. */
@@ -100,7 +116,7 @@ export class RuleEvaluator {
 
   /** Returns the given source name, followed by the names that it resolves to through CNAMEs. */
   sourceNamesOf(name: string): string[] {
-    return this.#followAliases(name, () => true, false, MAX_ALIASES);
+    return [...this.#followAliases(name, () => OWN_NAME_RANK, false, MAX_ALIASES).keys()];
   }
 
   /**
@@ -108,40 +124,74 @@ export class RuleEvaluator {
    * Both published and saved CNAMEs are followed, whether or not they are trusted.
    */
   candidateNamesOf(target: string): string[] {
-    return this.#followAliases(target, () => true, true);
+    return [...this.#followAliases(target, () => OWN_NAME_RANK, true).keys()];
   }
 
   /**
-   * Resolves a rule's target name to A and AAAA records. A record is included only if
-   * `acceptsTarget` trusts both the record and every CNAME on the way to it.
-   * @param includesSaved Whether to include records that have disappeared from the name table.
+   * Resolves a rule's target name to trusted A and AAAA records. Each has the highest rank among
+   * the record itself and the CNAMEs on the way to it.
    */
-  targetEntriesOf(target: string, includesSaved = true): readonly DnsNameEntry[] {
+  targetEntriesOf(target: string): { readonly entry: DnsNameEntry; readonly rank: number }[] {
     return this.candidateNamesOf(target).flatMap((name) =>
-      this.#lookUp(name, includesSaved)
+      this.#lookUp(name, true)
         .filter(isAddressRecord)
-        .filter((entry) => {
-          const accepts = (one: DnsNameEntry) => this.#policy.acceptsTarget(one, entry.data as Ip);
-          if (!accepts(entry)) return false;
-          return (
-            name === target || this.#followAliases(target, accepts, includesSaved).includes(name)
-          );
+        .flatMap((entry) => {
+          const rankOf = (one: DnsNameEntry) => this.#policy.rankOf(one, entry.data as Ip);
+          const rank = rankOf(entry);
+          if (rank === UNTRUSTED_NAME_RANK) return [];
+          const pathRank =
+            name === target ? rank : this.#followAliases(target, rankOf, true).get(name);
+          return pathRank === undefined ? [] : { entry, rank: Math.max(rank, pathRank) };
         }),
     );
   }
 
   /** Returns the rule targets that refer to a DNS name, either directly or through CNAMEs. */
   targetsNamed(name: string): readonly string[] {
-    if (this.#targetsByName === undefined) {
-      const byName = new Map<string, string[]>();
-      const accepts = (alias: DnsNameEntry) => this.#policy.acceptsTarget(alias, null);
-      for (const target of this.targets.filter(isNamedEndpoint)) {
-        for (const one of this.#followAliases(target, accepts, true))
-          byName.set(one, [...(byName.get(one) ?? []), target]);
-      }
-      this.#targetsByName = byName;
-    }
-    return this.#targetsByName.get(name) ?? [];
+    return this.#matchesNamed(name).map(({ target }) => target);
+  }
+
+  #matchesNamed(name: string): readonly TargetMatch[] {
+    const rankOf = (alias: DnsNameEntry) => this.#policy.rankOf(alias, null);
+    this.#matchesByName ??= groupPairs(
+      this.targets
+        .filter(isNamedEndpoint)
+        .flatMap((target) =>
+          [...this.#followAliases(target, rankOf, true)].map(
+            ([one, rank]) => [one, { target, rank }] as const,
+          ),
+        ),
+    );
+    return this.#matchesByName.get(name) ?? [];
+  }
+
+  /** The named targets that match each address, ignoring names that VMs chose for themselves. */
+  get namedAddresses(): ReadonlyMap<Ip, readonly TargetMatch[]> {
+    this.#matchesByAddress ??= groupPairs(
+      this.targets.filter(isNamedEndpoint).flatMap((target) =>
+        this.targetEntriesOf(target)
+          .filter(({ entry }) => !isDnsNameChosenByVm(entry))
+          .flatMap(({ entry, rank }) =>
+            this.addressesOf([entry]).map((address) => [address, { target, rank }] as const),
+          ),
+      ),
+    );
+    return this.#matchesByAddress;
+  }
+
+  /** Returns the targets that match an identity, split by whether they have the lowest rank. */
+  match({ addresses, labels }: AllowRuleIdentity): { applied: Set<string>; ignored: Set<string> } {
+    const all = [
+      ...labels.flatMap((label) => this.#matchesNamed(label)),
+      ...addresses.flatMap((address) => this.namedAddresses.get(address) ?? []),
+      ...this.#subnetTargets
+        .filter(({ network }) => addresses.some((address) => cidrContains(network, address)))
+        .map(({ target }) => ({ target, rank: OWN_NAME_RANK })),
+    ];
+    const best = all.reduce((lowest, { rank }) => Math.min(lowest, rank), UNTRUSTED_NAME_RANK);
+    const applied = new Set(all.flatMap(({ target, rank }) => (rank === best ? target : [])));
+    const ignored = new Set(all.flatMap(({ target }) => (applied.has(target) ? [] : target)));
+    return { applied, ignored };
   }
 
   #lookUp(name: string, includesSaved: boolean): DnsNameEntry[] {
@@ -151,27 +201,31 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns `name` and the names that it resolves to, following only the CNAMEs for which `follows`
-   * returns true. By default, the number of CNAMEs is unlimited, so that an attacker cannot hide a
-   * legitimate CNAME by publishing many others.
+   * Returns `name` and the names that it resolves to through trusted CNAMEs, each with the rank of
+   * the best path to it. By default, the number of CNAMEs is unlimited, so that an attacker cannot
+   * hide a legitimate CNAME by publishing many others.
    */
   #followAliases(
     name: string,
-    follows: (alias: DnsNameEntry) => boolean,
+    rankOf: (alias: DnsNameEntry) => number,
     includesSaved: boolean,
     maxAliases = Infinity,
-  ): string[] {
+  ): Map<string, number> {
     const { domain } = this.#names;
-    const found = new Set([name]);
-    // Iterating over a Set also visits the entries that are added during the loop.
-    for (const one of found) {
+    const found = new Map([[name, OWN_NAME_RANK]]);
+    // Iterating over a Map also visits the entries that are added during the loop.
+    for (const [one, pathRank] of found) {
       for (const alias of this.#lookUp(one, includesSaved)) {
         if (alias.type !== 'CNAME' || found.size > maxAliases) continue;
-        if (alias.data.toLowerCase().endsWith(`.${domain}`) && follows(alias))
-          found.add(stripDnsDomain(alias.data, domain));
+        if (!alias.data.toLowerCase().endsWith(`.${domain}`)) continue;
+        const next = stripDnsDomain(alias.data, domain);
+        const rank = Math.max(pathRank, rankOf(alias));
+        if (rank >= (found.get(next) ?? UNTRUSTED_NAME_RANK)) continue;
+        found.delete(next);
+        found.set(next, rank);
       }
     }
-    return [...found];
+    return found;
   }
 
   /**
@@ -205,27 +259,17 @@ export class RuleEvaluator {
 
   /**
    * Resolves a rule's target name to IP addresses, ignoring names that VMs chose for themselves.
-   *
-   * A saved record that is no longer published is used only if no other target name currently
-   * resolves to its address. A stale record can therefore keep an address protected, but cannot
-   * grant extra access to an address that a current name protects.
+   * An address is left out if a target with a lower rank matches it.
    */
-  targetAddresses(target: string): ReadonlySet<Ip> {
-    const cached = this.#targetAddresses.get(target);
-    if (cached !== undefined) return cached;
-    const resolve = (name: string, includesSaved: boolean): Ip[] =>
-      this.addressesOf(
-        this.targetEntriesOf(name, includesSaved).filter((one) => !isDnsNameChosenByVm(one)),
-      );
-    this.#liveAddresses ??= new Set(
-      this.targets.filter(isNamedEndpoint).flatMap((one) => resolve(one, false)),
+  targetAddresses(target: string): readonly Ip[] {
+    this.#addressesByTarget ??= groupPairs(
+      [...this.namedAddresses.keys()].flatMap((address) =>
+        [...this.match({ addresses: [address], labels: [] }).applied]
+          .filter(isNamedEndpoint)
+          .map((to) => [to, address] as const),
+      ),
     );
-    const addresses = new Set([
-      ...resolve(target, false),
-      ...resolve(target, true).filter((one) => !this.#liveAddresses?.has(one)),
-    ]);
-    this.#targetAddresses.set(target, addresses);
-    return addresses;
+    return this.#addressesByTarget.get(target) ?? [];
   }
 
   /**
@@ -249,13 +293,9 @@ export class RuleEvaluator {
    * Returns the targets of the allow rules that apply to the given workload, VM or host. An empty
    * result means that no rule protects it, so it accepts all incoming traffic.
    */
-  targetsOf({ addresses, labels }: AllowRuleIdentity): string[] {
-    const selects = (to: string, address: Ip): boolean =>
-      isNamedEndpoint(to) ? this.targetAddresses(to).has(address) : this.has(to, address);
-    const labelled = labels.flatMap((label) => this.targetsNamed(label));
-    return this.targets.filter(
-      (to) => labelled.includes(to) || addresses.some((address) => selects(to, address)),
-    );
+  targetsOf(identity: AllowRuleIdentity): string[] {
+    const { applied } = this.match(identity);
+    return this.targets.filter((to) => applied.has(to));
   }
 
   /**
@@ -314,6 +354,16 @@ export class RuleEvaluator {
     const type = data.includes(':') ? 'AAAA' : 'A';
     return [...this.#names.table.lookUpReverse(toReverseLookupName({ type, data }))];
   }
+}
+
+function groupPairs<K, V>(pairs: readonly (readonly [K, V])[]): Map<K, V[]> {
+  const groups = new Map<K, V[]>();
+  for (const [key, value] of pairs) {
+    const group = groups.get(key) ?? [];
+    group.push(value);
+    groups.set(key, group);
+  }
+  return groups;
 }
 
 export const isAddressRecord = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';

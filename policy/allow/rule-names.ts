@@ -1,49 +1,54 @@
 /**
  * Saves what the DNS names in access rules resolve to, so that a rule keeps protecting its target
- * even if the DNS record disappears. Protection ends only when an operator removes the rule or runs
- * `weave dns-remove`. The state is saved in `state.json`.
+ * even if the DNS record disappears. Protection ends only when an operator removes the rule or the
+ * name's publisher, or runs `weave dns-remove`. The state is saved in `state.json`.
  *
- *   target-names.ts   names from `weave dns-add`, which can outlive their publisher
+ *   target-names.ts   names from `weave dns-add`, which apply while their publisher is offline
  *   local-names.ts    the names of this host, its workloads and its VMs
  *   source-names.ts   the holders of the names that rules grant access to
  *
- * Each host also publishes the parts of this state that other hosts need, as `Notice`s in the
- * record store.
+ * Each host also publishes the parts of this state that other hosts need (name-notices.ts).
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import * as z from 'zod';
-import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
-import { DecodeError } from '../../core/errors.js';
 import type { HealthTracker } from '../../core/health.js';
 import { type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { escapeUnprintable, truncateText } from '../../core/text.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { DnsNameTable } from '../../dns/name-table.js';
 import type { DnsEntryFilter } from '../../dns/names.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
 import { LocalNames, type LocalSubjects } from './local-names.js';
+import {
+  decodeRuleNameNotices,
+  formatRuleNameWarning,
+  NAME_NOTICES_PER_RECORD,
+  type RuleNameNotice,
+} from './name-notices.js';
 import { type AllowRule, isNamedEndpoint, stripDnsDomain } from './rule.js';
-import { type DnsRecordTrustPolicy, RuleEvaluator } from './rule-evaluator.js';
+import {
+  type DnsRecordTrustPolicy,
+  OWN_NAME_RANK,
+  RuleEvaluator,
+  UNTRUSTED_NAME_RANK,
+} from './rule-evaluator.js';
 import { SourceNames } from './source-names.js';
 import {
   type AllowRulesState,
   EMPTY_RULE_NAMES,
   type FormerName,
-  formerNameSchema,
   type RuleNamesState,
   type SavedRecord,
   type StaticRecord,
   savedRecordSchema,
-  staticRecordSchema,
 } from './state.js';
 import {
-  formatRemoveCommand,
+  formatDnsCommand,
   isSameRecord,
   isStaticEntry,
   type PublisherCheck,
@@ -55,22 +60,10 @@ import {
 /** Maximum number of DNS records to save. The same limit applies to the list of deleted records. */
 const MAX_SAVED_RECORDS = 20_000;
 const MAX_NOTICES = 2000;
-const NOTICES_PER_RECORD = 16;
 const MAX_WARNINGS = 20;
-const MAX_WARNING_CHARS = 400;
-
-const noticeSchema = z.object({
-  /**
-   * A saved DNS record that no trusted host publishes any more, relayed for hosts that missed it.
-   */
-  saved: savedRecordSchema.optional(),
-  /** A DNS record that an operator removed with `weave dns-remove` on the sending host. */
-  deleted: staticRecordSchema.optional(),
-  /** A previous DNS name of the sending host or one of its workloads, whose rules still apply. */
-  former: formerNameSchema.optional(),
-  warning: z.string().optional(),
-});
-type Notice = z.infer<typeof noticeSchema>;
+/** The rank of the oldest saved record. Each later record ranks one higher. */
+const FIRST_SAVED_RANK = OWN_NAME_RANK + 1;
+const UNSAVED_RANK = Number.MAX_SAFE_INTEGER;
 
 export interface RuleNamesDeps {
   readonly store: Pick<StoredState<Pick<AllowRulesState, 'ruleNames'>>, 'state' | 'update'>;
@@ -98,7 +91,7 @@ export class RuleNames {
   #network: RuleNamesNetwork | null = null;
   #loaded: ReturnType<typeof load> | null = null;
   /** The saved DNS records, deletions and warnings published by each remote host, by peer name. */
-  readonly #notices = new Map<PeerName, readonly Notice[]>();
+  readonly #notices = new Map<PeerName, readonly RuleNameNotice[]>();
   #publishedRecords: readonly string[] = [];
   #warnings: readonly string[] = [];
 
@@ -126,7 +119,7 @@ export class RuleNames {
   connect(network: RuleNamesNetwork): void {
     this.#network = network;
     network.records.subscribe(HOST_RECORD_TYPE.ruleNames, {
-      decode: decodeNotices,
+      decode: decodeRuleNameNotices,
       onRecords: (host, lists) => {
         if (host === network.publishers.self) return;
         if (lists.length === 0) this.#notices.delete(host);
@@ -162,21 +155,23 @@ export class RuleNames {
     const records = this.#state.records.list();
     const missing = records.filter((record) => this.#findLive(record).length === 0);
     this.#setWarnings([
-      ...local.warnings,
+      ...local.warnings.map((warning) => formatRuleNameWarning(warning, names.domain)),
       ...sources.warnings,
       ...missing.map(
         (record) =>
-          `the access rules for ${record.name} still apply to ${record.data}, although ${nicknameOf(record.origin)} no longer publishes that name; to stop applying them, run '${formatRemoveCommand(record, names.domain)}' on an admin host`,
+          `the access rules for ${record.name} still apply to ${record.data}, although ${nicknameOf(record.origin)} no longer publishes that name; to stop applying them, run '${formatDnsCommand('remove', record, names.domain)}' on an admin host`,
       ),
     ]);
+    // A relayed record is not relayed again, because the next host could not tell when it ends.
     const orphans = records.filter(
-      (record) => publishers.hasRole(publishers.self, record.scope) && !this.#isVouchedFor(record),
+      (record) =>
+        record.relay === null &&
+        publishers.hasRole(publishers.self, record.scope) &&
+        !this.#isVouchedFor(record),
     );
     this.#publish([
-      ...local.warnings
-        .slice(0, MAX_WARNINGS)
-        .map((text) => ({ warning: truncateText(text, MAX_WARNING_CHARS) })),
-      ...orphans.map((saved) => ({ saved })),
+      ...local.warnings.slice(0, MAX_WARNINGS).map((warning) => ({ warning })),
+      ...orphans.map(({ relay: _, ...saved }) => ({ saved })),
       ...[...this.#state.deletions].reverse().map((deleted) => ({ deleted })),
       ...local.formerNames.map((former) => ({ former })),
     ]);
@@ -227,11 +222,28 @@ export class RuleNames {
         .flatMap(({ warning }) => warning ?? [])
         .slice(0, MAX_WARNINGS)
         .map(
-          (text) =>
-            `on ${this.#network?.nicknameOf(host)}, ${truncateText(text, MAX_WARNING_CHARS)}`,
+          (warning) =>
+            `on ${this.#network?.nicknameOf(host)}, ${formatRuleNameWarning(warning, this.#names.domain)}`,
         ),
     );
-    return [...this.#warnings, ...remote.map((text) => escapeUnprintable(text))];
+    return [...this.#warnings, ...remote];
+  }
+
+  /** Returns a warning for each saved name that would end if the given hosts were removed. */
+  describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
+    const { records } = this.#state;
+    const ends = (one: SavedRecord) => sourcesOf(one).some(({ origin }) => hosts.has(origin));
+    const warnings = records
+      .list()
+      .filter(ends)
+      .filter((one) =>
+        records.named(one.name).every((copy) => copy.data !== one.data || ends(copy)),
+      )
+      .map(
+        (one) =>
+          `the rules for ${one.name} will stop applying to ${one.data}, which may leave it open; if that name is legitimate, first run '${formatDnsCommand('add', one, this.#names.domain)}' on this host`,
+      );
+    return [...new Set(warnings)];
   }
 
   /** Returns the previous DNS names whose access rules still apply, from all hosts. */
@@ -257,19 +269,24 @@ export class RuleNames {
   #createPolicy(): DnsRecordTrustPolicy {
     const names = this.#names;
     return {
-      acceptsTarget: (entry, address) =>
-        entry.origin === this.#network?.publishers.self
-          ? // Ignore this host's own DNS record, because local-names.ts handles its hostname.
-            entry.containerId !== HOST_DNS_PSEUDO_CONTAINER_ID
-          : this.#isAuthorised(entry, address),
+      rankOf: (entry, address) => {
+        if (entry.origin !== this.#network?.publishers.self || isSavedCopy(entry))
+          return this.#rankAsRemote(entry, address);
+        // Ignore this host's own DNS record, because local-names.ts handles its hostname.
+        return entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID
+          ? UNTRUSTED_NAME_RANK
+          : OWN_NAME_RANK;
+      },
       savedRecordsOf: (name) =>
-        this.#state.records.named(name).map((one) => toNameEntry(one, names.domain)),
+        this.#state.records
+          .named(name)
+          .map((one) => ({ ...toNameEntry(one, names.domain), isSavedCopy: true })),
       sourceRecordsOf: (name) => this.#state.sources.recordsOf(name, names),
     };
   }
 
   #toPrediction(policy: DnsRecordTrustPolicy): DnsRecordTrustPolicy {
-    const { table, domain } = this.#names;
+    const { domain } = this.#names;
     const former = this.listFormerNames().map(({ name, address, origin }) => ({
       name,
       entry: toNameEntry({ name, data: address, origin }, domain),
@@ -280,26 +297,36 @@ export class RuleNames {
         ...policy.savedRecordsOf(name),
         ...former.filter((one) => one.name === name).map(({ entry }) => entry),
       ],
-      acceptsTarget: (entry, address) => {
-        if (this.#isAuthorised(entry, address) || former.some((one) => one.entry === entry))
-          return true;
-        if (address === null) return entry.origin === table.localPeer;
-        // A name from a host that is neither an admin nor a gateway applies only if the address
-        // belongs to that host. An address with no known owner is assumed to belong to this host.
-        const type = address.includes(':') ? 'AAAA' : 'A';
-        const owners = [...table.lookUpReverse(toReverseLookupName({ type, data: address }))]
-          .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
-          .map(({ origin }) => origin);
-        const isLocal = owners.length === 0 || owners.some((one) => one === table.localPeer);
-        return isLocal ? entry.origin === table.localPeer : owners.includes(entry.origin);
+      rankOf: (entry, address) => {
+        const isOwn =
+          former.some((one) => one.entry === entry) ||
+          (!isSavedCopy(entry) && this.#guessEnforcers(address).includes(entry.origin));
+        return isOwn ? OWN_NAME_RANK : this.#rankAsRemote(entry, address);
       },
     };
   }
 
-  #isAuthorised(entry: DnsNameEntry, address: Ip | null): boolean {
-    if (this.#network?.publishers.hasRole(entry.origin, address)) return true;
+  /** Returns the hosts that filter an address. An address with no known owner counts as local. */
+  #guessEnforcers(address: Ip | null): readonly PeerName[] {
+    if (this.#network === null) return [];
+    const { self, gatewaysOf } = this.#network.publishers;
+    if (address === null) return [self];
+    const type = address.includes(':') ? 'AAAA' : 'A';
+    const named = [...this.#names.table.lookUpReverse(toReverseLookupName({ type, data: address }))]
+      .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
+      .map(({ origin }) => origin);
+    const owners = named.length > 0 ? named : gatewaysOf(address);
+    return owners.length === 0 || owners.includes(self) ? [self] : owners;
+  }
+
+  /** Ranks a DNS record that the target's own host does not currently publish. */
+  #rankAsRemote(entry: DnsNameEntry, address: Ip | null): number {
     const record = toStaticRecord(entry, this.#names.domain);
-    return isStaticEntry(entry) && this.#state.records.covers(record, entry.origin, address);
+    const position = this.#state.records.positionOf(record, entry.origin, address);
+    if (position !== null && isStaticEntry(entry)) return FIRST_SAVED_RANK + position;
+    return this.#network?.publishers.hasRole(entry.origin, address)
+      ? UNSAVED_RANK
+      : UNTRUSTED_NAME_RANK;
   }
 
   /** Returns the DNS table entries, from any host, with the same name and data as `record`. */
@@ -318,7 +345,7 @@ export class RuleNames {
 
   #updateRecords(rules: readonly AllowRule[], { names, publishers }: RuleNamesNetwork): void {
     const state = this.#state;
-    const { self, hasRole } = publishers;
+    const { self, hasRole, keyIdOf, isRemoved } = publishers;
     const notices = [...this.#notices].flatMap(([host, list]) =>
       list.map((notice) => ({ host, ...notice })),
     );
@@ -341,12 +368,17 @@ export class RuleNames {
     const isDeleted = (record: SavedRecord): boolean =>
       (deletersByRecord.get(keyOf(record)) ?? []).some(
         (host) => host === self || hasRole(host, record.scope),
-      );
+      ) && !this.#isVouchedFor(record);
+    const hasEnded = (record: SavedRecord): boolean =>
+      isDeleted(record) ||
+      sourcesOf(record).some(({ origin, keyId }) => origin !== self && isRemoved(origin, keyId));
     const relayed = notices.flatMap(({ host, saved }) =>
-      saved !== undefined && hasRole(host, saved.scope) && isWithinScope(saved) ? saved : [],
+      saved !== undefined && hasRole(host, saved.scope) && isWithinScope(saved)
+        ? { ...saved, relay: { origin: host, keyId: keyIdOf(host) } }
+        : [],
     );
     state.records = new SavedRecords(
-      [...state.records.list(), ...relayed].filter((one) => !isDeleted(one)),
+      [...state.records.list(), ...relayed].filter((one) => !hasEnded(one)),
     );
 
     // Resolve every rule target, and collect the trusted `weave dns-add` records in order to save
@@ -355,12 +387,15 @@ export class RuleNames {
     const accepted: SavedRecord[] = [];
     const evaluator = this.#evaluate(rules, {
       ...policy,
-      acceptsTarget: (entry, address) => {
-        const isAccepted = policy.acceptsTarget(entry, address);
-        if (!isAccepted || !isStaticEntry(entry)) return isAccepted;
-        const scope = entry.type === 'CNAME' && policy.acceptsTarget(entry, null) ? null : address;
-        accepted.push({ ...toStaticRecord(entry, names.domain), origin: entry.origin, scope });
-        return true;
+      rankOf: (entry, address) => {
+        const { origin, type } = entry;
+        const mayName = (scope: Ip | null): boolean => origin === self || hasRole(origin, scope);
+        if (isStaticEntry(entry) && !isSavedCopy(entry) && mayName(address)) {
+          const scope = type === 'CNAME' && mayName(null) ? null : address;
+          const record = toStaticRecord(entry, names.domain);
+          accepted.push({ ...record, origin, keyId: keyIdOf(origin), relay: null, scope });
+        }
+        return policy.rankOf(entry, address);
       },
     });
     const targets = evaluator.targets.filter(isNamedEndpoint);
@@ -369,14 +404,10 @@ export class RuleNames {
       evaluator.targetsNamed(target);
     }
     const used = new Set(targets.flatMap((target) => evaluator.candidateNamesOf(target)));
-    for (const record of accepted) {
-      const isKnown = state.records.covers(record, record.origin, record.scope);
-      if (!isKnown && savedRecordSchema.safeParse(record).success) state.records.add(record);
-    }
+    const valid = accepted.filter((record) => savedRecordSchema.safeParse(record).success);
+    const merged = new SavedRecords([...state.records.list(), ...valid]).list();
     const isUsed = ({ name }: StaticRecord): boolean => used.has(name);
-    state.records = new SavedRecords(
-      state.records.list().filter(isUsed).slice(0, MAX_SAVED_RECORDS),
-    );
+    state.records = new SavedRecords(merged.filter(isUsed).slice(0, MAX_SAVED_RECORDS));
     // Keep each deletion for as long as a rule refers to the name, so that hosts that are offline
     // now can still learn of it.
     state.deletions = state.deletions.filter(isUsed);
@@ -387,10 +418,14 @@ export class RuleNames {
     this.#deps.health.set('rule names', this.#warnings);
   }
 
-  #publish(all: readonly Notice[]): void {
+  #publish(all: readonly RuleNameNotice[]): void {
     const notices = all.slice(0, MAX_NOTICES);
-    const texts = Array.from({ length: Math.ceil(notices.length / NOTICES_PER_RECORD) }, (_, at) =>
-      JSON.stringify(notices.slice(at * NOTICES_PER_RECORD, (at + 1) * NOTICES_PER_RECORD)),
+    const texts = Array.from(
+      { length: Math.ceil(notices.length / NAME_NOTICES_PER_RECORD) },
+      (_, at) =>
+        JSON.stringify(
+          notices.slice(at * NAME_NOTICES_PER_RECORD, (at + 1) * NAME_NOTICES_PER_RECORD),
+        ),
     );
     const before = this.#publishedRecords;
     this.#publishedRecords = texts;
@@ -405,7 +440,7 @@ export class RuleNames {
     const { store } = this.#deps;
     const { records, deletions, local, sources } = this.#state;
     const ruleNames = {
-      records: records.list(),
+      records: [...records.list()],
       deletions,
       ...local.state,
       sourceOwners: sources.state,
@@ -413,6 +448,12 @@ export class RuleNames {
     if (!isDeepStrictEqual(ruleNames, store.state.ruleNames)) store.update({ ruleNames });
   }
 }
+
+const isSavedCopy = (entry: DnsNameEntry): boolean => 'isSavedCopy' in entry;
+
+/** Returns the hosts that a saved record depends on: its publisher, and its relay if it has one. */
+const sourcesOf = (record: SavedRecord) =>
+  record.relay === null ? [record] : [record, record.relay];
 
 const NO_NAMES = { table: new DnsNameTable(), domain: 'invalid.' };
 
@@ -427,19 +468,5 @@ const load = (saved: RuleNamesState) => ({
  * Returns whether a saved record's address equals its `scope`, which is the address for which the
  * sender's authority was checked. A CNAME record always passes.
  */
-const isWithinScope = ({ data, scope }: SavedRecord): boolean =>
+const isWithinScope = ({ data, scope }: Pick<SavedRecord, 'data' | 'scope'>): boolean =>
   parseIpOrNull(data) === null || data === scope;
-
-function decodeNotices(content: Uint8Array): Notice[] {
-  try {
-    return z
-      .array(noticeSchema)
-      .max(NOTICES_PER_RECORD)
-      .parse(JSON.parse(decodeUtf8(content)));
-  } catch {
-    throw new DecodeError(
-      'record-invalid',
-      'a peer sent a malformed list of DNS names for access rules',
-    );
-  }
-}

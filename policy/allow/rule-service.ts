@@ -209,6 +209,7 @@ export class RuleService {
         onChange: update,
       });
     }
+    authority?.members.subscribe(update);
     source.check();
     update();
     scheduler.every(500, 'rules', () => this.#check());
@@ -496,6 +497,11 @@ export class RuleService {
       const probes = planTargetProbes(targets, evaluator, sources, [dnsPort]);
       return await runTargetProbes(probes, bridge, hostDeps, () => env.clock.nowMs());
     });
+  }
+
+  /** Returns a warning for each target name that would end if the given hosts were removed. */
+  describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
+    return this.#ruleNames.describeRemoval(hosts);
   }
 
   /** Returns the rule changes since the last call, if the network has no password. */

@@ -171,11 +171,11 @@ export function compileAllowTables(
       addressSets('targets', namedTargets.flatMap(addressesOf)),
       ...namedTargets.map((to) => addressSets(`to-${shortHash(to)}-`, addressesOf(to))),
     );
+  const vms = state.vms.map((vm) => ({ ...vm, targets: evaluator.targetsOf(vm) }));
+  const vmAddresses = new Set(vms.flatMap(({ addresses }) => addresses));
   const selected = (to: string): Ip[] => [
-    ...evaluator.targetAddresses(to),
-    ...state.vms.flatMap(({ labels, addresses }) =>
-      labels.some((label) => evaluator.targetsNamed(label).includes(to)) ? addresses : [],
-    ),
+    ...evaluator.targetAddresses(to).filter((address) => !vmAddresses.has(address)),
+    ...vms.flatMap(({ targets, addresses }) => (targets.includes(to) ? addresses : [])),
   ];
   const hostSets = {
     ...sets,

@@ -24,25 +24,38 @@ const ip = z.string().transform((text, context) => {
   if (address === null) context.addIssue('expected an IP address');
   return address as Ip;
 });
-const name = z.string().regex(/^[\w.*-]{1,254}$/);
+export const ruleNameSchema = z.string().regex(/^[\w.*-]{1,254}$/);
 
 /** An address record or a CNAME. Names are in lower case, without the DNS domain. */
-export const staticRecordSchema = z.object({ name, data: z.union([ip, name]) });
+export const staticRecordSchema = z.object({
+  name: ruleNameSchema,
+  data: z.union([ip, ruleNameSchema]),
+});
 export type StaticRecord = z.infer<typeof staticRecordSchema>;
+
+/** The ID of a host key, or null in a network without a password. */
+const keyId = z
+  .string()
+  .regex(/^[\da-f]{32}$/)
+  .nullable()
+  .default(null);
 
 export const savedRecordSchema = staticRecordSchema.extend({
   origin: peerName,
+  keyId,
+  /** The host that passed the record on, or null if this host saw the original. */
+  relay: z.object({ origin: peerName, keyId }).nullable().default(null),
   /** The address for which the publisher had authority, or null if it had authority for all. */
   scope: ip.nullable(),
 });
 export type SavedRecord = z.infer<typeof savedRecordSchema>;
 
-export const formerNameSchema = z.object({ name, address: ip });
+export const formerNameSchema = z.object({ name: ruleNameSchema, address: ip });
 export type FormerName = z.infer<typeof formerNameSchema>;
 
 /** Everything that this host remembers about the names in its rules. See rule-names.ts. */
 const ruleNamesSchema = z.object({
-  /** The `weave dns-add` records that lead to a target. */
+  /** The `weave dns-add` records that lead to a target, oldest first. */
   records: z.array(savedRecordSchema).default([]),
   /** The saved records that an operator deleted on this host. */
   deletions: z.array(staticRecordSchema).default([]),

@@ -3,15 +3,18 @@
  * publish any name for any address. If all records were trusted, a worker could expose another
  * host's database by giving it the name of a public web server. A record is therefore trusted only
  * if it was published by the host that enforces the rule, by an admin, or by an approved gateway
- * for the address.
+ * for the address. Names from the Weave Net 2 channel are unsigned, so they are never trusted.
+ *
+ * Even a trusted record from another host can only protect an address that is otherwise open. It
+ * ranks below this host's own names, subnet rules and older records, so it never widens access.
  *
  * Rules for a name from `weave dns-add` must keep applying even if the host that published the name
- * stops, is removed or loses its role. Every host therefore saves the records that it has accepted,
- * and admins and gateways relay them to hosts that missed them. A saved record is deleted only by
- * `weave dns-remove`, or when no rule refers to its name any more.
+ * stops or loses its role. Every host therefore saves the records that it has accepted, and admins
+ * and gateways relay them to hosts that missed them. A saved record is deleted by
+ * `weave dns-remove`, when no rule refers to its name, or when its publisher or relay is removed.
  */
 import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
-import { type Ip, isIpv6, parseIpOrNull } from '../../core/ip.js';
+import { cidrContains, type Ip, isIpv6, parseCidr, parseIpOrNull } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
@@ -27,27 +30,34 @@ export interface PublisherCheck {
    * null, only admins qualify.
    */
   readonly hasRole: (origin: PeerName, address: Ip | null) => boolean;
+  /** Returns the approved gateways that currently offer a route to an address. */
+  readonly gatewaysOf: (address: Ip) => readonly PeerName[];
+  /** Returns the ID of a member's key, or null if the host has no certificate. */
+  readonly keyIdOf: (origin: PeerName) => string | null;
+  readonly isRemoved: Mesh['isRemoved'];
 }
 
 export function createPublisherCheck(network: {
-  readonly mesh: Pick<Mesh, 'admitsLegacyPeers' | 'records' | 'topology'>;
+  readonly mesh: Pick<Mesh, 'isRemoved' | 'topology'>;
   readonly authority: Pick<PolicyAuthority, 'members'> | null;
   readonly isGatewayFor: (host: PeerName, address: Ip) => boolean;
+  readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]>;
 }): PublisherCheck {
-  const { mesh, authority, isGatewayFor } = network;
-  const self = mesh.topology.self.name;
-  // In a network without a password, all hosts are equally trusted.
-  if (authority === null) return { self, hasRole: () => true };
-  const { members } = authority;
-  // A Weave Net 2 router has the password, so it counts as an admin, but it has no certificate.
-  const isLegacyPeer = (origin: PeerName): boolean =>
-    mesh.admitsLegacyPeers() && !mesh.records.isOrigin(origin) && members.keyOf(origin) === null;
+  const { mesh, authority, isGatewayFor, listOffers } = network;
   return {
-    self,
+    self: mesh.topology.self.name,
     hasRole: (origin, address) =>
-      members.hasAdminCertificate(origin) ||
-      isLegacyPeer(origin) ||
+      // In a network without a password, all hosts are equally trusted.
+      authority === null ||
+      authority.members.hasAdminCertificate(origin) ||
       (address !== null && isGatewayFor(origin, address)),
+    gatewaysOf: (address) =>
+      [...listOffers()]
+        .filter(([, lans]) => lans.some((lan) => cidrContains(parseCidr(lan), address)))
+        .map(([host]) => host)
+        .filter((host) => authority === null || isGatewayFor(host, address)),
+    keyIdOf: (origin) => authority?.members.store.acceptedKeyOf(origin)?.keyId ?? null,
+    isRemoved: (origin, keyId) => mesh.isRemoved(origin, keyId),
   };
 }
 
@@ -71,7 +81,7 @@ export const isSameRecord = (a: StaticRecord, b: StaticRecord): boolean =>
 
 /** Converts a saved record back to an entry of the name table. */
 export function toNameEntry(
-  { name, data, origin }: Omit<SavedRecord, 'scope'>,
+  { name, data, origin }: Pick<SavedRecord, 'name' | 'data' | 'origin'>,
   domain: string,
 ): DnsNameEntry {
   const address = parseIpOrNull(data);
@@ -86,44 +96,55 @@ export function toNameEntry(
   };
 }
 
-/** Returns the `weave dns-remove` command that deletes the given address or CNAME record. */
-export function formatRemoveCommand({ name, data }: StaticRecord, domain: string): string {
+/** Returns the `weave` command that adds or deletes the given address or CNAME record. */
+export function formatDnsCommand(
+  verb: 'add' | 'remove',
+  { name, data }: StaticRecord,
+  domain: string,
+): string {
   const qualify = (label: string): string => `${label}.${domain.slice(0, -1)}`;
   const record = parseIpOrNull(data) === null ? `--cname ${qualify(data)}` : data;
-  return `weave dns-remove ${record} -h ${qualify(name)}`;
+  return `weave dns-${verb} ${record} -h ${qualify(name)}`;
 }
 
-/** The saved `weave dns-add` records, indexed by name. */
+/** The saved `weave dns-add` records, oldest first and indexed by name. */
 export class SavedRecords {
-  readonly #byName = new Map<string, SavedRecord[]>();
+  readonly #all: SavedRecord[] = [];
+  readonly #positionsByName = new Map<string, number[]>();
 
+  /** Merges duplicates. A first-hand copy replaces a relayed one, and takes its position. */
   constructor(records: readonly SavedRecord[]) {
-    for (const record of records) this.add(record);
+    for (const record of records) {
+      const known = this.positionOf(record, record.origin, record.scope);
+      if (known === null) {
+        const positions = this.#positionsByName.get(record.name) ?? [];
+        this.#positionsByName.set(record.name, [...positions, this.#all.length]);
+        this.#all.push(record);
+      } else if (record.relay === null && record.scope === this.#all[known]?.scope) {
+        this.#all[known] = record;
+      }
+    }
   }
 
-  list(): SavedRecord[] {
-    return [...this.#byName.values()].flat();
+  list(): readonly SavedRecord[] {
+    return this.#all;
   }
 
   named(name: string): readonly SavedRecord[] {
-    return this.#byName.get(name) ?? [];
+    return (this.#positionsByName.get(name) ?? []).flatMap((at) => this.#all[at] ?? []);
   }
 
   /**
-   * Returns whether this DNS record from the host `origin` has already been saved as trusted,
-   * either for `address` or for all addresses.
+   * Returns the position at which this DNS record from the host `origin` is saved as trusted,
+   * either for `address` or for all addresses. Returns null if it is not.
    */
-  covers(record: StaticRecord, origin: PeerName, address: Ip | null): boolean {
-    return this.named(record.name).some(
-      (one) =>
-        one.data === record.data &&
-        one.origin === origin &&
-        (one.scope === null || one.scope === address),
-    );
-  }
-
-  add(record: SavedRecord): void {
-    if (this.covers(record, record.origin, record.scope)) return;
-    this.#byName.set(record.name, [...this.named(record.name), record]);
+  positionOf(record: StaticRecord, origin: PeerName, address: Ip | null): number | null {
+    const position = this.#positionsByName.get(record.name)?.find((at) => {
+      const one = this.#all[at] as SavedRecord;
+      return (
+        one.data === record.data && one.origin === origin && (one.scope ?? address) === address
+      );
+    });
+    return position ?? null;
   }
 }

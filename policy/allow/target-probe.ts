@@ -107,7 +107,7 @@ export function chooseProbeSources(exposed: readonly Cidr[], mapping: Ipv4ToIpv6
 export function listLanTargets(lans: readonly Cidr[], evaluator: RuleEvaluator): LocalRuleTarget[] {
   const addresses = lans.flatMap((lan) =>
     evaluator.targets.flatMap((to) => [
-      ...[...evaluator.targetAddresses(to)].filter((address) => cidrContains(lan, address)),
+      ...evaluator.targetAddresses(to).filter((address) => cidrContains(lan, address)),
       ...evaluator
         .networksOf(to)
         .filter((network) => cidrsOverlap(network, lan))

@@ -113,7 +113,10 @@ export interface MembershipFeature extends RouterFeature {
 export function startMembership(
   { env, store, members: membersStore }: PeerManagementContext,
   { members, peering }: PeerManagementFeature,
-  { ipam, ...cluster }: Pick<MemberServiceDeps, 'ipam' | 'nodeOf' | 'storeInSecret'>,
+  {
+    ipam,
+    ...cluster
+  }: Pick<MemberServiceDeps, 'ipam' | 'nodeOf' | 'storeInSecret' | 'describeEndingNames'>,
 ): MembershipFeature | null {
   if (members === null) return null;
   const deps = { env, store, members, mesh: peering.runner, ipam };

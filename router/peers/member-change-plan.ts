@@ -5,6 +5,7 @@
  */
 import type { ListedEntry, ListedHost, MembersChangeSummary } from '../../api/members.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { describeRingLeftovers } from '../../ipam/removal/ring-leftovers.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import { formatPolicyKey } from '../../mesh/members/trust-store.js';
 import {
@@ -43,6 +44,8 @@ export interface ChangeIntent {
 export interface ChangePlanDeps extends MemberDirectoryDeps {
   /** Returns the name of a peer's Kubernetes node, or null if the peer is not a node. */
   readonly nodeOf: (peer: string) => string | null;
+  /** Returns a warning for each name of a rule's target that ends with the given hosts. */
+  readonly describeEndingNames: (hosts: ReadonlySet<PeerName>) => readonly string[];
 }
 
 export interface ChangePlan {
@@ -137,16 +140,24 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
     disconnected: directory.legacyPeers.filter((name) => !remove.has(name)).map(describeLegacy),
   };
   const droppedNames = keys.map(({ name }) => name).filter((name) => !keptNames.has(name));
+  const removedNames = new Set([...droppedNames, ...keyless]);
+  const ring = deps.ipam?.runner.status();
+  const isAccountedFor = (name: PeerName): boolean =>
+    removedNames.has(name) || members.store.holderOf(name) !== null;
   return {
     summary: {
       removed: [...describeHosts(removedKeys), ...keyless.map(describeLegacy)],
       departed: describeHosts(select('departed').filter(isHost)),
       sameToken: describeHosts(keptKeys.filter(({ tokenId }) => tokens.has(tokenId ?? ''))),
       unreachable: listUnreachable(remaining, mesh),
+      aftermath: [
+        ...deps.describeEndingNames(removedNames),
+        ...(ring === undefined ? [] : describeRingLeftovers(ring, isAccountedFor)),
+      ],
       rotation: rotates ? rotation : null,
     },
     kept,
-    removedNames: [...new Set([...droppedNames, ...keyless])],
+    removedNames: [...removedNames],
     remaining,
   };
 }

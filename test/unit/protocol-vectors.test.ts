@@ -467,7 +467,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '8.2 host state': ({ uid, state, absent }) =>
     publishedRecords((store) => {
       const deps = { records: store, uidOf: () => BigInt(uid), nowMs: () => 0, onChange: () => {} };
-      const states = new PeerStateTracker({ ...deps, self: 1 as PeerName, isAdmin: () => true });
+      const states = new PeerStateTracker({ ...deps, self: 1 as PeerName, isRevoked: () => false });
       states.publishState(state);
       states.dismiss(parsePeerName(absent), 'removed');
     }),

@@ -171,11 +171,19 @@ e2e(
         await h3.stopRouter();
         await waitForOutput(h2, 'allow', /access rules for printer\S* still apply/);
       },
-      'that host is removed': () => h1.weaveOk('remove', '--yes', 'host3'),
       'a gateway that was off all this time returns': async () => {
         await h4.startRouter(options);
         await waitForOutput(h4, 'allow', /access rules for printer\S* still apply/);
         targets['printer behind h4'] = { sockets: printer, address: PRINTER, mac: lateGatewayMac };
+      },
+      'the publisher is removed, after an admin has adopted its names as advised': async () => {
+        const preview = await h1.weave('remove', 'host3');
+        const commands = [
+          ...(preview.stdout + preview.stderr).matchAll(/'weave (dns-add [^']+)'/g),
+        ];
+        assert.equal(commands.length, 3);
+        for (const [, command = ''] of commands) await h1.weaveOk(...command.split(' '));
+        await h1.weaveOk('remove', '--yes', 'host3');
       },
       'the router restarts with another hostname and DNS domain, and then with the former domain':
         async () => {
@@ -213,14 +221,10 @@ e2e(
     }
 
     // The commands in the warnings end the protection.
-    for (const [place, name] of [
-      [h2, 'host2'],
-      [h1, 'printer'],
-    ] as const) {
-      const pattern = new RegExp(`'weave (dns-remove \\S+ -h ${name}\\.weave\\.local)'`);
-      const [, command = ''] = await waitForOutput(place, 'allow', pattern);
-      await place.weaveOk(...command.split(' '));
-    }
+    const pattern = /'weave (dns-remove \S+ -h host2\.weave\.local)'/;
+    const [, command = ''] = await waitForOutput(h2, 'allow', pattern);
+    await h2.weaveOk(...command.split(' '));
+    await h1.weaveOk('dns-remove', PRINTER, '-h', 'printer.weave.local');
     for (const name of ['host2', 'printer', 'printer behind h4'])
       await waitForDelivery(evil, targets[name] as Target, name);
   },

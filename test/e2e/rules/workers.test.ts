@@ -78,11 +78,17 @@ e2e("a worker cannot change rules or rename another host's workload", [], async 
   await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });
   await waitFor('the allowed source', 20_000, () => web.reaches(cache.ipv4, PORT));
   await holdFor(4000);
+
+  // Not even an admin's name opens a protected workload, until the workload's host confirms it.
+  await h1.weaveOk('dns-add', db.ipv4, '-h', 'public.weave.local');
+  await holdFor(1500);
   stopProbing();
   assert.deepEqual([...db.heard, ...cache.heard], []);
-
-  await h1.weaveOk('dns-add', db.ipv4, '-h', 'public.weave.local');
-  await waitFor("the admin's name", 10_000, () => evil.reaches(db.ipv4, PORT));
+  const advice = `dns-add ${db.ipv4} -h public.weave.local`;
+  await waitFor('the warning', 10_000, async () => (await h1.weaveOk('allow')).includes(advice));
+  assert.match((await h1.weave('trace', evil.ipv4, db.ipv4, `${PORT}`)).stdout, /is refused/);
+  await h2.weaveOk(...advice.split(' '));
+  await waitFor('the confirmed name', 10_000, () => evil.reaches(db.ipv4, PORT));
 });
 
 e2e(

@@ -87,6 +87,7 @@ export class FakeMembers {
     removed: [],
     departed: [],
     sameToken: [],
+    aftermath: [],
     unreachable: [],
     rotation: null,
     members: 2,

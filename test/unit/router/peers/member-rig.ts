@@ -54,6 +54,7 @@ export class MemberRig {
   readonly departed = new Set<PeerName>();
   /** The hosts that own addresses. Each owns 256. */
   readonly owners = new Set<PeerName>();
+  ringEntries: { readonly version: number }[] = [];
   readonly nodes = new Set<string>();
   takeOverError: Error | null = null;
   diskError: Error | null = null;
@@ -125,7 +126,7 @@ export class MemberRig {
       if (this.diskError !== null) throw this.diskError;
       this.saved = content;
     };
-    const owners = () => [...this.owners].map((peer) => ({ peer, nickname: '' }));
+    const owners = () => [...this.owners].map((peer) => ({ peer, nickname: '', addresses: 256 }));
     return {
       env: this.env,
       members: this.members,
@@ -154,7 +155,7 @@ export class MemberRig {
       },
       ipam: {
         runner: {
-          status: () => ({ owners: owners() }) as unknown as IpamStatus,
+          status: () => ({ owners: owners(), entries: this.ringEntries }) as unknown as IpamStatus,
           takeOver: async (peer) => {
             if (this.takeOverError !== null) throw this.takeOverError;
             const owner = [...this.owners].find((name) => formatPeerName(name) === peer);
@@ -172,6 +173,7 @@ export class MemberRig {
           rotation.apply();
         },
       },
+      describeEndingNames: () => [],
       nodeOf: (peer) => (this.nodes.has(peer) ? 'node-a' : null),
       confirmations: () => [...this.online.keys()].filter((name) => !this.silent.has(name)),
     };

@@ -39,6 +39,20 @@ function findLowerKey(host: number): number {
   return other;
 }
 
+test('the preview of a removal lists the forged IPAM state that will stay', async () => {
+  const rig = new MemberRig();
+  for (const host of [2, 3]) rig.addWorker(host);
+  for (const host of [1, 2, 3]) rig.owners.add(nameOf(host));
+  const list = async () => (await preview(rig, { remove: [peerOf(2)] })).aftermath.join('\n');
+  assert.equal(await list(), '');
+  rig.owners.add(nameOf(9));
+  rig.ringEntries = Array.from({ length: 40_000 }, (_, at) => ({ version: 2 ** 32 - 1 - at }));
+  assert.match(
+    await list(),
+    new RegExp(`^.*'weave rmpeer ${peerOf(9)}'.*\n.*forged version \\(1\\).*\n.*uses 40000 of.*$`),
+  );
+});
+
 test('removing a worker revokes its key, keeps the password and lists the users of its token', async () => {
   const rig = new MemberRig();
   for (const host of [2, 3]) rig.addWorker(host, '11'.repeat(8));
