@@ -42,7 +42,7 @@ export interface CniServiceDeps {
   readonly families: () => readonly Family[];
   /** The Kubernetes node, which may delay new pods, or null outside Kubernetes. */
   readonly kubernetes: { podDelayReason(): Promise<string | null> } | null;
-  readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'addSpec' | 'setRoutes'>;
+  readonly workloads: Pick<WorkloadRegistryRunner, 'registry' | 'expect' | 'addSpec' | 'setRoutes'>;
   readonly workloadStore: WorkloadStore;
   readonly env: Env;
 }
@@ -93,6 +93,7 @@ export class CniService {
       families,
       expose: (subnet, signal) => this.#expose(subnet, signal),
       ready: () => this.#control?.ready() ?? false,
+      isAttachedOutsideCni: (id) => workloads.registry.getSpec(id) !== null,
       onConnected: (ident, port, { addresses, routes }) => {
         workloads.expect(ident, port);
         workloads.addSpec(ident, { ...EMPTY_ATTACH_SPEC, cidrs: addresses.map(formatCidr) });

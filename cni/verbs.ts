@@ -64,7 +64,10 @@ export interface PodAddressAllocator {
   readonly defaultSubnet: Cidr;
   /** The whole IP range from which addresses are allocated, across all subnets. */
   readonly universe: Cidr;
-  readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'list' | 'lookup' | 'release'>;
+  readonly runner: Pick<
+    IpamRunner,
+    'allocate' | 'claim' | 'freeIfOwnedBy' | 'list' | 'lookup' | 'release'
+  >;
 }
 
 export type PodNetworkOperations = Pick<
@@ -82,6 +85,8 @@ export interface CniCommandHandlerDeps {
   /** The IP allocator, or null if IPAM is disabled. */
   readonly addresses: PodAddressAllocator | null;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
+  /** Returns whether `weave attach` has given addresses to the workload with this ID. */
+  readonly isAttachedOutsideCni: (id: string) => boolean;
   /** Returns the address families that the cluster uses for pods. */
   readonly families: () => readonly Family[];
   /** Assigns the bridge an address in the subnet, or in the default subnet if `subnet` is null. */
@@ -283,7 +288,8 @@ export class CniCommandHandler {
       );
       return formatCniResult(config.cniVersion, { ...given, interfaces, routes });
     } catch (error) {
-      if (granted?.fresh === true) await allocator?.runner.release(ident);
+      const fresh = granted?.fresh === true ? granted.cidrs : [];
+      for (const { address } of fresh) await allocator?.runner.freeIfOwnedBy(ident, address);
       throw error;
     }
   }
@@ -336,7 +342,8 @@ export class CniCommandHandler {
     if (addresses === null || isThirdPartyIpam(config.ipam.type)) return;
     await addresses.runner.release(ident);
     // Also release any address that is registered under the plain container ID, which is the key
-    // that Weave Net 2 used.
+    // that Weave Net 2 used. `weave attach` uses the same key, for an interface that stays.
+    if (this.#deps.isAttachedOutsideCni(request.containerId)) return;
     await addresses.runner.release(request.containerId);
   }
 

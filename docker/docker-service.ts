@@ -397,7 +397,8 @@ export class DockerService implements WorkloadListener {
       const isUsed = present.has(address) || this.#leases.isNew(address);
       if (state === null || state === 'running' || (isUsed && !isReleased)) continue;
       if (endpoint !== null) await this.#links.remove(endpoint.id);
-      if (!isReleased) await this.#ipam.release(address);
+      // The engine may have requested the address again while this method was waiting.
+      if (!isReleased && !this.#leases.isNew(address)) await this.#ipam.release(address);
       if (state === 'gone' && container !== null) await this.#ipam.forget(container.id);
     }
   }

@@ -23,7 +23,10 @@ import type { DockerLease, DockerLeases } from './leases.js';
  */
 export interface DockerAddressAllocator {
   readonly defaultSubnet: Cidr;
-  readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'explain' | 'free' | 'findOwner'>;
+  readonly runner: Pick<
+    IpamRunner,
+    'allocate' | 'claim' | 'explain' | 'freeIfOwnedBy' | 'findOwner'
+  >;
 }
 
 const ANONYMOUS_OWNER = { ident: ANONYMOUS_OWNER_ID, watched: false };
@@ -131,7 +134,12 @@ export class IpamDriver {
     // address is allocated.
     if (isIpv6(address)) return;
     const pool = parsePoolId(PoolID, this.#addresses.defaultSubnet);
-    if (!isPlaceholderGateway(pool, address)) await this.release(address);
+    if (isPlaceholderGateway(pool, address)) return;
+    // The request names no container. An engine deletes an endpoint before it releases the address,
+    // so a request for the address of a live endpoint is a late one from the previous owner.
+    const { leases, isPresent } = this.#deps;
+    if (leases.at(address)?.endpoint != null && (await isPresent(address))) return;
+    await this.release(address);
   }
 
   async release(address: Ip): Promise<void> {
@@ -140,8 +148,7 @@ export class IpamDriver {
     if (lease === null) {
       // The address can be allocated without having a lease. This happens if Weave Net 2 allocated
       // it, or if the saved leases were lost. Free the address in the allocator anyway.
-      const { runner } = this.#addresses;
-      if (runner.findOwner(address) === address) await this.#free(address);
+      await this.#free(address);
       return;
     }
     if (!lease.isReleased) onReleased(lease);
@@ -166,9 +173,7 @@ export class IpamDriver {
   }
 
   async #free(address: Ip): Promise<void> {
-    const runner = this.#deps.addresses?.runner;
-    const owner = runner?.findOwner(address) ?? null;
-    if (owner !== null) await runner?.free(owner, address);
+    await this.#deps.addresses?.runner.freeIfOwnedBy(address, address);
   }
 
   /**
@@ -204,12 +209,12 @@ export class IpamDriver {
     const { address } = cidr;
     const owner = this.#addresses.runner.findOwner(address);
     if (isGateway && owner === EXPOSED_HOST_OWNER_ID) return;
+    if (owner !== null && owner !== address) throw inUse(cidr, owner);
     const lease = leases.at(address);
     if (owner !== null && lease?.isReleased !== true) {
       // The address is already allocated, but the allocation may be stale. If Docker released the
       // address while the router was down, that request was lost and Docker does not repeat it.
-      const mayBeStale = owner === address && !leases.isNew(address);
-      if (!mayBeStale || (await isPresent(address))) {
+      if (leases.isNew(address) || (await isPresent(address))) {
         throw inUse(cidr, lease?.container?.name ?? owner);
       }
     }
@@ -253,7 +258,9 @@ export class IpamDriver {
     const starting = (await findStarting(ids)) ?? new Set(ids);
     // Read the leases again, because a concurrent request may have reused one of the reserved
     // addresses.
-    const left = leases.released(range);
+    const left = leases
+      .released(range)
+      .filter(({ cidr: { address } }) => this.#addresses.runner.findOwner(address) === address);
     return left.find(({ container }) => starting.has(container?.id ?? '')) ?? null;
   }
 

@@ -301,7 +301,11 @@ export class AttachService implements AttachOperations {
 
   async hide(addresses: readonly string[]): Promise<AddressesReply> {
     const hidden = await this.#addressing.hide(addresses);
-    await this.#deps.names?.exposureChanged(hidden);
+    // An address that is still exposed with another prefix length keeps its DNS names.
+    const kept = new Set(this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address));
+    await this.#deps.names?.exposureChanged(
+      hidden.filter((one) => !kept.has(parseCidr(one).address)),
+    );
     await this.reconciler.check();
     await this.#deps.store.flush();
     const [fault] = this.#deps.env.health.get('workload gateway');

@@ -402,12 +402,21 @@ export class IpamRunner {
     }
   }
 
-  /** Rolls back a new allocation. Does nothing if the address has already been released. */
-  rollBack(ident: string, cidr: Cidr): void {
-    const held = this.findOwner(cidr.address);
-    const { address } = this.#ipv6Mapping.requireIpv4Cidr(cidr);
+  /**
+   * Releases one address if it is still allocated to the workload `ident`. Pass the workload on
+   * whose behalf the address is released. Passing the result of `findOwner` would defeat the check.
+   */
+  async freeIfOwnedBy(ident: string, address: Ip): Promise<void> {
+    this.rollBack(ident, { address });
+    await this.flush();
+  }
+
+  /** Rolls back a new allocation. Does nothing if the address no longer belongs to `ident`. */
+  rollBack(ident: string, cidr: Pick<Cidr, 'address'>): void {
+    const address = this.#ipv6Mapping.toIpv4(cidr.address);
+    if (address === null) return;
     try {
-      this.#run((nowMs) => this.#machine.free(held ?? ident, toIpv4(address), nowMs));
+      this.#run((nowMs) => this.#machine.free(ident, toIpv4(address), nowMs));
     } catch (error) {
       if (!(error instanceof RequestError)) throw error;
     }

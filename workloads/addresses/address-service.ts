@@ -175,6 +175,7 @@ export class AddressService implements IpamOperations {
       host,
       storedOwners,
       hostDeps.ipv6Mapping,
+      workloads.registry.ports(),
     );
     this.runner.start(snapshot, claims, mesh.registerChannel(this.runner.channel));
     workloads.use({ addresses: this.runner });

@@ -52,11 +52,13 @@ export const getStoredAddressOwners = (
  * workload.
  * @param storedOwners The stored owner of each address. It takes precedence over the owner found on
  *   the host.
+ * @param portOwners The stored workload ID of each bridge port.
  */
 export async function findExistingAllocations(
   host: HostAddressInspector,
   storedOwners: StoredOwners,
   ipv6Mapping: Ipv4ToIpv6Mapping,
+  portOwners: ReadonlyMap<string, string> = new Map(),
 ): Promise<{ readonly claims: ExistingAllocation[]; readonly ports: ReadonlyMap<string, string> }> {
   const claims: ExistingAllocation[] = [];
   const ports = new Map<string, string>();
@@ -80,7 +82,9 @@ export async function findExistingAllocations(
       const { ident, watched } = owner ?? { ident: found, watched: true };
       if (ident !== found && present.has(ident)) continue;
       claims.push({ ident, cidr: toIpv4Cidr(cidr), watched });
-      ports.set(ident, portName);
+      // A workload does not become another workload by configuring that workload's address.
+      const isOwnPort = ident === found || ident === (portOwners.get(portName) ?? ident);
+      if (isOwnPort) ports.set(ident, portName);
     }
   }
   return { claims, ports };

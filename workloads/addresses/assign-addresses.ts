@@ -100,7 +100,8 @@ export class AddressAssigner {
 
   /**
    * Removes addresses from a workload and releases them. Returns the removed addresses.
-   * @throws {RequestError} If the workload has none of the addresses.
+   * @throws {RequestError} If the workload has none of the addresses, or if `args` names another
+   *   owner's address.
    */
   async detach(target: string, args: readonly string[]): Promise<WorkloadAddressChange> {
     const { weaveAttach, workloads } = this.#deps;
@@ -110,6 +111,7 @@ export class AddressAssigner {
       // Read the workload's addresses again now that this task has reached the front of the queue.
       // An attach that was queued earlier may have changed them.
       const { addresses, isHalfAttached } = await workloads.identify(target);
+      for (const one of wanted) if (one.kind === 'exact') this.#assertNoOtherOwner(id, one.cidr);
       const chosen = this.#choose(wanted, addresses);
       const left = this.#leftOver(wanted, id, chosen);
       // Skip the detach if no address matched, because an empty list would remove all addresses and
@@ -123,7 +125,7 @@ export class AddressAssigner {
           409,
         );
       }
-      await this.#release([...removed.map(parseCidr), ...left], addresses);
+      await this.#release(id, [...removed.map(parseCidr), ...left], addresses);
       const isLast = removed.length === addresses.length;
       return { id, cidrs: [...removed, ...left.map(formatCidr)], isLast };
     });
@@ -150,6 +152,7 @@ export class AddressAssigner {
   /**
    * Removes overlay addresses from the host's bridge and returns them to the allocator. The result
    * lists every address that `args` selects, even if it was not on the bridge.
+   * @throws {RequestError} If `args` names a workload's address.
    */
   async hide(args: readonly string[]): Promise<readonly string[]> {
     const { host } = this.#deps;
@@ -157,9 +160,12 @@ export class AddressAssigner {
     return await this.#queue.run(EXPOSED_HOST_OWNER_ID, async () => {
       const present = host.exposures().map(({ cidr }) => parseCidr(cidr));
       const chosen = this.#choose(wanted, present);
+      for (const cidr of chosen) {
+        if (!present.includes(cidr)) this.#assertNoOtherOwner(EXPOSED_HOST_OWNER_ID, cidr);
+      }
       const left = this.#leftOver(wanted, EXPOSED_HOST_OWNER_ID, chosen);
       for (const cidr of chosen) await host.hide(formatCidr(cidr));
-      await this.#release([...chosen, ...left], present);
+      await this.#release(EXPOSED_HOST_OWNER_ID, [...chosen, ...left], present);
       return [...chosen, ...left].map(formatCidr);
     });
   }
@@ -223,6 +229,18 @@ export class AddressAssigner {
     if (lost === undefined) return;
     const text = `address ${formatCidr(lost)} was released by a concurrent request; try again`;
     throw new RequestError('address-released', text, 409);
+  }
+
+  /** @throws {RequestError} `address-not-owned` if the address is allocated, but not to `ident`. */
+  #assertNoOtherOwner(ident: string, { address }: Cidr): void {
+    const owner = this.#deps.ipam?.runner.findOwner(address) ?? ident;
+    if (owner === ident) return;
+    const describe = (id: string): string => {
+      if (id === EXPOSED_HOST_OWNER_ID) return 'this host';
+      return id === this.#deps.ipv6Mapping.toIpv4(address) ? 'another workload' : `"${id}"`;
+    };
+    const text = `cannot remove ${address} from ${describe(ident)}: the address belongs to ${describe(owner)}; run "weave ps" to list the addresses and their owners`;
+    throw new RequestError('address-not-owned', text, 409);
   }
 
   async #obtain(argument: AddressArgument, owner: AddressOwner, options: ObtainOptions) {
@@ -304,17 +322,17 @@ export class AddressAssigner {
 
   /**
    * Returns the removed addresses to the allocator. An address stays allocated if the interface
-   * still has the same address with a different prefix length.
+   * still has the same address with a different prefix length. It also stays allocated if `ident`
+   * does not own it, because a workload can put any address on its interface.
    * @param before The interface's addresses before the removal.
    */
-  async #release(removed: readonly Cidr[], before: readonly Cidr[]): Promise<void> {
+  async #release(ident: string, removed: readonly Cidr[], before: readonly Cidr[]): Promise<void> {
     const runner = this.#deps.ipam?.runner;
     const gone = new Set(removed.map(formatCidr));
     const left = before.filter((cidr) => !gone.has(formatCidr(cidr)));
     for (const { address } of removed) {
-      const owner = runner?.findOwner(address) ?? null;
-      const isKept = left.some((cidr) => cidr.address === address);
-      if (owner !== null && !isKept) await runner?.free(owner, address);
+      const isKept = left.some((cidr) => this.#isSame(cidr.address, address));
+      if (!isKept) await runner?.freeIfOwnedBy(ident, address);
     }
   }
 }

@@ -55,8 +55,7 @@ export interface WorkloadRenumbererDeps {
   };
   readonly engines: Pick<ContainerEngines, 'names'>;
   readonly runner: {
-    findOwner(address: Ip): string | null;
-    free(ident: string, address: Ip): Promise<void>;
+    freeIfOwnedBy(ident: string, address: Ip): Promise<void>;
   };
   readonly docker: {
     /**
@@ -132,7 +131,8 @@ export class WorkloadRenumberer {
       this.#record('this host', exposure.cidr, await this.#renumberHost(conflict, exposure));
       return;
     }
-    const attachment = (await host.attachments()).find(({ cidrs }) => cidrs.some(matches));
+    const users = (await host.attachments()).filter(({ cidrs }) => cidrs.some(matches));
+    const attachment = users.find(({ ident }) => ident === conflict.ident) ?? users[0];
     const held = ipv6Mapping
       .withoutDerived((attachment?.cidrs ?? []).map(parseCidr))
       .map(formatCidr);
@@ -206,12 +206,9 @@ export class WorkloadRenumberer {
     this.#record(`pod ${ident.split(':')[2]?.slice(0, 12)}`, cidr, null);
   }
 
-  /** Releases an address if it is still allocated. */
-  async #release({ cidr }: AddressInPeerRangeStatus): Promise<void> {
-    const address = formatIpv4(cidr.address);
-    const { runner } = this.#deps;
-    const holder = runner.findOwner(address);
-    if (holder !== null) await runner.free(holder, address);
+  /** Releases an address if it is still allocated to the workload that had the conflict. */
+  async #release({ ident, cidr }: AddressInPeerRangeStatus): Promise<void> {
+    await this.#deps.runner.freeIfOwnedBy(ident, formatIpv4(cidr.address));
   }
 
   async #nameOf({ ident, target }: AttachedWorkload): Promise<string> {

@@ -9,11 +9,11 @@
 
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import type { ContainerState } from '../../core/containers.js';
+import { isContainerId } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
-import { errorCode, errorText, WeaveError } from '../../core/errors.js';
+import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import type { DnsNameRegistry } from '../../dns/names.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
 import { listBridgePortNames } from './bridge-ports.js';
 import { ContainerEngineWatcher } from './container-watch.js';
@@ -183,16 +183,34 @@ export class WorkloadRegistryRunner {
    * Looks up the workload for a container, network namespace or PID. If the workload already has
    * addresses, the returned `id` is the ID under which they were allocated. A workload therefore
    * has the same ID whether the user specifies it by name, path or PID.
-   * @throws {RequestError} If the target is not a workload.
+   * @throws {RequestError} If the target is not a workload, or if its ID belongs to another one.
    */
   async identify(target: string): Promise<WorkloadIdentity & { readonly id: string }> {
     const found = await this.#deps.weaveAttach.identify(target);
     const { addresses } = this.#executors;
-    const addressOwners = found.addresses.map(
-      ({ address }) => addresses?.findOwner(address) ?? null,
-    );
-    const first = addressOwners.find((owner) => owner !== null && owner !== EXPOSED_HOST_OWNER_ID);
-    return { ...found, id: first ?? found.ident };
+    // An address alone proves nothing, because a workload can put any address on its interface. A
+    // port name alone is not enough either, because the kernel reuses namespace inode numbers.
+    const id = this.#registry.ports().get(found.portName);
+    if (id !== undefined && found.addresses.some((one) => addresses?.findOwner(one.address) === id))
+      return { ...found, id };
+    await this.#assertNameNotReused(found);
+    return { ...found, id: found.ident };
+  }
+
+  /**
+   * Rejects a namespace that has taken the name of another attached namespace, because the two
+   * would share their addresses. A namespace outlives `ip netns delete` while it has processes.
+   */
+  async #assertNameNotReused({ ident, portName }: WorkloadIdentity): Promise<void> {
+    const port = this.#registry.list().find(({ id }) => id === ident)?.port ?? portName;
+    if (port === portName || isContainerId(ident)) return;
+    const former = (await this.#deps.host.attachments()).find((one) => one.portName === port);
+    if (former === undefined) return;
+    // The port may belong to another interface of the same namespace.
+    const other = await this.#deps.weaveAttach.identify(former.netnsPath).catch(() => null);
+    if (other === null || other.portName === portName) return;
+    const text = `the name "${ident}" belongs to an earlier network namespace that is still attached; stop its processes, or run "weave detach ${former.netnsPath}"`;
+    throw new RequestError('name-in-use', text, 409);
   }
 
   /**

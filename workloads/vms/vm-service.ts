@@ -363,7 +363,7 @@ export class VmService {
     const { health } = this.#deps.env;
     const { moved, duplicates } = runner.localConflicts();
     const left = moved.filter(({ ident }) => !this.#registry.isOn(ident));
-    for (const { ident, cidr } of left) await runner.free(ident, formatIpv4(cidr.address));
+    for (const { ident, cidr } of left) await runner.freeIfOwnedBy(ident, formatIpv4(cidr.address));
     const duplicateMacs = moved.flatMap(({ ident }) =>
       this.#registry.isOn(ident) ? macFromVmId(ident) : [],
     );
@@ -382,7 +382,7 @@ export class VmService {
       // Check whether the VM still uses the duplicate address, because it may since have obtained a
       // different address over DHCP.
       const isUsed = (await probes.findAllOwners(address)).includes(macFromVmId(ident));
-      if (!isUsed) await runner.free(ident, address);
+      if (!isUsed) await runner.freeIfOwnedBy(ident, address);
     }
   }
 

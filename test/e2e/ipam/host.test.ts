@@ -6,6 +6,7 @@
  */
 
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { createServer, type ServerResponse } from 'node:http';
 import { join } from 'node:path';
@@ -77,6 +78,43 @@ e2e(
     assert.deepEqual(await allocatedAddresses(h1), []);
   },
 );
+
+e2e("weave hide and weave detach never release another owner's address", [], async (lab) => {
+  const [h1] = switchedHosts(lab, 1).hosts as [Host];
+  await h1.startRouter({ args: ARGS });
+  const db = await Workload.join(h1, 'db');
+  const exposed = `${(await h1.weaveOk('expose')).trim()}/24`;
+  const reserved = await allocate(h1, 'reserved');
+  const owners = await getAddressOwners(h1);
+  const assertRefused = async (error: RegExp, ...args: string[]): Promise<void> => {
+    const before = await getAddressOwners(h1);
+    const { code, stderr } = await h1.weave(...args);
+    assert.deepEqual(await getAddressOwners(h1), before, args.join(' '));
+    assert.notEqual(code, 0);
+    assert.match(stderr, error);
+  };
+  await assertRefused(/belongs to ".*db"/, 'hide', exposed, db.cidr);
+
+  // The attacker replaces its address, so that its interface looks like another workload's.
+  const { netns } = await Workload.join(h1, 'attacker');
+  const stolen = [db.cidr, exposed, reserved].map((cidr) => `addr add ${cidr} dev ethwe`);
+  lab.ip(netns, ['addr flush dev ethwe', ...stolen]);
+  await assertRefused(/belongs to ".*db"/, 'detach', db.cidr, netns);
+  await h1.stopRouter();
+  await h1.startRouter({ args: ARGS });
+  await h1.weaveOk('detach', netns);
+  assert.deepEqual(await getAddressOwners(h1), owners);
+  assert.doesNotMatch(await addressesIn(lab, netns), /ethwe/);
+
+  // A new namespace takes the name of one that a process keeps alive.
+  const { logPath } = lab.start(db.netns, ['sh', '-c', 'echo $$; exec sleep 600'], { label: 'db' });
+  await waitFor('the process', 10_000, () => readFileSync(logPath, 'utf8') !== '');
+  for (const verb of ['delete', 'add']) execFileSync('ip', ['netns', verb, db.netns]);
+  for (const verb of ['detach', 'attach']) await assertRefused(/still attached/, verb, db.netns);
+  const advice = /"weave detach (\S+)"/.exec((await h1.weave('attach', db.netns)).stderr);
+  assert.equal(await h1.weaveOk('detach', advice?.[1] ?? ''), `${db.address}\n`);
+  await h1.weaveOk('attach', db.netns);
+});
 
 e2e('a failed attach leaves no address allocated', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];

@@ -79,11 +79,15 @@ class FakeHost implements PodNetworkOperations {
             return fresh;
           },
           lookup: (ident) => [...(this.held.has(ident) ? [this.held.get(ident) as Cidr] : [])],
+          freeIfOwnedBy: async (ident, address) => {
+            if (this.held.get(ident)?.address === address) this.held.delete(ident);
+          },
           release: async (ident) => void this.held.delete(ident),
           list: () =>
             [...this.held].map(([ident, cidr]) => ({ ident, watched: false, cidrs: [cidr] })),
         },
       },
+      isAttachedOutsideCni: (id) => id === 'attached',
       expose: async (subnet) => {
         this.exposed.push(subnet);
         await Promise.resolve();
@@ -210,6 +214,14 @@ test('CNI DEL also releases addresses that Weave Net 2 allocated to the containe
   host.held.set('c1', parseCidr('10.32.0.4/12'));
   await host.call('DEL');
   assert.equal(host.held.size, 0);
+});
+
+test('CNI DEL keeps the address that weave attach gave to the same container', async () => {
+  const host = new FakeHost();
+  host.held.set('attached', parseCidr('10.32.0.4/12'));
+  await host.call('ADD', {}, { containerId: 'attached' });
+  await host.call('DEL', {}, { containerId: 'attached' });
+  assert.deepEqual([...host.held.keys()], ['attached']);
 });
 
 test('CNI GC removes stale attachments only from its own network', async () => {

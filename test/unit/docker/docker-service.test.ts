@@ -30,7 +30,7 @@ function makeService({
   const kept = new Map<string, () => unknown>();
   const runner = {
     findOwner: (address: Ip) => held.get(address) ?? null,
-    free: async (_: string, address: Ip) => void held.delete(address),
+    freeIfOwnedBy: async (_: string, address: Ip) => void held.delete(address),
   };
   const service = new DockerService(
     {

@@ -47,7 +47,9 @@ class FakeAddresses implements DockerAddressAllocator {
       this.held.set(cidr.address, cidr.address);
       return true;
     },
-    free: async (_ident, address) => void this.held.delete(address),
+    freeIfOwnedBy: async (ident, address) => {
+      if (this.held.get(address) === ident) this.held.delete(address);
+    },
     findOwner: (address) => this.held.get(address) ?? null,
     explain: () => [{ code: null, text: 'all addresses are in use', subject: '' }],
   };
@@ -245,13 +247,13 @@ test('an address stays allocated if it is reassigned while its release is in pro
     await rig.start('a', digit, POOL, address);
     await rig.stop(`${address}/16`, digit);
   }
-  const { free } = rig.addresses.runner;
+  const { freeIfOwnedBy } = rig.addresses.runner;
   let store = (): void => {};
   const isStored = new Promise<void>((resolve) => {
     store = resolve;
   });
-  rig.addresses.runner.free = async (ident, address) => {
-    await free(ident, address);
+  rig.addresses.runner.freeIfOwnedBy = async (ident, address) => {
+    await freeIfOwnedBy(ident, address);
     await isStored;
   };
   const forgotten = rig.ipam.forget(container('a').id);
@@ -350,4 +352,24 @@ test('the Docker drivers reject malformed requests with a descriptive error', as
   assert.equal((await rig.send('NetworkDriver.Unknown', '{}')).status, 404);
   assert.equal((await rig.send('IpamDriver.RequestPool', Buffer.alloc(300_000, 32))).status, 400);
   assert.deepEqual([...rig.links], []);
+});
+
+test('a stale lease neither frees nor reuses an address that now belongs to another workload', async () => {
+  const rig = new PluginRig();
+  const { address } = parseCidr(String(await rig.start('aa', 1)));
+  await rig.stop(address, 1);
+  rig.addresses.held.set(address, 'db');
+  assert.match(String(await rig.start('aa', 2, POOL, address)), /already in use .* by db/);
+  rig.starting = null;
+  assert.equal(await rig.start('aa', 2), '10.36.0.2/16');
+  await rig.ipam.forget(container('aa').id);
+  assert.equal(rig.addresses.held.get(address), 'db');
+});
+
+test("a late ReleaseAddress request does not release a running container's address", async () => {
+  const rig = new PluginRig();
+  const { address } = parseCidr(String(await rig.start('aa', 1)));
+  rig.isPresent = async () => true;
+  await rig.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address: address });
+  assert.equal(rig.leases.at(address)?.isReleased, false);
 });

@@ -299,3 +299,12 @@ test('an unusable IPAM state file is renamed to a backup at startup', () => {
   }
   assert.deepEqual(store.asides, outcomes.slice(0, 3));
 });
+
+test('a late rollback does not release an address that now belongs to another workload', async () => {
+  const { store, runner } = rig();
+  const granted = runner.allocate(any('new'));
+  await store.finishWrite();
+  const { cidr } = await granted;
+  runner.rollBack('former', cidr);
+  assert.equal(runner.findOwner(cidr.address), 'new');
+});

@@ -122,7 +122,9 @@ export class ScriptedAllocator implements IpamStateMachine {
 
   free(ident: string, address: Ipv4): void {
     const before = this.#owned.length;
-    this.#owned = this.#owned.filter(({ cidrs }) => cidrs[0]?.address !== address);
+    this.#owned = this.#owned.filter(
+      (one) => one.ident !== ident || one.cidrs[0]?.address !== address,
+    );
     if (this.#owned.length === before) {
       throw new RequestError('ipam-not-found', `Free: not found for ${ident}`);
     }

@@ -71,8 +71,7 @@ async function replace(given: Case) {
     },
     engines: { names: async () => new Map([[CONTAINER, 'web']]) },
     runner: {
-      findOwner: () => given.ident,
-      free: async (ident, address: Ip) => note(`free ${ident.slice(0, 5)} ${address}`),
+      freeIfOwnedBy: async (ident, address: Ip) => note(`free ${ident.slice(0, 5)} ${address}`),
     },
     docker: { renumber: async () => given.byEngine ?? null },
     registry: {
