@@ -65,6 +65,10 @@ export const DROP_REASON_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
     'broadcast or relayed frames that arrived on a UDP port that accepts only direct unicast traffic',
     false,
   ],
+  unsealed: [
+    'relayed frames without end-to-end encryption, which their source was asked to resend',
+    true,
+  ],
   looping: ['looped frames that were already received on another link', true],
 };
 

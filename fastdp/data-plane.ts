@@ -35,7 +35,11 @@ import { InboundFrameDispatcher } from './inbound/dispatch.js';
 import { ForwardingLoopDetector } from './inbound/loop-guard.js';
 import { InboundPipeline } from './inbound.js';
 import type { BpfMacTableMirror } from './kernel/kernel-macs.js';
-import { getDestinationPeerIdFromVni, getSourcePeerIdFromVni } from './kernel/map-layout.js';
+import {
+  getDestinationPeerIdFromVni,
+  getSourcePeerIdFromVni,
+  isRelayedVni,
+} from './kernel/map-layout.js';
 import { DecryptResult } from './keys/aead-keys.js';
 import type { ObservedMac } from './lane-macs.js';
 import {
@@ -60,7 +64,6 @@ import { FrameForwarder } from './outbound/forward.js';
 import { MulticastLinkSelector } from './outbound/multicast-links.js';
 import { OutboundDatagramBuilder } from './outbound/seal.js';
 import { EndToEndFrameEncryptor } from './outbound/seal-for-peer.js';
-import { SendTarget } from './outbound/send-target.js';
 import { OutboundPipeline } from './outbound.js';
 import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.js';
 import { Frame, parseFrame } from './packet/frame.js';
@@ -466,7 +469,15 @@ export class DataPlane {
     const dispatcher = this.#dispatcher;
     dispatcher.endRun();
     this.#counters.drop(
-      dispatcher.handleForwarded(buffer, offset, frameBytes, source, destination, nowMs),
+      dispatcher.handleForwarded(
+        buffer,
+        offset,
+        frameBytes,
+        source,
+        destination,
+        isRelayedVni(vni),
+        nowMs,
+      ),
     );
   }
 
@@ -712,12 +723,10 @@ export class DataPlane {
    */
   #sendWaiting(peer: PeerName): void {
     const nowMs = this.#nowMs;
-    const target = new SendTarget();
-    target.source = this.#localPeer;
     for (const bytes of this.#pairs.takeWaiting(peer)) {
       const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
       frame.mayBePartial = true;
-      this.#forwarding.forward(target, frame, nowMs);
+      this.#forwarding.sendToPeer(frame, peer, nowMs);
     }
   }
 

@@ -110,6 +110,11 @@ export const DropReason = {
    * primary thread can handle such frames.
    */
   notForLane: 40,
+  /**
+   * A relayed unicast frame lacks the end-to-end encryption that proves its source. If the source
+   * did flood the frame, it sends the frame again. See outbound/flooded-frames.ts.
+   */
+  unsealed: 41,
 } as const;
 
 export type DropReason = (typeof DropReason)[keyof typeof DropReason];

@@ -83,10 +83,10 @@ export class RelayedPeerKeyStore {
     if (key.isReady) this.onReady(peer);
   }
 
-  /** Sets the MTU of the relayed path to a peer. Does nothing if the peer has no key state. */
+  /** Lowers the MTU of the relayed path to a peer. Does nothing if the peer has no key state. */
   setMtu(peer: PeerName, mtu: number): void {
     const pair = this.#pairs.get(peer);
-    if (pair !== undefined) pair.mtu = mtu;
+    if (pair !== undefined) pair.mtu = Math.min(pair.mtu, mtu);
   }
 
   /**

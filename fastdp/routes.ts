@@ -4,7 +4,7 @@
  * Source: docs/reference/wire-protocol.md 12.3, 12.4.
  */
 import type { PeerName } from '../core/peer-name.js';
-import type { ForwardingTables } from '../mesh/overlay.js';
+import type { ForwardingTables, SealingPolicy } from '../mesh/overlay.js';
 import type { Link } from './link/link.js';
 import { readU16, readU32, readU48 } from './packet/datagram-layout.js';
 
@@ -83,6 +83,10 @@ export class ForwardingTable {
   peerOf(shortId: number): PeerName | -1 {
     this.#byShortId ??= new Map([...(this.#tables.shortIds ?? [])].map(([peer, id]) => [id, peer]));
     return this.#byShortId.get(shortId) ?? -1;
+  }
+
+  get sealingPolicy(): SealingPolicy | undefined {
+    return this.#tables.sealingPolicy;
   }
 
   hasRoute(destination: PeerName): boolean {

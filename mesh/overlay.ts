@@ -106,6 +106,19 @@ export interface ForwardingTables {
    * The relayed peers for which every frame must be encrypted end to end.
    */
   readonly sealed?: ReadonlySet<PeerName>;
+  /** Which received frames must be encrypted end to end. Absent if the network has no password. */
+  readonly sealingPolicy?: SealingPolicy | undefined;
+}
+
+/** The exceptions to the rule that a relayed unicast frame must be encrypted end to end. */
+export interface SealingPolicy {
+  /** The peers that may run Weave Net 2, which has no end-to-end encryption. */
+  readonly legacyPeers: ReadonlySet<PeerName>;
+  /**
+   * Whether frames for MAC addresses that this host does not know are exempt. They are in a large
+   * network, where one flooded frame would otherwise start a key exchange with every host.
+   */
+  readonly exemptsUnknownMacs: boolean;
 }
 
 /** The end-to-end key with which two hosts encrypt frames that other peers relay. */

@@ -11,6 +11,7 @@ import { DropReason } from '../drop-reason.js';
 import { isReachabilityFrame } from '../link/contact-interface.js';
 import type { Link } from '../link/link.js';
 import { TCP_SOURCE } from '../link/tcp-fallback.js';
+import { isResendRequest } from '../outbound/flooded-frames.js';
 import {
   type EncapsulatedFrameSink,
   FRAGMENTATION_PROBE_MARKER,
@@ -136,6 +137,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     frameBytes: number,
     source: PeerName,
     destination: PeerName,
+    isRelayed: boolean,
     nowMs: number,
   ): DropReason {
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
@@ -148,6 +150,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     if (destination !== localPeer) return this.#relay(frame, source, destination, null, nowMs);
     if (isEndToEndEncryptedFrame(buffer, offset, frameBytes))
       return this.#openFrame(source, null, nowMs);
+    if (isRelayed && this.#needsSeal(source)) return this.#refuseUnsealed(source, null, nowMs);
     deliverInboundFrame(this.#deps, frame, source, null, nowMs);
     return DropReason.none;
   }
@@ -177,7 +180,10 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       link.path.handleOtherPort(from, datagram.nowMs);
       this.#linkTouched = true;
     }
-    if (frame.special) return this.#handleProbe(link, buffer, offset, frameBytes);
+    if (frame.special) {
+      if (isResendRequest(frame)) return this.#handleResendRequest(source, datagram.nowMs);
+      return this.#handleProbe(link, buffer, offset, frameBytes);
+    }
     const { routes } = this.#deps;
     if (!routes.isKnown(source) || !routes.isKnown(destination)) return DropReason.unknownPeer;
     if (source === localPeer) return DropReason.sourceIsSelf;
@@ -190,13 +196,53 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     link.traffic.bytesReceived += frameBytes;
     const { nowMs } = datagram;
     if (destination !== localPeer) return this.#relay(frame, source, destination, link, nowMs);
-    if (source !== link.remotePeer && isEndToEndEncryptedFrame(buffer, offset, frameBytes)) {
-      return this.#openFrame(source, link, nowMs);
+    if (isEndToEndEncryptedFrame(buffer, offset, frameBytes)) {
+      return isLane === true ? DropReason.notForLane : this.#openFrame(source, link, nowMs);
+    }
+    if (source !== link.remotePeer && this.#needsSeal(source)) {
+      return this.#refuseUnsealed(source, link, nowMs);
     }
     const deps = this.#deps;
     if (deliverInboundFrame(deps, frame, source, link, nowMs)) {
       this.#flowCache.begin(buffer, offset, datagram, deps.macs.changes);
     }
+    return DropReason.none;
+  }
+
+  /**
+   * Returns whether the current frame, which came through a relay, must be end-to-end encrypted.
+   * Nothing else proves its source, because a relay can write any peer name into a frame record.
+   * Source: docs/protocol.md 10.2.
+   */
+  #needsSeal(source: PeerName): boolean {
+    const { routes, macs } = this.#deps;
+    const policy = routes.sealingPolicy;
+    const mac = this.#frame.destinationMac as Mac;
+    if (policy === undefined || isMulticastOrBroadcastMac(mac)) return false;
+    if (policy.legacyPeers.has(source)) return false;
+    return !policy.exemptsUnknownMacs || macs.lookup(mac) !== -1;
+  }
+
+  /**
+   * Keeps the current frame away from the bridge and the MAC table. Its source may have flooded it,
+   * so the flood continues, and this host requests an authenticated copy if it may need one.
+   */
+  #refuseUnsealed(source: PeerName, from: Link | null, nowMs: number): DropReason {
+    const { macs, forwarding } = this.#deps;
+    const frame = this.#frame;
+    const owner = macs.lookup(frame.destinationMac);
+    const isLocal = owner === this.#options.localPeer;
+    if (this.#relayed.isLooping(frame, source, from?.connId ?? NO_CONNECTION_ID, nowMs)) {
+      return DropReason.looping;
+    }
+    if (!isLocal) forwarding.broadcast(frame, source, from, nowMs);
+    if (!isLocal && owner !== -1) return DropReason.none;
+    forwarding.requestResend(frame, source, nowMs);
+    return DropReason.unsealed;
+  }
+
+  #handleResendRequest(source: PeerName, nowMs: number): DropReason {
+    this.#deps.forwarding.handleResendRequest(this.#frame, source, nowMs);
     return DropReason.none;
   }
 
@@ -219,7 +265,10 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       offset + ENCRYPTED_FRAME_HEADER_BYTES,
       frameBytes,
     );
-    if (frame.special) return DropReason.specialMisdirected;
+    if (frame.special) {
+      if (isResendRequest(frame)) return this.#handleResendRequest(source, nowMs);
+      return DropReason.specialMisdirected;
+    }
     frame.mayBePartial = true;
     deliverInboundFrame(this.#deps, frame, source, from, nowMs, true);
     return DropReason.none;

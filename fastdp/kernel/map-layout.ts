@@ -138,3 +138,8 @@ export function makeVni(sourceShortId: number, destinationShortId: number): numb
 
 export const getSourcePeerIdFromVni = (vni: number): number => vni & 0xfff;
 export const getDestinationPeerIdFromVni = (vni: number): number => (vni >>> 12) & 0xfff;
+/**
+ * Returns whether a punted frame came from a neighbour other than its source. The eBPF program
+ * reports this in the unused top byte of the VNI in the punt header.
+ */
+export const isRelayedVni = (vni: number): boolean => vni >>> 24 !== 0;

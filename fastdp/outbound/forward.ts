@@ -34,6 +34,7 @@ import type { ForwardingTable } from '../routes.js';
 import { clampMss } from './clamp-mss.js';
 import { type ArpBroadcastToUnicastConverter, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
 import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-limit.js';
+import { FloodedFrames, isRequestFromMacOwner } from './flooded-frames.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
 import type { MulticastLinkSelector } from './multicast-links.js';
 import type { OutboundDatagramBuilder } from './seal.js';
@@ -67,6 +68,9 @@ export class FrameForwarder implements FragmentSink {
   readonly #groups: MulticastLinkSelector;
   readonly #partialChecksum = new PartialChecksum();
   readonly #floods = new FloodRateLimiter(MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND);
+  readonly #flooded = new FloodedFrames();
+  /** Reusable destination for `sendToPeer`. */
+  readonly #peerTarget = new SendTarget();
   readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
   /**
    * Scratch buffer for building IP fragments. Each fragment is copied out before the next is built.
@@ -116,6 +120,7 @@ export class FrameForwarder implements FragmentSink {
       if (!isGroup && !this.#floods.allows(frame.sourceMac, nowMs)) {
         return this.#counters.drop(DropReason.unknownFlood);
       }
+      if (!isGroup && this.#routes.sealingPolicy !== undefined) this.#flooded.add(frame, nowMs);
       const sent = this.broadcast(frame, this.#localPeer, null, nowMs);
       // `broadcast` counts a drop for each neighbour that it fails to send to. If there are no
       // neighbours, it counts nothing, so count the drop here.
@@ -126,6 +131,38 @@ export class FrameForwarder implements FragmentSink {
     target.link = this.#routes.plainLink(target.destination);
     if (target.link === null) return this.#seal(target, frame, nowMs);
     return this.sendTo(target, frame);
+  }
+
+  /**
+   * Sends a frame from this host to a peer, whatever its destination MAC address. The frame is
+   * encrypted end to end unless the peer is the next hop.
+   */
+  sendToPeer(frame: Frame, peer: PeerName, nowMs: number): void {
+    const target = this.#peerTarget;
+    target.source = this.#localPeer;
+    target.destination = peer;
+    target.link = this.#routes.plainLink(peer);
+    if (target.link?.remotePeer === peer) this.sendTo(target, frame);
+    else this.#seal(target, frame, nowMs);
+  }
+
+  /** Asks the claimed source of an unauthenticated frame to send the frame again. */
+  requestResend(frame: Frame, source: PeerName, nowMs: number): void {
+    const isLocal = this.isLocalDestination(frame.destinationMac);
+    this.sendToPeer(this.#flooded.buildRequest(frame, isLocal), source, nowMs);
+  }
+
+  /** Answers an authenticated resend request, if this host flooded the requested frame. */
+  handleResendRequest(request: Frame, peer: PeerName, nowMs: number): void {
+    const frame = this.#flooded.take(request, peer, nowMs);
+    if (frame === null) return;
+    if (
+      isRequestFromMacOwner(request) &&
+      this.#macs.lookup(frame.destinationMac) === UNKNOWN_PEER
+    ) {
+      this.#macs.learnRemote(frame.destinationMac, peer, nowMs);
+    }
+    this.sendToPeer(frame, peer, nowMs);
   }
 
   /** Sends an empty encrypted frame to a relayed peer to confirm the end-to-end key. */

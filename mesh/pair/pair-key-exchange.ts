@@ -95,6 +95,8 @@ export interface EndToEndKeyExchangeResult {
 
 /** The state of the exchange with one peer. */
 interface Exchange {
+  /** The peer's host key when this state was created. */
+  readonly peerKey: Uint8Array;
   /** The outstanding local request, or null if there is none. */
   request: KeyRequest | null;
   /** The peer's last request and the response to it, kept for retransmission. */
@@ -152,7 +154,7 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
   requestKey(peer: PeerName, nowMs: number): void {
     const peerKey = this.#deps.keys.keyOf(peer);
     if (peerKey === null) return;
-    const exchange = this.#exchangeWith(peer, nowMs);
+    const exchange = this.#exchangeWith(peer, peerKey, nowMs);
     if (exchange.answered !== null && nowMs - exchange.answered.atMs < RESPONSE_HOLDOFF_MS) return;
     if (!isPending(exchange.request, nowMs))
       exchange.request = this.#createRequest(peer, peerKey, nowMs);
@@ -179,16 +181,16 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     }
   }
 
-  /**
-   * Returns the peers that support end-to-end encryption and can be reached only through relays.
-   */
-  behindRelays(unicast: NextHops, direct: ReadonlySet<PeerName>): ReadonlySet<PeerName> {
-    const { keys } = this.#deps;
-    const found = new Set<PeerName>();
-    for (const [peer, hop] of unicast) {
-      if (hop !== peer && !direct.has(peer) && keys.keyOf(peer) !== null) found.add(peer);
+  /** Discards the exchanges with host keys that are no longer valid, and returns their peers. */
+  forgetRevoked(): readonly PeerName[] {
+    const revoked: PeerName[] = [];
+    for (const [peer, { peerKey }] of this.#exchanges) {
+      const current = this.#deps.keys.keyOf(peer);
+      if (current !== null && equalBytes(current, peerKey)) continue;
+      this.forget(peer);
+      revoked.push(peer);
     }
-    return found;
+    return revoked;
   }
 
   /** Notifies the source that a relayed frame exceeded the MTU of the next hop. */
@@ -254,7 +256,7 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
       count('pair-request-from-unknown-host');
       return;
     }
-    const exchange = this.#exchangeWith(peer, nowMs);
+    const exchange = this.#exchangeWith(peer, peerKey, nowMs);
     const { answered } = exchange;
     if (answered !== null && equalBytes(answered.request, request)) {
       this.sender.unicast(peer, answered.response);
@@ -301,10 +303,14 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     if (exchange === undefined || request === null || peerKey === null) return;
     if (!this.#allows(this.#checks, nowMs)) return;
     const reader = new ByteReader(request.noise.read(response.subarray(1)));
-    const cipher = CIPHERS[reader.u8()] ?? CIPHERS[0];
+    // The handshake is complete, so it cannot read another response even if this one is invalid.
+    exchange.request = null;
+    const cipher = CIPHERS[reader.u8()];
+    if (cipher === undefined || (cipher === 'aegis-256' && !this.#hasAegis)) {
+      throw new DecodeError('pair-message', 'the peer chose a cipher that this host did not offer');
+    }
     const epoch = reader.u8();
     const theirs = readNatCandidates(reader);
-    exchange.request = null;
     exchange.epoch = epoch;
     count('pair-keys-agreed');
     onKey(peer, {
@@ -338,10 +344,11 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     return false;
   }
 
-  #exchangeWith(peer: PeerName, nowMs: number): Exchange {
+  #exchangeWith(peer: PeerName, peerKey: Uint8Array, nowMs: number): Exchange {
     const known = this.#exchanges.get(peer);
     this.#exchanges.delete(peer);
     const exchange = known ?? {
+      peerKey,
       request: null,
       answered: null,
       answers: new TokenBucket(RESPONSE_RATE, nowMs),

@@ -5,10 +5,11 @@
  * the forwarding tables before they reach the data plane.
  */
 import { parseEndpoint } from '../../core/ip.js';
+import { DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { MeshOptions } from '../mesh-types.js';
-import type { ForwardingTables } from '../overlay.js';
+import type { ForwardingTables, SealingPolicy } from '../overlay.js';
 import type { TransportSelector } from '../overlay-switch.js';
 import type { SessionTable } from '../peer/session-table.js';
 import type { LinkAvoidance } from '../topology/link-avoidance.js';
@@ -81,6 +82,11 @@ export class RelayedPeerManager {
 
   /** Updates forwarding and direct links after host keys have been added or revoked. */
   handleMembersChanged(): void {
+    // The peer name may stay in the topology, for example if another host has replaced the peer.
+    for (const peer of this.pairing?.forgetRevoked() ?? []) {
+      this.direct?.forget(peer);
+      this.#deps.overlays.forgetPeer(peer);
+    }
     this.#setForwarding();
     this.direct?.review((peer) => this.#options.members?.keyOf(peer) != null);
   }
@@ -166,13 +172,32 @@ export class RelayedPeerManager {
     const punched = [...(this.direct?.open ?? [])].filter((peer) => !avoided.has(peer));
     const direct = new Set([...punched, ...lost]);
     const peers = new Set([...this.#forwarding.peers, ...direct]);
-    const sealed = this.pairing?.behindRelays(unicast, direct) ?? new Set();
+    const sealingPolicy = this.#sealingPolicy(peers);
+    const seals = (peer: PeerName): boolean => sealingPolicy?.legacyPeers.has(peer) === false;
+    const sealed = new Set(
+      [...unicast.keys()].filter((peer) => seals(peer) && isRelayed(peer) && !direct.has(peer)),
+    );
     const { name } = this.#options;
     const own = [...(broadcast.get(name) ?? []), ...lost];
-    const tables = { ...this.#forwarding, peers, direct, sealed, avoided };
+    const tables = { ...this.#forwarding, peers, direct, sealed, sealingPolicy, avoided };
     this.#deps.overlays.setForwarding(
       lost.length === 0 ? tables : { ...tables, broadcast: new Map([...broadcast, [name, own]]) },
     );
+  }
+
+  /**
+   * Decides which peers are exempt from end-to-end encryption, for both sending and receiving. If
+   * this router refuses Weave Net 2, a peer without a certificate is not exempt: either the
+   * certificate has not arrived yet, or the peer is not a member.
+   */
+  #sealingPolicy(peers: ReadonlySet<PeerName>): SealingPolicy | undefined {
+    const { members, minVersion } = this.#options;
+    if (members === null) return undefined;
+    const uncertified = [...peers].filter((peer) => members.store.holderOf(peer) === null);
+    return {
+      legacyPeers: new Set(minVersion < 3 ? uncertified : []),
+      exemptsUnknownMacs: peers.size - uncertified.length > DEFAULT_FULL_MESH_LIMIT,
+    };
   }
 
   /**

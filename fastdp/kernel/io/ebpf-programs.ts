@@ -353,6 +353,9 @@ function puntToRouter(code: BpfAssembler, tapIfindex: number): void {
     .store(2, 10, Stack.header + 10, 1)
     .load(2, 1, 10, Stack.tunnelKey + BPF_TUNNEL_KEY_LAYOUT.vni + 2)
     .store(2, 10, Stack.header + 12, 1)
+    // The top byte of the VNI that matched the sender is nonzero only for ANY_VNI.
+    .load(1, 1, 10, Stack.pair + ALLOWED_SENDERS_MAP_LAYOUT.vni + 3)
+    .store(1, 10, Stack.header + 13, 1)
     .copy(1, CONTEXT)
     .set(2, 0)
     .stackAddress(3, Stack.header)

@@ -502,6 +502,7 @@ export function setRoutes(
   network: DataPlaneNetwork,
   links: readonly (readonly [DataPlaneNode, DataPlaneNode])[],
   sealing: readonly DataPlaneNode[] = [],
+  { exemptsUnknownMacs = false } = {},
 ): void {
   const names = network.nodes.map((node) => node.name);
   const pairs = links.map(([a, b]) => [a.name, b.name] as const);
@@ -510,6 +511,8 @@ export function setRoutes(
     const isBehindRelay = ({ name }: DataPlaneNode): boolean =>
       sealing.includes(node) && (tables.unicast.get(name) ?? name) !== name;
     const sealed = new Set(sealing.filter(isBehindRelay).map(({ name }) => name));
-    node.plane.setForwarding({ ...tables, sealed });
+    const legacyPeers = new Set(names.filter((name) => !sealing.some((one) => one.name === name)));
+    const sealingPolicy = sealing.includes(node) ? { legacyPeers, exemptsUnknownMacs } : undefined;
+    node.plane.setForwarding({ ...tables, sealed, sealingPolicy });
   }
 }

@@ -8,6 +8,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
+import { makeVni } from '../../../fastdp/kernel/map-layout.js';
 import { END_TO_END_REKEY_INTERVAL_MS } from '../../../fastdp/keys/pair-keys.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, ipv6Packet, MAC_A, MAC_B } from '../../sim/world/frames.js';
@@ -303,4 +304,58 @@ test('the sender lowers its MTU when a relay reports a smaller MTU on the next h
   network.run(10);
   assert.deepEqual(b.tap.frames.at(-1), udp(1302, true));
   for (const { bytes } of relay.datagrams.sent.slice(before)) assert.ok(bytes.length <= 1372);
+});
+
+test('a flooded frame reaches a silent workload once, and later frames are encrypted end to end', () => {
+  const { network, a, relay, b } = chain();
+  a.plane.forgetPeer(b.name);
+  const frames = [udp(100, true), udp(100, true), udp(300, false)];
+  network.capture(a, ...frames);
+  network.run(20);
+  network.capture(a, marked());
+  network.run(20);
+  assert.deepEqual(b.tap.frames, [...frames, marked()]);
+  assert.equal(sentBy(a, relay).indexOf(MARKER), -1);
+});
+
+test('in a large network, a frame for an unknown MAC address starts no key exchanges', () => {
+  const { network, a, relay, b, c, keyRequests } = chain();
+  const links = [
+    [a, relay],
+    [relay, b],
+    [b, c],
+  ] as const;
+  setRoutes(network, links, network.nodes, { exemptsUnknownMacs: true });
+  for (const node of network.nodes) node.plane.forgetPeer(b.name);
+  network.capture(a, marked());
+  network.run(20);
+  assert.deepEqual([b.tap.frames, c.tap.frames, keyRequests.size], [[marked()], [marked()], 0]);
+});
+
+test('a VXLAN frame must be encrypted end to end if it was relayed, unless its source is a legacy peer', () => {
+  const { network, a, b, c } = chain();
+  const shortIds = new Map([a, b, c].map(({ name }, i) => [name, i + 1]));
+  b.plane.setForwarding({
+    peers: new Set(shortIds.keys()),
+    unicast: new Map(),
+    broadcast: new Map(),
+    shortIds,
+    sealingPolicy: { legacyPeers: new Set([c.name]), exemptsUnknownMacs: true },
+  });
+  const relayed = 0xff00_0000;
+  const delivered = [makeVni(1, 2), relayed + makeVni(1, 2), relayed + makeVni(3, 2)].map((vni) => {
+    b.plane.handleFromKernel(vni, marked(), 0, marked().length, network.nowMs);
+    return b.tap.frames.splice(0).length;
+  });
+  assert.deepEqual(delivered, [1, 0, 1]);
+});
+
+test('a workload cannot send an imitation of an end-to-end encrypted frame', () => {
+  const { network, a, c, keyRequests } = chain();
+  network.capture(a, marked());
+  network.run(10);
+  network.capture(c, sealedBy(a).at(-1) as Uint8Array);
+  network.run(2_000);
+  assert.deepEqual([...keyRequests.values()], [1]);
+  assert.equal(network.drops(c)['special-misdirected'], 1);
 });

@@ -28,7 +28,7 @@ import { FastPathMapAccessor } from '../../../../fastdp/kernel/io/kernel-tables.
 import { BpfMacAddressMap } from '../../../../fastdp/kernel/io/mac-map.js';
 import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
 import type { VxlanPeerRoute } from '../../../../fastdp/kernel/kernel-paths.js';
-import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
+import { ANY_VNI, makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfProgram } from '../../../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../../../sys/bpf/bpf-assembler.js';
 import { listTcxPrograms } from '../../../../sys/bpf/tcx.js';
@@ -227,6 +227,12 @@ for (const family of [4, 6] as const) {
     b.addresses.setAddress(a.mac, 0x333);
     assert.equal(pings(a, 2), 0);
     assert.equal(readFrames(b).length, 3);
+    // A frame is marked as relayed if only the wildcard allows its sender.
+    b.tables.refuse({ remoteIp: a.ip, vni: makeVni(SHORT_A, SHORT_B) });
+    b.tables.allow({ remoteIp: a.ip, vni: ANY_VNI }, 0x333);
+    assert.equal(pings(a, 2), 0);
+    const relayed = new DataView((readFrames(b)[0] as Uint8Array).buffer);
+    assert.equal(relayed.getUint32(10, true), 0xff00_0000 + makeVni(SHORT_A, SHORT_B));
   });
 
   test(`VXLAN packets from unknown senders are dropped and counted (${over})`, (t) => {

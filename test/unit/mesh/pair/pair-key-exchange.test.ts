@@ -6,6 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toHex } from '../../../../core/bytes.js';
 import { HOST_KEY_BYTES, HostKey } from '../../../../core/crypto/host-key.js';
+import { NoiseHandshake } from '../../../../core/crypto/noise.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { EndToEndKey } from '../../../../mesh/overlay.js';
 import type { NatCandidate } from '../../../../mesh/pair/candidates.js';
@@ -300,4 +301,16 @@ test('truncated or unknown key exchange messages throw a DecodeError', () => {
       name: 'DecodeError',
     });
   }
+});
+
+test('a response that selects a cipher that was not offered is rejected', (t) => {
+  const fixture = new Fixture();
+  fixture.a.pairing.requestKey(B, 0);
+  const { write } = NoiseHandshake.prototype;
+  function selectAegis(this: NoiseHandshake, payload: Uint8Array): Uint8Array {
+    return write.call(this, payload.fill(1, 0, 1));
+  }
+  t.mock.method(NoiseHandshake.prototype, 'write', selectAegis);
+  assert.throws(() => fixture.settle(0), /cipher that this host did not offer/);
+  assert.deepEqual(fixture.a.keys, []);
 });
