@@ -322,6 +322,7 @@ const LOCAL_MEMBER_FAULTS = {
   removed: 'this host was removed from the network',
   replaced: "this host's key was revoked because another host took over its peer name",
   uncertified: 'this host has no certificate for the network',
+  unsupported: "this host's certificate has a restriction that this version cannot enforce",
   shadowed: "this host's peer name is registered to a different host key",
 } as const;
 
@@ -330,7 +331,9 @@ export function explainLocalMemberStatus(
   status: MembershipReport['Status'],
 ): { readonly fault: string; readonly fix: string } | null {
   if (status === 'member') return null;
-  return { fault: LOCAL_MEMBER_FAULTS[status], fix: rejoinThisHost('', 0, 'cut off') };
+  const fix =
+    status === 'unsupported' ? 'upgrade Weave Net on this host' : rejoinThisHost('', 0, 'cut off');
+  return { fault: LOCAL_MEMBER_FAULTS[status], fix };
 }
 
 /**

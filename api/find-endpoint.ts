@@ -108,9 +108,9 @@ function findHost(
   { Router: router, WeaveNet: extras }: RouterStatusReport,
 ): ResolvedEndpoint | null {
   const peers = router.Peers ?? [];
-  const named = peers.filter(
-    ({ Name, NickName }) => Name === nameOrId.toLowerCase() || NickName === nameOrId,
-  );
+  const identified = peers.filter(({ Name }) => Name === nameOrId.toLowerCase());
+  const named =
+    identified.length > 0 ? identified : peers.filter(({ NickName }) => NickName === nameOrId);
   if (named.length > 1) {
     const names = named.map(({ Name }) => Name).join(', ');
     throw new RequestError(

@@ -2,6 +2,7 @@
  * Classifies the health of each host from one router's point of view. `weave doctor`, `weave top`,
  * the dashboard and the metrics all use this classification, so they always agree.
  */
+import { nameSuffixOf } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/target-address.js';
 import {
@@ -141,7 +142,10 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
         compareNames(`${a.name}`, `${b.name}`),
     );
   const healthyNicknames = new Set(
-    hosts.flatMap(({ level, nickname }) => (level === 'ok' ? nickname : [])),
+    // A reinstalled host gets a suffix while its former identity still has the certified name.
+    hosts.flatMap(({ level, name, nickname }) =>
+      level === 'ok' ? nickname.replace(`-${nameSuffixOf(name ?? '')}`, '') : [],
+    ),
   );
   const withSuggestedFix = (host: HostHealth): HostHealth => {
     if (host.level !== 'fault' || host.fix !== null || !healthyNicknames.has(host.nickname))

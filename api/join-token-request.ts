@@ -56,6 +56,8 @@ export interface RouterIdentityOutput {
   readonly name: string;
   /** Whether the peer name is set by the `name` option. */
   readonly isNameConfigured: boolean;
+  /** The name that this host asks to have in its certificate. */
+  readonly nickname?: string | undefined;
   /** The path prefix of the state files. */
   readonly dbPrefix: string;
 }

@@ -12,6 +12,26 @@ export const CHANGE_MEMBERS_ENDPOINT = definePostEndpoint<ChangeMembersRequest, 
   },
 );
 
+export const RENAME_HOST_ENDPOINT = definePostEndpoint<RenameHostRequest, RenameHostReply>(
+  '/members/rename',
+  {
+    disabledMessage: 'this network has no password; rename a host with its --nickname option',
+  },
+);
+
+export interface RenameHostRequest {
+  readonly peer: string;
+  /** The new host name. */
+  readonly name: string;
+  /** Takes the name even if it has DNS records, which then stop resolving. */
+  readonly force?: boolean | undefined;
+}
+
+export interface RenameHostReply {
+  /** The host's former name if access rules still use it, and otherwise null. */
+  readonly formerNameInRules: string | null;
+}
+
 export interface ChangeMembersRequest {
   /** Peer names of the hosts to remove. If the list is empty, only the password is rotated. */
   readonly remove: readonly string[];
@@ -34,6 +54,8 @@ export interface ListedHost {
   readonly peer: string;
   /** A name that no other host can imitate (see host-labels.ts). */
   readonly label: string;
+  /** The certified host name, if the host has one. */
+  readonly hostName?: string;
   /** The host's role before the change. */
   readonly role: MemberRole;
   readonly status: MemberKeyStatus;

@@ -285,8 +285,9 @@ export type MemberRole = 'admin' | 'worker';
  * - `shadowed`: Another key holds the same peer name, so this key is refused.
  * - `denied`: This host has seen a revocation of the key, and refuses it. The key is still listed
  *   because the admin that last changed the password had not received that revocation.
+ * - `unsupported`: The certificate has an unknown critical flag, so this key is refused.
  */
-export type MemberKeyStatus = 'active' | 'shadowed' | 'denied';
+export type MemberKeyStatus = 'active' | 'shadowed' | 'denied' | 'unsupported';
 
 /** The network's members. Each is listed with its host key fingerprint for manual verification. */
 export interface MembershipReport {
@@ -294,7 +295,7 @@ export interface MembershipReport {
   readonly Fingerprint: string;
   readonly Role: MemberRole;
   /** Whether the signed records make this host a member, and if not, the reason. */
-  readonly Status: 'member' | 'uncertified' | 'shadowed' | 'removed' | 'replaced';
+  readonly Status: 'member' | 'uncertified' | 'shadowed' | 'removed' | 'replaced' | 'unsupported';
   /**
    * Peer name of the admin that last changed the password, if this host is a worker because of a
    * password change. Otherwise it is null.

@@ -12,7 +12,7 @@ import { expose, hide } from './commands/expose.js';
 import { ipam, prime, rmpeer } from './commands/ipam.js';
 import { join, joinToken } from './commands/join.js';
 import { launch } from './commands/launch.js';
-import { password, remove } from './commands/members.js';
+import { password, remove, rename } from './commands/members.js';
 import { npc } from './commands/npc.js';
 import { ping } from './commands/ping.js';
 import { ps } from './commands/ps.js';
@@ -27,7 +27,7 @@ import { version } from './commands/version.js';
 
 export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Router', [setup, launch, stop, reset, status, top, events, doctor, report, bugreport, version]],
-  ['Peers', [join, joinToken, remove, password, connect, forget, rmpeer, ping, trace]],
+  ['Peers', [join, joinToken, rename, remove, password, connect, forget, rmpeer, ping, trace]],
   ['Workloads and this host', [attach, detach, ps, expose, hide]],
   ['Addresses', [prime, ipam]],
   ['Names', [dnsAdd, dnsRemove, dnsLookup, dnsArgs]],

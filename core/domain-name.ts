@@ -9,6 +9,8 @@ import { truncateForErrorMessage } from './text.js';
 /** Maximum name length without the final dot. This corresponds to 255 bytes in wire format. */
 const MAX_NAME_CHARS = 253;
 const MAX_LABEL_CHARS = 63;
+/** Maximum length of a label that leaves room for a hyphen and the result of `nameSuffixOf`. */
+export const MAX_UNSUFFIXED_LABEL_CHARS = 58;
 
 /**
  * Matches a label of letters, digits and hyphens. Underscores are also allowed because SRV names
@@ -91,3 +93,20 @@ export function parentDomain(name: string): string {
   const dot = name.indexOf('.');
   return dot < 0 || dot === name.length - 1 ? ROOT_DOMAIN : name.slice(dot + 1);
 }
+
+/** Returns the suffix that makes a name unique, given a host's peer name or a VM's ID. */
+export const nameSuffixOf = (id: string): string => id.replaceAll(':', '').slice(-4);
+
+/**
+ * Converts the first part of a hostname to a valid DNS label. Returns null if no valid characters
+ * remain.
+ */
+export function toDnsLabel(nickname: string): string | null {
+  // Some clusters name their nodes by IPv4 address, whose first part identifies nothing.
+  const [first = ''] = /^[\d.]+$/.test(nickname) ? [nickname] : nickname.toLowerCase().split('.');
+  const label = first.replace(/[^a-z0-9]+/g, '-').slice(0, MAX_UNSUFFIXED_LABEL_CHARS);
+  return label.replace(/^-+|-+$/g, '') || null;
+}
+
+/** Returns whether a string can be a host's certified name: a label in the form of `toDnsLabel`. */
+export const isCertifiableHostName = (text: string): boolean => toDnsLabel(text) === text;

@@ -7,6 +7,7 @@
 
 import { canonicalizeDomainName, parentDomain, ROOT_DOMAIN } from '../core/domain-name.js';
 import type { PeerName } from '../core/peer-name.js';
+import type { HostNameGuard } from './host-name-guard.js';
 import {
   computeNameEntryKey,
   type DnsNameEntry,
@@ -72,6 +73,8 @@ export class DnsNameTable {
   /** The local peer's live entries, keyed by container ID. */
   readonly #byContainer = new Map<string, Entries>();
   readonly localPeer: PeerName | null;
+  /** Hides records that misuse a certified host name. Null in a network without a password. */
+  readonly guard: HostNameGuard | null;
   /**
    * The number of registered names under each parent domain. MAX_DOMAINS limits the size of the
    * map, although short names may exceed that limit (see ALWAYS_ALLOWED_LABELS).
@@ -93,7 +96,8 @@ export class DnsNameTable {
    * Creates an empty table. The entries of `localPeer` are indexed by container and do not count
    * towards MAX_REMOTE_DNS_ENTRIES.
    */
-  constructor(localPeer: PeerName | null = null) {
+  constructor(localPeer: PeerName | null = null, guard: HostNameGuard | null = null) {
+    this.guard = guard;
     this.localPeer = localPeer;
   }
 
@@ -140,7 +144,28 @@ export class DnsNameTable {
    * a dot.
    */
   lookUp(name: string): Iterable<DnsNameEntry> {
+    return this.#visible(this.lookUpWithHidden(name));
+  }
+
+  /** Like `lookUp`, but includes the entries that `guard` hides. */
+  lookUpWithHidden(name: string): Iterable<DnsNameEntry> {
     return this.#byName.get(name)?.values() ?? [];
+  }
+
+  /** Like `all`, but omits the entries that `guard` hides. */
+  allVisible(): Iterable<DnsNameEntry> {
+    return this.#visible(this.all());
+  }
+
+  /** Invalidates all cached lookups. Call this when the certified host names may have changed. */
+  handleHostNamesChanged(): void {
+    this.#revision++;
+    this.onChange(null);
+  }
+
+  #visible(entries: Iterable<DnsNameEntry>): Iterable<DnsNameEntry> {
+    const { guard } = this;
+    return guard === null ? entries : [...entries].filter((entry) => guard.allows(entry));
   }
 
   /** Returns the local peer's live entries for a container. */
@@ -161,7 +186,7 @@ export class DnsNameTable {
    * with `in-addr.arpa.` or `ip6.arpa.`.
    */
   lookUpReverse(name: string): Iterable<DnsNameEntry> {
-    return this.#byReverse.get(name)?.values() ?? [];
+    return this.#visible(this.#byReverse.get(name)?.values() ?? []);
   }
 
   /**

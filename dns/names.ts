@@ -8,11 +8,13 @@
  *                 └──no── pending until the peer is in the topology, for up to 30 s
  *    peer lost ── 5 s grace ──────> its entries move from the table to pending
  */
+
 import type { Clock, TimerDeadline } from '../core/clock.js';
 import { canonicalizeDomainName, isWithinDomain } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';
 import type { LogFields } from '../core/log.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import type { HostNameGuard } from './host-name-guard.js';
 import {
   computeNameEntryKey,
   type DnsGossipMessage,
@@ -58,6 +60,7 @@ export interface DnsNameRegistryOptions {
 
 export interface DnsNameRegistryDeps {
   readonly clock: Clock;
+  readonly guard?: HostNameGuard | null;
   /** Returns whether the peer is in the topology. */
   readonly isKnownPeer: (name: PeerName) => boolean;
   /**
@@ -129,7 +132,7 @@ export class DnsNameRegistry {
   constructor(options: DnsNameRegistryOptions, deps: DnsNameRegistryDeps) {
     this.#options = options;
     this.#deps = deps;
-    this.table = new DnsNameTable(options.localPeer);
+    this.table = new DnsNameTable(options.localPeer, deps.guard);
   }
 
   get counters(): Readonly<Record<string, number>> {
@@ -341,7 +344,9 @@ export class DnsNameRegistry {
     const { table } = this;
     if (containerId !== undefined) return [...table.entriesOfContainer(containerId)];
     if (name === undefined) return this.own();
-    return [...table.lookUp(name)].filter(({ origin }) => origin === this.#options.localPeer);
+    return [...table.lookUpWithHidden(name)].filter(
+      ({ origin }) => origin === this.#options.localPeer,
+    );
   }
 
   #nowS(): number {
@@ -357,7 +362,7 @@ export class DnsNameRegistry {
     const exact = this.table.find({ ...record, hostname, origin, containerId });
     if (exact !== undefined && isLiveNameEntry(exact)) return exact;
     const name = canonicalizeDomainName(hostname);
-    for (const entry of this.table.lookUp(name)) {
+    for (const entry of this.table.lookUpWithHidden(name)) {
       const same = entry.origin === origin && entry.containerId === containerId;
       if (same && entry.type === record.type && entry.data === record.data) return entry;
     }

@@ -86,6 +86,8 @@ export interface IpamPeerInfo {
 export interface IpamMeshView {
   /** Returns all peers in the topology, including the local peer. */
   peers(): Iterable<IpamPeerInfo>;
+  /** Replaces an unauthenticated nickname with the peer's certified host name, if it has one. */
+  displayName?(peer: PeerName, nickname: string): string;
   /** Returns the peer's UID, which changes whenever its router restarts, or 0 if it is unknown. */
   uidOf(peer: PeerName): bigint;
   /**

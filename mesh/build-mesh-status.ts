@@ -61,6 +61,13 @@ const NO_SESSION = {
   isLegacy: false,
 } as const;
 
+/** Replaces a nickname that came from a handshake, or that was remembered for an absent peer. */
+function withCertifiedName(status: ConnectionStatus, { members }: MeshOptions): ConnectionStatus {
+  if (status.peer === null || members === null) return status;
+  const { name, nickname } = status.peer;
+  return { ...status, peer: { name, nickname: members.hostNames.displayName(name, nickname) } };
+}
+
 export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources): MeshStatus {
   const { topology, sessions, dialer, nowMs } = source;
   const versions = selectProtocolVersionRange({ ...options, credentials: options.members });
@@ -74,7 +81,7 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
     peers: [...topology.table.peers.values()].map(
       (entry) => new LazyPeerStatus(entry, topology.table),
     ),
-    connections: connectionStatuses(source),
+    connections: connectionStatuses(source).map((one) => withCertifiedName(one, options)),
     routes: routeStatus(options, source),
     avoidedLinks: [...source.avoided].map(([peer, reason]) => ({ peer, reason })),
     holePunchFailures: source.direct.flatMap(({ peer, fault }) =>

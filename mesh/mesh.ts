@@ -299,6 +299,11 @@ export class Mesh {
     return this.#topology.table;
   }
 
+  /** Returns the name under which to show a peer, given an unauthenticated nickname for it. */
+  displayName(peer: PeerName, nickname: string): string {
+    return this.#options.members?.hostNames.displayName(peer, nickname) ?? nickname;
+  }
+
   /** Returns true if unicast gossip currently has a route to the peer. */
   canReach(peer: PeerName): boolean {
     const routes = this.#topology.routes.forGossip(this.#nowMs);
@@ -601,10 +606,11 @@ export class Mesh {
     this.#neighbours.dialer.retryNow(nowMs);
   }
 
-  /** Changes this host's nickname. */
+  /** Changes this host's nickname, unless it has a certified host name. */
   rename(nickname: string, nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#topology.rename(nickname, nowMs);
+    const shown = this.displayName(this.#options.name, nickname);
+    if (shown !== this.topology.self.nickname) this.#topology.rename(shown, nowMs);
   }
 
   /**
@@ -661,8 +667,9 @@ export class Mesh {
   #makeTopology({ random, clock }: MeshDeps, keys: MemberKeyring | null): Topology {
     const { name, nickname, uid, shortId } = this.#options;
     return new Topology(
-      { self: { name, nickname, uid, shortId } },
+      { self: { name, nickname: this.displayName(name, nickname), uid, shortId } },
       {
+        displayName: (peer, announced) => this.displayName(peer, announced),
         random,
         clock,
         members:
@@ -691,6 +698,8 @@ export class Mesh {
   #handleMembersChanged(): void {
     const { members } = this.#options;
     this.#actions.push({ type: 'members-changed' });
+    this.topology.refreshNicknames();
+    this.rename(this.topology.self.nickname, this.#nowMs);
     this.#relayed.handleMembersChanged();
     this.records.reviewSoon();
     this.#compareAfterRelease();

@@ -197,6 +197,7 @@ export class RouterInstance {
       flush: () => this.context.members.flush(),
       isSynced: () => mesh.isMembershipSynced(),
       nicknameOf: (peer) =>
+        members.hostNames.nameOf(peer) ||
         mesh.topology.peers.get(peer)?.nickname ||
         store.state.memberNicknames[formatPeerName(peer)] ||
         formatPeerName(peer),
@@ -210,6 +211,7 @@ export class RouterInstance {
     const workloads = await startWorkloads(config, { ...shared, peering, members, sections, lans });
     this.#use('workloads', workloads);
     const { ipam, names, vms } = workloads;
+    if (peers.naming !== null) peers.naming.dns = names;
 
     const nodeOf = (peer: string): string | null => kubernetes?.nodeOf(peer) ?? null;
     const membership = startMembership(this.context, peers, {

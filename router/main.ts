@@ -218,7 +218,12 @@ async function findIdentity({ config }: LoadedConfig): Promise<RouterIdentityOut
     },
     systemRandom,
   );
-  return { name: formatPeerName(name), isNameConfigured: config.name !== null, dbPrefix };
+  return {
+    name: formatPeerName(name),
+    isNameConfigured: config.name !== null,
+    nickname: config.nickname,
+    dbPrefix,
+  };
 }
 
 function saveConfig(path: string, text: string): void {

@@ -45,7 +45,7 @@ export class Router {
     const store = new StateStore({ dbPrefix }, deps);
     const isKubernetesNode = config.kubernetes !== null;
     const members = new MembersStore(
-      { dbPrefix, password, passwordFile, isMember, isKubernetesNode },
+      { dbPrefix, password, passwordFile, isMember, isKubernetesNode, nickname: config.nickname },
       env,
     );
     this.#deps = deps;

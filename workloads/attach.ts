@@ -117,6 +117,7 @@ export class AttachService implements AttachOperations {
     options: AttachOptions & CancellableCallOptions,
   ): Promise<readonly string[]> {
     const { workloads, workloadStore, names: dns, hostDeps } = this.#deps;
+    for (const name of options.names ?? []) dns?.assertNotReserved(name);
     const { id, cidrs } = await this.#addressing.attach(target, addresses, options);
     const { names = [], hosts = null, multicastRoute, anycast = false } = options;
     workloads.addSpec(id, {

@@ -35,6 +35,8 @@ export interface JoinApplicant {
   readonly name: PeerName;
   /** Whether the peer name is set by the `name` option, so that this host can't choose another. */
   readonly isNameConfigured: boolean;
+  /** The name that this host asks to have in its certificate. */
+  readonly nickname?: string | undefined;
   /** The seed of the stored host key, or null if this host has no key yet. */
   readonly hostKeySeed: Uint8Array | null;
   /**

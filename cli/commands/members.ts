@@ -1,12 +1,14 @@
 /**
  * `weave remove` and `weave password rotate` run on an admin and affect the whole network. Both
  * print a preview from the router, ask for confirmation, and then have the router apply it.
+ * `weave rename` changes the name in a host's certificate.
  */
 import { quoteNickname } from '../../api/host-labels.js';
 import {
   CHANGE_MEMBERS_ENDPOINT,
   type ChangeMembersRequest,
   type MembersChangePreview,
+  RENAME_HOST_ENDPOINT,
 } from '../../api/members.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { parseDuration } from '../../core/duration.js';
@@ -35,7 +37,7 @@ export const remove: Command = {
   options: [
     [
       'HOST',
-      "nickname, overlay address, peer name or fingerprint, as shown by 'weave status members'; removing an admin also changes the password",
+      "name, overlay address, peer name or fingerprint, as shown by 'weave status members'; removing an admin also changes the password",
     ],
     ...SHARED_OPTIONS,
   ],
@@ -46,6 +48,36 @@ export const remove: Command = {
     const report = await context.router.report();
     const peers = new Set(parsed.positionals.map((query) => findHost(query, report)));
     await changeMembers({ remove: [...peers], ...options }, parsed.switches.has('yes'), context);
+    return EXIT_CODES.ok;
+  },
+};
+
+export const rename: Command = {
+  name: 'rename',
+  summary: "change the name in a host's certificate",
+  usage: ['rename [--force] HOST NAME'],
+  options: [
+    ['HOST', "name, peer name or fingerprint, as shown by 'weave status members'"],
+    ['NAME', 'the new name for DNS, rules and commands'],
+    ['--force', 'take the name even if it has DNS records, which then stop resolving'],
+  ],
+  async run(args, context) {
+    const { positionals, switches } = await parseCommandArgs(args, { switches: ['force'] });
+    const [host, name, ...rest] = positionals;
+    if (host === undefined || name === undefined || rest.length > 0) {
+      throw new CommandUsageError('expected a host and its new name');
+    }
+    const report = await context.router.report();
+    // Without members, the router's error explains how to rename a host.
+    const peer = report.WeaveNet?.Members ? findHost(host, report) : host;
+    const force = switches.has('force');
+    const reply = await context.router.call(RENAME_HOST_ENDPOINT, { peer, name, force });
+    printResult(context, `${peer} is now named ${name}.\n`, reply);
+    if (reply.formerNameInRules !== null) {
+      context.note(
+        `The rules for ${reply.formerNameInRules} still protect this host, but no longer let it reach others. Add rules for ${name} with 'weave allow', then remove the old ones.`,
+      );
+    }
     return EXIT_CODES.ok;
   },
 };
@@ -111,8 +143,8 @@ function findHost(query: string, { WeaveNet: extras }: RouterStatusReport): stri
     ...members.Hosts,
     ...members.LegacyPeers.map((host) => ({ ...host, Fingerprint: null })),
   ];
-  // A host chooses its nickname and its DNS name, so these must never hide another host's peer name
-  // or fingerprint, even if that host has already been removed.
+  // A name or an address must never hide another host's peer name or fingerprint, even if that
+  // host has already been removed.
   const isIdentified = ({ Peer, Fingerprint }: { Peer: string; Fingerprint: string | null }) =>
     Peer === query || Fingerprint === query;
   const addressed = new Set(

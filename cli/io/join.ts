@@ -46,7 +46,7 @@ export async function readToken(file: string | null): Promise<string> {
 export async function askToJoin(
   peer: string,
   text: string,
-  { name, isNameConfigured, dbPrefix }: RouterIdentityOutput,
+  { name, isNameConfigured, nickname, dbPrefix }: RouterIdentityOutput,
 ): Promise<AcceptedJoin> {
   const token = parseJoinToken(text);
   if (token === null) throw new CliCommandError(EXIT_CODES.badInput, INVALID_JOIN_TOKEN_MESSAGE);
@@ -57,7 +57,7 @@ export async function askToJoin(
     '../../api/io/pending-join.js'
   );
   const hostKeySeed = readHostKey(dbPrefix);
-  const applicant = { name: parsePeerName(name), isNameConfigured, hostKeySeed };
+  const applicant = { name: parsePeerName(name), isNameConfigured, nickname, hostKeySeed };
   const { join, options } = await redeemJoinToken(peer, token, applicant, random).catch((error) => {
     if (!(error instanceof WeaveError)) throw error;
     throw new CliCommandError(EXIT_CODE_BY_ERROR[error.code] ?? EXIT_CODES.failed, error.message);

@@ -12,7 +12,7 @@ import { type Cidr, cidrContains, type Ip, isIpv6, parseCidr } from '../../core/
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
+import { truncateForErrorMessage } from '../../core/text.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
@@ -215,11 +215,8 @@ export class ExitNodeService {
       refusal(`cannot use ${truncateForErrorMessage(host)} as an exit node: ${reason}`);
     const problem = this.#localProblem();
     if (problem !== null) throw refuse(problem);
-    const [peer, ...others] = this.#resolve(host);
-    if (peer === undefined || others.length > 0) {
-      const count = peer === undefined ? 'no host has' : 'several hosts have';
-      throw refuse(`${count} that name; use a peer name from 'weave route'`);
-    }
+    const peer = this.#deps.authority?.members.hostNames.resolve(host) ?? null;
+    if (peer === null) throw refuse("no host has that name; use a peer name from 'weave route'");
     if (!this.#offerOf(peer)?.length) {
       throw refuse("it is unreachable, or 'weave route add default' has not been run on it");
     }
@@ -228,20 +225,6 @@ export class ExitNodeService {
     const decision = this.#decide(choice, new ExitSelector(null, 0));
     if (decision.via === null) throw refuse(decision.reason);
     return choice;
-  }
-
-  /**
-   * Returns the members that have this peer name or nickname. Offline members are included, so that
-   * a host cannot attract traffic by copying the nickname of an offline host.
-   */
-  #resolve(host: string): PeerName[] {
-    if (host.includes(':') && createValidatorFromParser(parsePeerName)(host)) {
-      return [parsePeerName(host)];
-    }
-    const { authority } = this.#deps;
-    return [...(authority?.members.store.certificates.keys() ?? [])].filter(
-      (peer) => this.#keyIdOf(peer) !== undefined && authority?.nicknameOf(peer) === host,
-    );
   }
 
   #publish(): void {
@@ -278,7 +261,7 @@ export class ExitNodeService {
   }
 
   #nicknameOf(peer: PeerName): string | undefined {
-    return this.#deps.mesh.topology.peers.get(peer)?.nickname;
+    return this.#deps.authority?.members.hostNames.nameOf(peer) ?? undefined;
   }
 
   #overlay(): Cidr[] {

@@ -96,7 +96,7 @@ export class RouteApprovals {
    * Lists the gateways that advertise a subnet or are approved for it, with their approval status.
    */
   describe(network: string, offeredBy: readonly PeerName[]): RouteGatewayInfo[] {
-    const { nicknameOf } = this.#deps.authority;
+    const { members, nicknameOf } = this.#deps.authority;
     const signed = this.#approvals.filter(
       (one) => one.network === network && one.status === 'signed',
     );
@@ -106,11 +106,8 @@ export class RouteApprovals {
         (one) => one.network === network && one.gateway === name,
       );
       // The gateway's name is printed in a command that the user may paste into a root shell.
-      // Nicknames are untrusted, so use one only if it is shell-safe and unique.
-      const nickname = nicknameOf(name);
-      const isSafe = /^\w[\w.-]*$/.test(nickname) && this.#membersCalled(nickname).length === 1;
       return {
-        gateway: isSafe ? nickname : formatPeerName(name),
+        gateway: members.hostNames.nameOf(name) ?? formatPeerName(name),
         isOffered,
         approvedBy: approval === undefined ? null : nicknameOf(approval.author as PeerName),
       };
@@ -186,26 +183,11 @@ export class RouteApprovals {
     );
   }
 
-  /**
-   * Resolves a peer name or nickname given by the user. The argument is tried as a peer name first,
-   * because a host could set its nickname to another host's peer name.
-   */
   #resolve(host: string): PeerName {
-    if (host.includes(':') && createValidatorFromParser(parsePeerName)(host)) {
-      return parsePeerName(host);
-    }
-    const [name, ...others] = this.#membersCalled(host);
-    if (name !== undefined && others.length === 0) return name;
-    const problem = name === undefined ? 'no member is' : 'several members are';
+    const name = this.#deps.authority.members.hostNames.resolve(host);
+    if (name !== null) return name;
     throw refusal(
-      `${problem} called ${truncateForErrorMessage(host)}; use a peer name from 'weave status members'`,
-    );
-  }
-
-  #membersCalled(nickname: string): PeerName[] {
-    const { members, nicknameOf } = this.#deps.authority;
-    return [...members.store.certificates.keys()].filter(
-      (name) => members.keyOf(name) !== null && nicknameOf(name) === nickname,
+      `no member is called ${truncateForErrorMessage(host)}; use a peer name from 'weave status members'`,
     );
   }
 

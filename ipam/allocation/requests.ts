@@ -438,8 +438,8 @@ export class PendingAddressRequests {
   }
 
   #failClaim(id: IpamRequestId, cidr: NumericIpv4Cidr, owner: PeerName, reason: string): void {
-    const nickname = this.#deps.peers.nicknames.get(owner);
-    const who = formatPeerName(owner) + (nickname === undefined ? '' : ` (${nickname})`);
+    const nickname = this.#deps.peers.nicknameOf(owner);
+    const who = formatPeerName(owner) + (nickname === '' ? '' : ` (${nickname})`);
     const text = `address ${formatIpv4Cidr(cidr)} is owned by other peer ${who}${reason}`;
     const code = reason === '' ? 'ipam-owned-by-peer' : 'ipam-unreachable-owner';
     this.#complete(id, { status: 'failed', code, text });

@@ -173,7 +173,8 @@ export class IpamPeerTable {
   }
 
   nicknameOf(peer: PeerName): string {
-    return this.#nicknames.get(peer) ?? '';
+    const nickname = this.#nicknames.get(peer) ?? '';
+    return this.#mesh.displayName?.(peer, nickname) ?? nickname;
   }
 
   /**
@@ -182,18 +183,18 @@ export class IpamPeerTable {
    */
   describe(peer: PeerName): string {
     const nickname = this.nicknameOf(peer);
-    const isUnique = nickname !== '' && this.byNickname(nickname).length === 1;
+    const isUnique = nickname !== '' && this.#announcersOf(nickname).every((one) => one === peer);
     return isUnique ? nickname : this.describeInFull(peer);
   }
 
   /** Formats a peer as `82:00:00:00:00:01(host1)`, omitting the nickname if it is unknown. */
   describeInFull(peer: PeerName): string {
-    const nickname = this.#nicknames.get(peer);
-    return formatPeerName(peer) + (nickname === undefined ? '' : `(${nickname})`);
+    const nickname = this.nicknameOf(peer);
+    return formatPeerName(peer) + (nickname === '' ? '' : `(${nickname})`);
   }
 
-  /** Returns all peers with this nickname. */
-  byNickname(nickname: string): readonly PeerName[] {
+  /** Returns all peers for which gossip has announced this nickname. */
+  #announcersOf(nickname: string): readonly PeerName[] {
     if (this.#byNickname.revision !== this.#revision) {
       const peers = new Map<string, PeerName[]>();
       for (const [peer, name] of this.#nicknames) {

@@ -2,10 +2,11 @@
  * Transfers all of a peer's address ranges in one step. This happens in two cases: when this peer
  * takes over the ranges of a dead peer, and when this peer leaves the network permanently.
  */
+
 import { formatDuration } from '../../core/duration.js';
-import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
+import { createValidatorFromParser } from '../../core/text.js';
 import type { AllocationState } from '../allocation/allocation-state.js';
 import type { IpamRequestId, PeerRemovalOptions } from '../interfaces.js';
 import type { IpamActionQueue } from '../outbox.js';
@@ -192,8 +193,11 @@ type FoundPeer =
 
 /** Resolves a nickname or formatted peer name. Peers that own no ranges are reported as unknown. */
 function resolvePeer(text: string, peers: IpamPeerTable, ring: Ring): FoundPeer {
-  const named = peers.byNickname(text);
-  const owning = named.filter((peer) => ring.hasOwner(peer));
+  // A peer name takes precedence, because any text can be announced as a nickname.
+  const given = createValidatorFromParser(parsePeerName)(text) ? parsePeerName(text) : null;
+  const owning = [...ring.owners()].filter((peer) =>
+    given === null ? peers.nicknameOf(peer) === text : peer === given,
+  );
   if (owning.length > 1) {
     const list = owning.map(formatPeerName).join(', ');
     return {
@@ -201,12 +205,5 @@ function resolvePeer(text: string, peers: IpamPeerTable, ring: Ring): FoundPeer 
       text: `several peers have the nickname ${text}: ${list}; specify the peer name instead`,
     };
   }
-  if (owning[0] !== undefined) return { kind: 'found', peer: owning[0] };
-  try {
-    const peer = parsePeerName(text);
-    return ring.hasOwner(peer) ? { kind: 'found', peer } : { kind: 'unknown' };
-  } catch (error) {
-    if (error instanceof DecodeError) return { kind: 'unknown' };
-    throw error;
-  }
+  return owning[0] === undefined ? { kind: 'unknown' } : { kind: 'found', peer: owning[0] };
 }

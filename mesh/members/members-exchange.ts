@@ -28,7 +28,12 @@ import {
   type MembershipMessage,
   type MembershipRefusalReason,
 } from './messages.js';
-import { batchTrustRecords, computeHostKeyId, type TrustRecord } from './trust-record.js';
+import {
+  batchTrustRecords,
+  computeHostKeyId,
+  hasUnknownCriticalFlag,
+  type TrustRecord,
+} from './trust-record.js';
 
 /** The time limit for the whole exchange, which includes the duplicate name check. */
 const ADMISSION_TIMEOUT_MS = 10_000;
@@ -317,6 +322,12 @@ export class MembershipExchange {
       this.#sendEmptyReply(peer);
       return null;
     }
+    if (certificates.some(hasUnknownCriticalFlag)) {
+      // Store the restriction, so that the peer cannot return with only an older certificate.
+      if (known !== null) members.receive(peer.presented, 'session');
+      return 'unsupported';
+    }
+    if (members.status === 'unsupported') return 'unsupported';
     peer.isCertified = true;
     this.#sendCatchUp(peer, !hello.hasSnapshot);
     return null;

@@ -6,6 +6,7 @@
  * This class adds the local identity, the password and the admin's commands to the trust store
  * (trust-store.ts). It does no I/O. Listeners replicate the changes and save them to disk.
  */
+
 import { strict as assert } from 'node:assert';
 import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../core/bytes.js';
 import { type HostKey, isSignedBy, SigningKey } from '../../core/crypto/host-key.js';
@@ -15,9 +16,11 @@ import {
   type NetworkPassword,
   parseNetworkPassword,
 } from '../../core/crypto/network-password.js';
+import { toDnsLabel } from '../../core/domain-name.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { CertifiedHostNames, isConfirmedName, listHostNameCandidates } from './certified-names.js';
 import type { HandshakeCredentials } from './handshake-credentials.js';
 import type { MemberKeyring } from './keyring.js';
 import type {
@@ -34,9 +37,11 @@ import type {
   StoredMembershipState,
 } from './membership-types.js';
 import {
+  type CertifiedName,
   computeHostKeyId,
   decodeTrustRecord,
   type HostCertificate,
+  hasUnknownCriticalFlag,
   type KeyRevocation,
   type PolicyEntry,
   signCaKeyLink,
@@ -64,6 +69,11 @@ const MAX_POLICIES = 2_000;
 /** Maximum number of earlier keys that one certificate replaces. */
 const MAX_REPLACED_KEYS = 64;
 const MAX_POLICY_VERSION = 2 ** 48 - 1;
+const MAX_NAME_TIME_MS = 2 ** 48 - 1;
+/** The host name for a nickname that has no letters or digits. */
+const FALLBACK_HOST_NAME = 'host';
+
+type IssuedFields = Pick<HostCertificate, 'isAdmin' | 'tokenId' | 'hostName'>;
 
 /** A password together with the CA key that it yields. */
 interface CaCredentials extends Pick<NetworkPassword, 'text' | 'caSeed'> {
@@ -76,6 +86,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   readonly name: PeerName;
   readonly hostKey: HostKey;
   readonly psk: Uint8Array;
+  /** The name that this host asks for if its certificate has none yet. */
+  readonly nickname: string | undefined;
   /** Whether there was no saved state for this host key when the router started. */
   readonly isNew: boolean;
   /** The records and the views derived from them. Only this class may change the store. */
@@ -93,6 +105,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   #summaries: readonly MemberSummary[] | null = null;
   /** The cached results of `revocationReasonOf`, or null after a change. */
   #revokedNames: Map<PeerName, KeyRevocation['reason']> | null = null;
+  #hostNames: CertifiedHostNames | null = null;
 
   /**
    * Restores the saved state, and then applies the join grant or the configured password.
@@ -111,6 +124,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
     this.name = name;
     this.hostKey = hostKey;
+    this.nickname = options.nickname;
     this.psk = fromHex(psk);
     this.#deps = deps;
     this.#keyId = computeHostKeyId(hostKey.publicKey);
@@ -158,6 +172,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const revocation = this.#store.revocations.get(this.#keyId);
     if (revocation !== undefined) return revocation.reason;
     if (this.#ownCertificate === null) return 'uncertified';
+    if (hasUnknownCriticalFlag(this.#ownCertificate)) return 'unsupported';
     return this.#store.holderOf(this.name)?.keyId === this.#keyId ? 'member' : 'shadowed';
   }
 
@@ -217,6 +232,50 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   keyOf(name: PeerName): Uint8Array | null {
     return this.#store.acceptedKeyOf(name)?.publicKey ?? null;
+  }
+
+  /** The members' host names. The object is replaced whenever the membership changes. */
+  get hostNames(): CertifiedHostNames {
+    this.#hostNames ??= new CertifiedHostNames(this.#holders());
+    return this.#hostNames;
+  }
+
+  /**
+   * Turns a nickname into a valid host name that no other member has.
+   * @param isInUse Returns whether a name belongs to something else, such as a workload.
+   */
+  chooseHostName(peer: PeerName, nickname: string, isInUse: (label: string) => boolean): string {
+    const isFree = (label: string): boolean =>
+      (this.hostNames.peerNamed(label) ?? peer) === peer && !isInUse(label);
+    return (
+      listHostNameCandidates(toDnsLabel(nickname) ?? FALLBACK_HOST_NAME, peer).find(isFree) ??
+      `${FALLBACK_HOST_NAME}-${toHex(this.#deps.random.bytes(8))}`
+    );
+  }
+
+  /**
+   * Replaces this admin's provisional name with a permanent one. Call this once the names of the
+   * other members and of the workloads are known. It does nothing if the name is already permanent.
+   */
+  confirmOwnName(isInUse: (label: string) => boolean): void {
+    const own = this.#ownCertificate;
+    if (own === null || isConfirmedName(own.hostName)) return;
+    if (!this.#canSign || this.status !== 'member') return;
+    const label = this.chooseHostName(this.name, this.nickname ?? '', isInUse);
+    this.#sign([{ ...own, hostName: this.#stampName(label) }]);
+  }
+
+  /**
+   * Gives a member another host name. The caller must have checked that it is valid and free.
+   * @throws {RequestError} With code `not-admin` or `membership-full`.
+   */
+  rename(peer: PeerName, label: string): void {
+    const key = this.#store.holderOf(peer);
+    assert(key !== null, 'only a member can be renamed');
+    if (key.hostName?.signedAtMs === MAX_NAME_TIME_MS) throw storeFullError();
+    this.#assertStoreHasRoom();
+    const renamed = { ...key, hostName: this.#stampName(label, key.hostName) };
+    this.#sign([renamed, ...this.#certifySuffixedNames([peer])]);
   }
 
   /** Returns whether a member has an admin certificate. */
@@ -358,9 +417,14 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /**
    * Certifies a host that has redeemed a join token, and revokes all other keys for its name.
+   * @param options `label` is the result of `chooseHostName`. A host that joins again or replaces
+   *   a member keeps that member's host name instead.
    * @throws {RequestError} With code `not-admin` or `membership-full`.
    */
-  admit(host: AuthenticatedHost, options: Pick<HostCertificate, 'isAdmin' | 'tokenId'>): JoinGrant {
+  admit(
+    host: AuthenticatedHost,
+    options: Pick<HostCertificate, 'isAdmin' | 'tokenId'> & { readonly label?: string },
+  ): JoinGrant {
     const isAtLimit =
       this.#store.certificates.size >= MAX_PEERS &&
       this.#store.holderOf(host.name) === null &&
@@ -370,7 +434,12 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       throw new RequestError('membership-full', text, 409);
     }
     this.#assertStoreHasRoom();
-    const record = this.#certify(host, options, this.#store.unrevokedKeysOf(host.name));
+    const hostName = options.label === undefined ? undefined : this.#stampName(options.label);
+    const record = this.#certify(
+      host,
+      { ...options, hostName },
+      this.#store.unrevokedKeysOf(host.name),
+    );
     return {
       psk: toHex(this.psk),
       caKey: this.caKey,
@@ -390,7 +459,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const known = this.#store.certificates.get(this.name) ?? [];
     // Repeat earlier revocations too, because the neighbour that is waiting may not have them.
     const keys = new Set([...this.#store.unrevokedKeysOf(this.name), ...known]);
-    this.#certify(self, { isAdmin: true, tokenId: null }, [...keys]);
+    this.#certify(self, this.#selfIssuedFields(), [...keys]);
     return true;
   }
 
@@ -420,7 +489,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   removeWorkers(names: readonly PeerName[]): void {
     assert(!this.needsRotationToRemove(names), 'removing an admin requires a rotation');
     const keys = names.flatMap((name) => this.#store.unrevokedKeysOf(name));
-    if (keys.length > 0) this.#sign(keys.map((key) => this.#revoke(key, 'removed')));
+    const revocations = keys.map((key) => this.#revoke(key, 'removed'));
+    if (keys.length > 0) this.#sign([...revocations, ...this.#certifySuffixedNames(names)]);
   }
 
   /**
@@ -475,9 +545,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       members.#handleChange({ records: [], source: 'local', caKeyChange: null });
       members.#certifySelf();
     };
-    const { name, hostKey } = this;
+    const { name, hostKey, nickname } = this;
     const copy = new NetworkMembership(
-      { name, hostKey, password: null, state: this.state() },
+      { name, hostKey, nickname, password: null, state: this.state() },
       this.#deps,
     );
     rotate(copy);
@@ -502,7 +572,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
           ? equalBytes(key.publicKey, this.hostKey.publicKey)
           : keepsMember(this.#summarise(key, rank)),
       );
-      if (chosen !== undefined) kept.push({ ...chosen, isAdmin: false });
+      if (chosen !== undefined) kept.push(this.#toSnapshotCertificate(chosen, options));
       const passedOver = chosen === undefined ? keys : keys.slice(0, keys.indexOf(chosen));
       // Avoid `push(...keys)`, because a stolen admin can certify enough keys to overflow the
       // stack.
@@ -529,6 +599,58 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     ];
   }
 
+  #toSnapshotCertificate(key: CertifiedHostKey, options: RotationOptions): CertifiedHostKey {
+    const member = this.#summarise(key, this.#store.holderOf(key.name) === key ? 0 : 1);
+    const label = options.hostNameOf?.(member) ?? member.hostName;
+    // A stolen admin can date a name so far ahead that no later name could replace it.
+    const signedAtMs = Math.min(key.hostName?.signedAtMs ?? 0, this.#nameTimeMs());
+    const isReset = key.name === this.name && options.resetsOwnCertificate === true;
+    return {
+      ...key,
+      isAdmin: false,
+      hostName: label === null ? undefined : { label, signedAtMs },
+      unknown: isReset ? undefined : key.unknown,
+    };
+  }
+
+  #holders(): CertifiedHostKey[] {
+    return [...this.#store.certificates.keys()]
+      .map((name) => this.#store.holderOf(name))
+      .filter((key) => key !== null);
+  }
+
+  #nameTimeMs(): number {
+    return Math.max(1, Math.floor(this.#deps.wallMs()));
+  }
+
+  /** Dates a host name so that it replaces `previous`, even if this host's clock is behind. */
+  #stampName(label: string, previous?: CertifiedName): CertifiedName {
+    const signedAtMs = Math.max(this.#nameTimeMs(), (previous?.signedAtMs ?? 0) + 1);
+    return { label, signedAtMs: Math.min(signedAtMs, MAX_NAME_TIME_MS) };
+  }
+
+  /**
+   * Returns new certificates for the hosts that have a suffix because one of `owners` has their
+   * name. Without them, such a host would inherit the name and its access when the owner loses it.
+   */
+  #certifySuffixedNames(owners: readonly PeerName[]): HostCertificate[] {
+    const { hostNames } = this;
+    const freed = new Set(owners.map((owner) => hostNames.nameOf(owner)));
+    return this.#holders().flatMap((key) => {
+      const label = hostNames.nameOf(key.name);
+      const isHeir = freed.has(key.hostName?.label ?? '') && !freed.has(label);
+      return isHeir && label !== null
+        ? { ...key, hostName: this.#stampName(label, key.hostName) }
+        : [];
+    });
+  }
+
+  #selfIssuedFields(): IssuedFields {
+    const { nickname } = this;
+    const label = nickname === undefined ? null : (toDnsLabel(nickname) ?? FALLBACK_HOST_NAME);
+    return { isAdmin: true, tokenId: null, ...(label && { hostName: { label, signedAtMs: 0 } }) };
+  }
+
   /**
    * Whether `#sign` will succeed. Check this before any automatic change. A stolen admin can fill
    * the store, and an exception from `#sign` would then stop the router.
@@ -546,18 +668,27 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const isRevoked = this.#store.revocations.has(this.#keyId);
     if (!this.#canSign || isRevoked || this.#ownCertificate?.isAdmin === true) return;
     const self = { name: this.name, publicKey: this.hostKey.publicKey };
-    this.#certify(self, { isAdmin: true, tokenId: null }, []);
+    this.#certify(self, this.#selfIssuedFields(), []);
   }
 
   #certify(
     { name, publicKey }: AuthenticatedHost,
-    { isAdmin, tokenId }: Pick<HostCertificate, 'isAdmin' | 'tokenId'>,
+    { isAdmin, tokenId, hostName }: IssuedFields,
     knownKeys: readonly CertifiedHostKey[],
   ): TrustRecord {
     const keyId = computeHostKeyId(publicKey);
     const replaced = knownKeys.filter((key) => key.keyId !== keyId).slice(0, MAX_REPLACED_KEYS);
+    // The host keeps the name and the restrictions of its own certificate, or of one it replaces.
+    const previous = [
+      this.#store.findCertificate(name, publicKey),
+      ...replaced.filter((key) => !this.#store.revocations.has(key.keyId)),
+    ];
+    const inherited = {
+      hostName: previous.map((key) => key?.hostName).find(isConfirmedName) ?? hostName,
+      unknown: previous.find((key) => key?.unknown !== undefined)?.unknown,
+    };
     return this.#sign([
-      { type: 'certificate', name, publicKey, isAdmin, tokenId, author: this.name },
+      { type: 'certificate', name, publicKey, isAdmin, tokenId, author: this.name, ...inherited },
       ...replaced.map((key) => this.#revoke(key, 'replaced')),
     ]);
   }
@@ -598,6 +729,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   #handleChange(change: MembershipChange): void {
     this.#summaries = null;
     this.#revokedNames = null;
+    this.#hostNames = null;
     if (change.caKeyChange !== null) this.#ca = null;
     const entries = change.records.flatMap((record) => record.entries);
     const hasRemoval = entries.some((one) => one.type === 'revocation' && one.reason === 'removed');
@@ -627,9 +759,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** @param rank The key's position among the unrevoked keys of its name. Rank 0 holds the name. */
   #summarise(key: CertifiedHostKey, rank: number): MemberSummary {
     const { name, publicKey, keyId, isAdmin, author: admittedBy, tokenId } = key;
-    const status = rank > 0 ? 'shadowed' : this.#store.denylist.has(keyId) ? 'denied' : 'active';
+    const usable = hasUnknownCriticalFlag(key) ? 'unsupported' : 'active';
+    const hostName = rank > 0 ? (key.hostName?.label ?? null) : this.hostNames.nameOf(name);
+    const status = rank > 0 ? 'shadowed' : this.#store.denylist.has(keyId) ? 'denied' : usable;
     const firstSeenMs = this.#firstSeen.get(formatCertificateKey(key)) ?? 0;
-    return { name, publicKey, keyId, isAdmin, admittedBy, tokenId, firstSeenMs, status };
+    return { name, hostName, publicKey, keyId, isAdmin, admittedBy, tokenId, firstSeenMs, status };
   }
 
   #newTokenEpoch(): string {

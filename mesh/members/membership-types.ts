@@ -14,6 +14,8 @@ export interface AuthenticatedHost {
 
 /** Describes a member: a host whose key the current CA has certified and has not revoked. */
 export interface MemberSummary extends AuthenticatedHost {
+  /** The certified host name, or null if there is none. */
+  readonly hostName: string | null;
   readonly keyId: string;
   readonly isAdmin: boolean;
   /**
@@ -36,8 +38,9 @@ export interface MemberSummary extends AuthenticatedHost {
    * - `denied`: The key is refused because it was revoked before a password rotation. The admin
    *   host that rotated the password had missed the revocation and certified the key again, so the
    *   operator must remove the member again.
+   * - `unsupported`: The key is refused because its certificate has an unknown critical flag.
    */
-  readonly status: 'active' | 'shadowed' | 'denied';
+  readonly status: 'active' | 'shadowed' | 'denied' | 'unsupported';
 }
 
 /** The latest state of a rule or a route approval. */
@@ -56,8 +59,15 @@ export interface PolicySummary extends PolicyEntry {
  *   because it sorts first in byte order.
  * - `removed`: The host's key was revoked because an operator removed the host.
  * - `replaced`: The host's key was revoked because the host was reinstalled with a new key.
+ * - `unsupported`: The host's certificate has a critical flag that this version does not know.
  */
-export type LocalMemberStatus = 'member' | 'uncertified' | 'shadowed' | 'removed' | 'replaced';
+export type LocalMemberStatus =
+  | 'member'
+  | 'uncertified'
+  | 'shadowed'
+  | 'removed'
+  | 'replaced'
+  | 'unsupported';
 
 /**
  * The credentials that an admin host issues to a new host in exchange for a join token. Binary
@@ -111,6 +121,8 @@ export interface StoredMembershipState {
 export interface MembershipOptions {
   readonly name: PeerName;
   readonly hostKey: HostKey;
+  /** The name that this host asks for if its certificate has none yet. */
+  readonly nickname?: string | undefined;
   /**
    * The configured network password. The CA key derived from it replaces the stored CA key only if
    * the setting has changed since the router last started. A password that is known to have been
@@ -159,6 +171,10 @@ export interface RotationOptions {
    * host's own key is always kept.
    */
   readonly keepsMember?: (member: MemberSummary) => boolean;
+  /** Returns the host name that the operator has approved. By default, a member keeps its name. */
+  readonly hostNameOf?: (member: MemberSummary) => string | null;
+  /** Whether to drop the unknown fields of this host's certificate, which a stolen admin can set. */
+  readonly resetsOwnCertificate?: boolean;
   /** Returns whether to keep an active access rule or route approval after the rotation. */
   readonly keepsPolicy?: (policy: PolicySummary) => boolean;
   /** The new password, which must come from `generatePassword`. If omitted, one is generated. */

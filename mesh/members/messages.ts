@@ -17,7 +17,14 @@ import { SIGNING_KEY_BYTES } from '../../core/crypto/host-key.js';
 import { decodeTrustRecordList, encodeTrustRecordList, type TrustRecord } from './trust-record.js';
 
 const KINDS = ['hello', 'records', 'accept', 'refuse', 'name-free', 'stored'] as const;
-const REASONS = ['other-ca', 'removed', 'retired-ca', 'no-certificate', 'name-held'] as const;
+const REASONS = [
+  'other-ca',
+  'removed',
+  'retired-ca',
+  'no-certificate',
+  'name-held',
+  'unsupported',
+] as const;
 const HAS_SNAPSHOT = 1;
 const HAS_PASSWORD = 2;
 const RECORD_ID_BYTES = 16;
@@ -30,6 +37,7 @@ const RECORD_ID_BYTES = 16;
  * - `retired-ca`: The peer's CA key is a former one, and the peer is not a member.
  * - `no-certificate`: The peer has the same CA key, but no certificate.
  * - `name-held`: Another key holds the peer's name.
+ * - `unsupported`: The certificate of either end has a critical flag that the sender does not know.
  */
 export type MembershipRefusalReason = (typeof REASONS)[number];
 

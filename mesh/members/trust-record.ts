@@ -5,7 +5,9 @@
  *   record        CA key 32 ‖ flags 1 ‖ author 6 ‖ entries ‖ signature 64
  *   entry         type 1 ‖ length 2 ‖ content
  *
- *   certificate   peer name 6 ‖ host key 64 ‖ flags 1 ‖ token ID 8 ‖ author 6
+ *   certificate   peer name 6 ‖ host key 64 ‖ flags 1 ‖ token ID 8 ‖ author 6 ‖ [host name] ‖
+ *                 extension
+ *   host name     time 6 ‖ length 1 ‖ text
  *   revocation    peer name 6 ‖ key ID 16 ‖ reason 1 ‖ author 6
  *   rule, route   version 6 ‖ flags 1 ‖ author 6 ‖ length 1 ‖ text
  *   link          former CA key 32 ‖ next CA key 32 ‖ signature by the former key 64
@@ -17,6 +19,7 @@
  *
  * Source: docs/protocol.md 5.1.
  */
+
 import { hash } from 'node:crypto';
 import {
   ByteReader,
@@ -34,15 +37,16 @@ import {
   SIGNING_KEY_BYTES,
   type SigningKey,
 } from '../../core/crypto/host-key.js';
+import { isCertifiableHostName } from '../../core/domain-name.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { SignatureVerifier } from './keyring.js';
 
 /**
  * Maximum size of a trust record. The largest valid record, a snapshot of the complete membership
- * state, is about 1.6 MB.
+ * state, is about 3.9 MB.
  */
-const MAX_RECORD_BYTES = 2 * 1024 * 1024;
+const MAX_RECORD_BYTES = 4 * 1024 * 1024;
 /** Maximum number of entries in a record, which bounds the time needed to parse it. */
 const MAX_ENTRIES = 32_768;
 /** Maximum number of records in one message. Verifying this many signatures takes about 3 ms. */
@@ -53,6 +57,30 @@ const KEY_ID_BYTES = 16;
 const RECORD_ID_BYTES = 16;
 const NO_TOKEN = '00'.repeat(8);
 const ENTRY_TYPE = { certificate: 1, revocation: 2, rule: 3, route: 4, link: 5 } as const;
+
+const CERTIFICATE_FLAG = { admin: 0x01, named: 0x02 } as const;
+/** The certificate flags that a router must understand in order to accept the host. */
+const CRITICAL_FLAGS = 0xf0;
+/** Maximum size of a certificate's extension. It ensures that all members fit in a snapshot. */
+const MAX_EXTENSION_BYTES = 128;
+
+/** The host name in a certificate. */
+export interface CertifiedName {
+  /** A DNS label that satisfies `isCertifiableHostName`. */
+  readonly label: string;
+  /**
+   * The Unix time in milliseconds at which the host got this name. Zero marks a provisional name,
+   * which an admin has given itself before learning which names are in use.
+   */
+  readonly signedAtMs: number;
+}
+
+/** The parts of a certificate that a later version defines. Signing it again preserves them. */
+export interface UnknownCertificateFields {
+  readonly flags: number;
+  /** The bytes after the last known field, in hex. */
+  readonly extension: string;
+}
 
 /** A certificate that binds a host's public key to a peer name and makes the host a member. */
 export interface HostCertificate {
@@ -65,7 +93,13 @@ export interface HostCertificate {
   /** The ID of the join token that the host used, in hex, or null if it used none. */
   readonly tokenId: string | null;
   readonly author: PeerName;
+  readonly hostName?: CertifiedName | undefined;
+  readonly unknown?: UnknownCertificateFields | undefined;
 }
+
+/** Returns whether a certificate restricts its host in a way that this version cannot enforce. */
+export const hasUnknownCriticalFlag = ({ unknown }: HostCertificate): boolean =>
+  ((unknown?.flags ?? 0) & CRITICAL_FLAGS) !== 0;
 
 /**
  * An entry that permanently revokes a host key, so that the key can no longer be used to connect.
@@ -250,8 +284,7 @@ function encodeEntry(entry: TrustEntry): Uint8Array {
   const writer = new ByteWriter(128);
   switch (entry.type) {
     case 'certificate':
-      writer.u48be(entry.name).bytes(entry.publicKey).u8(Number(entry.isAdmin));
-      writer.bytes(fromHex(entry.tokenId ?? NO_TOKEN)).u48be(entry.author);
+      writeCertificate(writer, entry);
       break;
     case 'revocation':
       writer.u48be(entry.name).bytes(fromHex(entry.keyId));
@@ -276,14 +309,8 @@ function encodeEntry(entry: TrustEntry): Uint8Array {
  */
 function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
   switch (type) {
-    case ENTRY_TYPE.certificate: {
-      const name = readName(reader);
-      const publicKey = reader.bytes(HOST_KEY_BYTES);
-      const isAdmin = readFlag(reader);
-      const token = toHex(reader.bytes(NO_TOKEN.length / 2));
-      const tokenId = token === NO_TOKEN ? null : token;
-      return { type: 'certificate', name, publicKey, isAdmin, tokenId, author: readName(reader) };
-    }
+    case ENTRY_TYPE.certificate:
+      return readCertificate(reader);
     case ENTRY_TYPE.revocation: {
       const name = readName(reader);
       const keyId = toHex(reader.bytes(KEY_ID_BYTES));
@@ -307,6 +334,44 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
     default:
       return null;
   }
+}
+
+function writeCertificate(writer: ByteWriter, certificate: HostCertificate): void {
+  const { name, publicKey, isAdmin, tokenId, author, hostName, unknown } = certificate;
+  const flags = (isAdmin ? CERTIFICATE_FLAG.admin : 0) | (hostName ? CERTIFICATE_FLAG.named : 0);
+  writer.u48be(name).bytes(publicKey);
+  writer.u8(flags | (unknown?.flags ?? 0));
+  writer.bytes(fromHex(tokenId ?? NO_TOKEN)).u48be(author);
+  if (hostName !== undefined) {
+    writer.u48be(hostName.signedAtMs).u8(hostName.label.length).bytes(encodeUtf8(hostName.label));
+  }
+  writer.bytes(fromHex(unknown?.extension ?? ''));
+}
+
+function readCertificate(reader: ByteReader): HostCertificate {
+  const [name, publicKey, allFlags] = [readName(reader), reader.bytes(HOST_KEY_BYTES), reader.u8()];
+  const token = toHex(reader.bytes(NO_TOKEN.length / 2));
+  const author = readName(reader);
+  const hostName = (allFlags & CERTIFICATE_FLAG.named) === 0 ? null : readHostName(reader);
+  if (reader.remaining > MAX_EXTENSION_BYTES) throw invalid('a certificate is too long');
+  const flags = allFlags & ~(CERTIFICATE_FLAG.admin | CERTIFICATE_FLAG.named);
+  const extension = toHex(reader.rest());
+  return {
+    type: 'certificate',
+    name,
+    publicKey,
+    isAdmin: (allFlags & CERTIFICATE_FLAG.admin) !== 0,
+    tokenId: token === NO_TOKEN ? null : token,
+    author,
+    ...(hostName !== null && { hostName }),
+    ...((flags !== 0 || extension !== '') && { unknown: { flags, extension } }),
+  };
+}
+
+function readHostName(reader: ByteReader): CertifiedName {
+  const [signedAtMs, label] = [reader.u48be(), decodeUtf8(reader.bytes(reader.u8()))];
+  if (!isCertifiableHostName(label)) throw invalid('a certificate has an invalid host name');
+  return { label, signedAtMs };
 }
 
 const readName = (reader: ByteReader): PeerName => reader.u48be() as PeerName;

@@ -16,13 +16,16 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { SignatureVerifier } from './keyring.js';
 import {
   type CaKeyLink,
+  type CertifiedName,
   computeHostKeyId,
   type HostCertificate,
+  hasUnknownCriticalFlag,
   isCaKeyLinkValid,
   isTrustRecordSignedBy,
   type KeyRevocation,
   type PolicyEntry,
   type TrustRecord,
+  type UnknownCertificateFields,
 } from './trust-record.js';
 
 /**
@@ -192,7 +195,8 @@ export class TrustStore {
   /** Returns the key that this host accepts for a peer name, or null if there is none. */
   acceptedKeyOf(name: PeerName): CertifiedHostKey | null {
     const holder = this.holderOf(name);
-    return holder === null || this.denylist.has(holder.keyId) ? null : holder;
+    if (holder === null || hasUnknownCriticalFlag(holder)) return null;
+    return this.denylist.has(holder.keyId) ? null : holder;
   }
 
   /** Returns the certificate for exactly this name and key, even if the key is revoked. */
@@ -314,6 +318,8 @@ export class TrustStore {
     const merged: CertifiedHostKey = {
       ...(isMoreInformative ? entry : known),
       isAdmin: entry.isAdmin || known?.isAdmin === true,
+      hostName: latestHostName(entry.hostName, known?.hostName),
+      unknown: mergeUnknownFields(entry.unknown, known?.unknown),
       keyId: computeHostKeyId(entry.publicKey),
       records: record.isSnapshot || records.at(-1) === record ? records : [...records, record],
     };
@@ -360,6 +366,22 @@ function findSortedPosition(keys: readonly CertifiedHostKey[], publicKey: Uint8A
     else high = middle;
   }
   return low;
+}
+
+function latestHostName(a?: CertifiedName, b?: CertifiedName): CertifiedName | undefined {
+  if (a === undefined || b === undefined) return a ?? b;
+  if (a.signedAtMs !== b.signedAtMs) return a.signedAtMs > b.signedAtMs ? a : b;
+  return a.label < b.label ? a : b;
+}
+
+/** Combines two certificates of one key, so that neither lifts a restriction of the other. */
+function mergeUnknownFields(
+  a?: UnknownCertificateFields,
+  b?: UnknownCertificateFields,
+): UnknownCertificateFields | undefined {
+  if (a === undefined || b === undefined) return a ?? b;
+  const { extension } = a.extension > b.extension ? a : b;
+  return { flags: a.flags | b.flags, extension };
 }
 
 const isSelfIssued = ({ author, name }: HostCertificate): boolean => author === name;

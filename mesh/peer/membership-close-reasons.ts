@@ -20,6 +20,13 @@ function describeRejection(
   switch (reason) {
     case 'silent':
       return ['members-timeout', `timed out waiting for ${peer} to complete the membership check`];
+    case 'unsupported':
+      return [
+        'certificate-unsupported',
+        byPeer
+          ? `${peer} cannot enforce a restriction in its own or this host's certificate; upgrade Weave Net on that host`
+          : `this host cannot enforce a restriction in its own certificate or that of ${peer}; upgrade Weave Net on this host`,
+      ];
     case 'other-ca':
       return [
         'other-ca',

@@ -20,6 +20,7 @@ export interface PeerLink {
 /** Everything known about a peer. Only `PeerTable` changes entries. */
 export interface PeerEntry {
   readonly name: PeerName;
+  /** The peer's certified host name or, if it has none, the nickname that it announced. */
   readonly nickname: string;
   /**
    * A random ID that changes whenever the peer restarts. It is 0 if this entry is only a

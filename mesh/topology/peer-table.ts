@@ -51,6 +51,8 @@ export interface PeerTableOptions {
 
 export interface PeerTableDeps {
   readonly random: Random;
+  /** Maps an announced nickname to the one to store. See `CertifiedHostNames.displayName`. */
+  readonly displayName?: (name: PeerName, nickname: string) => string;
   /**
    * The maximum version number that each host allows for its own topology entry. Hosts publish
    * these limits in cryptographically signed records (see version-limits.ts). A network without a
@@ -146,6 +148,7 @@ export class PeerTable {
   readonly shortIds = new ShortIdRegistry();
   readonly #self: MutableEntry;
   readonly #random: Random;
+  readonly #displayName: NonNullable<PeerTableDeps['displayName']>;
   readonly #members: PeerTableDeps['members'];
   /**
    * Topology entries, keyed by peer name. The table holds at most MAX_PEERS entries. An update that
@@ -201,6 +204,7 @@ export class PeerTable {
 
   constructor(options: PeerTableOptions, deps: PeerTableDeps) {
     this.#random = deps.random;
+    this.#displayName = deps.displayName ?? ((_name, nickname) => nickname);
     this.#members = deps.members;
     const nickname = truncateText(options.self.nickname, MAX_NICKNAME_LENGTH);
     this.#self = { ...emptyEntry(options.self.name), ...options.self, nickname };
@@ -261,7 +265,7 @@ export class PeerTable {
     const entry = known ?? this.#addPlaceholder(name);
     this.#mayHaveGarbage = true;
     this.#noteChange(entry);
-    entry.nickname = truncateText(nickname, MAX_NICKNAME_LENGTH);
+    entry.nickname = this.#displayName(entry.name, truncateText(nickname, MAX_NICKNAME_LENGTH));
     entry.uid = uid;
     this.#setShortId(entry, shortId, effects);
     this.#claimShortId(effects);
@@ -628,6 +632,14 @@ export class PeerTable {
     this.repeat();
   }
 
+  /** Updates the nicknames of the other peers after the certified host names have changed. */
+  refreshNicknames(): void {
+    for (const entry of this.#peers.values()) {
+      if (entry === this.#self || isPlaceholder(entry)) continue;
+      entry.nickname = this.#displayName(entry.name, entry.nickname);
+    }
+  }
+
   /** Changes the local nickname. */
   rename(nickname: string): void {
     this.#self.nickname = truncateText(nickname, MAX_NICKNAME_LENGTH);
@@ -667,7 +679,7 @@ export class PeerTable {
     this.#linkCount += peer.connections.size - entry.connections.size;
     entry.version = peer.version;
     entry.uid = peer.uid;
-    entry.nickname = peer.nickname;
+    entry.nickname = this.#displayName(entry.name, peer.nickname);
     entry.connections = peer.connections;
     this.#changedLinks?.add(peer.name);
     this.#setShortId(entry, peer.shortId, effects);

@@ -12,12 +12,12 @@
  * Otherwise, it could become reachable by everyone by taking the name of a public server.
  */
 import { isContainerId } from '../../core/containers.js';
+import { nameSuffixOf } from '../../core/domain-name.js';
 import { type Ip, isIpv6 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { toSafeWord } from '../../core/untrusted-text.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
-import { nameSuffixOf } from '../../workloads/names/host-names.js';
 import { longSuffixOf } from '../../workloads/names/vm-names.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
 import type { WorkloadPort } from './bridge-ports.js';
@@ -164,7 +164,9 @@ export class LocalNames {
     const { evaluator, publishers } = context;
     const [address] = addresses;
     const hasRules = (name: string): boolean => evaluator.targetsNamed(name).length > 0;
-    const chosen = withSuffix(label, formatPeerName(publishers.self));
+    // A host that was certified with a suffix is also protected under the name that it asked for.
+    const id = formatPeerName(publishers.self);
+    const chosen = withSuffix(label.replace(new RegExp(`-${nameSuffixOf(id)}$`), ''), id);
     const given = namesOf(EXPOSED_HOST_OWNER_ID, context);
     const saved = this.hostLabels.filter(hasRules);
     // Find the rule targets that match this host by address or by a saved name. A new hostname has

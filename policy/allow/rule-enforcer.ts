@@ -5,6 +5,7 @@
  *   rules, names, ports ──> rule-tables.ts ──> kernel ──> log of dropped packets
  */
 
+import { toDnsLabel } from '../../core/domain-name.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { cidrContains, type Ip, networkOf, parseCidr } from '../../core/ip.js';
@@ -18,7 +19,6 @@ import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import { toDnsLabel } from '../../workloads/names/host-names.js';
 import type { NameService } from '../../workloads/names/name-service.js';
 import { listBridgePortNames } from '../../workloads/registry/bridge-ports.js';
 import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';

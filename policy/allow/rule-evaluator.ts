@@ -38,7 +38,10 @@ export interface AllowRuleIdentity {
 }
 
 export interface DnsNameLookup {
-  readonly table: Pick<DnsNameTable, 'lookUp' | 'lookUpReverse' | 'entriesOf' | 'localPeer'>;
+  readonly table: Pick<
+    DnsNameTable,
+    'lookUp' | 'lookUpWithHidden' | 'guard' | 'lookUpReverse' | 'entriesOf' | 'localPeer'
+  >;
   readonly domain: string;
 }
 
@@ -197,7 +200,12 @@ export class RuleEvaluator {
   #lookUp(name: string, includesSaved: boolean): DnsNameEntry[] {
     const { table, domain } = this.#names;
     const saved = includesSaved ? this.#policy.savedRecordsOf(name) : [];
-    return [...table.lookUp(`${name}.${domain}`), ...saved];
+    // A local workload stays protected even if its name has been certified for a host.
+    const hidden = [...table.lookUpWithHidden(`${name}.${domain}`)].filter(
+      (one) =>
+        includesSaved && one.origin === table.localPeer && table.guard?.allows(one) === false,
+    );
+    return [...table.lookUp(`${name}.${domain}`), ...hidden, ...saved];
   }
 
   /**

@@ -18,6 +18,7 @@ import type {
 } from '../../api/rules.js';
 import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
+import { toDnsLabel } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
 import {
   type Cidr,
@@ -36,7 +37,6 @@ import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
-import { toDnsLabel } from '../../workloads/names/host-names.js';
 import {
   type AllowRule,
   formatAllowRule,

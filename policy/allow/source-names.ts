@@ -4,12 +4,15 @@
  * workloads share one DNS domain. This host therefore records whether each source name first
  * belonged to a particular host or to workloads, and grants access only to that owner. An operator
  * can still assign the name to another address with `weave dns-add`.
+ *
+ * A certified host name always belongs to its host. The recorded owner then only keeps workloads
+ * from inheriting the access of a host that was renamed or removed.
  */
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
+import { nameSuffixOf } from '../../core/domain-name.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
-import { nameSuffixOf } from '../../workloads/names/host-names.js';
 import { isNamedEndpoint } from './rule.js';
 import {
   type DnsNameLookup,
@@ -47,6 +50,7 @@ export class SourceNames {
     if (owner === null) return holders.filter((entry) => !isHostEntry(entry));
     const isEntitled = ({ origin, containerId }: DnsNameEntry): boolean =>
       origin === owner || [EXTERNAL_ADDRESS_ID, EXPOSED_HOST_OWNER_ID].includes(containerId);
+    if (names.table.guard !== null) return holders.filter(isEntitled);
     // If a workload takes a host's name, the host is registered in DNS as `NAME-SUFFIX` instead.
     // Include that record, so that rules for the original name still grant access to the host.
     const displaced = holdersOf(`${name}-${nameSuffixOf(formatPeerName(owner))}`, names).filter(
@@ -60,7 +64,7 @@ export class SourceNames {
     const owners = new Map<string, PeerName | null>();
     for (const name of sources.flatMap((source) => evaluator.sourceNamesOf(source))) {
       const holders = holdersOf(name, names);
-      const saved = this.#owners.get(name);
+      const saved = names.table.guard?.ownerOf(`${name}.${names.domain}`) ?? this.#owners.get(name);
       const [first] = holders;
       if (saved !== undefined) owners.set(name, saved);
       else if (first !== undefined)

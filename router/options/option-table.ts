@@ -143,7 +143,10 @@ const hosts = {
     peerName,
     'peer name, in MAC address format (default: derived from the machine ID)',
   ),
-  nickname: valueOption(nickname, 'name of this host in status output (default: the hostname)'),
+  nickname: valueOption(
+    nickname,
+    "name of this host (default: the hostname); once it is in a certificate, only 'weave rename' changes it",
+  ),
   resume: flagOption('reconnect to the peers of the previous run'),
   'no-discovery': flagOption('disable peer discovery; connect only to the given peers'),
   'no-port-mapping': flagOption('do not request a port mapping from the NAT gateway (NAT-PMP)'),

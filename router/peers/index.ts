@@ -3,10 +3,13 @@
  * list of network members, and the API for commands such as `weave connect`. They are created
  * separately because they start at different stages of the router's startup.
  */
+
 import type { RouterFeature } from '../../api/feature.js';
+import { toDnsLabel } from '../../core/domain-name.js';
 import type { RouterMembershipOperations } from '../../kubernetes/index.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { MeshStatus } from '../../mesh/status.js';
+import { HostNaming } from './host-naming.js';
 import { JoinService } from './join-service.js';
 import { MembershipMonitor } from './member-monitor.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
@@ -32,6 +35,8 @@ import {
 } from './warnings.js';
 
 const MEMBER_POLL_INTERVAL_MS = 1_000;
+/** The number of polls for which a new admin receives names before it confirms its own. */
+const NAME_SYNC_POLLS = 2;
 const MEMBER_CHECK_INTERVAL_MS = 30_000;
 
 export interface PeerManagementFeature extends RouterFeature {
@@ -40,6 +45,8 @@ export interface PeerManagementFeature extends RouterFeature {
   readonly members: NetworkMembership | null;
   readonly routerInfo: RouterInfoExchange;
   readonly join: JoinService;
+  /** Null if the network has no password, and therefore no certified host names. */
+  readonly naming: HostNaming | null;
   /**
    * Updates the health warnings about peer connections, and returns the status of the mesh. The
    * returned status also lists configured peers whose hostnames have not been resolved yet.
@@ -65,11 +72,19 @@ export function createPeerManagementFeature(
   const { dbPrefix } = config;
   const networkOptions = collectNetworkOptions(config, members?.psk ?? null);
   const identity = { name, hostKey: members?.hostKey ?? loadOrCreateHostKey(dbPrefix, env) };
+  const certified = members?.hostNames.nameOf(name) ?? null;
+  if (certified !== null && certified !== toDnsLabel(config.nickname)) {
+    const text =
+      "using the certified host name instead of the nickname; change it with 'weave rename'";
+    env.log.info(text, { certified, nickname: config.nickname });
+  }
+  const naming = members && new HostNaming(members);
   const join = new JoinService(
     { dbPrefix, identity, networkOptions },
     {
       env,
       members,
+      isNameWithheld: (label, peer) => naming?.isWithheld(label, peer) ?? false,
       saveMembers: () => context.members.saveSync(),
       isReachable: (peer) => mesh.canReach(peer),
     },
@@ -82,6 +97,7 @@ export function createPeerManagementFeature(
     members,
     routerInfo,
     join,
+    naming,
     metrics: peerMetrics,
     report: () => ({ extras: { Routers: routerInfo.report() } }),
     checkMesh: () => {
@@ -112,17 +128,26 @@ export interface MembershipFeature extends RouterFeature {
 /** Starts tracking the members of the network. Returns null if the network has no password. */
 export function startMembership(
   { env, store, members: membersStore }: PeerManagementContext,
-  { members, peering }: PeerManagementFeature,
+  { members, naming, peering }: PeerManagementFeature,
   {
     ipam,
     ...cluster
   }: Pick<MemberServiceDeps, 'ipam' | 'nodeOf' | 'storeInSecret' | 'describeEndingNames'>,
 ): MembershipFeature | null {
-  if (members === null) return null;
+  if (members === null || naming === null) return null;
   const deps = { env, store, members, mesh: peering.runner, ipam };
   const confirmations = () => peering.mesh.membershipConfirmations();
   const service = new MemberService({ ...deps, ...cluster, membersStore, confirmations });
   const monitor = new MembershipMonitor(deps);
+  let pollsWithPeers = 0;
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'name of this host', () => {
+    // A host that has peers waits for them, so that it cannot take a name that it has not seen.
+    const isFounder = peering.targetCount() === 0 && peering.mesh.topology.peers.size === 1;
+    const hasPeers = peering.mesh.topology.peers.size > 1;
+    pollsWithPeers = hasPeers ? pollsWithPeers + 1 : 0;
+    if (peering.isInitialSyncDone() && (isFounder || pollsWithPeers > NAME_SYNC_POLLS))
+      naming.confirmOwnName();
+  });
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
   env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
     monitor.updateWarnings();
@@ -136,7 +161,12 @@ export function startMembership(
       connections: () => peering.runner.status().connections,
       rotateTo: (password, removedPeers) => service.rotateTo(password, removedPeers),
     }),
-    routes: createMemberApiRoutes(service),
+    routes: createMemberApiRoutes(service, (request) => {
+      service.assertAdmin();
+      const reply = naming.rename(request);
+      membersStore.saveSync();
+      return reply;
+    }),
     report: () => ({ extras: { Members: buildMembersReport(deps, membersStore.passwordFile) } }),
   };
 }

@@ -67,6 +67,8 @@ export interface JoinServiceDeps {
   readonly members: NetworkMembership | null;
   /** Writes the membership to disk before it returns, and throws if that fails. */
   readonly saveMembers: () => void;
+  /** Returns whether a host name is unavailable to a joining host, although no member has it. */
+  readonly isNameWithheld: (label: string, peer: PeerName) => boolean;
   /** Returns whether a running host with this peer name is connected to the mesh. */
   readonly isReachable: (name: PeerName) => boolean;
 }
@@ -333,7 +335,10 @@ export class JoinService {
     const { members, saveMembers, env } = this.#deps;
     if (members === null) return null;
     try {
-      const grant = members.admit(host, { isAdmin: token.isAdmin, tokenId: token.id });
+      const label = members.chooseHostName(host.name, host.nickname, (one) =>
+        this.#deps.isNameWithheld(one, host.name),
+      );
+      const grant = members.admit(host, { isAdmin: token.isAdmin, tokenId: token.id, label });
       saveMembers();
       return grant;
     } catch (error) {

@@ -121,7 +121,13 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   const keptKeys = select('kept').filter(isHost);
   const removedKeys = select('removed').filter(isHost);
   const tokens = new Set(removedKeys.flatMap(({ tokenId }) => tokenId ?? []));
-  const kept = new Map(select('kept').map((entry) => [formatEntryId(entry), describe(entry)]));
+  // A host keeps the name that the preview showed, even if a stolen admin has renamed it since.
+  const kept = new Map(
+    select('kept').map((entry) => [
+      formatEntryId(entry),
+      approved?.get(formatEntryId(entry)) ?? describe(entry),
+    ]),
+  );
   const remaining = new Map(keptKeys.map((key) => [key.name, describeKey(key, directory)]));
   const describeLegacy = (name: PeerName): ListedHost => describeLegacyPeer(name, directory);
 
@@ -182,6 +188,7 @@ function describeKey(key: MemberSummary, { labelOf }: MemberDirectory): ListedHo
     type: 'host',
     peer: formatPeerName(key.name),
     label: labelOf(key.name),
+    ...(key.hostName !== null && { hostName: key.hostName }),
     role: key.isAdmin ? 'admin' : 'worker',
     status: key.status,
     fingerprint: fingerprintOf(key),

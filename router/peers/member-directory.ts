@@ -75,7 +75,11 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
   let hasChanged = false;
   for (const name of new Set([...certified, ...revoked, ...legacyPeers])) {
     const peer = formatPeerName(name);
-    const nickname = seen.get(name) || saved[peer];
+    // A removed host keeps its last name, even if another host has been given that name since.
+    const isGone = revoked.has(name) && !certified.has(name) && !mesh.canReach(name);
+    const nickname =
+      (isGone && saved[peer]) ||
+      members.hostNames.displayName(name, seen.get(name) || saved[peer] || '');
     if (!nickname) continue;
     nicknames.set(name, nickname);
     entries.push([peer, nickname]);

@@ -32,11 +32,6 @@ const MAX_EVENTS_PER_KIND = 10;
  */
 const SUMMARY_PAUSE_MS = 10_000;
 /**
- * Maximum time to delay the event that announces a new member. The delay lets the member connect
- * and send its nickname, which the event includes.
- */
-const NICKNAME_WAIT_MS = 10_000;
-/**
  * Maximum number of events to queue between calls to `takeEvents`. The oldest are dropped first.
  */
 const MAX_QUEUED_EVENTS = 200;
@@ -119,14 +114,9 @@ export class MembershipMonitor {
     const { members, env } = this.#deps;
     const before = this.#reported;
     const wallMs = env.clock.wallMs();
-    const awaitsNickname = (key: MemberSummary): boolean =>
-      !before.keys.has(identify(key)) &&
-      directory.nicknameOf(key.name) === '' &&
-      Math.abs(wallMs - key.firstSeenMs) < NICKNAME_WAIT_MS;
-    const keys = directory.keys.filter((key) => !awaitsNickname(key));
-    const now = readTrustState(members, keys);
+    const now = readTrustState(members, directory.keys);
     this.#reported = now;
-    this.#hasUnreportedChanges = keys.length < directory.keys.length;
+    this.#hasUnreportedChanges = false;
 
     const add = (subject: PeerName, text: string): void => {
       const host = directory.labelOf(subject);
@@ -138,6 +128,7 @@ export class MembershipMonitor {
     const kinds = [
       ['removals', findRemovals(comparison)],
       ['admissions', findAdmissions(comparison)],
+      ['renamed hosts', findRenames(comparison)],
       ['rule changes', findPolicyChanges('rule', comparison)],
       ['route changes', findPolicyChanges('route', comparison)],
     ] as const;
@@ -208,6 +199,15 @@ function findPromoter({ name, publicKey }: MemberSummary, members: NetworkMember
     .flatMap(({ entries }) => entries)
     .find((one) => one.type === 'certificate' && one.name === name && one.isAdmin);
   return promotion?.type === 'certificate' ? promotion.author : name;
+}
+
+function findRenames({ before, now, members, rotatedBy }: Comparison): Change[] {
+  return [...now.keys].flatMap(([id, { name, publicKey, hostName }]) => {
+    const former = before.keys.get(id)?.hostName ?? hostName;
+    if (former === hostName) return [];
+    const author = members.store.findCertificate(name, publicKey)?.records.at(-1)?.author;
+    return { subject: name, text: `was renamed from ${former}`, author: author ?? rotatedBy };
+  });
 }
 
 function findRemovals({ before, now, rotatedBy, labelOf }: Comparison): Change[] {

@@ -87,7 +87,7 @@ export class MemberService {
     const plan = planChange({ remove, mustRotate, sinceMs, approved }, this.#deps);
     const isRotationUnconfirmed =
       previewId !== undefined && approved === null && plan.summary.rotation !== null;
-    return dryRun || isRotationUnconfirmed ? this.#preview(plan) : await this.#apply(plan);
+    return dryRun || isRotationUnconfirmed ? this.#preview(plan) : await this.#apply(plan, force);
   }
 
   /**
@@ -177,7 +177,7 @@ export class MemberService {
   }
 
   /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
-  async #apply(plan: ChangePlan): Promise<MembersChangeResult> {
+  async #apply(plan: ChangePlan, force: boolean): Promise<MembersChangeResult> {
     const { members, membersStore, mesh, storeInSecret } = this.#deps;
     const { summary, kept, removedNames, remaining } = plan;
     const faults: string[] = [];
@@ -190,7 +190,7 @@ export class MemberService {
       const password = members.generatePassword();
       const secret =
         storeInSecret && (await storeInSecret(password, removedNames.map(formatPeerName)));
-      this.#rotate(kept, password);
+      this.#rotate(kept, password, force);
       const passwordFile = secret ?? membersStore.passwordFile;
       saved = { passwordFile, password: passwordFile === null ? password : null };
     }
@@ -223,11 +223,21 @@ export class MemberService {
     }
   }
 
-  #rotate(kept: KeptEntries, password: string): void {
+  #rotate(kept: KeptEntries, password: string, resetsOwnCertificate = false): void {
     const { members, membersStore } = this.#deps;
     const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
+    const hostNameOf = (member: MemberSummary): string | null => {
+      const listed = kept.get(formatEntryId(member));
+      return listed?.type === 'host' ? (listed.hostName ?? null) : null;
+    };
     membersStore.commitRotation(
-      members.prepareRotation({ keepsMember: keeps, keepsPolicy: keeps, password }),
+      members.prepareRotation({
+        keepsMember: keeps,
+        keepsPolicy: keeps,
+        hostNameOf,
+        resetsOwnCertificate,
+        password,
+      }),
     );
   }
 

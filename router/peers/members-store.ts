@@ -60,6 +60,8 @@ export interface ConfiguredPassword {
 
 export interface MembersStoreOptions extends ConfiguredPassword {
   readonly dbPrefix: string;
+  /** The name that this host asks for if its certificate has none yet. */
+  readonly nickname?: string;
   /** Whether this host belongs to an encrypted network, even if no password is configured. */
   readonly isMember?: boolean;
   /**
@@ -279,7 +281,10 @@ export class MembersStore {
       );
     }
     const { random, clock } = this.#env;
-    return new NetworkMembership(options, { random, wallMs: () => clock.wallMs() });
+    return new NetworkMembership(
+      { ...options, nickname: this.#options.nickname },
+      { random, wallMs: () => clock.wallMs() },
+    );
   }
 
   /** Creates the membership. An invalid join or invalid state is logged and left out. */

@@ -36,7 +36,7 @@ export function createNodeMembership(deps: NodeMembershipDeps): RouterMembership
       return members.rotatedBy !== null;
     },
     adminCount: () => members.list().filter(({ isAdmin }) => isAdmin).length,
-    isMember: (peer) => members.keyOf(parsePeerName(peer)) !== null,
+    isMember: (peer) => members.store.holderOf(parsePeerName(peer)) !== null,
     connectionSummary: () => {
       const all = connections();
       const down = all.filter(({ state }) => state !== 'established');

@@ -108,7 +108,13 @@ export class RejoinService {
       throw new RequestError('join-own-token', message, 409);
     }
     const hostKeySeed = readHostKey(dbPrefix);
-    const applicant = { name, isNameConfigured, hostKeySeed, runningNetwork: { psk } };
+    const applicant = {
+      name,
+      isNameConfigured,
+      hostKeySeed,
+      nickname: members.nickname,
+      runningNetwork: { psk },
+    };
     const { join } = await redeemJoinToken(peer, token, applicant, env.random);
     if (join.grant?.psk !== toHex(psk)) {
       throw new WeaveError('join-invalid', `${peer} sent a certificate for another network`);
@@ -154,7 +160,7 @@ export class RejoinService {
     const { name, hostKey, psk } = members;
     const token = parseJoinToken(stored.token);
     if (token === null) throw new WeaveError('join-token-invalid', INVALID_JOIN_TOKEN_MESSAGE);
-    const identity = { name, hostKey, runningNetwork: { psk } };
+    const identity = { name, hostKey, nickname: members.nickname, runningNetwork: { psk } };
     const { grant } = await requestJoin(stored.issuerAddress, token, identity, env.random);
     if (this.#isStopped) return;
     // This join is automatic rather than requested by the operator, so it must not change which CA

@@ -39,11 +39,9 @@ export async function removePeer(
   // Convert the nickname to a peer name first. IPAM forgets the nickname as soon as the peer's
   // address ranges have been transferred.
   const owner = ipam?.runner.status().owners.find(({ nickname }) => nickname === nameOrNickname);
-  const peer =
-    owner?.peer ??
-    (createValidatorFromParser(parsePeerName)(nameOrNickname)
-      ? parsePeerName(nameOrNickname)
-      : null);
+  const peer = createValidatorFromParser(parsePeerName)(nameOrNickname)
+    ? parsePeerName(nameOrNickname)
+    : (owner?.peer ?? null);
   const addresses = (await ipam?.runner.takeOver(nameOrNickname, options)) ?? 0;
   const wasTarget = peer !== null && mesh.removePeer(peer);
   await store.flush();

@@ -1,9 +1,15 @@
 /** The API routes for managing peers: connect, forget, join tokens, ping and removal. */
+
 import * as z from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
 import { JOIN_TOKEN_ENDPOINT, MAX_JOIN_TOKEN_TTL_SECONDS } from '../../api/join-token-request.js';
 import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';
-import { CHANGE_MEMBERS_ENDPOINT } from '../../api/members.js';
+import {
+  CHANGE_MEMBERS_ENDPOINT,
+  RENAME_HOST_ENDPOINT,
+  type RenameHostReply,
+  type RenameHostRequest,
+} from '../../api/members.js';
 import {
   MAX_PING_BYTES,
   MIN_PING_BYTES,
@@ -22,8 +28,16 @@ import {
   type Route,
   sendText,
 } from '../../core/io/route-helpers.js';
+import { parsePeerName } from '../../core/peer-name.js';
+import { createValidatorFromParser } from '../../core/text.js';
 import type { MemberService } from './member-service.js';
 import type { PeerCommands } from './peer-commands.js';
+
+const renameRequest = z.strictObject({
+  peer: z.string().refine(createValidatorFromParser(parsePeerName), 'expected a peer name'),
+  name: z.string().max(255),
+  force: z.boolean().optional(),
+});
 
 const joinTokenRequest = z.strictObject({
   seconds: z
@@ -94,7 +108,11 @@ export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
   ];
 }
 
-export const createMemberApiRoutes = (members: Pick<MemberService, 'change'>): Route[] => [
+export const createMemberApiRoutes = (
+  members: Pick<MemberService, 'change'>,
+  rename: (request: RenameHostRequest) => RenameHostReply,
+): Route[] => [
+  createPostRoute(RENAME_HOST_ENDPOINT, renameRequest, rename),
   createPostRoute(
     CHANGE_MEMBERS_ENDPOINT,
     changeMembersRequest,

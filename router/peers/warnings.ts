@@ -135,6 +135,13 @@ export function listMembershipWarnings(
       `the admin that last changed the password had missed the removal of ${hosts}, so other hosts may still accept that key; run 'weave remove ${peers}' on an admin`,
     );
   }
+  const unsupported = keys.filter(({ status }) => status === 'unsupported');
+  if (unsupported.length > 0) {
+    const labels = unsupported.map(({ name }) => labelOf(name));
+    warnings.push(
+      `refusing ${joinLabels(labels, MAX_NAMED)} because of a certificate restriction that this version cannot enforce; upgrade Weave Net on this host`,
+    );
+  }
   if (members.isPasswordExposed) {
     warnings.push(
       "a host that was removed as a worker knows the network password and can rejoin; run 'weave password rotate' on an admin",

@@ -320,6 +320,7 @@ function renderPeers(report: RouterStatusReport): string {
 
 const KEY_STATUS_NOTES: Readonly<Record<MemberKeyStatus, readonly string[]>> = {
   active: [],
+  unsupported: ['refused because its certificate needs a later version; upgrade this host'],
   shadowed: ['refused because its peer name is registered to a different host key'],
   denied: ['refused by this host, which saw it removed'],
 };

@@ -56,10 +56,10 @@ test('weave launch configures the systemd service, and the settings persist acro
   const again = await machine.sh('weave launch');
   assert.match(again.stderr, /These settings from .*weave\.yaml also apply: .*no-dns: true/);
   assert.equal(await machine.ok('cat /sys/class/net/weave/mtu'), '1200\n');
-  await machine.ok('weave launch --take-over --nickname=renamed');
+  await machine.ok('weave launch --take-over --no-discovery');
   await waitFor('the new settings', 30_000, async () => {
-    const { stdout } = await machine.sh(`weave report -f '{{.Router.NickName}}'`);
-    return stdout === 'renamed';
+    const { stdout } = await machine.sh(`weave report -f '{{.Router.PeerDiscovery}}'`);
+    return stdout === 'false';
   });
   await machine.ok(`
     mkdir -p /etc/systemd/system/weave.service.d

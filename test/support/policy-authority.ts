@@ -10,7 +10,7 @@ export const POLICY_PASSWORD = encodeUtf8('the password of the policy tests');
 
 /** Returns an admin that has no records other than its own certificate. */
 export const createAdmin = (number: number, password = POLICY_PASSWORD): NetworkMembership =>
-  membersOf(number as PeerName, password) as NetworkMembership;
+  membersOf(number as PeerName, password, `host${number}`) as NetworkMembership;
 
 /** Gives every host the records of all the others, as gossip would. */
 export function shareRecords(...hosts: readonly NetworkMembership[]): void {

@@ -548,6 +548,8 @@ test('a trust record with an unknown entry and an extended entry is stored uncha
   const unsigned = writer.u8(entryType).u16be(content.length).bytes(content).finish();
   const bytes = concatBytes(unsigned, caKeyOf(input).sign('weave-net 3 trust record', unsigned));
   const [stored] = membershipOf(input).receive([trust.decodeTrustRecord(bytes)], 'gossip').added;
-  assert.deepEqual(stored?.entries, known.entries);
+  assert.deepEqual(stored?.entries, [
+    { ...known.entries[0], unknown: { flags: 0, extension: toHex(encodeUtf8('more')) } },
+  ]);
   assert.deepEqual([stored?.unknownEntries, stored?.bytes], [1, bytes]);
 });

@@ -113,6 +113,7 @@ export class AddressService implements IpamOperations {
     this.#store = new IpamFileStore({ dbPrefix }, { log });
     const view: IpamMeshView = {
       peers: () => mesh.topology.peers.values(),
+      displayName: (peer, announced) => mesh.displayName(peer, announced),
       uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
       isReachable: (peer) => mesh.canReach(peer),
       targetCount: deps.targetCount,

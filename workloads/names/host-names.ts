@@ -2,17 +2,24 @@
  * Registers this host's nickname as a DNS name for its overlay address, for example
  * `p1.weave.local`. If two hosts have the same nickname, one of them gets a suffix so that each
  * name resolves to a single host.
+ *
+ * In a network with a password, the nickname is the certified host name, which is already unique.
  */
+
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
-import { canonicalizeDomainName, isValidHostnameLabel } from '../../core/domain-name.js';
+import {
+  canonicalizeDomainName,
+  isValidHostnameLabel,
+  nameSuffixOf,
+  toDnsLabel,
+} from '../../core/domain-name.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { isHostAddressEntry } from '../../dns/host-name-guard.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameRegistry } from '../../dns/names.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import type { HostDnsNameEntry } from './report.js';
-
-const MAX_LABEL_CHARS = 58;
 
 export interface HostDnsNameRegistrarDeps {
   readonly names: DnsNameRegistry;
@@ -57,7 +64,7 @@ export class HostDnsNameRegistrar {
     if (addresses.length > 0 && present.length === 0 && !knowsOthers()) return;
     const hostname = addresses.length === 0 ? null : this.#choose(present[0]?.hostname ?? null);
     const isRight = ({ hostname: one, data }: DnsNameEntry): boolean =>
-      one === hostname && addresses.includes(data);
+      canonicalizeDomainName(one) === hostname && addresses.includes(data);
     for (const { hostname: former, data } of present.filter((entry) => !isRight(entry))) {
       const record = parseAddressRecord(data);
       names.remove({ hostname: former, containerId: HOST_DNS_PSEUDO_CONTAINER_ID, record });
@@ -78,7 +85,14 @@ export class HostDnsNameRegistrar {
     const { revision } = names.table;
     if (this.#listed?.revision === revision) return this.#listed.hosts;
     const hosts = new Map<PeerName, HostDnsNameEntry>();
-    for (const { hostname, containerId, type, data, origin, tombstone } of names.table.all()) {
+    for (const {
+      hostname,
+      containerId,
+      type,
+      data,
+      origin,
+      tombstone,
+    } of names.table.allVisible()) {
       if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID || type !== 'A' || tombstone !== 0) continue;
       // Validate the hostname, because a malicious peer could otherwise inject lines into
       // /etc/hosts.
@@ -101,11 +115,20 @@ export class HostDnsNameRegistrar {
     const { names, nickname } = this.#deps;
     const label = toDnsLabel(nickname());
     if (label === null) return null;
+    const plain = `${label}.${names.domain}`;
+    const { guard } = names.table;
+    if (guard !== null) {
+      // A provisional name must not be added to the addresses of a workload that has that name.
+      const isUsable =
+        guard.ownerOf(plain) === localPeer ||
+        [...names.table.lookUp(plain)].every(isHostAddressEntry);
+      return isUsable ? plain : null;
+    }
     const end = nameSuffixOf(formatPeerName(localPeer));
     // If this host's DNS name had a uniqueness suffix before the restart, keep that name. A name
     // without a suffix must be checked again, because another host may have taken it in the
     // meantime.
-    const former = this.#previousName === `${label}.${names.domain}` ? null : this.#previousName;
+    const former = this.#previousName === plain ? null : this.#previousName;
     return chooseUniqueDnsName(names, {
       label,
       present: present ?? former,
@@ -118,8 +141,9 @@ export class HostDnsNameRegistrar {
   }
 }
 
-/** Returns the suffix that makes a name unique, given a host's peer name or a VM's ID. */
-export const nameSuffixOf = (id: string): string => id.replaceAll(':', '').slice(-4);
+/** Returns whether a fully qualified name is in the certificate of any host. */
+export const isReservedForHost = ({ table }: DnsNameRegistry, hostname: string): boolean =>
+  (table.guard?.ownerOf(hostname) ?? null) !== null;
 
 export interface UniqueDnsNameRequest {
   /** The desired name without the domain, for example `web` for `web.weave.local`. */
@@ -145,17 +169,7 @@ export function chooseUniqueDnsName(
 ): string {
   const plain = `${label}.${names.domain}`;
   const unique = `${label}-${end}.${names.domain}`;
-  if (present === unique) return unique;
+  if (present === unique || isReservedForHost(names, plain)) return unique;
   const others = [...names.table.lookUp(canonicalizeDomainName(plain))].filter(isOther);
   return others.some((entry) => present !== plain || hasPriority(entry)) ? unique : plain;
-}
-
-/**
- * Converts the first part of a hostname to a valid DNS label. Returns null if no valid characters
- * remain.
- */
-export function toDnsLabel(nickname: string): string | null {
-  const [first = ''] = nickname.toLowerCase().split('.');
-  const label = first.replace(/[^a-z0-9]+/g, '-').slice(0, MAX_LABEL_CHARS);
-  return label.replace(/^-+|-+$/g, '') || null;
 }

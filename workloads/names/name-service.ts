@@ -12,6 +12,7 @@ import {
   HOST_DNS_PSEUDO_CONTAINER_ID,
   isContainerId,
 } from '../../core/containers.js';
+import { isSingleLabel } from '../../core/domain-name.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { formatHostsLine } from '../../core/etc-hosts-of-host.js';
@@ -29,6 +30,7 @@ import {
 } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
+import { HostNameGuard } from '../../dns/host-name-guard.js';
 import { DnsServer } from '../../dns/io/dns-server.js';
 import { listHostInterfaceAddresses } from '../../dns/io/served-networks.js';
 import { registerDnsReplication } from '../../dns/legacy/name-channel.js';
@@ -128,7 +130,7 @@ export class NameService implements DnsNameOperations {
 
   constructor(options: NameServiceOptions, deps: NameServiceDeps) {
     const { config, localPeer, bridge, dockerBridges, engineSockets } = options;
-    const { mesh, workloads, workloadStore } = deps;
+    const { mesh, members, workloads, workloadStore } = deps;
     const { clock, random, log } = deps.env;
     this.#options = options;
     this.#deps = deps;
@@ -137,10 +139,15 @@ export class NameService implements DnsNameOperations {
       { localPeer, domain: config.domain },
       {
         clock,
-        isKnownPeer: (name) => mesh.topology.peers.has(name),
+        guard: members && new HostNameGuard(config.domain, () => members.hostNames),
+        // A refused member must not pass for a Weave Net 2 host, whose names are unsigned.
+        isKnownPeer: (name) =>
+          mesh.topology.peers.has(name) &&
+          members?.store.holderOf(name) === members?.store.acceptedKeyOf(name),
         warn: (kind, text, fields) => limited.warn(kind, text, fields, clock.nowMs()),
       },
     );
+    members?.subscribe(() => this.table.handleHostNamesChanged());
     this.#names.onOwnChanged = () => workloadStore.touch();
     const { listen, ttlSeconds, upstreamTimeoutMs, resolvConfPath, allowed } = config;
     this.#server = new DnsServer(
@@ -338,7 +345,14 @@ export class NameService implements DnsNameOperations {
       domain,
       ttlSeconds: this.#options.config.ttlSeconds,
       address: this.#withPort(this.servedAddress() ?? '0.0.0.0'),
-      entries: [...table.all()],
+      entries: [...table.allVisible()],
+      hiddenNames: this.#names
+        .own()
+        .filter(
+          (one) =>
+            one.containerId !== HOST_DNS_PSEUDO_CONTAINER_ID && table.guard?.allows(one) === false,
+        )
+        .map(({ hostname }) => hostname),
       tombstones: table.tombstoneCount,
       counters,
       clockSkewS: this.#names.clockSkewS(this.#deps.env.clock.nowMs()),
@@ -407,7 +421,20 @@ export class NameService implements DnsNameOperations {
   }
 
   list() {
-    return [...this.#names.table.all()];
+    return [...this.#names.table.allVisible()];
+  }
+
+  /**
+   * Checks a name that the user wants to register.
+   * @param containerId The ID to register the name under. By default, it is that of a workload.
+   * @throws {RequestError} `name-reserved` if the name is in a host's certificate.
+   */
+  assertNotReserved(name: string, containerId = ''): void {
+    const hostname = isSingleLabel(name) ? `${name}${this.domain}` : name;
+    const origin = this.#options.localPeer;
+    if (this.table.guard?.allows({ hostname, origin, containerId }) !== false) return;
+    const text = `cannot register ${hostname.replace(/\.$/, '')} because it is the name of a host; choose another name, or run 'weave rename' on an admin`;
+    throw new RequestError('name-reserved', text, 409);
   }
 
   async add(
@@ -429,6 +456,7 @@ export class NameService implements DnsNameOperations {
       const text = `${shown} is outside this network's DNS domain, ${this.domain}; nothing was added`;
       throw new RequestError('name-foreign', text);
     }
+    this.assertNotReserved(hostname, id);
     this.#names.register(hostname, id, record);
     const exposed = this.#deps.host
       .exposures()

@@ -24,6 +24,8 @@ export interface HostDnsNameEntry {
 }
 
 export interface DnsReportInput {
+  /** The local names that do not resolve because they are certified host names. */
+  readonly hiddenNames?: readonly string[];
   /** The DNS domain in canonical form. */
   readonly domain: string;
   readonly ttlSeconds: number;

@@ -1,11 +1,11 @@
 /** Registers each VM's self-reported hostname in the overlay's DNS domain. */
-import { canonicalizeDomainName } from '../../core/domain-name.js';
+import { canonicalizeDomainName, nameSuffixOf, toDnsLabel } from '../../core/domain-name.js';
 import type { Ip } from '../../core/ip.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameRegistry } from '../../dns/names.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
-import { chooseUniqueDnsName, nameSuffixOf, toDnsLabel } from './host-names.js';
+import { chooseUniqueDnsName, isReservedForHost } from './host-names.js';
 
 /**
  * The maximum length of a VM's hostname before a hyphen and its MAC address are appended. The
@@ -130,7 +130,8 @@ export class VmDnsNameRegistrar {
           });
     // Check the suffixed names for conflicts too. A VM controls both its hostname and its MAC
     // address, so it could make them collide with an existing name.
-    const isFree = (one: string): boolean => one === present || entriesOf(one).every(isOwn);
+    const isFree = (one: string): boolean =>
+      !isReservedForHost(this.#names, one) && (one === present || entriesOf(one).every(isOwn));
     return [name, longName].find(isFree) ?? null;
   }
 }

@@ -1,13 +1,17 @@
 /** Derives the warnings of `weave status` from the status of the name service. */
+import { joinLabels } from '../../api/host-labels.js';
 import { canonicalizeDomainName, isWithinDomain } from '../../core/domain-name.js';
 import type { HealthTracker } from '../../core/health.js';
 import { formatPeerName } from '../../core/peer-name.js';
 import { isLiveNameEntry } from '../../dns/name-entry.js';
 import type { DnsReportInput } from './report.js';
 
+/** Maximum number of names in one warning. */
+const MAX_HIDDEN_NAMES = 3;
+
 export function updateDnsWarnings(
   health: HealthTracker,
-  { server, clockSkewS, domain, entries }: DnsReportInput,
+  { server, clockSkewS, domain, entries, hiddenNames = [] }: DnsReportInput,
 ): void {
   const { failures, loops, silent, addresses, emptyResolvConf } = server;
   health.set('name server', [
@@ -31,6 +35,16 @@ export function updateDnsWarnings(
         `the upstream DNS resolver ${server} is not responding; lookups of external names will be slow or fail`,
     ),
   ]);
+  const hidden = joinLabels(
+    hiddenNames.map((name) => name.replace(/\.$/, '')),
+    MAX_HIDDEN_NAMES,
+  );
+  health.set(
+    'names of hosts',
+    hidden === ''
+      ? null
+      : `this host's DNS records for ${hidden} are ignored because a host has that name; rename the workload, or run 'weave rename' on an admin`,
+  );
   const skewS = clockSkewS ?? 0;
   const minutes = Math.round(Math.abs(skewS) / 60);
   health.set(

@@ -9,6 +9,7 @@
  * another host.
  */
 import { setTimeout as delay } from 'node:timers/promises';
+import { toDnsLabel } from '../../core/domain-name.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
@@ -22,7 +23,6 @@ import type { MeshRunner } from '../../mesh/io/runner.js';
 import { DhcpSocket } from '../../sys/ethernet/dhcp-socket.js';
 import { injectIngressFrame } from '../../sys/ethernet/inject-packet.js';
 import { sendFrame } from '../../sys/ethernet/packet-socket.js';
-import { toDnsLabel } from '../names/host-names.js';
 import type { WorkloadNetworkConfig } from '../registry/desired-config.js';
 import {
   buildDhcpPortProbe,

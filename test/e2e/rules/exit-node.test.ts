@@ -336,8 +336,7 @@ e2e(
           [h2, 'renamed'],
           [h3, 'host2'],
         ] as const) {
-          await host.stopRouter();
-          await start(host, '--nickname', nickname);
+          await h1.weaveOk('rename', host.name, nickname);
         }
         await shows('route', /host2 is an exit node.*:03\n.*through exit node renamed/s);
         await leavesThrough(h2);

@@ -20,7 +20,6 @@ import {
 } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { VirtualMachine } from '../../support/lab/virtual-machine.js';
-import { runSync } from '../../support/shell.js';
 import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { holdFor, waitFor } from '../../support/wait.js';
@@ -76,7 +75,8 @@ e2e(
     const lateGatewayMac = Member.of(h4).mac;
     await h4.stopRouter();
 
-    /** Restarts h2's router in a UTS namespace of its own, where it follows the hostname. */
+    let certifiedName = 'host2';
+    /** Restarts h2's router in a UTS namespace of its own, with the hostname as its nickname. */
     const restartH2 = async (hostname: string, ...args: string[]): Promise<void> => {
       await h2.stopRouter();
       const all = { ...options, args: [...NAMED_ARGS, '--nickname', '', ...args] };
@@ -86,10 +86,12 @@ e2e(
         cwd: h2.folder,
         env: { WEAVE_LANES: '0', ...ownRouter.env(h2, all) },
       });
-      await waitForOutput(h2, 'status', new RegExp(`${hostname}\\.`));
+      await waitForOutput(h2, 'status', new RegExp(`${certifiedName}\\.`));
     };
-    const setHostname = (name: string) =>
-      runSync(['nsenter', '--uts', '--target', `${h2.router?.pid}`, 'hostname', name]);
+    const rename = (name: string): Promise<string> => {
+      certifiedName = name;
+      return h1.weaveOk('rename', h2.name, name);
+    };
     await restartH2('host2');
 
     const [web, evil] = [await Member.attach(h1, ['web']), await Member.attach(h1, ['evil'])];
@@ -138,15 +140,20 @@ e2e(
     lab.onClose(() => clearInterval(attack));
 
     const changes: Record<string, () => Promise<unknown>> = {
-      'the hostname changes': async () => {
-        setHostname('nas');
+      'an admin renames the host': async () => {
+        await rename('nas');
         await waitForOutput(h1, 'allow', /host nas is still protected under its former name host2/);
         assert.match((await h1.weave('trace', 'evil', 'nas', `${PORT}`)).stdout, /is refused/);
       },
-      'the host takes the name of a public server': () => {
-        setHostname('public');
+      'the host gets the name of a public server': async () => {
+        await rename('public');
         return waitForOutput(h2, 'status', /existing rules for public do not apply/);
       },
+      "another host gets a workload's name": async () => {
+        await h1.weaveOk('rename', '--force', h1.name, 'db');
+        await waitForOutput(h2, 'status', /records for db.weave.local are ignored/);
+      },
+      'the workload gets its name back': () => h1.weaveOk('rename', h1.name, 'host1'),
       'the VM asks for another name': async () => {
         await vm.requestLease('udhcpc', 'other');
         await waitForOutput(h1, 'allow', /asked to be named other, but keeps the name ledger/);

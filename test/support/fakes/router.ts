@@ -58,7 +58,7 @@ export class FakeRouter {
       ...createReportRoutes(reporter),
       createEndpointLookupRoute(findEndpoint),
       ...createPeerApiRoutes(this.peers),
-      ...createMemberApiRoutes(this.members),
+      ...createMemberApiRoutes(this.members, () => ({ formerNameInRules: null })),
       ...createWorkloadApiRoutes(this),
       ...createDashboardRoutes(sources, this.recorder),
       ...(policies === null ? [] : createPolicyRoutes(policies, findEndpoint)),

@@ -34,7 +34,7 @@ const FAULT_TABLE = 'inet underlay_faults';
 /** CLI commands that only call the router's API, and can therefore run in the test process. */
 const OVER_API: ReadonlySet<string> = new Set([
   ...['attach', 'detach', 'expose', 'hide', 'connect', 'forget', 'status', 'report', 'ps'],
-  ...['dns-add', 'dns-remove', 'rmpeer', 'npc', 'allow', 'route'],
+  ...['dns-add', 'dns-remove', 'rmpeer', 'npc', 'allow', 'route', 'rename'],
 ]);
 
 /** Runs the CLI in the test process, because spawning a process takes longer than most commands. */

@@ -105,7 +105,10 @@ test('the router learns the name and authenticated public key of the joining hos
   };
   join(router({ admit }));
   const { name, hostKey } = NEWCOMER;
-  assert.deepEqual(seen, [TOKEN.id, { name, publicKey: hostKey.publicKey, networkTag: null }]);
+  assert.deepEqual(seen, [
+    TOKEN.id,
+    { name, publicKey: hostKey.publicKey, networkTag: null, nickname: '' },
+  ]);
 });
 
 test('a host whose join token is refused receives the reason', () => {

@@ -46,6 +46,8 @@ const IMPOSSIBLE: Readonly<
   'join OPTION': null,
   'join-token --ttl': ['--ttl ?', ['0s', '5', '-1h', '4000d']],
   'join-token --uses': ['--uses ?', ['0', '-1', 'many']],
+  'rename HOST': null,
+  'rename NAME': null,
   'remove HOST': null,
   'remove --since': ['--since ? host2', INVALID_TIMES],
   'password --since': ['rotate --since ?', INVALID_TIMES],

@@ -34,7 +34,7 @@ function adminWithWorker() {
   const admin = createAdmin(1);
   const admit = (keyNumber: number): void => {
     const { publicKey } = hostKeyOf(keyNumber as PeerName);
-    admin.admit({ name: GATEWAY, publicKey }, { isAdmin: false, tokenId: null });
+    admin.admit({ name: GATEWAY, publicKey }, { isAdmin: false, tokenId: null, label: 'host2' });
   };
   admit(2);
   return { admin, admit };
@@ -95,10 +95,10 @@ test('after the network password is replaced, traffic to a routed subnet is bloc
   assert.deepEqual([approvals.has(LAN, GATEWAY), health.all], [true, []]);
 });
 
-test('a gateway is listed by peer name if its nickname is ambiguous or contains shell metacharacters', () => {
+test('a gateway is listed by its certified name, whatever nickname it announces', () => {
   for (const nickname of ['host1', 'x;reboot']) {
     const nicknameOf = (name: PeerName): string => (name === GATEWAY ? nickname : 'host1');
     const { approvals } = open({ ...authorityOf(adminWithWorker().admin), nicknameOf });
-    assert.equal(approvals.describe(LAN, [GATEWAY])[0]?.gateway, '00:00:00:00:00:02');
+    assert.equal(approvals.describe(LAN, [GATEWAY])[0]?.gateway, 'host2');
   }
 });

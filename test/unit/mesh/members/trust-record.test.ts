@@ -87,7 +87,7 @@ test('the trust record decoder rejects truncated entries and rules with invalid 
 });
 
 test('the trust record decoder enforces limits on record size, entry count and records per message', () => {
-  assert.throws(() => decodeTrustRecord(new Uint8Array(2 * 1024 * 1024 + 1)), /2097153 bytes/);
+  assert.throws(() => decodeTrustRecord(new Uint8Array(4 * 1024 * 1024 + 1)), /4194305 bytes/);
   assert.throws(() => decodeWithEntries(emptyEntries(32_769)), /too many entries/);
   const full = decodeWithEntries(emptyEntries(32_768));
   const decodeCopies = (one: TrustRecord, count: number): TrustRecord[] =>

@@ -58,6 +58,7 @@ function serve(t: TestContext) {
           log: { ...silentLogger, info: (text: string) => void lines.push(text) },
         }),
         members: known,
+        isNameWithheld: () => false,
         saveMembers: () => {
           saved.state = known.state();
         },

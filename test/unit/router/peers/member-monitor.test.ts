@@ -99,14 +99,10 @@ test('the membership monitor rescans the members only after the membership has c
   assert.ok(list.mock.callCount() <= 2);
 });
 
-test('the event for a newly joined host is delayed by up to ten seconds until its nickname is known', () => {
+test('the event for a newly joined host has its certified name before the host connects', () => {
   const rig = new MemberRig();
-  for (const host of [2, 3]) rig.members.admit(identityOf(host), WORKER);
-  assert.deepEqual(pollEvents(rig.monitor), []);
-  rig.online.set(nameOf(2), 'host2');
+  rig.members.admit(identityOf(2), { ...WORKER, label: 'host2' });
   assert.deepEqual(pollEvents(rig.monitor), ['host2 was admitted as a worker by host1']);
-  rig.wallMs += 10_000;
-  assert.deepEqual(pollEvents(rig.monitor), [`${peerOf(3)} was admitted as a worker by host1`]);
 });
 
 test('a nickname that contains " by " or a control character does not garble an event', () => {

@@ -250,3 +250,15 @@ test('addresses that cannot be released immediately are released later, but only
   await rig.service.releasePendingAddresses();
   assert.ok(rig.owners.has(nameOf(3)));
 });
+
+test('a rotation undoes a rename that a stolen admin makes after the preview', async () => {
+  const rig = new MemberRig();
+  rig.addWorker(3);
+  rig.members.rename(nameOf(3), 'db');
+  const stolen = rig.addAdmin(2);
+  const { previewId } = await preview(rig, { remove: [peerOf(2)] });
+  stolen.rename(nameOf(3), 'public');
+  replicate(stolen, rig.members);
+  await apply(rig, { remove: [peerOf(2)], previewId });
+  assert.equal(rig.members.hostNames.nameOf(nameOf(3)), 'db');
+});

@@ -64,7 +64,13 @@ async function writeAll(dbPrefix: string): Promise<void> {
   const identity = { name: NAME, hostKey: new HostKey(random.bytes(32)) };
   new JoinService(
     { dbPrefix, identity, networkOptions: {} },
-    { env: testEnv(), members: null, saveMembers: () => {}, isReachable: () => false },
+    {
+      env: testEnv(),
+      members: null,
+      isNameWithheld: () => false,
+      saveMembers: () => {},
+      isReachable: () => false,
+    },
   ).issue({
     validMs: 60_000,
     uses: 1,

@@ -3,11 +3,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../core/containers.js';
+import { toDnsLabel } from '../../../../core/domain-name.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DnsNameRegistry } from '../../../../dns/names.js';
 import { parseAddressRecord } from '../../../../dns/record-data.js';
-import { HostDnsNameRegistrar, toDnsLabel } from '../../../../workloads/names/host-names.js';
+import { HostDnsNameRegistrar } from '../../../../workloads/names/host-names.js';
 
 const DOMAIN = 'weave.local.';
 

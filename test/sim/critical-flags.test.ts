@@ -1,0 +1,66 @@
+/** Tests how routers treat certificates with flags and extensions that a later version defines. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { encodeUtf8 } from '../../core/bytes.js';
+import { SigningKey } from '../../core/crypto/host-key.js';
+import { signTrustRecord } from '../../mesh/members/trust-record.js';
+import { listMembershipWarnings } from '../../router/peers/warnings.js';
+import { networkPassword } from '../support/members.js';
+import { type MemberNode, MembersWorld } from './world/members-world.js';
+import { SeededRandom } from './world/seeded-random.js';
+
+/** Builds a network, and signs a second certificate with unknown fields for one of its workers. */
+function setUp(flags: number) {
+  const world = new MembersWorld(new SeededRandom(1));
+  const [admin, other, worker] = world.build(1, 2) as [MemberNode, MemberNode, MemberNode];
+  const certificate = admin.members.store.holderOf(worker.name);
+  assert.ok(certificate);
+  const unknown = { flags, extension: 'c0ffee' };
+  const caKey = new SigningKey(networkPassword(encodeUtf8(world.firstPassword)).caSeed);
+  const entries = [{ ...certificate, unknown }];
+  const record = signTrustRecord(caKey, { isSnapshot: false, author: admin.name, entries });
+  return { world, admin, other, worker, unknown, record };
+}
+
+const warningsOf = ({ members }: MemberNode): string =>
+  listMembershipWarnings(members, { keys: members.list(), labelOf: String }).join();
+
+test('a host with an unknown critical flag is refused, even with its older certificate', () => {
+  const { world, admin, other, worker, record } = setUp(0x10);
+  admin.members.receive([record], 'local');
+  world.run(10_000);
+  assert.equal(worker.members.status, 'member', 'the worker has only its older certificate');
+  world.assertRefused(worker, [admin, other], 'certificate-unsupported');
+  assert.equal(other.members.keyOf(worker.name), null);
+  assert.match(warningsOf(other), /refusing 3 .*upgrade Weave Net/);
+});
+
+test('a router disconnects if its own certificate has an unknown critical flag', () => {
+  const { world, admin, other, worker, record } = setUp(0x80);
+  worker.members.receive([record], 'gossip');
+  world.run(10_000);
+  world.assertRefused(worker, [admin, other], 'certificate-unsupported');
+  assert.match(warningsOf(worker), /this host's certificate .*upgrade Weave Net/);
+});
+
+test('a host with an unknown flag that is not critical stays a member', () => {
+  const { world, admin, other, worker, record } = setUp(0x08);
+  admin.members.receive([record], 'local');
+  world.awaitMesh([admin, other, worker]);
+});
+
+test('unknown fields survive a rename, a new key and a rotation', () => {
+  const {
+    world,
+    admin,
+    worker: { name },
+    unknown,
+    record,
+  } = setUp(0x18);
+  const { members } = admin;
+  members.receive([record], 'local');
+  members.rename(name, 'renamed');
+  members.admit({ name, publicKey: world.newKey().publicKey }, { isAdmin: false, tokenId: null });
+  members.prepareRotation().apply();
+  assert.deepEqual(members.store.holderOf(name)?.unknown, unknown);
+});
