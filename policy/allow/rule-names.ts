@@ -230,12 +230,22 @@ export class RuleNames {
   }
 
   /** Returns a warning for each saved name that would end if the given hosts were removed. */
-  describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
+  describeRemoval(hosts: ReadonlySet<PeerName>, rules: readonly AllowRule[]): string[] {
+    const evaluator = this.createEvaluator(rules, 'predict');
+    // An outranked name has no effect, and adopting it could complete the publisher's attack.
+    const isOutranked = ({ name, data }: SavedRecord): boolean => {
+      const address = parseIpOrNull(data);
+      const addresses =
+        address === null ? evaluator.addressesOf(evaluator.entriesOf(data)) : [address];
+      const { applied, ignored } = evaluator.match({ addresses, labels: [] });
+      const targets = evaluator.targetsNamed(name);
+      return targets.some((to) => ignored.has(to)) && !targets.some((to) => applied.has(to));
+    };
     const { records } = this.#state;
     const ends = (one: SavedRecord) => sourcesOf(one).some(({ origin }) => hosts.has(origin));
     const warnings = records
       .list()
-      .filter(ends)
+      .filter((one) => ends(one) && !isOutranked(one))
       .filter((one) =>
         records.named(one.name).every((copy) => copy.data !== one.data || ends(copy)),
       )

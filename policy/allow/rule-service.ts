@@ -501,7 +501,7 @@ export class RuleService {
 
   /** Returns a warning for each target name that would end if the given hosts were removed. */
   describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
-    return this.#ruleNames.describeRemoval(hosts);
+    return this.#ruleNames.describeRemoval(hosts, this.#rules);
   }
 
   /** Returns the rule changes since the last call, if the network has no password. */

@@ -210,6 +210,18 @@ for (const [title, protect] of Object.entries(PROTECTIONS)) {
   });
 }
 
+test('the preview of a removal advises keeping only the names that protect an address', () => {
+  const router = new Router();
+  router.publish(SELF, 'db', DB, CONTAINER);
+  router.publish(ADMIN, 'public', DB);
+  router.publish(ADMIN, 'public', 'db');
+  router.publish(ADMIN, 'printer', OTHER);
+  router.rules.push(parseRule('web', 'printer'));
+  router.evaluator();
+  const warnings = router.names.describeRemoval(new Set([ADMIN]), router.rules);
+  assert.match(warnings.join('\n'), /^.*'weave dns-add 10.32.0.6 -h printer.weave.local'.*$/);
+});
+
 test('a relayed name ends with the removal of its relay, whichever publisher it claims', () => {
   for (const origin of [SELF, WORKER]) {
     const before = new Router();
