@@ -13,6 +13,8 @@ export interface CommandContext {
   readonly host: HostActions;
   /** Writes the command's output to stdout, without appending a newline. */
   readonly stdout: (text: string) => void;
+  /** Clears the terminal, and then writes like `stdout`. */
+  readonly redraw: (text: string) => void;
   /** Writes one line of human-readable text to stderr. */
   readonly note: (text: string) => void;
   /** Whether `--output json` was given. */

@@ -6,6 +6,7 @@
 import { RouterClient } from '../api/router-client.js';
 import type { RouterApiTransport } from '../api/transport.js';
 import { findClosestWord } from '../core/did-you-mean.js';
+import { escapeTerminalOutput } from '../core/text.js';
 import type { Command, CommandContext } from './command-interface.js';
 import {
   COMMAND_ALIASES,
@@ -22,6 +23,8 @@ import type { HostActions } from './host-actions.js';
 import { findOptionValue } from './parse-args.js';
 import { withProgramPath } from './program-path.js';
 import { assertLocalDockerHost } from './remote-docker-host.js';
+
+const CLEAR_SCREEN = '\u001b[H\u001b[2J';
 
 export interface CliDeps {
   /**
@@ -60,7 +63,8 @@ export async function runCli(argv: readonly string[], given: CliDeps): Promise<n
     const { exitCode, message } = failure;
     const text =
       failure instanceof CommandUsageError ? usageError(message, globals.words[0]) : message;
-    deps.stderr(`${globals.json ? JSON.stringify({ error: text, exitCode }) : text}\n`);
+    const output = globals.json ? JSON.stringify({ error: text, exitCode }) : text;
+    deps.stderr(`${escapeTerminalOutput(output)}\n`);
     return exitCode;
   }
 }
@@ -166,8 +170,10 @@ function createContext({ words, socket, json }: GlobalArgs, deps: CliDeps): Comm
   return {
     router: new RouterClient(connect(socket ?? launchedEndpoint(words))),
     host,
-    stdout,
-    note: (text) => stderr(`${text}\n`),
+    // Escape all output, because a Weave Net 2 router does not validate the strings of its peers.
+    stdout: (text) => stdout(escapeTerminalOutput(text)),
+    redraw: (text) => stdout(CLEAR_SCREEN + escapeTerminalOutput(text)),
+    note: (text) => stderr(`${escapeTerminalOutput(text)}\n`),
     json,
     env,
     socketOption: socket,

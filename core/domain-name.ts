@@ -64,11 +64,7 @@ export function parseHostName(text: string): string {
   return `${name}.`;
 }
 
-/**
- * Returns whether a string is a valid label (one dot-separated part) of a host name. Use this to
- * check names learned from other peers, which are not validated on arrival and may contain any
- * characters.
- */
+/** Returns whether a string is a valid label (one dot-separated part) of a host name. */
 export const isValidHostnameLabel = (text: string): boolean =>
   text.length <= MAX_LABEL_CHARS && LABEL.test(text);
 
@@ -104,7 +100,10 @@ export const nameSuffixOf = (id: string): string => id.replaceAll(':', '').slice
 export function toDnsLabel(nickname: string): string | null {
   // Some clusters name their nodes by IPv4 address, whose first part identifies nothing.
   const [first = ''] = /^[\d.]+$/.test(nickname) ? [nickname] : nickname.toLowerCase().split('.');
-  const label = first.replace(/[^a-z0-9]+/g, '-').slice(0, MAX_UNSUFFIXED_LABEL_CHARS);
+  // A percent-encoded byte counts as one invalid character.
+  const label = first
+    .replace(/(?:%[\da-f]{2}|[^a-z0-9])+/g, '-')
+    .slice(0, MAX_UNSUFFIXED_LABEL_CHARS);
   return label.replace(/^-+|-+$/g, '') || null;
 }
 

@@ -25,7 +25,7 @@ export function truncateForErrorMessage(text: string): string {
  * Matches C0 and C1 control characters, line separators and bidirectional marks. An attacker could
  * use these to forge log lines or control a terminal.
  */
-const UNPRINTABLE = /[\p{Cc}\u2028\u2029\u200e\u200f\u202a-\u202e\u2066-\u2069]/gu;
+const UNPRINTABLE = /[\p{Cc}\u2028\u2029\p{Bidi_Control}]/gu;
 
 const PLAIN = /^[ -~]*$/;
 
@@ -38,6 +38,12 @@ export function escapeUnprintable(text: string): string {
     (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
   );
 }
+
+/** Escapes unprintable characters in multi-line output, but keeps its newlines and tabs. */
+export const escapeTerminalOutput = (text: string): string =>
+  text.replace(UNPRINTABLE, (character) =>
+    character === '\n' || character === '\t' ? character : escapeUnprintable(character),
+  );
 
 /** Returns a predicate that tests whether `parse` accepts a string without throwing. */
 export function createValidatorFromParser(

@@ -37,6 +37,15 @@ export const isSafeWord = (text: string, maxLength = DEFAULT_WORD_LENGTH): boole
 export const toSafeNickname = (text: string): string =>
   percentEncode(text, OUTSIDE_NICKNAME, MAX_NICKNAME_LENGTH);
 
+/**
+ * Parses a reason code that a peer has sent. A later version may add codes, so any text that is not
+ * a key of `reasons` becomes `unknown`.
+ */
+export const parseReasonCode = <Reasons extends { readonly unknown: unknown }>(
+  reasons: Reasons,
+  text: string,
+): keyof Reasons => (Object.hasOwn(reasons, text) ? (text as keyof Reasons) : 'unknown');
+
 const utf8 = new TextEncoder();
 const ESCAPES = Array.from(
   { length: 256 },

@@ -18,6 +18,7 @@ export function createSourceCheckoutContext(socket: string | null): CommandConte
     // own summary.
     host: { ...createHostActions(), isTerminal: false },
     stdout: (text) => process.stdout.write(withProgramPath(text, CLONE_PROGRAM_PATH)),
+    redraw: (text) => process.stdout.write(withProgramPath(text, CLONE_PROGRAM_PATH)),
     note: (text) => console.error(withProgramPath(text, CLONE_PROGRAM_PATH)),
     json: false,
     env: process.env,

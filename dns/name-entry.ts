@@ -5,6 +5,7 @@
  */
 import { parseIpv4 } from '../core/ipv4.js';
 import type { PeerName } from '../core/peer-name.js';
+import { toSafeWord } from '../core/untrusted-text.js';
 import type { DnsRecordData } from './record-data.js';
 
 /**
@@ -13,7 +14,7 @@ import type { DnsRecordData } from './record-data.js';
  */
 export const MAX_NAME_ENTRY_VERSION = 2 ** 52;
 /** Maximum length of a valid DNS name, including the trailing dot. */
-export const MAX_HOSTNAME_CHARS = 254;
+const MAX_HOSTNAME_CHARS = 254;
 /**
  * Maximum container ID length. Container IDs have 64 characters, and namespace paths can be longer.
  */
@@ -30,6 +31,12 @@ export interface DnsNameEntry extends DnsRecordData {
    * address.
    */
   readonly containerId: string;
+  /**
+   * The container ID as a peer sent it, if `containerId` had to be percent-encoded. Never display
+   * it. It identifies the entry in gossip, because an origin deletes entries that it does not
+   * recognise.
+   */
+  readonly wireContainerId?: string;
   /**
    * Whether the router derived the name from a container. Reverse lookups prefer other names. Weave
    * Net 2's gossip does not carry this flag.
@@ -48,6 +55,25 @@ export interface DnsGossipMessage {
   readonly entries: readonly DnsNameEntry[];
 }
 
+/** Matches a DNS name. Weave Net 2 registers container names, whose labels may end with "-". */
+const DNS_LABELS = /^(?!-)(?:[\w-]{1,63}\.)+$/;
+
+/** Validates the strings of an entry from a peer. Returns null if the entry must be skipped. */
+export function parseNameEntryStrings(
+  hostname: string,
+  wireContainerId: string,
+): Pick<DnsNameEntry, 'hostname' | 'containerId' | 'wireContainerId'> | null {
+  if (hostname.length > MAX_HOSTNAME_CHARS || !DNS_LABELS.test(hostname)) return null;
+  if (wireContainerId.length > MAX_CONTAINER_ID_CHARS) return null;
+  const containerId = toSafeWord(wireContainerId, MAX_CONTAINER_ID_CHARS);
+  return { hostname, containerId, ...(containerId !== wireContainerId && { wireContainerId }) };
+}
+
+/** Returns the container ID that identifies an entry in gossip. */
+export const getWireContainerId = (
+  entry: Pick<DnsNameEntry, 'containerId' | 'wireContainerId'>,
+): string => entry.wireContainerId ?? entry.containerId;
+
 export const isLiveNameEntry = ({ tombstone }: DnsNameEntry): boolean => tombstone === 0;
 
 /**
@@ -55,8 +81,8 @@ export const isLiveNameEntry = ({ tombstone }: DnsNameEntry): boolean => tombsto
  * that differ only in letter case have different keys.
  */
 export function computeNameEntryKey(entry: Omit<DnsNameEntry, 'version' | 'tombstone'>): string {
-  const { hostname, origin, containerId, type, data } = entry;
-  return `${hostname}\0${origin}\0${containerId}\0${type}\0${data}`;
+  const { hostname, origin, type, data } = entry;
+  return `${hostname}\0${origin}\0${getWireContainerId(entry)}\0${type}\0${data}`;
 }
 
 /**
@@ -75,7 +101,7 @@ const compareTexts = (a: string, b: string): number => (a === b ? 0 : a < b ? -1
 
 const orderWithin: Order = (a, b) =>
   a.origin - b.origin ||
-  compareTexts(a.containerId, b.containerId) ||
+  compareTexts(getWireContainerId(a), getWireContainerId(b)) ||
   compareTexts(a.type, b.type) ||
   (a.type === 'A' ? parseIpv4(a.data) - parseIpv4(b.data) : compareTexts(a.data, b.data));
 

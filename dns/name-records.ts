@@ -19,9 +19,8 @@ import {
   computeNameEntryKey,
   type DnsNameEntry,
   isLiveNameEntry,
-  MAX_CONTAINER_ID_CHARS,
-  MAX_HOSTNAME_CHARS,
   MAX_NAME_ENTRY_VERSION,
+  parseNameEntryStrings,
 } from './name-entry.js';
 import type { DnsNameRegistry } from './names.js';
 import { type DnsRecordData, parseDnsRecordData } from './record-data.js';
@@ -117,7 +116,7 @@ export function encodeDnsNameEntries(names: Iterable<DnsNameEntry>): Uint8Array 
 }
 
 /**
- * Decodes the names in one record, skipping those with an unsupported type or invalid data.
+ * Decodes the names in one record, skipping those with an unsupported type or an invalid field.
  * @throws {DecodeError} `truncated` or `names-invalid`.
  */
 export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): DnsNameEntry[] {
@@ -131,18 +130,17 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
     const [hostname, containerId, type, data] = [text(), text(), text(), text()];
     const word = reader.u64be();
     const version = Number(BigInt.asUintN(VERSION_BITS, word));
-    const isTooLong =
-      hostname.length > MAX_HOSTNAME_CHARS || containerId.length > MAX_CONTAINER_ID_CHARS;
-    if (count > MAX_DNS_NAMES_PER_SIGNED_RECORD || isTooLong || version > MAX_NAME_ENTRY_VERSION) {
+    if (count > MAX_DNS_NAMES_PER_SIGNED_RECORD || version > MAX_NAME_ENTRY_VERSION) {
       throw new DecodeError(
         'names-invalid',
-        'DNS update from a peer exceeds a limit (number of names, name length, container ID length or version number)',
+        'DNS update from a peer exceeds a limit (number of names or version number)',
       );
     }
     const record = parseForeign(type, data);
-    if (record === null) continue;
+    const strings = parseNameEntryStrings(hostname, containerId);
+    if (record === null || strings === null) continue;
     const flags = (word & AUTOMATIC_FLAG) === 0n ? {} : { isAutomatic: true };
-    names.push({ ...record, ...flags, hostname, origin, containerId, version, tombstone: 0 });
+    names.push({ ...record, ...flags, ...strings, origin, version, tombstone: 0 });
   }
   return names;
 }

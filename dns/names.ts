@@ -20,6 +20,7 @@ import {
   type DnsGossipMessage,
   type DnsNameEntry,
   isLiveNameEntry,
+  MAX_CONTAINER_ID_CHARS,
   MAX_NAME_ENTRY_VERSION,
 } from './name-entry.js';
 import { DnsNameTable, TOMBSTONE_LIFETIME_SECONDS } from './name-table.js';
@@ -162,7 +163,8 @@ export class DnsNameRegistry {
    * @param hostname A valid name within the local domain.
    * @param isDerived Whether the router chose the name. A name that the user has also registered
    *   does not become automatic.
-   * @throws {RequestError} `names-full` if this host has too many names.
+   * @throws {RequestError} `names-full` if this host has too many names, or `ident-invalid` if
+   *   other hosts would ignore the entry.
    */
   register(
     hostname: string,
@@ -170,6 +172,12 @@ export class DnsNameRegistry {
     record: DnsRecordData,
     isDerived = false,
   ): DnsNameEntry {
+    if (containerId.length > MAX_CONTAINER_ID_CHARS) {
+      throw new RequestError(
+        'ident-invalid',
+        `cannot register ${hostname}: the workload's ID has more than ${MAX_CONTAINER_ID_CHARS} characters; use a shorter name or path`,
+      );
+    }
     const known = this.#ownEntry(hostname, containerId, record);
     const isDead = known !== undefined && !isLiveNameEntry(known);
     const wasAutomatic = known?.isAutomatic === true;
@@ -479,7 +487,7 @@ export class DnsNameRegistry {
       pending = { entries: new Map(), sinceMs: nowMs };
       this.#pending.set(entry.origin, pending);
     }
-    const key = `${entry.hostname}\0${entry.containerId}\0${entry.type}\0${entry.data}`;
+    const key = computeNameEntryKey(entry);
     const before = pending.entries.get(key);
     if (before !== undefined && before.version > entry.version) return;
     pending.entries.set(key, entry);

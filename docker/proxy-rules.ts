@@ -5,6 +5,7 @@
  */
 
 import { RequestError } from '../core/errors.js';
+import { toSafeWord } from '../core/untrusted-text.js';
 import { parseAddressArguments } from '../workloads/addresses/address-arguments.js';
 import { replaceAllGoStyle } from '../workloads/names/go-regexp.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
@@ -171,7 +172,8 @@ export function parseWeaveCidrVariable(
   const given = env.findLast((line) => line.startsWith(VARIABLE));
   const value = given?.slice(VARIABLE.length).trim();
   if (value === 'none' || (value === undefined && !isDefault)) return null;
-  return (value ?? '').split(/\s+/).filter((arg) => arg !== '');
+  // An image can set the variable, and an error about it is printed on the user's terminal.
+  return (value ?? '').split(/\s+/).flatMap((arg) => toSafeWord(arg) || []);
 }
 
 function deriveHostname(

@@ -12,6 +12,7 @@ import { parseInterfaceCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { formatMac, type Mac, parseMac } from '../core/mac.js';
+import type { MulticastFloodReason } from '../multicast/flood-reasons.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
 import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
@@ -366,10 +367,8 @@ export class HostNetwork {
    * host only needs the groups that its workloads have joined through IGMP. `reconcile` updates the
    * value.
    */
-  get floodMulticastReason(): string | null {
-    return this.#snooping.hasLegacyContainers
-      ? 'the host has containers that were attached by Weave Net 2'
-      : null;
+  get floodMulticastReason(): MulticastFloodReason | null {
+    return this.#snooping.hasLegacyContainers ? 'legacy-containers' : null;
   }
 
   /**

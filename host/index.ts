@@ -10,6 +10,7 @@ import type { ListenAddress } from '../core/listen-address.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
+import type { MulticastFloodReason } from '../multicast/flood-reasons.js';
 import { readBridgeMac } from './bridge/bridge.js';
 import { createHostDeps } from './create-host-deps.js';
 import { HostNetwork, type HostNetworkOptions } from './host-network.js';
@@ -69,7 +70,7 @@ export interface HostFeature extends RouterFeature {
    * @param onChecked Called after each check. If IGMP snooping is unreliable on this host, the
    *   argument is a message that explains why. Otherwise the argument is null.
    */
-  watch(onChecked: (floodMulticastReason: string | null) => void): void;
+  watch(onChecked: (floodMulticastReason: MulticastFloodReason | null) => void): void;
 }
 
 /**

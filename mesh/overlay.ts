@@ -147,8 +147,9 @@ export const LAST_RESORT_COST_MS = 2_000;
 export interface LinkCost {
   /** The RTT plus penalties for loss and outages, in whole milliseconds. */
   readonly ms: number;
-  /** A short ASCII phrase for status output, such as `30% packet loss`. */
-  readonly reason: string;
+  readonly reason: 'delay' | 'loss' | 'outages' | 'blocked-udp' | 'unknown';
+  /** The current packet loss if the reason is `loss`. It is 0 or missing once the loss has ended. */
+  readonly lossPercent?: number;
 }
 
 /** Whether a cost was measured, or is inherent in the transport. The higher cost counts. */

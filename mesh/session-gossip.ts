@@ -2,7 +2,7 @@
 import { DecodeError, errorText, ProtocolError } from '../core/errors.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { RateLimitedLog } from '../core/rate-limited-log.js';
-import { truncateForErrorMessage } from '../core/text.js';
+import { toSafeWord } from '../core/untrusted-text.js';
 import {
   CONTROL_TAG,
   decodeGossip,
@@ -110,7 +110,7 @@ export class SessionGossipAdapter {
     const from = neighbour === undefined ? '' : formatPeerName(neighbour);
     const fields = {
       from,
-      channel: truncateForErrorMessage(message.channel),
+      channel: toSafeWord(message.channel),
       error: errorText(error),
     };
     const text =

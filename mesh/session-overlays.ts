@@ -24,7 +24,7 @@ import { SessionDatagramQueues, TCP_FALLBACK_FEATURE_KEY } from './session-datag
 import type { SessionManager } from './sessions.js';
 import type { LinkAvoidance } from './topology/link-avoidance.js';
 
-const TCP_COST: LinkCost = { ms: LAST_RESORT_COST_MS, reason: 'blocked UDP' };
+const TCP_COST: LinkCost = { ms: LAST_RESORT_COST_MS, reason: 'blocked-udp' };
 
 type Options = Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress' | 'extraFeatures'>;
 type EstablishedAction = Extract<TransportSelectorAction, { type: 'established' }>;

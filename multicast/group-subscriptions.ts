@@ -7,7 +7,7 @@
  * A record starts with the host's 64-bit process UID and a type byte. Integers are big-endian.
  * - Type 0 is followed by a 16-bit count of IPv4 groups, the IPv4 groups (4 bytes each), and the
  *   IPv6 groups (16 bytes each).
- * - Type 1 means that the host needs every group. It is followed by the reason, as UTF-8 text.
+ * - Type 1 means that the host needs every group. It is followed by a code from flood-reasons.ts.
  */
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
@@ -19,22 +19,22 @@ import {
   readMulticastGroup,
 } from '../core/multicast-group.js';
 import type { PeerName } from '../core/peer-name.js';
-import { escapeUnprintable, truncateText } from '../core/text.js';
+import { parseReasonCode } from '../core/untrusted-text.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
+import { MULTICAST_FLOOD_REASONS, type MulticastFloodReason } from './flood-reasons.js';
 import { MAX_MULTICAST_GROUPS } from './local-listeners.js';
 
 /**
- * The set of multicast groups that a host needs, or a string that explains why the host needs every
+ * The set of multicast groups that a host needs, or a code that explains why the host needs every
  * group.
  */
-export type MulticastSubscription = ReadonlySet<MulticastGroup> | string;
+export type MulticastSubscription = ReadonlySet<MulticastGroup> | MulticastFloodReason;
 
 /**
  * Maximum total number of (host, group) subscriptions. If a host's subscriptions would exceed the
  * limit, that host is sent every group.
  */
 const MAX_PAIRS = 65_536;
-const MAX_REASON_CHARS = 100;
 
 export interface GroupSubscriptionTableDeps {
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
@@ -117,7 +117,7 @@ export class GroupSubscriptionTable {
     this.#known.delete(host);
     if (isCurrent) {
       const exceedsLimit = this.#pairs + countOf(record.needs) > MAX_PAIRS;
-      const needs = exceedsLimit ? 'the network has too many multicast groups' : record.needs;
+      const needs = exceedsLimit ? 'network-limit' : record.needs;
       this.#pairs += countOf(needs);
       this.#known.set(host, needs);
     }
@@ -149,7 +149,7 @@ export function decodeMulticastSubscriptions(content: Uint8Array): GroupRecord {
   if (reader.u8() !== 0) {
     return {
       uid,
-      needs: escapeUnprintable(truncateText(decodeUtf8(reader.rest()), MAX_REASON_CHARS)),
+      needs: parseReasonCode(MULTICAST_FLOOD_REASONS, decodeUtf8(reader.rest())),
     };
   }
   const groups = new Set<MulticastGroup>();

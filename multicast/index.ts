@@ -6,7 +6,6 @@ import type { RouterFeature } from '../api/feature.js';
 import type { PortSecurityReport } from '../api/report.js';
 import { cacheResult } from '../core/cache-result.js';
 import type { PeerName } from '../core/peer-name.js';
-import { escapeUnprintable } from '../core/text.js';
 import type { DataPlaneStatus } from '../fastdp/status.js';
 import { multicastMetrics } from './metrics.js';
 import { MulticastService, type MulticastServiceDeps } from './multicast-service.js';
@@ -51,8 +50,7 @@ export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps)
       portName,
     }));
   const workloadNames = cacheResult(nameWorkloads, NAMES_VALID_MS, deps.env.clock);
-  const nicknameOf = (peer: PeerName): string =>
-    escapeUnprintable(deps.mesh.topology.peers.get(peer)?.nickname ?? '');
+  const nicknameOf = (peer: PeerName): string => deps.mesh.topology.peers.get(peer)?.nickname ?? '';
   return {
     report: async () => {
       const streams = (await deps.dataPlaneStatus())?.streams ?? [];

@@ -20,6 +20,7 @@ import {
   type MulticastSnoopingEvent,
 } from '../core/multicast-group.js';
 import { TokenBucket } from '../core/rate-limit.js';
+import type { MulticastFloodReason } from './flood-reasons.js';
 
 export const MAX_MULTICAST_GROUPS = 1_024;
 /** Maximum number of (group, listener) pairs. */
@@ -102,7 +103,7 @@ export class LocalMulticastListenerTable {
    */
   readonly #queries: MulticastMembershipQuery[] = [];
   readonly #queryLimit: TokenBucket;
-  #incompleteReason: string | null = null;
+  #incompleteReason: MulticastFloodReason | null = null;
   /** Number of startup queries sent since the table was reset. */
   #startupQueriesSent = 0;
   #queryAtMs = 0;
@@ -110,7 +111,7 @@ export class LocalMulticastListenerTable {
 
   constructor(nowMs: number) {
     this.#queryLimit = new TokenBucket(QUERY_LIMIT, nowMs);
-    this.#reset('it has just started', nowMs, nowMs);
+    this.#reset('starting', nowMs, nowMs);
   }
 
   /**
@@ -118,8 +119,8 @@ export class LocalMulticastListenerTable {
    * While there is such a reason, this host must receive every multicast group. The value is null
    * if the list is complete.
    */
-  get incompleteReason(): string | null {
-    return this.hasRouter ? 'the host has a multicast router' : this.#incompleteReason;
+  get incompleteReason(): MulticastFloodReason | null {
+    return this.hasRouter ? 'router' : this.#incompleteReason;
   }
 
   get groups(): Iterable<MulticastGroup> {
@@ -160,11 +161,7 @@ export class LocalMulticastListenerTable {
         }
         return;
       case 'missed':
-        this.#reset(
-          'workloads on the host join and leave multicast groups too often',
-          nowMs,
-          nowMs + OVERFLOW_MS,
-        );
+        this.#reset('report-rate', nowMs, nowMs + OVERFLOW_MS);
     }
   }
 
@@ -179,8 +176,7 @@ export class LocalMulticastListenerTable {
   }
 
   handleTimeout(nowMs: number): void {
-    if (nowMs - this.#sweepAtMs > STALL_MS)
-      this.#reset('the router process on the host was stalled', nowMs, nowMs);
+    if (nowMs - this.#sweepAtMs > STALL_MS) this.#reset('stalled', nowMs, nowMs);
     if (nowMs >= this.#sweepAtMs) this.#sweep(nowMs);
     if (nowMs >= this.#queryAtMs) this.#sendGeneralQuery(nowMs);
     for (const [group, { search }] of this.#groups) {
@@ -202,7 +198,7 @@ export class LocalMulticastListenerTable {
   }
 
   /** Clears the table and marks it as incomplete until the startup queries have finished. */
-  #reset(incompleteReason: string, nowMs: number, queryAtMs: number): void {
+  #reset(incompleteReason: MulticastFloodReason, nowMs: number, queryAtMs: number): void {
     this.#incompleteReason = incompleteReason;
     this.#groups.clear();
     this.#listenerCount = 0;
@@ -220,11 +216,7 @@ export class LocalMulticastListenerTable {
     }
     const isFull = known === undefined && this.#groups.size >= MAX_MULTICAST_GROUPS;
     if (isFull || (!hasListened && this.#listenerCount >= MAX_LISTENERS)) {
-      this.#reset(
-        'workloads on the host have joined too many multicast groups',
-        nowMs,
-        nowMs + OVERFLOW_MS,
-      );
+      this.#reset('host-limit', nowMs, nowMs + OVERFLOW_MS);
       return;
     }
     const membership = known ?? { listeners: new Map(), search: null };

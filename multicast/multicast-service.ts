@@ -8,6 +8,7 @@ import type { Env } from '../core/env.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { Mesh } from '../mesh/mesh.js';
+import type { MulticastFloodReason } from './flood-reasons.js';
 import { type MulticastAction, type MulticastStatus, MulticastTable } from './multicast-table.js';
 
 export interface MulticastServiceDeps {
@@ -54,9 +55,8 @@ export class MulticastService {
   /**
    * Requests that this host receive every multicast group, or withdraws the request if `reason` is
    * null. Each component's request is tracked separately.
-   * @param reason A clause for status output, such as `the host has a multicast router`.
    */
-  needEverything(component: string, reason: string | null): void {
+  needEverything(component: string, reason: MulticastFloodReason | null): void {
     this.#run(() => this.#table.needEverything(component, reason, this.#deps.env.clock.nowMs()));
   }
 

@@ -18,6 +18,7 @@ import {
 } from '../core/multicast-group.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
+import { MULTICAST_FLOOD_REASONS, type MulticastFloodReason } from './flood-reasons.js';
 import {
   GroupSubscriptionTable,
   type GroupSubscriptionTableDeps,
@@ -84,7 +85,7 @@ export class MulticastTable {
    * Requests from other components for this host to receive every multicast group. The key is the
    * component's name and the value is its reason.
    */
-  readonly #reasons = new Map<string, string>();
+  readonly #reasons = new Map<string, MulticastFloodReason>();
   readonly #budget: TokenBucket;
   #backoffUntilMs = Number.NEGATIVE_INFINITY;
   /**
@@ -129,7 +130,7 @@ export class MulticastTable {
    * Requests that this host receive every multicast group, or withdraws the request if `reason` is
    * null. Each component's request is tracked separately.
    */
-  needEverything(component: string, reason: string | null, nowMs: number): void {
+  needEverything(component: string, reason: MulticastFloodReason | null, nowMs: number): void {
     if (reason === null) this.#reasons.delete(component);
     else this.#reasons.set(component, reason);
     this.#schedulePublish(nowMs);
@@ -156,7 +157,8 @@ export class MulticastTable {
       const isLocal = host === this.#localPeer;
       const needs = isLocal ? this.#localSubscription : this.#subscriptions.of(host);
       if (needs === null) everything.push({ host, reason: NO_RECORD_REASON });
-      else if (typeof needs === 'string') everything.push({ host, reason: needs });
+      else if (typeof needs === 'string')
+        everything.push({ host, reason: MULTICAST_FLOOD_REASONS[needs] });
       const listed = isLocal ? this.#local.groups : typeof needs === 'string' ? [] : (needs ?? []);
       for (const group of listed) {
         const listeners = groups.get(group) ?? [];
@@ -209,14 +211,14 @@ export class MulticastTable {
     }
     // Skip publishing if the subscriptions have not changed. A subscription that is a string means
     // "all groups". A host that has published nothing also receives all groups, so null is replaced
-    // with an empty string for the comparison.
-    if (covers(published ?? '', needs) && covers(needs, published ?? '')) return;
+    // with a reason code for the comparison.
+    if (covers(published ?? 'starting', needs) && covers(needs, published ?? 'starting')) return;
     if (!this.#budget.tryTake(nowMs)) {
-      if (covers(published ?? '', needs)) {
+      if (covers(published ?? 'starting', needs)) {
         this.#publishAtMs = this.#budget.nextTokenMs(nowMs);
         return;
       }
-      needs = 'multicast group membership on the host changes too often';
+      needs = 'change-rate';
       this.#backoffUntilMs = nowMs + BACKOFF_MS;
       this.#publishAtMs = this.#backoffUntilMs;
     }

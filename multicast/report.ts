@@ -70,7 +70,7 @@ export function buildMulticastReport(
     Groups: [...groups.values()],
     FloodedHosts: status.everything.map(({ host: peer, reason }) => ({
       ...host(peer),
-      Reason: escapeUnprintable(reason),
+      Reason: reason,
     })),
   };
 }

@@ -18,7 +18,6 @@ import {
   parseTargetAddress,
   replaceTargetPort,
 } from '../../core/target-address.js';
-import { escapeUnprintable, truncateForErrorMessage } from '../../core/text.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from '../exit.js';
@@ -215,7 +214,7 @@ async function redeemToken(
   if (foreign !== undefined) {
     throw new CliCommandError(
       EXIT_CODES.failed,
-      `${peer} sent the option --${truncateForErrorMessage(escapeUnprintable(foreign))}, which this version does not accept from other hosts; nothing was changed`,
+      `${peer} sent the option --${foreign}, which this version does not accept from other hosts; nothing was changed`,
     );
   }
   const args = Object.entries(options)

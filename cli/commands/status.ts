@@ -83,9 +83,7 @@ export const status: Command = {
       return EXIT_CODES.ok;
     }
     const summary = view === null && !switches.has('full') ? await fetchSummary(context) : null;
-    // Escape control characters, because a Weave Net 2 router does not escape them in peer
-    // nicknames.
-    stdout(summary ?? text.split('\n').map(escapeUnprintable).join('\n'));
+    stdout(summary ?? text);
     return EXIT_CODES.ok;
   },
 };

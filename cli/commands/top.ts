@@ -21,8 +21,6 @@ import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { formatTable } from '../table.js';
 
 const DEFAULT_SECONDS = 2;
-/** ANSI sequence that moves the cursor to the top left and clears the screen. */
-const CLEAR = '\u001b[H\u001b[2J';
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT', 'LOSS', 'SENT', 'RECEIVED'] as const;
 const FLOW_COLUMNS = ['FROM', 'TO', 'SERVICE', 'RATE'] as const;
 /**
@@ -39,7 +37,7 @@ export const top: Command = {
     ['--interval SECONDS', `time between updates (default: ${DEFAULT_SECONDS})`],
     ['--count N', 'exit after N updates (default: unlimited on a terminal, otherwise 1)'],
   ],
-  async run(args, { router, host, json, stdout }) {
+  async run(args, { router, host, json, stdout, redraw }) {
     const { positionals, values } = await parseCommandArgs(args, { values: ['interval', 'count'] });
     expectNoArgs(positionals);
     const read = (name: string, defaultValue: number, least: number): number => {
@@ -64,7 +62,8 @@ export const top: Command = {
       const nowMs = host.nowMs();
       const view = compare(before, now, (nowMs - beforeMs) / 1000);
       if (json) stdout(`${JSON.stringify(view)}\n`);
-      else stdout(`${isLive ? CLEAR : ''}${render(now, view, rows ?? Number.POSITIVE_INFINITY)}`);
+      else if (isLive) redraw(render(now, view, rows));
+      else stdout(render(now, view, Number.POSITIVE_INFINITY));
       [before, beforeMs] = [now, nowMs];
     }
     return EXIT_CODES.ok;

@@ -8,6 +8,7 @@
 import { existsSync, statSync } from 'node:fs';
 import { errorText } from '../errors.js';
 import { type ContainerHostsFile, HostsFileError } from '../etc-hosts-of-container.js';
+import { toSafeWord } from '../untrusted-text.js';
 import { editFile } from './edit-file.js';
 
 interface Inspection {
@@ -46,7 +47,7 @@ export async function findContainerHostsFile(
     }
     const { Hostname: host = '', Domainname: domain = '' } = config ?? {};
     if (file === '' || host === '') return null;
-    const full = domain === '' ? host : `${host}.${domain}`;
+    const full = toSafeWord(domain === '' ? host : `${host}.${domain}`, 255);
     const names = [...new Set([full, full.split('.')[0] as string])];
     return { names, change: (edit) => changeFile(file, edit) };
   }

@@ -13,9 +13,9 @@ import {
   compareNameEntriesInWireOrder,
   type DnsGossipMessage,
   type DnsNameEntry,
-  MAX_CONTAINER_ID_CHARS,
-  MAX_HOSTNAME_CHARS,
+  getWireContainerId,
   MAX_NAME_ENTRY_VERSION,
+  parseNameEntryStrings,
 } from '../name-entry.js';
 
 const addressEntry = gob.struct('Entry', {
@@ -33,17 +33,25 @@ const addressMessage = gob.struct('GossipData', {
 
 type WireEntry = gob.ValueOf<typeof addressEntry>;
 
-const isUsable = ({ Hostname, ContainerID, Version }: WireEntry): boolean =>
-  Hostname.length <= MAX_HOSTNAME_CHARS &&
-  ContainerID.length <= MAX_CONTAINER_ID_CHARS &&
-  Version <= MAX_NAME_ENTRY_VERSION;
+function toEntry(wire: WireEntry): DnsNameEntry | null {
+  const strings = parseNameEntryStrings(wire.Hostname, wire.ContainerID);
+  if (strings === null || wire.Version > MAX_NAME_ENTRY_VERSION) return null;
+  return {
+    ...strings,
+    origin: wire.Origin as PeerName,
+    version: wire.Version,
+    tombstone: wire.Tombstone,
+    type: 'A',
+    data: formatIpv4(wire.Addr as Ipv4),
+  };
+}
 
 export const nameserverGossipCodec = {
   channel: 'nameserver',
   carries: ({ type }: DnsNameEntry): boolean => type === 'A',
   encode({ timestamp, entries }: DnsGossipMessage): Uint8Array {
     const Entries = [...entries].sort(compareNameEntriesInWireOrder).map((entry) => ({
-      ContainerID: entry.containerId,
+      ContainerID: getWireContainerId(entry),
       Origin: entry.origin,
       Addr: parseIpv4(entry.data),
       Hostname: entry.hostname,
@@ -53,24 +61,13 @@ export const nameserverGossipCodec = {
     return new GobEncoder().encode(addressMessage, { Timestamp: timestamp, Entries }).finish();
   },
   /**
-   * Decodes a payload. `unusable` counts the entries that were skipped for exceeding a length or
-   * version limit.
+   * Decodes a payload. `unusable` counts the entries that were skipped for having an invalid
+   * name or exceeding a limit.
    * @throws {DecodeError} If the payload is not valid gob.
    */
   decode(payload: Uint8Array): DnsGossipMessage & { readonly unusable: number } {
     const { Timestamp, Entries } = new GobDecoder(payload).next(addressMessage);
-    const usable = Entries.filter(isUsable);
-    const entries = usable.map(
-      (wire): DnsNameEntry => ({
-        hostname: wire.Hostname,
-        origin: wire.Origin as PeerName,
-        containerId: wire.ContainerID,
-        version: wire.Version,
-        tombstone: wire.Tombstone,
-        type: 'A',
-        data: formatIpv4(wire.Addr as Ipv4),
-      }),
-    );
-    return { timestamp: Timestamp, entries, unusable: Entries.length - usable.length };
+    const entries = Entries.map(toEntry).filter((entry) => entry !== null);
+    return { timestamp: Timestamp, entries, unusable: Entries.length - entries.length };
   },
 };

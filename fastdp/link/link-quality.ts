@@ -344,7 +344,7 @@ export class LinkQuality {
     const { delayMs } = this.#delay;
     if (this.#state !== 'degraded') {
       if (delayMs === GOOD_LINK_COST_MS) return null;
-      return { ms: delayMs, reason: `${delayMs} ms round-trip time` };
+      return { ms: delayMs, reason: 'delay' };
     }
     const losses = this.#losses;
     const isLossy = losses >= DEGRADED_LOSSES;
@@ -352,8 +352,8 @@ export class LinkQuality {
     const percent = Math.round(100 * fraction);
     const penaltyMs = percent * LOSS_PERCENT_COST_MS;
     if (this.#isFlapping) {
-      return { ms: delayMs + Math.max(penaltyMs, FLAPPING_COST_MS), reason: 'repeated outages' };
+      return { ms: delayMs + Math.max(penaltyMs, FLAPPING_COST_MS), reason: 'outages' };
     }
-    return { ms: delayMs + penaltyMs, reason: `${isLossy ? `${percent}%` : 'recent'} packet loss` };
+    return { ms: delayMs + penaltyMs, reason: 'loss', lossPercent: isLossy ? percent : 0 };
   }
 }

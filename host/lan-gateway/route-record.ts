@@ -2,7 +2,7 @@
 import * as z from 'zod';
 import { decodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
-import { formatCidr, isIpv6, parseIp, parseIpOrNull } from '../../core/ip.js';
+import { formatCidr, isIpv6, parseCidr, parseIp, parseIpOrNull } from '../../core/ip.js';
 import { createValidatorFromParser } from '../../core/text.js';
 import { parseRoutedNetwork } from './parse-network.js';
 
@@ -38,14 +38,14 @@ export const savedOfferSchema = z.object({
   /** False if the gateway keeps source addresses (`--no-masquerade`). */
   masquerade: z.boolean().default(true),
   /** The peer names of the other gateways that this gateway has found on its LAN. */
-  sameLan: z.array(z.string().max(17)).max(MAX_SAME_LAN),
+  sameLan: z.array(z.string().regex(/^[\da-f:]{17}$/)).max(MAX_SAME_LAN),
 });
 
 const offerSchema = savedOfferSchema.extend({
   /** Whether the gateway can currently forward to the network. */
   isActive: z.boolean(),
   /** The gateway's interface on the LAN, or null if it has no IPv4 address there. */
-  nic: z.object({ address: addressSchema, mac: z.string().max(64) }).nullable(),
+  nic: z.object({ address: addressSchema, mac: z.string().regex(/^[\da-f:]{0,64}$/) }).nullable(),
   /** Machines in the network that reply to the gateway's pings. */
   probeTargets: z.array(addressSchema).max(MAX_PROBE_TARGETS),
 });
@@ -57,7 +57,9 @@ export const advertisementSchema = z.object({
   offers: z.array(offerSchema).max(MAX_OFFERS),
 });
 
-const networkList = z.array(z.string()).max(MAX_ROUTES);
+const networkList = z
+  .array(z.string().refine(createValidatorFromParser(parseCidr)))
+  .max(MAX_ROUTES);
 const recordSchema = advertisementSchema.extend({
   /** The advertised networks to which this host already has its own route. */
   locallyRouted: networkList,

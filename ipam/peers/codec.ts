@@ -21,7 +21,7 @@ import {
 import type { Ipv4 } from '../../core/ipv4.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
-import { truncateText } from '../../core/text.js';
+import { parseReasonCode, toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
 import type { RingEntry, RingState } from '../interfaces.js';
 import { MAX_PAXOS_VOTERS, type PaxosNodeEntry, type PaxosProposalId } from '../ring/paxos.js';
 import { type AddressRange, IPV4_ADDRESS_COUNT } from '../space/range.js';
@@ -36,8 +36,6 @@ export const MAX_RING_ENTRIES = 65_536;
  * message of this size takes about 100 ms to decode.
  */
 const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
-const MAX_NICKNAME_LENGTH = 1024;
-const MAX_REASON_LENGTH = 256;
 /**
  * Maximum length of a workload ID in an IPAM message. Container IDs have 64 hex digits, and API
  * clients may choose IDs of up to 256 characters.
@@ -129,6 +127,19 @@ const decodeWireHandshake = createGobValueDecoder(handshake);
 const TAKEOVER_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
 export type TakeoverStep = (typeof TAKEOVER_STEPS)[number];
 
+/** The codes with which a peer refuses a takeover, and the text that the receiver shows. */
+export const TAKEOVER_REFUSALS = {
+  running: 'the peer to be removed is still running',
+  reachable: 'the peer to be removed is still reachable',
+  restarting: 'the peer to be removed disconnected only recently and may be restarting',
+  'too-soon': 'the peer to be removed has not been unreachable for long enough',
+  busy: 'too many IP range takeovers are in progress',
+  competing: 'a competing takeover of these IP ranges is already in progress',
+  promised: 'another peer is already taking over these IP ranges',
+  unknown: 'this version does not recognise the reason',
+} as const;
+export type TakeoverRefusal = keyof typeof TAKEOVER_REFUSALS;
+
 /**
  * A request or a vote about taking over a dead peer's address ranges. It is sent as part of a
  * `ring-update` unicast.
@@ -139,8 +150,8 @@ export interface TakeoverMessage {
   readonly target: PeerName;
   /** A random ID for the takeover attempt. Replies carry the same ID. */
   readonly round: bigint;
-  /** The reason for refusing the takeover, as free text. Empty unless `step` is `refuse`. */
-  readonly reason: string;
+  /** The reason for refusing the takeover. Empty unless `step` is `refuse`. */
+  readonly reason: TakeoverRefusal | '';
   /**
    * A hash of the target's ranges in the candidate's IPAM ring. In a large network, a request
    * carries it in place of the ring, and a vote echoes it.
@@ -350,7 +361,7 @@ export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
   }
   const nicknames = new Map<PeerName, string>();
   for (const [peer, nickname] of value.Nicknames) {
-    nicknames.set(peerNameFromNumber(peer), truncateText(nickname, MAX_NICKNAME_LENGTH));
+    nicknames.set(peerNameFromNumber(peer), toSafeNickname(nickname));
   }
   return {
     nowSeconds: value.Now,
@@ -476,7 +487,7 @@ function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
     wanted: Wanted.map(fromRange),
     shared: Shared.map(({ Address, Ident }) => ({
       address: Address as Ipv4,
-      ident: truncateText(Ident, MAX_IDENT_LENGTH),
+      ident: toSafeWord(Ident, MAX_IDENT_LENGTH),
     })),
     transfer: value.Transfer === null ? null : fromRange(value.Transfer),
     accepted: value.Accepted === null ? null : fromRange(value.Accepted),
@@ -628,7 +639,8 @@ function fromV3Fields(value: ValueOf<typeof fullState>): V3GossipFields | null {
             step,
             target: peerNameFromNumber(value.Takeover.Target),
             round: value.Takeover.Round,
-            reason: truncateText(value.Takeover.Reason, MAX_REASON_LENGTH),
+            reason:
+              step === 'refuse' ? parseReasonCode(TAKEOVER_REFUSALS, value.Takeover.Reason) : '',
             ...(value.Takeover.RangesDigest !== 0n && {
               rangesDigest: value.Takeover.RangesDigest,
             }),

@@ -12,7 +12,7 @@
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { IpamRequestId } from '../interfaces.js';
-import type { TakeoverMessage } from '../peers/codec.js';
+import { TAKEOVER_REFUSALS, type TakeoverMessage, type TakeoverRefusal } from '../peers/codec.js';
 import type { IpamPeerTable } from '../peers/peers.js';
 import { type AddressRange, rangesOverlap } from '../space/range.js';
 
@@ -127,7 +127,7 @@ export class RangeTakeover {
     } else if (ballot.step === 'refuse' && isAnswer) {
       this.#fail(
         target,
-        `${this.#deps.peers.describe(from)} refused the takeover: ${ballot.reason}`,
+        `${this.#deps.peers.describe(from)} refused the takeover: ${TAKEOVER_REFUSALS[ballot.reason || 'unknown']}`,
         nowMs,
       );
     }
@@ -201,31 +201,35 @@ export class RangeTakeover {
    * Decides whether to let the peer `from` take over the address ranges of `target`. Returns null
    * to agree. Otherwise, returns the reason for refusing, which is sent back to that peer.
    */
-  #refusal(from: PeerName, target: PeerName, ifGone: boolean, nowMs: number): string | null {
+  #refusal(
+    from: PeerName,
+    target: PeerName,
+    ifGone: boolean,
+    nowMs: number,
+  ): TakeoverRefusal | null {
     const { peers } = this.#deps;
-    if (target === this.#localPeer) return 'the peer to be removed is still running';
-    if (peers.known.has(target)) return 'the peer to be removed is still reachable';
+    if (target === this.#localPeer) return 'running';
+    if (peers.known.has(target)) return 'reachable';
     if (this.#deps.isMember(target) && peers.goneMs(target, nowMs) < RESTART_MS) {
-      return 'the peer to be removed disconnected only recently and may be restarting';
+      return 'restarting';
     }
     // A voter that started after the target disappeared relies on the candidate to know the delay.
     const afterMs = peers.reclaimDelayMsOf(target) ?? peers.reclaimAfterMs ?? Infinity;
     if (ifGone && peers.goneMs(target, nowMs) < 0.75 * afterMs) {
-      return 'the peer to be removed has not been unreachable for long enough';
+      return 'too-soon';
     }
     const promise = this.#promises.get(target);
     const promised = promise !== undefined && nowMs - promise.atMs < PROMISE_MS;
     if (promised && promise.candidate !== from) {
-      return `${peers.describe(promise.candidate)} is already taking over these IP ranges`;
+      return 'promised';
     }
     if (!this.#attempts.has(target)) {
       const full = this.#promises.size >= MAX_PROMISES && promise === undefined;
-      return full ? 'too many IP range takeovers are in progress' : null;
+      return full ? 'busy' : null;
     }
     // Both this peer and the sender are trying to take over the same ranges. The peer with the
     // lower name continues, and the other gives up.
-    if (this.#localPeer < from)
-      return 'a competing takeover of these IP ranges is already in progress';
+    if (this.#localPeer < from) return 'competing';
     this.#fail(target, `${peers.describe(from)} is already taking over these ranges`, nowMs);
     return null;
   }

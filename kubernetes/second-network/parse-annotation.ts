@@ -5,7 +5,7 @@
 import { CNI_INTERFACE_NAME_PATTERN } from '../../api/cni.js';
 import { RequestError } from '../../core/errors.js';
 import { parseIpOrNull } from '../../core/ip.js';
-import { truncateText } from '../../core/text.js';
+import { toSafeWord } from '../../core/untrusted-text.js';
 
 /**
  * The settings that a pod requests for its Weave Net interface. If a field is null, the router
@@ -34,10 +34,7 @@ export function parseNetworkAnnotation(annotation: string | undefined): PodInter
     if (field === null || found.has(field)) {
       const expected =
         'expected "true", or an IP address, a MAC address or an interface name (at most one of each)';
-      throw new RequestError(
-        'annotation-invalid',
-        `${expected}, got "${truncateText(annotation ?? '', 100)}"`,
-      );
+      throw new RequestError('annotation-invalid', `${expected}, got "${toSafeWord(token)}"`);
     }
     found.set(field, token);
   }

@@ -219,10 +219,10 @@ function refuseLegacyOverIpv6(request: AdmissionRequest): CloseReason | null {
 function refuseOverlays(request: AdmissionRequest, view: AdmissionMeshState): CloseReason | null {
   const peerOverlays = request.overlays ?? [DEFAULT_TRANSPORT_NAME];
   if (peerOverlays.some((name) => view.overlays.includes(name))) return null;
-  const shown = truncateForErrorMessage(peerOverlays.join(' '));
+  const shown = truncateForErrorMessage(peerOverlays.join());
   return createLocalCloseReason(
     'no-common-overlay',
-    `no overlays in common with peer (theirs: ${shown}; ours: ${view.overlays.join(' ')})`,
+    `no overlays in common with peer (theirs: ${shown}; ours: ${view.overlays.join()})`,
   );
 }
 

@@ -44,10 +44,10 @@ import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../core/crypto/hos
 import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import { truncateText } from '../../core/text.js';
+import { toSafeNickname } from '../../core/untrusted-text.js';
 import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/surrogate-channel.js';
 import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
-import { MAX_NICKNAME_LENGTH } from '../topology/topology-codec.js';
+import { toSafeLinkAddress } from '../topology/link-address.js';
 
 /**
  * The handshake feature in which a router announces its name priority. If two hosts have the same
@@ -187,7 +187,7 @@ export function decodePeerNameMessage(payload: Uint8Array): PeerNameMessage {
   const namePriorityMs = Number(reader.u64be());
   const about = reader.u64be();
   const proof = reader.bytes(SIGNATURE_BYTES).slice();
-  const nickname = truncateText(decodeUtf8(reader.rest()), MAX_NICKNAME_LENGTH);
+  const nickname = toSafeNickname(decodeUtf8(reader.rest()));
   return { kind, name, uid, namePriorityMs, about, proof, nickname };
 }
 
@@ -512,7 +512,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    */
   handleRefusal(refusal: Uint8Array, nowMs: number): void {
     const reader = new ByteReader(refusal);
-    const address = decodeUtf8(reader.bytes(reader.u8()));
+    const address = toSafeLinkAddress(decodeUtf8(reader.bytes(reader.u8())));
     const message = decodePeerNameMessage(reader.rest());
     // While this host is connected to the network, it never gives up its name to a clone that has
     // the same host key. Otherwise, an attacker with a copy of the disk could evict it.

@@ -19,7 +19,7 @@ import {
   parsePeerName,
   UNKNOWN_PEER,
 } from '../../core/peer-name.js';
-import { truncateForErrorMessage } from '../../core/text.js';
+import { toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
 import { DIGEST_PROTOCOL_VERSION, DIGEST_SYNC_FEATURE_KEY } from '../gossip/digests.js';
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,
@@ -33,7 +33,6 @@ import {
   CIPHERS_FEATURE_KEY,
   type Cipher,
   formatCiphersHandshakeField,
-  parseCiphers,
 } from './negotiate-cipher.js';
 import {
   OPEN_CONNECTIONS_FEATURE_KEY,
@@ -122,6 +121,7 @@ const REQUIRED_KEYS = ['PeerNameFlavour', 'Name', 'NickName', 'UID', 'ConnID'] a
 const PROTOCOL_1_KEYS: readonly string[] = REQUIRED_KEYS;
 const ADDRESSES_FEATURE = 'Addresses';
 const MAX_ADDRESSES = 8;
+const MAX_LIST_WORDS = 64;
 /** Feature map key for the hex-encoded public key, used by protocol 1 with a password. */
 export const PUBLIC_KEY_FEATURE_KEY = 'PublicKey';
 
@@ -192,7 +192,7 @@ export function parseFeatures(features: HandshakeFeatureMap): ParsedHandshakeFea
   if (flavour !== PEER_NAME_FLAVOUR) {
     throw new ProtocolError(
       'feature-flavour',
-      `Peer name flavour mismatch (ours: '${PEER_NAME_FLAVOUR}', theirs: '${truncateForErrorMessage(flavour ?? '')}')`,
+      `Peer name flavour mismatch (ours: '${PEER_NAME_FLAVOUR}', theirs: '${toSafeWord(flavour ?? '')}')`,
     );
   }
   const name = parseName(features.get('Name') as string);
@@ -203,15 +203,14 @@ export function parseFeatures(features: HandshakeFeatureMap): ParsedHandshakeFea
   const trustsUs = trustedText === undefined ? false : parseBool('Trusted', trustedText);
   const uid = parseUint('UID', features.get('UID') as string, MAX_UINT64);
   const connectionId = parseUint('ConnID', features.get('ConnID') as string, MAX_UINT64);
-  const overlays = features.get('Overlays')?.split(' ') ?? null;
   return {
     name,
-    nickname: features.get('NickName') as string,
+    nickname: toSafeNickname(features.get('NickName') as string),
     uid,
     shortId,
     trustsUs,
-    overlays: overlays?.filter((overlay) => overlay !== '') ?? null,
-    ciphers: parseCiphers(features.get(CIPHERS_FEATURE_KEY)),
+    overlays: parseWordList(features.get('Overlays')),
+    ciphers: parseWordList(features.get(CIPHERS_FEATURE_KEY)),
     digests:
       features.get(DIGEST_SYNC_FEATURE_KEY)?.split(' ').includes(DIGEST_PROTOCOL_VERSION) ?? false,
     eager: parseFullMeshLimitHandshakeField(features.get(FULL_MESH_LIMIT_FEATURE_KEY)),
@@ -232,6 +231,10 @@ export function buildAddressListHandshakeField(
   return texts.length === 0 ? {} : { [ADDRESSES_FEATURE]: texts.join(' ') };
 }
 
+/** Parses a space-separated list, keeping unknown names. Returns null if the feature is missing. */
+const parseWordList = (text: string | undefined): readonly string[] | null =>
+  text?.split(' ', MAX_LIST_WORDS).flatMap((word) => toSafeWord(word) || []) ?? null;
+
 const parseAddresses = (text = ''): readonly Endpoint[] =>
   text
     .split(' ', MAX_ADDRESSES)
@@ -249,7 +252,7 @@ export function describeRangeMismatch(
   for (const key of [IPV4_RANGE_FEATURE_KEY, IPV6_RANGE_FEATURE_KEY]) {
     const [localRange, peerRange] = [localFeatures[key], peerFeatures.get(key)];
     if (localRange === undefined || peerRange === undefined || localRange === peerRange) continue;
-    return `address range mismatch: ${localRange} on this host, ${truncateForErrorMessage(peerRange)} on the peer`;
+    return `address range mismatch: ${localRange} on this host, ${toSafeWord(peerRange)} on the peer`;
   }
   return null;
 }
@@ -268,8 +271,11 @@ function parseName(text: string): PeerName {
   try {
     name = parsePeerName(text);
   } catch (error) {
-    if (error instanceof DecodeError) throw new ProtocolError('feature-name', error.message);
-    throw error;
+    if (!(error instanceof DecodeError)) throw error;
+    throw new ProtocolError(
+      'feature-name',
+      `invalid peer name "${toSafeWord(text)}" in the handshake`,
+    );
   }
   if (name !== UNKNOWN_PEER) return name;
   // The all-zero name is reserved for addresses and routes that have no owner.
@@ -287,7 +293,7 @@ function parseUint(key: string, text: string, max: bigint): bigint {
   if (value === null || value > max) {
     throw new ProtocolError(
       'feature-number',
-      `invalid handshake field ${key}: "${truncateForErrorMessage(text)}" is not a number from 0 to ${max}`,
+      `invalid handshake field ${key}: "${toSafeWord(text)}" is not a number from 0 to ${max}`,
     );
   }
   return value;
@@ -298,6 +304,6 @@ function parseBool(key: string, text: string): boolean {
   if (FALSE_TEXTS.includes(text)) return false;
   throw new ProtocolError(
     'feature-bool',
-    `invalid handshake field ${key}: expected true or false, got "${truncateForErrorMessage(text)}"`,
+    `invalid handshake field ${key}: expected true or false, got "${toSafeWord(text)}"`,
   );
 }

@@ -27,11 +27,6 @@ export function formatCiphersHandshakeField(ciphers: readonly Cipher[]): string 
   return text === LEGACY_CIPHERS.join(' ') ? null : text;
 }
 
-/** Parses the `Ciphers` feature, keeping unknown names. Returns null if the feature is missing. */
-export function parseCiphers(feature: string | undefined): readonly string[] | null {
-  return feature?.split(' ').filter((name) => name !== '') ?? null;
-}
-
 /**
  * Returns the best cipher that both ends accept, or null if there is none.
  * @param peerCiphers The peer's ciphers, or null if it announced none.
@@ -49,6 +44,6 @@ export function describeCipherMismatch(
   localCiphers: readonly Cipher[],
   peerCiphers: readonly string[] | null,
 ): string {
-  const accepted = truncateForErrorMessage((peerCiphers ?? LEGACY_CIPHERS).join(' ')) || 'none';
-  return `no cipher in common with peer (theirs: ${accepted}; ours: ${localCiphers.join(' ')})`;
+  const accepted = truncateForErrorMessage((peerCiphers ?? LEGACY_CIPHERS).join()) || 'none';
+  return `no cipher in common with peer (theirs: ${accepted}; ours: ${localCiphers.join()})`;
 }

@@ -26,14 +26,10 @@ import { DecodeError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
-import { truncateText } from '../../core/text.js';
+import { toSafeNickname } from '../../core/untrusted-text.js';
+import { toSafeLinkAddress } from './link-address.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
-import {
-  type DecodedPeer,
-  MAX_CONNECTIONS_PER_PEER,
-  MAX_NICKNAME_LENGTH,
-  MAX_REMOTE_ADDRESS_LENGTH,
-} from './topology-codec.js';
+import { type DecodedPeer, MAX_CONNECTIONS_PER_PEER } from './topology-codec.js';
 
 /** An update that contains a peer's complete entry. */
 export interface CompleteTopologyEntry {
@@ -270,7 +266,7 @@ class ChangesReader {
       }
       const connections = new Map<PeerName, PeerLink>();
       this.#readLinks((link) => connections.set(link.remotePeer, link));
-      const text = truncateText(decodeUtf8(nickname), MAX_NICKNAME_LENGTH);
+      const text = toSafeNickname(decodeUtf8(nickname));
       return {
         kind: 'complete',
         entry: { name, uid, version, shortId, connections, nickname: text },
@@ -317,11 +313,10 @@ class ChangesReader {
       const nameIndex = this.#readNameIndex();
       const flags = bytes.u8();
       if ((flags & LINK_FLAG.host) !== 0) {
-        // Truncate the host string here rather than on each use, because a payload may refer to it
-        // a million times.
+        // Discard a long host string here, because a payload may refer to it many times.
         this.#hosts[nameIndex] =
           (flags & LINK_FLAG.ipv4) === 0
-            ? truncateText(decodeUtf8(bytes.bytes(bytes.u16be())), MAX_REMOTE_ADDRESS_LENGTH)
+            ? toSafeLinkAddress(decodeUtf8(bytes.bytes(bytes.u16be())))
             : bytes.u32be();
       }
       const port = (flags & LINK_FLAG.port) === 0 ? DEFAULT_MESH_PORT : bytes.u16be();
@@ -379,8 +374,8 @@ const IPV4_AND_PORT = /^(\d+)\.(\d+)\.(\d+)\.(\d+):(\d+)$/;
 const HOST_AND_PORT = /^(.*):([1-9]\d{0,4})$/s;
 
 /**
- * Splits an address into a host and a port. The split is lossless for any string: `joinAddress`
- * restores the input.
+ * Splits an address into a host and a port. The split is lossless for any valid address:
+ * `joinAddress` restores the input.
  */
 function splitAddress(text: string): Address {
   const match = IPV4_AND_PORT.exec(text);
@@ -398,7 +393,7 @@ function splitAddress(text: string): Address {
 
 function joinAddress(host: Host, port: number): string {
   if (typeof host === 'string') {
-    return truncateText(port === 0 ? host : `${host}:${port}`, MAX_REMOTE_ADDRESS_LENGTH);
+    return toSafeLinkAddress(port === 0 ? host : `${host}:${port}`);
   }
   // `join` creates a flat string, which needs less memory than the result of a concatenation.
   return [host >>> 24, (host >> 16) & 255, (host >> 8) & 255, `${host & 255}:${port}`].join('.');

@@ -16,6 +16,16 @@ type LinkAddress = Pick<PeerLink, 'remoteTcpAddr' | 'outbound'>;
 
 const IPV6_LINK = /^\[([^\]]+)\](?:\.([1-9]\d{0,4}))?(?:,([\d.]+))?$/;
 
+/** Matches every form of link address, including an IPv6 address with a zone from Weave Net 2. */
+const LINK_ADDRESS =
+  /^(?:[\d.]{7,15}|\[[\da-f:.]{2,45}(?:%[\w.-]{1,15})?\])(?:[:.]\d{1,5})?(?:,[\d.]{7,15})?$/;
+
+/**
+ * Returns a received link address, or an empty string if it is malformed. The link itself is kept,
+ * because all routers must compute their routes from the same links.
+ */
+export const toSafeLinkAddress = (text: string): string => (LINK_ADDRESS.test(text) ? text : '');
+
 /**
  * Encodes a connection's address for the topology.
  * @param remoteAddr The dialled address, or the source address of an inbound connection.

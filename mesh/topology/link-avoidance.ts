@@ -16,7 +16,7 @@ import { TokenBucket } from '../../core/rate-limit.js';
 import type { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay.js';
 import type { RecordPubSub } from '../records/record.js';
-import { LinkCostTable } from './link-costs.js';
+import { describeLinkCost, LinkCostTable } from './link-costs.js';
 import type { Routes } from './routes.js';
 import type { Topology } from './topology.js';
 
@@ -164,9 +164,10 @@ export class LinkAvoidance {
       .map((peer) => {
         const shared = this.#costs.between(this.#self, peer);
         const direct = this.#directCosts.get(peer) ?? shared;
-        const { ms, reason } = direct.ms > shared.ms ? direct : shared;
+        const cost = direct.ms > shared.ms ? direct : shared;
+        const { ms } = cost;
         const limitMs = ms / (this.#avoided.has(peer) ? RETURN_RATIO : LEAVE_RATIO);
-        return { peer, ms, reason, limitMs };
+        return { peer, ms, reason: describeLinkCost(cost), limitMs };
       })
       // Skip links that are too cheap for a relayed path to beat. Such a path costs at least as
       // much as two good links.

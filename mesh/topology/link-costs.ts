@@ -3,22 +3,30 @@
  * record, which lists its links that cost more than the default, GOOD_LINK_COST_MS. Each entry in
  * the record has these fields:
  *
- *   peer name u48 ‖ cost in milliseconds u16 ‖ length u8 ‖ reason in printable ASCII
+ *   peer name u48 ‖ cost in milliseconds u16 ‖ loss in percent u8 ‖ length u8 ‖ reason code
  */
-import { ByteReader, ByteWriter, encodeUtf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { parseReasonCode } from '../../core/untrusted-text.js';
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/record.js';
 
-/**
- * Limits on the number of links in a link cost record, and on the length of each reason string.
- * Together they keep the record below the maximum record size.
- */
+/** Maximum number of links in a record, which keeps it below the maximum record size. */
 const MAX_PUBLISHED_LINKS = 400;
-const MAX_REASON_BYTES = 64;
 const MAX_COST_MS = 0xffff;
-const GOOD_LINK: LinkCost = { ms: GOOD_LINK_COST_MS, reason: '' };
+const GOOD_LINK: LinkCost = { ms: GOOD_LINK_COST_MS, reason: 'unknown' };
+
+const REASONS: Readonly<Record<LinkCost['reason'], (cost: LinkCost) => string>> = {
+  delay: ({ ms }) => `${ms} ms round-trip time`,
+  loss: ({ lossPercent }) => `${lossPercent ? `${lossPercent}%` : 'recent'} packet loss`,
+  outages: () => 'repeated outages',
+  'blocked-udp': () => 'blocked UDP',
+  unknown: () => 'poor link quality',
+};
+
+/** Returns the reason for a cost as a phrase for status output, such as `30% packet loss`. */
+export const describeLinkCost = (cost: LinkCost): string => REASONS[cost.reason](cost);
 
 type CostsByPeer = ReadonlyMap<PeerName, LinkCost>;
 
@@ -88,9 +96,10 @@ export class LinkCostTable {
     this.#isPublished = true;
     const writer = new ByteWriter();
     for (const peer of [...this.#local.keys()].slice(0, MAX_PUBLISHED_LINKS)) {
-      const { ms, reason } = this.#reportedBy(this.#self, peer);
-      const text = encodeUtf8(reason).subarray(0, MAX_REASON_BYTES);
-      writer.u48be(peer).u16be(Math.min(ms, MAX_COST_MS)).u8(text.length).bytes(text);
+      const { ms, reason, lossPercent = 0 } = this.#reportedBy(this.#self, peer);
+      const text = encodeUtf8(reason);
+      writer.u48be(peer).u16be(Math.min(ms, MAX_COST_MS)).u8(lossPercent);
+      writer.u8(text.length).bytes(text);
     }
     this.#records.publish(HOST_RECORD_TYPE.linkCosts, 0, writer.finish());
   }
@@ -114,14 +123,12 @@ export function decodeLinkCosts(content: Uint8Array): CostsByPeer {
   while (reader.remaining > 0) {
     const peer = reader.u48be() as PeerName;
     const ms = Math.max(reader.u16be(), GOOD_LINK_COST_MS);
-    const reason = String.fromCharCode(...reader.bytes(reader.u8()));
-    if (/[^ -~]/.test(reason) || costs.size === MAX_PUBLISHED_LINKS) {
-      throw new DecodeError(
-        'record-invalid',
-        'link cost record has too many entries or an unprintable reason',
-      );
+    const lossPercent = Math.min(reader.u8(), 100);
+    const reason = parseReasonCode(REASONS, decodeUtf8(reader.bytes(reader.u8())));
+    if (costs.size === MAX_PUBLISHED_LINKS) {
+      throw new DecodeError('record-invalid', 'link cost record has too many entries');
     }
-    costs.set(peer, { ms, reason });
+    costs.set(peer, { ms, reason, lossPercent });
   }
   return costs;
 }

@@ -10,7 +10,7 @@ import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { truncateText } from '../../core/text.js';
+import { toSafeNickname } from '../../core/untrusted-text.js';
 import {
   CompactTopologyWriter,
   type DecodedTopologyEntryUpdate,
@@ -32,7 +32,6 @@ import {
   decodeTopology,
   encodeTopology,
   estimateMaxEncodedBytes,
-  MAX_NICKNAME_LENGTH,
   MAX_TOTAL_LINKS,
 } from './topology-codec.js';
 import type { TopologyVersionLimits } from './version-limits.js';
@@ -206,7 +205,7 @@ export class PeerTable {
     this.#random = deps.random;
     this.#displayName = deps.displayName ?? ((_name, nickname) => nickname);
     this.#members = deps.members;
-    const nickname = truncateText(options.self.nickname, MAX_NICKNAME_LENGTH);
+    const nickname = toSafeNickname(options.self.nickname);
     this.#self = { ...emptyEntry(options.self.name), ...options.self, nickname };
     this.self = this.#self;
     this.#staleDigests.add(this.#self);
@@ -265,7 +264,7 @@ export class PeerTable {
     const entry = known ?? this.#addPlaceholder(name);
     this.#mayHaveGarbage = true;
     this.#noteChange(entry);
-    entry.nickname = this.#displayName(entry.name, truncateText(nickname, MAX_NICKNAME_LENGTH));
+    entry.nickname = this.#displayName(entry.name, toSafeNickname(nickname));
     entry.uid = uid;
     this.#setShortId(entry, shortId, effects);
     this.#claimShortId(effects);
@@ -642,7 +641,7 @@ export class PeerTable {
 
   /** Changes the local nickname. */
   rename(nickname: string): void {
-    this.#self.nickname = truncateText(nickname, MAX_NICKNAME_LENGTH);
+    this.#self.nickname = toSafeNickname(nickname);
     this.repeat();
   }
 

@@ -7,7 +7,8 @@ import { DecodeError } from '../../core/errors.js';
 import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/peer-name.js';
-import { truncateText } from '../../core/text.js';
+import { toSafeNickname } from '../../core/untrusted-text.js';
+import { toSafeLinkAddress } from './link-address.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 
 /**
@@ -19,17 +20,6 @@ export interface DecodedPeer extends PeerEntry {
   readonly connections: Map<PeerName, PeerLink>;
 }
 
-/**
- * Maximum nickname length in UTF-16 code units. Longer nicknames are truncated rather than
- * rejected, because the sender may only be relaying them. The default nickname is the host name,
- * which has at most 64 characters.
- */
-export const MAX_NICKNAME_LENGTH = 1_024;
-/**
- * Maximum address length, beyond which addresses are truncated. The longest valid address, IPv6
- * with a zone and port, has 80 characters.
- */
-export const MAX_REMOTE_ADDRESS_LENGTH = 256;
 /** Maximum number of connections per peer. Each pair of peers has at most one connection. */
 export const MAX_CONNECTIONS_PER_PEER = MAX_PEERS;
 /** Maximum number of links across all entries, enough for a full mesh of 1,000 peers. */
@@ -112,12 +102,12 @@ function toPeer(summary: Summary, list: readonly ConnectionSummary[]): DecodedPe
   for (const item of list) {
     const { Outbound: outbound, Established: established } = item;
     const remotePeer = peerNameFromBytes(item.NameByte);
-    const remoteTcpAddr = truncateText(item.RemoteTCPAddr, MAX_REMOTE_ADDRESS_LENGTH);
+    const remoteTcpAddr = toSafeLinkAddress(item.RemoteTCPAddr);
     connections.set(remotePeer, { remotePeer, remoteTcpAddr, outbound, established });
   }
   return {
     name: peerNameFromBytes(summary.NameByte),
-    nickname: truncateText(summary.NickName, MAX_NICKNAME_LENGTH),
+    nickname: toSafeNickname(summary.NickName),
     uid: summary.UID,
     version: summary.Version,
     shortId: summary.HasShortID ? summary.ShortID : null,

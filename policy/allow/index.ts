@@ -1,6 +1,7 @@
 /** The entry point of `weave allow`: access rules between named workloads and hosts. */
 import type { RouterFeature } from '../../api/feature.js';
 import { createAllowRuleRoutes } from './routes.js';
+import { createRuleFault, type RuleFault } from './rule-faults.js';
 import { RuleService, type RuleServiceDeps } from './rule-service.js';
 
 export interface AllowRulesConfig {
@@ -55,7 +56,7 @@ export function createAllowRulesFeature(
  * Checks whether this host can enforce `weave allow` rules. Returns null if it can, or otherwise a
  * short description of why not.
  */
-function exemptionReason({ expectNpc, kubernetes, dns }: AllowRulesConfig): string | null {
-  if (expectNpc || kubernetes !== null) return 'Kubernetes node';
-  return dns === null ? 'DNS is disabled' : null;
+function exemptionReason({ expectNpc, kubernetes, dns }: AllowRulesConfig): RuleFault | null {
+  if (expectNpc || kubernetes !== null) return createRuleFault('kubernetes');
+  return dns === null ? createRuleFault('no-dns') : null;
 }

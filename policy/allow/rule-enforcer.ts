@@ -33,6 +33,7 @@ import { BridgePortTracker, workloadId } from './bridge-ports.js';
 import { NameChangeBatcher } from './name-change-batcher.js';
 import type { AllowRule } from './rule.js';
 import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
+import type { RuleFault } from './rule-faults.js';
 import type { RuleNames } from './rule-names.js';
 import { ALLOW_RULE_NFT_TABLE_REFS, type BridgePort, compileAllowTables } from './rule-tables.js';
 
@@ -142,14 +143,20 @@ export class AllowRuleEnforcer {
    * A message that explains why the allow rules are not fully enforced on this host. Null if there
    * is no problem.
    */
-  get fault(): string | null {
+  get fault(): RuleFault | null {
     const { lastError: fault } = this.#managedTables;
-    if (fault !== null) return `the kernel rejected the nftables rules: ${errorText(fault)}`;
+    if (fault !== null) {
+      return {
+        code: 'nftables',
+        text: `the kernel rejected the nftables rules: ${errorText(fault)}`,
+      };
+    }
     const cause = this.#netfilter.problem;
-    return (
-      cause &&
-      `${cause}; as a result, existing connections are not closed, and protected workloads cannot receive UDP replies from other workloads`
-    );
+    if (cause === null) return null;
+    return {
+      code: 'bridge-netfilter',
+      text: `${cause}; as a result, existing connections are not closed, and protected workloads cannot receive UDP replies from other workloads`,
+    };
   }
 
   /**
@@ -201,7 +208,7 @@ export class AllowRuleEnforcer {
     const snapshot = JSON.stringify([
       listBridgePortNames(this.#options.bridge),
       this.self(),
-      this.fault,
+      this.fault?.text,
       this.#deps.listRouted(),
     ]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');

@@ -16,7 +16,7 @@ import type {
   RuleFileRequest,
   RuleTargetProbeResult,
 } from '../../api/rules.js';
-import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
@@ -30,7 +30,7 @@ import {
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { escapeUnprintable, truncateText } from '../../core/text.js';
+import { truncateText } from '../../core/text.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
 import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
@@ -54,6 +54,7 @@ import {
   type LocalIdentitySources,
 } from './rule-enforcer.js';
 import type { AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
+import { createRuleFault, decodeRuleFault, type RuleFault } from './rule-faults.js';
 import { formatRuleFile, formatRuleFileLine, parseRuleFile } from './rule-file.js';
 import { RuleNames } from './rule-names.js';
 import {
@@ -80,14 +81,13 @@ import {
 } from './unmatched-rules.js';
 
 const MAX_TEXT_CHARS = 300;
-const UNPARSABLE_RULES = 'some rules require a newer version; upgrade Weave Net on this host';
 
 export interface RuleServiceOptions extends EnforcerOptions {
   /**
    * The reason why this host is exempt from enforcing allow rules, such as `Kubernetes node`. Null
    * if the host is not exempt.
    */
-  readonly exemption: string | null;
+  readonly exemption: RuleFault | null;
 }
 
 export interface RuleServiceDeps extends EnforcerDeps {
@@ -124,9 +124,9 @@ export class RuleService {
    * For each remote host that cannot enforce the allow rules, the reason that it has published.
    * Holds at most one entry for each host in the mesh.
    */
-  readonly #remoteProblems = new Map<PeerName, string>();
+  readonly #remoteProblems = new Map<PeerName, RuleFault>();
   readonly #ruleNames: RuleNames;
-  #publishedProblem = '';
+  #publishedProblem: RuleFault | null = null;
   #rules: readonly AllowRule[] = [];
   #network: Network | null = null;
   /**
@@ -186,9 +186,11 @@ export class RuleService {
     const onChange = (): void => this.#applySavedRules();
     const source = createRuleSource({ mesh, authority, store, env, onChange });
     recordStore.subscribe(HOST_RECORD_TYPE.ruleFault, {
-      decode: (content) => escapeUnprintable(truncateText(decodeUtf8(content), MAX_TEXT_CHARS)),
-      onRecords: (host, [text]) =>
-        text ? this.#remoteProblems.set(host, text) : this.#remoteProblems.delete(host),
+      decode: decodeRuleFault,
+      onRecords: (host, [code]) =>
+        code
+          ? this.#remoteProblems.set(host, createRuleFault(code))
+          : this.#remoteProblems.delete(host),
     });
     this.#network = { ...network, source };
     this.#identities = identities;
@@ -252,9 +254,9 @@ export class RuleService {
     return this.#rules.length > 0 || this.#versionProblem !== null;
   }
 
-  /** An error message if the network has rules that this version cannot parse, or else null. */
-  get #versionProblem(): string | null {
-    return this.#network?.source.hasUnparsableRules ? UNPARSABLE_RULES : null;
+  /** A fault if the network has rules that this version cannot parse, or else null. */
+  get #versionProblem(): RuleFault | null {
+    return this.#network?.source.hasUnparsableRules ? createRuleFault('version') : null;
   }
 
   async #check(): Promise<void> {
@@ -266,16 +268,13 @@ export class RuleService {
     const localResult = this.#enforcer?.fault ?? this.#versionProblem;
     this.#deps.env.health.set(
       'rules',
-      localResult && `allow rules are not fully enforced on this host: ${localResult}`,
+      localResult && `allow rules are not fully enforced on this host: ${localResult.text}`,
     );
-    const fault = this.#hasRules ? (this.#options.exemption ?? localResult ?? '') : '';
-    if (fault === this.#publishedProblem) return;
+    const fault = this.#hasRules ? (this.#options.exemption ?? localResult) : null;
+    const isPublished = fault?.code === this.#publishedProblem?.code;
     this.#publishedProblem = fault;
-    mesh.records.publish(
-      HOST_RECORD_TYPE.ruleFault,
-      0,
-      encodeUtf8(truncateText(fault, MAX_TEXT_CHARS)),
-    );
+    if (isPublished) return;
+    mesh.records.publish(HOST_RECORD_TYPE.ruleFault, 0, encodeUtf8(fault?.code ?? ''));
   }
 
   #syncEnforcer(): Promise<void> {
@@ -391,7 +390,7 @@ export class RuleService {
 
   #assertAllRulesParsed(): void {
     const problem = this.#versionProblem;
-    if (problem !== null) throw new RequestError('rules-too-new', problem, 409);
+    if (problem !== null) throw new RequestError('rules-too-new', problem.text, 409);
   }
 
   #requireIdentities(): LocalIdentitySources {
@@ -581,7 +580,7 @@ export class RuleService {
     // Report the result as unknown if a newer version of Weave Net has published a rule that this
     // version cannot parse. That rule might allow or block the connection.
     const fault = this.#versionProblem;
-    if (fault !== null) return { allowed: null, lines: [`unknown: ${fault}`] };
+    if (fault !== null) return { allowed: null, lines: [`unknown: ${fault.text}`] };
     const evaluator = this.#createEvaluator();
     const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
     const { number, protocol } = parsePort(port);
@@ -620,7 +619,7 @@ export class RuleService {
     const unenforced = [...topology.peers].flatMap(([name, { nickname }]) => {
       const published =
         name === topology.self.name ? this.#publishedProblem : this.#remoteProblems.get(name);
-      const fault = recordStore.isOrigin(name) ? published : 'Weave Net 2';
+      const fault = recordStore.isOrigin(name) ? published?.text : 'Weave Net 2';
       return fault ? `${nickname} (${fault})` : [];
     });
     return {

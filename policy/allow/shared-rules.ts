@@ -101,7 +101,7 @@ export class AllowRuleReplicator {
     this.#deps = deps;
     this.#merge(stored.filter(({ text }) => parseCanonicalRule(text) !== null));
     deps.recordStore.subscribe(HOST_RECORD_TYPE.rules, {
-      decode: decodeBatch,
+      decode: decodeRuleBatch,
       onRecords: (host, batches) => {
         if (batches.length === 0) this.#remoteRecords.delete(host);
         else
@@ -245,7 +245,8 @@ export function encodeRuleRecords(records: readonly RuleRecord[]): Uint8Array {
   return writer.finish();
 }
 
-function decodeBatch(content: Uint8Array): { known: RuleRecord[]; hasNewer: boolean } {
+/** Decodes a batch of rule records, and keeps only the rules that this version can parse. */
+export function decodeRuleBatch(content: Uint8Array): { known: RuleRecord[]; hasNewer: boolean } {
   const records = decodeRuleRecords(content);
   const known = new Set(records.filter(({ text }) => parseCanonicalRule(text) !== null));
   return { known: [...known], hasNewer: records.some((one) => one.isActive && !known.has(one)) };

@@ -24,7 +24,7 @@ const ip = z.string().transform((text, context) => {
   if (address === null) context.addIssue('expected an IP address');
   return address as Ip;
 });
-export const ruleNameSchema = z.string().regex(/^[\w.*-]{1,254}$/);
+export const ruleNameSchema = z.string().regex(/^\w[\w.-]{0,253}$/);
 
 /** An address record or a CNAME. Names are in lower case, without the DNS domain. */
 export const staticRecordSchema = z.object({

@@ -2,6 +2,7 @@
 import * as z from 'zod';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { createValidatorFromParser } from '../../core/text.js';
+import { toSafeWord } from '../../core/untrusted-text.js';
 import type { LabelRequirement, LabelSelector } from './objects.js';
 
 export type ObjectParseResult<T> =
@@ -123,7 +124,7 @@ function objectName(raw: unknown): string {
 
 export function parseIpBlockCidr(text: string, warnings: string[]): Cidr {
   if (!createValidatorFromParser(parseCidr)(text)) {
-    throw new ObjectParseError('block-invalid', `"${text.slice(0, 64)}" is not a valid CIDR`);
+    throw new ObjectParseError('block-invalid', `"${toSafeWord(text, 64)}" is not a valid CIDR`);
   }
   const cidr = parseCidr(text);
   const network = networkOf(cidr);
@@ -173,7 +174,7 @@ function expression(operator: string, values: readonly string[]): Omit<LabelRequ
     default:
       throw new ObjectParseError(
         'selector-invalid',
-        `unknown selector operator "${operator.slice(0, 32)}"`,
+        `unknown selector operator "${toSafeWord(operator, 32)}"`,
       );
   }
 }

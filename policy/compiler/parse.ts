@@ -7,6 +7,7 @@
 import * as z from 'zod';
 import { getAddressBitLength, type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import { toSafeWord } from '../../core/untrusted-text.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../kubernetes/client/bridge-address.js';
 import {
   getPodRuntimeUid,
@@ -154,7 +155,7 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv4ToIpv6Mapping): ObjectP
     const text = meta.annotations?.[BRIDGE_ADDRESS_ANNOTATION] ?? null;
     const bridge = text === null ? null : parseIpOrNull(text);
     if (text !== null && bridge === null) {
-      warnings.push(`invalid bridge address "${text.slice(0, 64)}"`);
+      warnings.push(`invalid bridge address "${toSafeWord(text, 64)}"`);
     }
     const bridges =
       bridge === null ? [] : [{ address: bridge, prefixLength: getAddressBitLength(bridge) }];
@@ -192,7 +193,7 @@ function parsePodWith(
     for (const address of given) {
       if (address === null || address === undefined || address === '') continue;
       const ip = parseIpOrNull(address);
-      if (ip === null) warnings.push(`invalid pod address "${address.slice(0, 64)}"`);
+      if (ip === null) warnings.push(`invalid pod address "${toSafeWord(address, 64)}"`);
       else addresses.add(ip);
     }
     // Init containers with `restartPolicy: Always` are sidecars, so their ports count too.
@@ -312,7 +313,7 @@ function policyTypes(given: readonly string[], warnings: string[]): Set<string> 
   const known = given.filter(isKnown);
   const unknown = given.find((type) => !isKnown(type));
   if (unknown === undefined) return new Set(known);
-  const reason = `unknown policy type "${unknown.slice(0, 32)}"`;
+  const reason = `unknown policy type "${toSafeWord(unknown, 32)}"`;
   if (known.length === 0) throw new ObjectParseError('object-malformed', reason);
   warnings.push(`${reason}; the recognised policy types still apply`);
   return new Set(known);
@@ -442,5 +443,5 @@ function port(raw: z.infer<typeof portSchema>): PolicyPort {
 function protocolOf(value: string | null | undefined): 'TCP' | 'UDP' | 'SCTP' {
   const name = value ?? 'TCP';
   if (name === 'TCP' || name === 'UDP' || name === 'SCTP') return name;
-  throw new ObjectParseError('port-invalid', `unknown protocol "${name.slice(0, 32)}"`);
+  throw new ObjectParseError('port-invalid', `unknown protocol "${toSafeWord(name, 32)}"`);
 }

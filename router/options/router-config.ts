@@ -12,6 +12,7 @@ import { isLoopback } from '../../core/listen-address.js';
 import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/option-spec.js';
 import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
 import { parseTargetAddress } from '../../core/target-address.js';
+import { toSafeNickname } from '../../core/untrusted-text.js';
 import { buildDockerConfig, findProxyOptionErrors } from '../../docker/options.js';
 import { buildHostConfig } from '../../host/options.js';
 import {
@@ -80,7 +81,7 @@ function buildConfig(
     maxProtocolVersion: values['max-protocol-version'],
     /** The peer name, or null to choose one automatically. See peers/choose-peer-name.ts. */
     name: values.name,
-    nickname: values.nickname === '' ? hostName : values.nickname,
+    nickname: toSafeNickname(values.nickname || hostName),
     /**
      * Whether the router's nickname is updated when the hostname changes. This is the case unless
      * `--nickname` is set.

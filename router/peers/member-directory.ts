@@ -6,7 +6,7 @@ import { createHostLabeler, type HostLabeler } from '../../api/host-labels.js';
 import { computeHostId, formatFingerprint } from '../../core/crypto/host-key.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { escapeUnprintable } from '../../core/text.js';
+import { toSafeWord } from '../../core/untrusted-text.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { AuthenticatedHost, MemberSummary } from '../../mesh/members/membership-types.js';
@@ -102,12 +102,12 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
 }
 
 /** Matches a rule's canonical text, such as `web [db]:5432/TCP`. */
-const RULE_TEXT = /^(\S+) \[(\S+)\](?::([\d-]+)\/(\w+))?$/;
+const RULE_TEXT = /^([\w.:/-]+) \[([\w.:/-]+)\](?::([\d-]+)\/(\w+))?$/;
 
 /**
  * Formats a policy entry for display. An access rule uses the output format of `weave allow`, and a
- * route approval is shown as `NETWORK via HOST`. Unrecognised text is returned with its unprintable
- * characters escaped.
+ * route approval is shown as `NETWORK via HOST`. Unrecognised text is percent-encoded. The decoder
+ * cannot do that, because the text must be signed again unchanged when the password is rotated.
  */
 export function formatPolicyText(
   { type, text }: Pick<PolicyEntry, 'type' | 'text'>,
@@ -116,9 +116,9 @@ export function formatPolicyText(
   const [, network, gateway] = (type === 'route' && ROUTE_TEXT.exec(text)) || [];
   if (gateway !== undefined) return `${network} via ${labelOf(parsePeerName(gateway))}`;
   const [, from, to, ports, protocol] = (type === 'rule' && RULE_TEXT.exec(text)) || [];
-  if (to === undefined) return escapeUnprintable(text);
+  if (to === undefined) return toSafeWord(text, 255);
   const service = protocol === undefined ? '' : ` ${protocol.toLowerCase()}/${ports}`;
-  return escapeUnprintable(`${from} -> ${to}${service}`);
+  return `${from} -> ${to}${service}`;
 }
 
 /** A cache of host key fingerprints. Every status report needs the fingerprint of every member. */

@@ -13,6 +13,7 @@ import { randomIntBelow } from '../../core/random.js';
 import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { parseTargetPort } from '../../core/target-address.js';
+import { toSafeNickname } from '../../core/untrusted-text.js';
 import type { HostFeature, HostNetwork } from '../../host/index.js';
 import { MeshRunner } from '../../mesh/io/runner.js';
 import { TcpTransport } from '../../mesh/io/tcp.js';
@@ -244,7 +245,7 @@ export class PeerConnectionService {
     if (!config.followsHostName) return;
     let last = config.nickname;
     env.scheduler.every(2000, 'the hostname', () => {
-      const now = currentHostName();
+      const now = toSafeNickname(currentHostName());
       if (now !== last) this.runner.rename(now);
       last = now;
     });

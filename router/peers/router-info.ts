@@ -10,7 +10,7 @@ import type { ExtendedStatusReport } from '../../api/report.js';
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { escapeUnprintable, truncateText } from '../../core/text.js';
+import { toSafeWord } from '../../core/untrusted-text.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
 
 const MAX_TEXT_CHARS = 40;
@@ -92,11 +92,11 @@ export class RouterInfoExchange {
   }
 }
 
-function decodeRouterInfo(content: Uint8Array): RouterInfo {
+export function decodeRouterInfo(content: Uint8Array): RouterInfo {
   const reader = new ByteReader(content);
   const startedSeconds = reader.u48be();
   const [version = '', ...loopedPorts] = decodeUtf8(reader.bytes(reader.remaining))
     .split(' ', 1 + MAX_PORTS)
-    .map((text) => escapeUnprintable(truncateText(text, MAX_TEXT_CHARS)));
+    .map((text) => toSafeWord(text, MAX_TEXT_CHARS));
   return { version, startedSeconds, loopedPorts };
 }

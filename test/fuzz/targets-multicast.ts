@@ -70,7 +70,7 @@ const pages: FuzzTarget = {
   name: 'pages',
   seeds: [
     seedOf(OTHER, new Set([G, G6])),
-    seedOf(OTHER, 'the host has a multicast router'),
+    seedOf(OTHER, 'router'),
     seedOf(SELF, new Set<MulticastGroup>()),
   ],
   run(input) {

@@ -220,7 +220,7 @@ scenario('a lossy link is still avoided after its peers reconnect', {}, (s) => {
   const { node, path } = s.host(1);
   // Host 1 connected to host 3 first, so its newest socket leads to host 2.
   const connId = Math.max(...node.sockets.keys());
-  path.onEvent({ type: 'failed', connId, code: 'heartbeat-timeout', reason: 'test' });
+  path.onEvent({ type: 'failed', connId, code: 'heartbeat-timeout', reason: 'outages' } as const);
   s.assertCleanVia(3, 30);
   assert.ok(!node.sockets.has(connId));
   assert.equal(node.status().avoidedLinks.length, 1);
@@ -252,7 +252,7 @@ scenario(
   { hosts: 4 },
   (s) => {
     const { node, path } = s.host(3);
-    const cost = { ms: LAST_RESORT_COST_MS, reason: 'test' };
+    const cost = { ms: LAST_RESORT_COST_MS, reason: 'outages' } as const;
     for (const connId of node.sockets.keys()) {
       path.onEvent({ type: 'cost', connId, source: 'transport', cost });
     }
@@ -300,14 +300,19 @@ scenario('link cost updates are rate-limited when the cost changes constantly', 
     s.host(2).node.mesh.records.recordsFrom(node.name, HOST_RECORD_TYPE.linkCosts)[0];
   const versions = new Set<number | undefined>();
   for (let ms = 51; ms <= 150; ms++) {
-    path.onEvent({ type: 'cost', connId, source: 'probes', cost: { ms, reason: '' } });
+    path.onEvent({
+      type: 'cost',
+      connId,
+      source: 'probes',
+      cost: { ms, reason: 'loss', lossPercent: 3 },
+    });
     s.ping(0.1);
     versions.add(received()?.version);
   }
   assert.ok(versions.size <= 16, `${versions.size} records in 10 s`);
   s.network.run(3 * SECOND);
   const costs = decodeLinkCosts(received()?.content ?? new Uint8Array(0));
-  assert.deepEqual([...costs.values()], [{ ms: 150, reason: '' }]);
+  assert.deepEqual([...costs.values()], [{ ms: 150, reason: 'loss', lossPercent: 3 }]);
 });
 
 scenario('the delay of a hole-punched link is not published', { isBehindNat: true }, (s) => {
@@ -322,7 +327,7 @@ scenario(
   'a host stays reachable if both of its neighbours start avoiding their links to it at the same time',
   {},
   (s) => {
-    const cost = { ms: 5_000, reason: 'test' };
+    const cost = { ms: 5_000, reason: 'outages' } as const;
     for (const { node, path } of [s.host(1), s.host(2)]) {
       // The oldest socket leads to host 3.
       const connId = Math.min(...node.sockets.keys());

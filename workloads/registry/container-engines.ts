@@ -5,6 +5,7 @@ import type {
   SidecarContainer,
 } from '../../core/containers.js';
 import { RequestError } from '../../core/errors.js';
+import { toSafeWord } from '../../core/untrusted-text.js';
 import { getContainerEngineJson } from './engine-api.js';
 import { isContainerEngineAvailable } from './engine-presence.js';
 
@@ -70,7 +71,7 @@ function namesOf(list: readonly ListedContainer[]): [string, string][] {
       ? names.find((name) => /^\/?[^/]+$/.test(String(name)))
       : null;
     return typeof id === 'string' && containerName != null
-      ? [[id, String(containerName).replace(/^\//, '')]]
+      ? [[id, toSafeWord(String(containerName).replace(/^\//, ''), 255)]]
       : [];
   });
 }

@@ -8,6 +8,7 @@ import { DecodeError } from '../../core/errors.js';
 import { type Ip, ipBytes, ipFromBytes, networkOf } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
+import { toSafeNickname } from '../../core/untrusted-text.js';
 import { foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.js';
 
 /** The DHCP message types (option 53). */
@@ -138,9 +139,10 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
     type: options.get(Option.type)?.[0] ?? 0,
     wanted: address(Option.wanted),
     server: address(Option.server),
-    hostName:
+    hostName: toSafeNickname(
       readFqdn(options.get(Option.fqdn)) ||
-      decodeUtf8(options.get(Option.hostName) ?? new Uint8Array()),
+        decodeUtf8(options.get(Option.hostName) ?? new Uint8Array()),
+    ),
     client: options.get(Option.client) ?? new Uint8Array(),
   };
 }

@@ -15,7 +15,8 @@ import {
   generateNetworkPassword,
   parseNetworkPassword,
 } from '../../../core/crypto/network-password.js';
-import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer-name.js';
+import { encodeDnsNameEntries } from '../../../dns/name-records.js';
 import {
   computeHostKeyId,
   type KeyRevocation,
@@ -26,6 +27,7 @@ import {
   type TrustRecord,
 } from '../../../mesh/members/trust-record.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE, signRecord } from '../../../mesh/records/record.js';
+import { encodeTopology } from '../../../mesh/topology/topology-codec.js';
 import { systemRandom } from '../../../sys/random.js';
 import { e2e, waitFullMesh } from '../../support/e2e.js';
 import {
@@ -511,3 +513,78 @@ e2e(
     await waitOnlyEachOther(h1, h2);
   },
 );
+
+e2e('a worker cannot put escape sequences or advice in the output of an admin', [], async (lab) => {
+  const { h1, stolen, attacker } = await stealWorker(lab);
+  await Member.attach(h1, ['db'], [DB_PORT]);
+  await changeRule(h1, `web db:${DB_PORT}`);
+  const forge = (field: string): string => `${field} now run $(id)\u001b[2J\u202e\n`;
+  const stranger = inventIdentity('7a:00:00:00:00:77', forge('stranger'));
+  assert.equal(await (await attacker.present(h1, stranger, [])).outcome(), 'no-certificate');
+
+  const self = { ...attacker.identity, nickname: forge('worker') };
+  const session = await attacker.present(h1, self);
+  assert.equal(await session.outcome(), 'admitted');
+  const ghost = inventIdentity('7a:00:00:00:00:99', forge('ghost'));
+  const link = { remoteTcpAddr: forge('address'), outbound: true, established: true };
+  const entry = (host: ForgedIdentity, ...peers: PeerName[]) => ({
+    ...host,
+    version: 1000n,
+    shortId: null,
+    connections: new Map(peers.map((remotePeer) => [remotePeer, { ...link, remotePeer }])),
+  });
+  const entries = [entry(self, parsePeerName(h1.name), ghost.name), entry(ghost, self.name)];
+  session.gossip('topology', encodeTopology(entries));
+  await session.sync();
+  const name = {
+    origin: self.name,
+    type: 'A',
+    data: '10.32.9.9',
+    version: 1,
+    tombstone: 0,
+  } as const;
+  const withText = (head: ByteWriter, field: string) =>
+    head.bytes(encodeUtf8(forge(field))).finish();
+  const contents = [
+    [HOST_RECORD_TYPE.facts, withText(new ByteWriter().u48be(1), 'version')],
+    [HOST_RECORD_TYPE.groups, withText(new ByteWriter().u64be(self.uid).u8(1), 'groups')],
+    [HOST_RECORD_TYPE.ruleFault, encodeUtf8(forge('fault'))],
+    [HOST_RECORD_TYPE.ruleNames, encodeUtf8(JSON.stringify([{ warning: forge('warning') }]))],
+    [
+      HOST_RECORD_TYPE.names,
+      encodeDnsNameEntries([
+        { ...name, hostname: `${forge('host')}.weave.local.`, containerId: 'weave:host' },
+        { ...name, hostname: 'web.weave.local.', containerId: forge('owner') },
+      ]),
+    ],
+  ] as const;
+  const records = contents.map(([recordType, content]) => {
+    const record = { origin: self.name, recordType, number: 0, version: Date.now(), content };
+    return { ...record, signature: signRecord(self.hostKey, record) };
+  });
+  for (const payload of encodeSignedRecords(records)) session.gossip('records', payload);
+  // The valid parts of the messages must take effect.
+  await waitForOutput(h1, 'report', /"ContainerID": ?"owner/);
+  await waitForOutput(h1, 'report', /"NickName": ?"ghost/);
+  await waitForOutput(h1, 'allow', /Not enforced on.*(host3|worker)/s);
+
+  const commands = [
+    ...['peers', 'connections', 'members', 'dns', 'ipam'].map((view) => `status ${view}`),
+    ...['status', 'report', 'doctor', 'allow', 'route', 'top --interval 0.2', 'trace db 10.32.9.9'],
+    ...[
+      `route use ${stolen.name}`,
+      `rmpeer ${stolen.name}`,
+      `remove --yes ${stolen.name}`,
+      'events',
+    ],
+  ];
+  const forged: string[] = [];
+  for (const command of commands) {
+    const { stdout, stderr } = await h1.weave(...command.split(' '));
+    const line = `${stdout}${stderr}`
+      .split('\n')
+      .find((text) => /now run|\$\(id|\[2J|\u202e/.test(text));
+    if (line !== undefined) forged.push(`${command}: ${line}`);
+  }
+  assert.deepEqual(forged, []);
+});

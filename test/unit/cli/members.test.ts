@@ -102,7 +102,10 @@ test('reports what was added while the user was reading the preview', async (t) 
     return true;
   };
   const { stdout } = await run('remove', 'host2');
-  assert.match(stdout, /added after the preview, and were dropped:\n.*\n.* any -> db\\u001b\[2J\n/);
+  assert.match(
+    stdout,
+    /added after the preview, and were dropped:\n.*\n.* any%20%5Bdb%1B%5B2J%5D\n/,
+  );
   assert.deepEqual(rig.activeRules(), ['web [db]']);
 });
 

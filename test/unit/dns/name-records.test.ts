@@ -259,7 +259,7 @@ test('the DNS record codec round-trips A and AAAA entries and enforces size limi
   const many = Array.from({ length: 17 }, () => names[0] as DnsNameEntry);
   assert.throws(() => decodeDnsNameEntries(encodeDnsNameEntries(many), ALICE), /exceeds a limit/);
   const long = entry({ hostname: `${'x'.repeat(254)}.` });
-  assert.throws(() => decodeDnsNameEntries(encodeDnsNameEntries([long]), ALICE), /exceeds a limit/);
+  assert.deepEqual(decodeDnsNameEntries(encodeDnsNameEntries([long, ...names]), ALICE), names);
 });
 
 test("reverse lookups on every host prefer a chosen name to a container's automatic name", () => {

@@ -46,7 +46,7 @@ test('multicast subscription records survive a round trip unless they are oversi
     new Set(),
     new Set([G]),
     new Set([G, G6]),
-    'why not',
+    'stalled',
   ];
   const encode = (needs: MulticastSubscription): Uint8Array =>
     encodeMulticastSubscriptions({ uid: 5n, needs });

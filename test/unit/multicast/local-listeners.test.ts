@@ -94,9 +94,9 @@ function settled(): Bridge {
 test('the multicast listener table is considered complete after three general queries at startup', () => {
   const bridge = new Bridge();
   bridge.listening.set(A, new Set([G]));
-  assert.equal(bridge.table.incompleteReason, 'it has just started');
+  assert.equal(bridge.table.incompleteReason, 'starting');
   bridge.run(START_MS - 1);
-  assert.equal(bridge.table.incompleteReason, 'it has just started');
+  assert.equal(bridge.table.incompleteReason, 'starting');
   bridge.run(1);
   assert.equal(bridge.table.incompleteReason, null);
   assert.equal(bridge.groups, '239.1.0.1');
@@ -182,7 +182,7 @@ test('a newly seen MAC address is sent a unicast IGMP general query', () => {
 test('a host with a local multicast router subscribes to all multicast groups', () => {
   const bridge = settled();
   bridge.table.handle({ type: 'router', mac: A }, bridge.nowMs);
-  assert.equal(bridge.table.incompleteReason, 'the host has a multicast router');
+  assert.equal(bridge.table.incompleteReason, 'router');
   bridge.run(250_000);
   assert.notEqual(bridge.table.incompleteReason, null);
   bridge.run(15_000);
@@ -195,10 +195,7 @@ test('the multicast listener table is rebuilt after it overflows or misses IGMP 
   bridge.join(A, ...many);
   assert.equal(bridge.table.incompleteReason, null);
   bridge.join(B, G);
-  assert.equal(
-    bridge.table.incompleteReason,
-    'workloads on the host have joined too many multicast groups',
-  );
+  assert.equal(bridge.table.incompleteReason, 'host-limit');
   bridge.leave(A, ...many);
   bridge.run(74_999);
   assert.notEqual(bridge.table.incompleteReason, null);
@@ -206,10 +203,7 @@ test('the multicast listener table is rebuilt after it overflows or misses IGMP 
   assert.equal(bridge.table.incompleteReason, null);
   assert.equal(bridge.groups, '239.1.0.1');
   bridge.table.handle({ type: 'missed' }, bridge.nowMs);
-  assert.equal(
-    bridge.table.incompleteReason,
-    'workloads on the host join and leave multicast groups too often',
-  );
+  assert.equal(bridge.table.incompleteReason, 'report-rate');
 });
 
 test('the multicast listener table is rebuilt after a long process stall', () => {
@@ -217,7 +211,7 @@ test('the multicast listener table is rebuilt after a long process stall', () =>
   bridge.join(A, G);
   bridge.nowMs += 20_000;
   bridge.run(0);
-  assert.equal(bridge.table.incompleteReason, 'the router process on the host was stalled');
+  assert.equal(bridge.table.incompleteReason, 'stalled');
   bridge.run(START_MS);
   assert.equal(bridge.table.incompleteReason, null);
   assert.equal(bridge.groups, '239.1.0.1');

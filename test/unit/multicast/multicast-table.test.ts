@@ -90,10 +90,7 @@ test('a host that joins multicast groups faster than it may announce them subscr
   assert.equal(host.published.length, 20);
   host.report(false, 21);
   host.run(10);
-  assert.match(
-    host.published.at(-1) ?? '',
-    /multicast group membership on the host changes too often$/,
-  );
+  assert.match(host.published.at(-1) ?? '', /change-rate$/);
   for (let i = 22; i < 60; i++) host.report(false, i);
   host.run(59_900);
   assert.equal(host.published.length, 21);
@@ -106,12 +103,12 @@ test('a host that joins multicast groups faster than it may announce them subscr
 
 test('a router component can temporarily subscribe the host to all multicast groups', () => {
   const host = new Host();
-  host.table.needEverything('rules', 'its rules are old', host.nowMs);
+  host.table.needEverything('rules', 'legacy-containers', host.nowMs);
   host.run(100);
   host.table.needEverything('rules', null, host.nowMs);
   host.run(100);
   assert.deepEqual(
     host.published.map((text) => text.replace(/^\d+ /, '')),
-    ['its rules are old', ''],
+    ['legacy-containers', ''],
   );
 });

@@ -40,7 +40,11 @@ test('full topology entries and deltas survive a round trip, while corrupt ones 
     link(8, { remoteTcpAddr: '[fd00::1]:6783', established: false }),
     link(2 ** 47 + 5, { remoteTcpAddr: '', outbound: false }),
   ];
-  const complete = entry(3, { nickname: 'drei €', shortId: null, connections: linkMap(links) });
+  const complete = entry(3, {
+    nickname: 'drei%20%E2%82%AC',
+    shortId: null,
+    connections: linkMap(links),
+  });
   const { name } = complete;
   const updates: TopologyEntryUpdate[] = [
     { kind: 'complete', entry: complete },

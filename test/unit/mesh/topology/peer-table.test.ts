@@ -170,7 +170,7 @@ test('a nickname from a handshake is truncated to the maximum length', () => {
     7n,
     null,
   );
-  assert.equal(introduced.nickname.length, 1024);
+  assert.equal(introduced.nickname.length, 253);
 });
 
 test('the local peer picks a new short ID when a peer with a lower name uses the same ID', () => {

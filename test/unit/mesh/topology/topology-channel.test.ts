@@ -5,10 +5,7 @@ import { MAX_CONTROL_FRAME_BYTES } from '../../../../core/limits.js';
 import { type PeerName, UNKNOWN_PEER } from '../../../../core/peer-name.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { TopologyChannel } from '../../../../mesh/topology/topology-channel.js';
-import {
-  encodeTopology,
-  MAX_REMOTE_ADDRESS_LENGTH,
-} from '../../../../mesh/topology/topology-codec.js';
+import { encodeTopology } from '../../../../mesh/topology/topology-codec.js';
 import { comparable, entry, link, linkMap, seededRandom } from '../../../support/topology.js';
 
 const self = { name: 1 as PeerName, nickname: 'self', uid: 1n, shortId: null };
@@ -21,8 +18,9 @@ function setUp() {
 
 test('a topology update that is too large for one message is split into several', () => {
   const from = setUp();
-  const remoteTcpAddr = '€'.repeat(MAX_REMOTE_ADDRESS_LENGTH);
-  const peers = Array.from({ length: 45 }, (_, p) => {
+  const remoteTcpAddr =
+    '[fe80:1111:2222:3333:4444:5555:6666:7777%enx001122334455].65535,192.168.100.100';
+  const peers = Array.from({ length: 300 }, (_, p) => {
     const links = Array.from({ length: 400 }, (_, i) => link(1000 + i, { remoteTcpAddr }));
     return entry(2 + p, { connections: linkMap(links) });
   });

@@ -6,11 +6,7 @@ import { fromHex, toHex } from '../../../../core/bytes.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { GobEncoder, gob } from '../../../../core/gob/index.js';
 import { splitGobValues } from '../../../../core/gob/split.js';
-import {
-  decodeTopology,
-  encodeTopology,
-  MAX_NICKNAME_LENGTH,
-} from '../../../../mesh/topology/topology-codec.js';
+import { decodeTopology, encodeTopology } from '../../../../mesh/topology/topology-codec.js';
 import {
   comparable,
   entry,
@@ -96,14 +92,18 @@ test('the encoding of a peer with one connection matches the example in the wire
 
 const peerArbitrary = fc.record({
   name: fc.integer({ min: 0, max: 2 ** 48 - 1 }),
-  nickname: fc.string({ unit: 'grapheme', maxLength: 20 }),
+  nickname: fc.stringMatching(/^(\w[\w.%-]{0,20})?$/),
   uid: fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }),
   version: fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }),
   shortId: fc.option(fc.integer({ min: 0, max: 65535 })),
   links: fc.array(
     fc.record({
       remotePeer: fc.integer({ min: 0, max: 2 ** 48 - 1 }),
-      remoteTcpAddr: fc.string({ maxLength: 30 }),
+      remoteTcpAddr: fc.oneof(
+        fc.constant(''),
+        fc.ipV4().map((ip) => `${ip}:6783`),
+        fc.ipV6().map((ip) => `[${ip}].1`),
+      ),
       outbound: fc.boolean(),
       established: fc.boolean(),
     }),
@@ -111,7 +111,7 @@ const peerArbitrary = fc.record({
   ),
 });
 
-test('any topology survives an encode and decode round trip', () => {
+test('any valid topology survives an encode and decode round trip', () => {
   fc.assert(
     fc.property(fc.array(peerArbitrary, { maxLength: 6 }), (records) => {
       const peers = records.map(({ name, links, ...rest }) =>
@@ -151,10 +151,10 @@ test('rejects peer names that are not six bytes long', () => {
   }
 });
 
-test('overlong nicknames and addresses are truncated rather than rejected', () => {
+test('an overlong nickname is truncated and an overlong address is cleared', () => {
   const connections = linkMap([link(2, { remoteTcpAddr: '1'.repeat(1_000_000) })]);
   const nickname = 'n'.repeat(1_000_000);
   const [peer] = decodeTopology(encodeTopology([entry(1, { nickname, connections })]));
-  assert.equal(peer?.nickname, 'n'.repeat(MAX_NICKNAME_LENGTH));
-  assert.equal([...(peer?.connections.values() ?? [])][0]?.remoteTcpAddr.length, 256);
+  assert.equal(peer?.nickname, 'n'.repeat(253));
+  assert.equal([...(peer?.connections.values() ?? [])][0]?.remoteTcpAddr, '');
 });

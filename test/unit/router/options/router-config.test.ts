@@ -203,7 +203,7 @@ test('accepts --option value and --option=value mixed with peer arguments', () =
   assert.equal(config.port, 7000);
   assert.deepEqual(config.peers, ['peer1', 'peer2']);
   assert.equal(formatPeerName(config.name as NonNullable<typeof config.name>), '00:00:00:00:00:01');
-  assert.equal(config.nickname, 'the host');
+  assert.equal(config.nickname, 'the%20host');
   assert.equal(config.discovery, false);
   assert.deepEqual(
     config.trustedSubnets.map((subnet) => subnet.prefixLength),

@@ -1,0 +1,368 @@
+/**
+ * Puts hostile text in each string of each message from a peer, and checks that none of it comes
+ * out of the decoder, either in the result or in an error.
+ */
+import assert from 'node:assert/strict';
+import { readdirSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import fc from 'fast-check';
+import { decodeNetworkSecrets } from '../../api/join-exchange.js';
+import { concatBytes, encodeUtf8 } from '../../core/bytes.js';
+import { toDnsLabel } from '../../core/domain-name.js';
+import { WeaveError } from '../../core/errors.js';
+import type { Ipv4 } from '../../core/ipv4.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
+import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
+import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-records.js';
+import { parseWeaveCidrVariable } from '../../docker/proxy-rules.js';
+import { decodeServiceRecord } from '../../host/cluster-services/service-record.js';
+import { decodeRouteRecord } from '../../host/lan-gateway/route-record.js';
+import {
+  decodeIpamState,
+  decodeIpamUnicast,
+  encodeIpamState,
+  encodeIpamUnicast,
+} from '../../ipam/peers/codec.js';
+import { parseNetworkAnnotation } from '../../kubernetes/second-network/parse-annotation.js';
+import {
+  decodePeerNameMessage,
+  encodePeerNameMessage,
+} from '../../mesh/peer/duplicate-peer-name.js';
+import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/features.js';
+import type { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { decodeCompactTopology, encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
+import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
+import { decodeTopology, encodeTopology } from '../../mesh/topology/topology-codec.js';
+import { decodeMulticastSubscriptions } from '../../multicast/group-subscriptions.js';
+import { decodeRuleNameNotices } from '../../policy/allow/name-notices.js';
+import { decodeRuleFault } from '../../policy/allow/rule-faults.js';
+import { decodeRuleBatch, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
+import { formatPolicyText } from '../../router/peers/member-directory.js';
+import { decodeRouterInfo } from '../../router/peers/router-info.js';
+import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
+import { dhcpRequest } from '../support/traffic/dhcp.js';
+import { projectRoot } from '../support/vectors.js';
+
+const HOSTILE = [...' \n\r\t\0\u001b\u009b\u202e\u2800\u00a0$`\'"\\;|&<>(){}*#!'].map(
+  (character) => `q${character}q`,
+);
+const PEER = 1 as PeerName;
+const IP = '10.32.0.9';
+const LAN = '192.168.7.0/24';
+const MAC = '02:00:00:00:00:01';
+
+/** Marks a string in a message. Returns either the valid text or a hostile variant of it. */
+type Field = <T extends string>(valid: T) => T;
+/** A source file, and a function that builds a message and decodes it with that file's decoder. */
+type Decoder = readonly [file: string, decode: (s: Field) => unknown];
+
+/** Encodes a value as JSON, and marks every string in it. */
+const json = (s: Field, value: unknown): Uint8Array =>
+  encodeUtf8(JSON.stringify(value, (_, one) => (typeof one === 'string' ? s(one) : one)));
+const afterHeader = (bytes: number, text: string): Uint8Array =>
+  concatBytes(new Uint8Array(bytes).fill(1), encodeUtf8(text));
+const withLength = (text: string): string => String.fromCharCode(Buffer.byteLength(text)) + text;
+
+const dnsEntry = (s: Field): DnsNameEntry => ({
+  hostname: s('web.weave.local.'),
+  containerId: s('weave:host'),
+  origin: PEER,
+  type: 'A',
+  data: IP,
+  version: 1,
+  tombstone: 0,
+});
+
+function peerEntry(s: Field, address = s('[fe80::1%eth0]:6783')) {
+  const link = { remotePeer: PEER, remoteTcpAddr: address, outbound: true, established: true };
+  const connections = new Map([[PEER, link]]);
+  return { name: PEER, nickname: s('host1'), uid: 1n, version: 1n, shortId: null, connections };
+}
+
+/** The type checker requires an entry for every record type. */
+const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
+  names: [
+    'dns/name-records.ts',
+    (s) => {
+      const entry = { ...dnsEntry(s), type: s('CNAME'), data: s('db.weave.local.') };
+      return decodeDnsNameEntries(encodeDnsNameEntries([entry]), PEER);
+    },
+  ],
+  groups: [
+    'multicast/group-subscriptions.ts',
+    (s) => decodeMulticastSubscriptions(afterHeader(9, s('router'))),
+  ],
+  facts: [
+    'router/peers/router-info.ts',
+    (s) => decodeRouterInfo(afterHeader(6, `${s('3.0.0+1')} ${s('eth0')}`)),
+  ],
+  linkCosts: [
+    'mesh/topology/link-costs.ts',
+    (s) => decodeLinkCosts(afterHeader(9, withLength(s('outages')))),
+  ],
+  rules: [
+    'policy/allow/shared-rules.ts',
+    (s) =>
+      decodeRuleBatch(
+        encodeRuleRecords([{ text: `${s('web')} [${s('db')}]`, version: 1, isActive: true }]),
+      ),
+  ],
+  ruleFault: ['policy/allow/rule-faults.ts', (s) => decodeRuleFault(encodeUtf8(s('no-dns')))],
+  routes: [
+    'host/lan-gateway/route-record.ts',
+    (s) => {
+      const saved = { network: LAN, rank: 1, site: 'home', sameLan: [MAC] };
+      const offer = {
+        ...saved,
+        isActive: true,
+        nic: { address: IP, mac: MAC },
+        probeTargets: [IP],
+      };
+      const lists = { locallyRouted: [LAN], unreachable: [LAN], notAccepted: [LAN] };
+      return decodeRouteRecord(
+        json(s, { addresses: [IP], offers: [offer], ...lists, isForwarding: true }),
+      );
+    },
+  ],
+  services: [
+    'host/cluster-services/service-record.ts',
+    (s) =>
+      [
+        { ranges: [LAN], domain: 'cluster.local', nameServers: [IP], isStale: false },
+        [{ address: IP, protocol: 'TCP', port: 1, hasAffinity: false, endpoints: [[IP, 1]] }],
+      ].map((value, number) => decodeServiceRecord(json(s, value), { number })),
+  ],
+  ruleNames: [
+    'policy/allow/name-notices.ts',
+    (s) => {
+      const former = { name: 'db', address: IP };
+      const deleted = { name: 'db', data: IP };
+      const warning = { ...former, code: 'vm-renamed', holder: MAC, requested: 'web' };
+      return decodeRuleNameNotices(
+        json(s, [
+          {
+            former,
+            deleted,
+            saved: { ...deleted, origin: PEER, keyId: '0'.repeat(32), scope: IP },
+            warning,
+          },
+        ]),
+      );
+    },
+  ],
+  roundTrips: 'no strings',
+  exitNode: 'no strings',
+  host: 'no strings',
+  absent: 'no strings',
+  versionLimit: 'no strings',
+};
+
+const DECODERS: readonly Decoder[] = [
+  ...Object.values(RECORDS).filter((one) => one !== 'no strings'),
+  [
+    'mesh/peer/features.ts',
+    (s) => {
+      const valid = {
+        PeerNameFlavour: 'mac',
+        Name: MAC,
+        NickName: 'host1',
+        UID: '1',
+        ConnID: '1',
+        ShortID: '1',
+        Trusted: 'true',
+        Overlays: 'sleeve',
+        Ciphers: 'nacl',
+        Addresses: `${IP}:1`,
+        IPv4Range: LAN,
+        IPv6Range: 'fd00::/96',
+      };
+      const features = new Map(Object.entries(valid).map(([key, text]) => [key, s(text)]));
+      return [parseFeatures(features), describeRangeMismatch(valid, features)];
+    },
+  ],
+  ['mesh/topology/topology-codec.ts', (s) => decodeTopology(encodeTopology([peerEntry(s)]))],
+  [
+    'mesh/topology/changes-codec.ts',
+    (s) => {
+      const entry = peerEntry(s, `[fe80::1%${s('eth0')}]:6783`);
+      return decodeCompactTopology(encodeCompactTopology([{ kind: 'complete', entry }]));
+    },
+  ],
+  [
+    'mesh/peer/duplicate-peer-name.ts',
+    (s) => {
+      const claim = {
+        name: PEER,
+        uid: 1n,
+        namePriorityMs: 1,
+        about: 1n,
+        proof: new Uint8Array(64),
+      };
+      return decodePeerNameMessage(
+        encodePeerNameMessage({ ...claim, kind: 'question', nickname: s('host1') }),
+      );
+    },
+  ],
+  [
+    'mesh/members/trust-record.ts',
+    (s) => [
+      formatPolicyText({ type: 'rule', text: `${s('web')} [${s('db')}]` }, String),
+      formatPolicyText({ type: 'route', text: `${s(LAN)} ${s(MAC)} ${'0'.repeat(32)}` }, String),
+    ],
+  ],
+  [
+    'ipam/peers/codec.ts',
+    (s) => {
+      const ballot = { step: 'refuse', target: PEER, round: 1n, reason: s('busy') } as const;
+      const v3 = { v3Peers: new Set([PEER]), ballot, claim: null };
+      const nicknames = new Map([[PEER, s('host1')]]);
+      const handshake = {
+        ...{ epoch: 1n, confirms: 0n, number: 1n, answers: 0n, readiness: 0, uses: [], wanted: [] },
+        ...{ wantsRing: false, wantsClaim: false, transfer: null, accepted: null },
+        claim: { uid: 1n, version: 1n, ring: 0n, owns: [] },
+        universe: { start: 0, end: 8 },
+        shared: [{ address: 1 as Ipv4, ident: s('/run/netns/web') }],
+      };
+      return [
+        decodeIpamState(
+          encodeIpamState({ nowSeconds: 0n, nicknames, paxos: null, ring: null, v3 }),
+        ),
+        decodeIpamUnicast(encodeIpamUnicast({ type: 'handshake', handshake })),
+      ];
+    },
+  ],
+  [
+    'dns/legacy/gossip-codec.ts',
+    (s) =>
+      nameserverGossipCodec.decode(
+        nameserverGossipCodec.encode({ timestamp: 0, entries: [dnsEntry(s)] }),
+      ),
+  ],
+  [
+    'api/join-exchange.ts',
+    (s) => {
+      const grant = { psk: '00', caKey: '00', certificate: '00', password: null };
+      return decodeNetworkSecrets(json(s, { grant, options: { [s('ipalloc-range')]: LAN } }));
+    },
+  ],
+  [
+    'docker/proxy-rules.ts',
+    (s) => parseWeaveCidrVariable([`WEAVE_CIDR=${s('net:default')}`], '', true),
+  ],
+  [
+    'workloads/vms/dhcp-message.ts',
+    (s) => parseDhcp(dhcpRequest({ type: DhcpMessageType.discover, mac: MAC, hostName: s('vm') })),
+  ],
+  ['kubernetes/second-network/parse-annotation.ts', (s) => parseNetworkAnnotation(s('lan0'))],
+];
+
+/** The other files that decode text, by the reason why they need no grammar. */
+const EXEMPT = {
+  'generic codecs': ['core/bytes.ts', 'core/gob/decoder.ts', 'core/gob/wire-types.ts'],
+  'channel names are only lookup keys': ['mesh/control-message.ts', 'mesh/gossip/digests.ts'],
+  'the password is never printed': [
+    'core/crypto/network-password.ts',
+    'mesh/members/members.ts',
+    'router/peers/members-store.ts',
+  ],
+  'the text comes from root on this host': [
+    'ipam/legacy/persisted-state.ts',
+    'kubernetes/node/cni-directories.ts',
+    'kubernetes/runtime/protobuf.ts',
+    'router/options/router-config.ts',
+    'router/process/dry-run.ts',
+    'router/state/legacy/bolt.ts',
+  ],
+};
+
+/** Returns all keys and values in a result, except for the ID that is kept only to be relayed. */
+function flatten(value: unknown): string[] {
+  if (typeof value !== 'object' || value === null) return [String(value)];
+  if (value instanceof Map || value instanceof Set) return flatten([...value]);
+  return Object.entries(value).flatMap(([key, one]) =>
+    key === 'wireContainerId' ? [] : [key, ...flatten(one)],
+  );
+}
+
+/** Decodes a message in which the string with the given index has been changed. */
+function decodeChanged([, decode]: Decoder, index: number, change: (text: string) => string) {
+  let at = 0;
+  try {
+    return flatten(
+      decode((text) => (at++ === index ? (change(text) as typeof text) : text)),
+    ).join();
+  } catch (error) {
+    assert.ok(error instanceof WeaveError, String(error));
+    return error.message;
+  }
+}
+
+for (const decoder of DECODERS) {
+  const [file, decode] = decoder;
+  test(`${file} lets no hostile text through`, () => {
+    const fields: string[] = [];
+    const honest = decode((text) => {
+      fields.push(text);
+      return text;
+    });
+    for (const [index, field] of fields.entries()) {
+      for (const hostile of HOSTILE) {
+        const outputs = [hostile, hostile + field, field + hostile].map((text) =>
+          decodeChanged(decoder, index, () => text),
+        );
+        assert.notEqual(outputs[0], flatten(honest).join(), `${field} was never decoded`);
+        for (const output of outputs) assert.ok(!output.includes(hostile), JSON.stringify(output));
+      }
+    }
+  });
+}
+
+test('every source file that decodes text is tested here or exempt', () => {
+  const listed = [...DECODERS.map(([file]) => file), ...Object.values(EXEMPT).flat()];
+  const missing = readdirSync(projectRoot, { withFileTypes: true })
+    .filter((one) => one.isDirectory() && !/^(\.|dist|node_modules|test|bench)/.test(one.name))
+    .flatMap(({ name }) =>
+      readdirSync(join(projectRoot, name), { recursive: true }).map((file) => `${name}/${file}`),
+    )
+    .filter((file) => file.endsWith('.ts') && !listed.includes(file))
+    .filter((file) =>
+      /decodeUtf8\(|gob\.string/.test(readFileSync(join(projectRoot, file), 'utf8')),
+    );
+  assert.deepEqual(missing, []);
+});
+
+test('any text becomes one word, which further hops do not change', () => {
+  const texts = fc.oneof(fc.string(), fc.string({ unit: 'binary', maxLength: 300, size: 'max' }));
+  fc.assert(
+    fc.property(texts, (text) => {
+      const [word, nickname] = [toSafeWord(text), toSafeNickname(text)];
+      assert.match(word, /^(?!-)[\w.:/@+%-]{0,100}$/);
+      assert.match(nickname, /^(?!-)[\w.%-]{0,253}$/);
+      assert.deepEqual([toSafeWord(word), toSafeNickname(nickname)], [word, nickname]);
+    }),
+  );
+  assert.equal(toSafeNickname('--my höst:1'), '%2D-my%20h%C3%B6st%3A1');
+  assert.equal(toDnsLabel(toSafeNickname('My Host')), 'my-host');
+});
+
+test('a DNS entry with an unusual container ID keeps its identity when it is relayed', () => {
+  const { encode, decode } = nameserverGossipCodec;
+  const entry = { ...dnsEntry((text) => text), hostname: 'web-.weave.local.' };
+  // Percent-encoding would reverse the order of these IDs, and Weave Net 2 requires sorted entries.
+  const valid = ['a1', 'a~ b'].map((containerId) => ({ ...entry, containerId }));
+  const sent = [
+    ...valid,
+    { ...entry, hostname: `${'a'.repeat(64)}.` },
+    { ...entry, hostname: 'a..' },
+  ];
+  for (const entries of [
+    decode(encode({ timestamp: 0, entries: sent })).entries,
+    decodeDnsNameEntries(encodeDnsNameEntries(sent), PEER),
+  ]) {
+    assert.deepEqual(entries.map(computeNameEntryKey), valid.map(computeNameEntryKey));
+    assert.deepEqual(encode({ timestamp: 0, entries }), encode({ timestamp: 0, entries: valid }));
+  }
+});
