@@ -229,7 +229,7 @@ export class RuleNames {
     return [...this.#warnings, ...remote];
   }
 
-  /** Returns a warning for each saved name that would end if the given hosts were removed. */
+  /** Returns a warning for each saved name that ends or stays if the given hosts are removed. */
   describeRemoval(hosts: ReadonlySet<PeerName>, rules: readonly AllowRule[]): string[] {
     const evaluator = this.createEvaluator(rules, 'predict');
     // An outranked name has no effect, and adopting it could complete the publisher's attack.
@@ -253,7 +253,13 @@ export class RuleNames {
         (one) =>
           `the rules for ${one.name} will stop applying to ${one.data}, which may leave it open; if that name is legitimate, first run '${formatDnsCommand('add', one, this.#names.domain)}' on this host`,
       );
-    return [...new Set(warnings)];
+    const reserved = this.#state.sources.state
+      .filter(([, owner]) => owner !== null && hosts.has(owner))
+      .map(
+        ([name]) =>
+          `the source name ${name} will stay reserved, so a workload that takes it gets no access; to release it, remove the rules that use it`,
+      );
+    return [...new Set(warnings), ...reserved];
   }
 
   /** Returns the previous DNS names whose access rules still apply, from all hosts. */

@@ -222,6 +222,15 @@ test('the preview of a removal advises keeping only the names that protect an ad
   assert.match(warnings.join('\n'), /^.*'weave dns-add 10.32.0.6 -h printer.weave.local'.*$/);
 });
 
+test('the preview of a removal lists the source names that stay reserved for the host', () => {
+  const router = new Router();
+  router.publish(WORKER, 'web', DB, HOST);
+  router.evaluator();
+  const describe = (host: PeerName) => router.names.describeRemoval(new Set([host]), router.rules);
+  assert.deepEqual(describe(ADMIN), []);
+  assert.match(describe(WORKER).join(), /source name web will stay reserved/);
+});
+
 test('a relayed name ends with the removal of its relay, whichever publisher it claims', () => {
   for (const origin of [SELF, WORKER]) {
     const before = new Router();
