@@ -85,11 +85,7 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatu
       ];
     }
     case 'cloned':
-      return [
-        finding(
-          'allocation is paused for a few seconds because another host may have the same peer name',
-        ),
-      ];
+      return [finding('allocation is paused because another host may have the same peer name')];
     case 'isolated': {
       const { allocationState, peers, options } = inputs;
       const missing = [...allocationState.ring.owners()]

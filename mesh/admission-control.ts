@@ -104,6 +104,8 @@ export interface AdmissionControlDeps {
   readonly onPending: () => void;
   /** Called when the membership state has changed and must be saved to disk. */
   readonly onMembersChanged: () => void;
+  /** Called when another key is certified for this host's name, and no peer has admitted it. */
+  readonly onNameHeld: () => void;
   /** Called when hosts have been removed, or the CA key has changed. */
   readonly onHostsRemoved: (nowMs: number) => void;
   readonly onAdmit: (
@@ -130,6 +132,7 @@ export class AdmissionControl {
   readonly #awaitingNameCheck = new Map<Session, PeerHandshakeInfo>();
   #hasMembersChanged = false;
   #hasCaKeyChanged = false;
+  #wasAdmitted = false;
   #tokenEpoch: string;
   #nameTakeoverAtMs: number | null = null;
 
@@ -267,13 +270,18 @@ export class AdmissionControl {
   }
 
   /**
-   * Revokes the other keys for this host's name if this host is connected and sees no running host
-   * with that name. This covers reinstalled hosts whose neighbours all run Weave Net 2.
+   * Revokes the other keys for this host's name if this host sees no running host with that name,
+   * and is connected to a peer that has the password. A worker could hide the running host. This
+   * covers reinstalled hosts whose neighbours all run Weave Net 2.
    */
   #takeOverName(members: NetworkMembership, nowMs: number): void {
     this.#nameTakeoverAtMs = null;
-    const isConnected = [...this.#deps.table.admitted()].some(({ established }) => established);
+    const isConnected = [...this.#deps.table.admitted()].some(
+      ({ established, introduction: { name, hostKey } }) =>
+        established && (hostKey === null || members.hasAdminCertificate(name)),
+    );
     if (isConnected && !this.#deps.names.isInDoubt(true, nowMs)) members.takeOverName();
+    if (!this.#wasAdmitted) this.#deps.onNameHeld();
     this.#scheduleNameTakeover(members, nowMs);
   }
 
@@ -334,10 +342,7 @@ export class AdmissionControl {
       this.#deps.probe(existing, nowMs);
     }
     const hasOurName = introduction.name === name && introduction.uid !== uid;
-    const sendsRefusal = hasOurName && introduction.namePriorityMs !== null;
-    const refusal = sendsRefusal ? names.refusalFor(introduction.uid, nowMs) : null;
-    const last = refusal && { tag: CONTROL_TAG.nameTaken, payload: refusal };
-    session.connection.refuse(decision.reason, nowMs, last);
+    session.connection.refuse(decision.reason, nowMs);
     if (hasOurName) names.handleSameNamePeer(introduction, session, nowMs);
   }
 
@@ -436,6 +441,7 @@ export class AdmissionControl {
 
   /** Notifies the membership layer that the session has been admitted. */
   handleAdmitted({ name, hostKey }: PeerHandshakeInfo): void {
+    this.#wasAdmitted = true;
     if (hostKey === null) this.#options.members?.admitLegacyPeer(name);
   }
 

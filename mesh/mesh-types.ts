@@ -14,6 +14,7 @@ import type { OverlayTransport } from './overlay.js';
 import type { ProtocolVersion } from './peer/connection.js';
 import type { DialAction } from './peer/dial.js';
 import type { PeerNameOwner } from './peer/duplicate-peer-name.js';
+import type { LocalIdentityEvidence } from './peer/identity-decision.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
 import type { Cipher } from './peer/negotiate-cipher.js';
 
@@ -67,6 +68,8 @@ export interface MeshDeps {
    * though the simulated network has no password.
    */
   readonly keys?: MemberKeyring;
+  /** The current evidence about this host's identity. By default, there is none. */
+  readonly evidence?: LocalIdentityEvidence | undefined;
   /** Replaces the gossip layer, so that a benchmark can answer on behalf of many hosts. */
   readonly createGossip?: ((deps: GossipDeps) => Gossip) | undefined;
   readonly isSigned?: SignatureVerifier;

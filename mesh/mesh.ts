@@ -36,6 +36,11 @@ import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.j
 import type { ResolvedTarget } from './peer/configured-peers.js';
 import type { DialError } from './peer/dial-target-backoff.js';
 import { PeerNameConflictResolver, type PeerNameOwner } from './peer/duplicate-peer-name.js';
+import {
+  decideIdentityChange,
+  type IdentityChallenge,
+  type LocalIdentityEvidence,
+} from './peer/identity-decision.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
 import { type AnnouncedHostState, type PeerState, PeerStateTracker } from './records/peer-state.js';
@@ -96,6 +101,7 @@ export class Mesh {
    * shutdown, because peers would attribute the announcement to that host.
    */
   #hasLostName = false;
+  readonly #evidence: LocalIdentityEvidence;
   readonly #names: PeerNameConflictResolver;
   readonly #sessions: SessionManager;
   readonly #neighbours: NeighbourManager;
@@ -165,10 +171,11 @@ export class Mesh {
     this.#overlays = overlays;
     this.#topology = topology;
     const { table, routes, channel } = topology;
+    this.#evidence = deps.evidence ?? { isCopied: false, isKeyNew: false };
     this.#names = new PeerNameConflictResolver(options, {
       hostKey: (options.maxVersion >= 3 && options.members?.hostKey) || null,
       keyOf: (name) => options.members?.keyOf(name) ?? null,
-      isNew: () => options.members?.isNew ?? true,
+      isCopied: () => this.#evidence.isCopied,
       rivalKeys: () => options.members?.rivalKeys() ?? [],
       uid: () => table.self.uid,
       // Count only connections that have carried data. A neighbour that has just completed the
@@ -180,7 +187,7 @@ export class Mesh {
         if (kept === null) this.#sessions.admission.resumeAfterNameCheck(uid, this.#nowMs);
         else this.#sessions.admission.refuseDuplicateName(uid, kept, this.#nowMs);
       },
-      onLost: (holder) => this.#loseName(holder),
+      onConflict: (challenge, holder) => this.#reviewIdentity(challenge, holder),
     });
     const sessions = new SessionManager(this.#options, {
       random,
@@ -199,6 +206,7 @@ export class Mesh {
         overlays: overlays.names,
       },
       onMembersChanged: () => this.#handleMembersChanged(),
+      onNameHeld: () => this.#reviewIdentity('other-key'),
       onHostsRemoved: (nowMs) => topology.repeatSelf(nowMs),
       onAction: (action) => this.#actions.push(action),
       onAdmitted: (session, cipher, nowMs) => this.#handleAdmitted(session, cipher, nowMs),
@@ -351,6 +359,7 @@ export class Mesh {
    * claim the same resources, such as IP address ranges.
    */
   mayHaveNameConflict(nowMs: number): boolean {
+    if (this.#options.members?.status === 'shadowed') return true;
     return this.#names.isInDoubt(this.#sessions.table.legacySessions().length > 0, nowMs);
   }
 
@@ -621,8 +630,8 @@ export class Mesh {
     this.#nowMs = nowMs;
     this.#sessions.closeAfterClone(nowMs);
     this.#relayed.direct?.review(() => false);
-    this.#names.start(nowMs);
     this.#topology.renewSelf(nowMs);
+    this.#names.start(nowMs);
     this.#peerStates.publishState('here');
     this.#neighbours.dialer.retryNow(nowMs);
   }
@@ -696,20 +705,13 @@ export class Mesh {
   }
 
   #handleMembersChanged(): void {
-    const { members } = this.#options;
     this.#actions.push({ type: 'members-changed' });
     this.topology.refreshNicknames();
     this.rename(this.topology.self.nickname, this.#nowMs);
     this.#relayed.handleMembersChanged();
     this.records.reviewSoon();
     this.#compareAfterRelease();
-    const obsolete = this.#stopping ? null : members?.identityToReplace;
-    if (obsolete === 'name') {
-      this.#loseName({ nickname: this.topology.self.nickname, address: '' });
-    } else if (obsolete === 'key') {
-      this.#actions.push({ type: 'key-revoked' });
-      this.stop(this.#nowMs);
-    }
+    this.#reviewIdentity('records-changed');
   }
 
   /**
@@ -732,11 +734,20 @@ export class Mesh {
       .map(({ name }) => name);
   }
 
-  #loseName(holder: PeerNameOwner): void {
-    if (this.#stopping) return;
-    this.#hasLostName = true;
-    this.#actions.push({ type: 'name-lost', holder });
+  /** Stops the mesh if this host must discard its identity. Returns whether the mesh is stopping. */
+  #reviewIdentity(
+    challenge: IdentityChallenge,
+    holder: PeerNameOwner = { nickname: this.topology.self.nickname, address: '' },
+  ): boolean {
+    if (this.#stopping) return true;
+    const { members } = this.#options;
+    const obsolete = decideIdentityChange(challenge, members, this.#evidence);
+    if (obsolete === null) return false;
+    this.#hasLostName = obsolete === 'name';
+    this.#actions.push(this.#hasLostName ? { type: 'name-lost', holder } : { type: 'key-revoked' });
     this.stop(this.#nowMs);
+    if (challenge === 'other-key') members?.withdrawOwnCertificate();
+    return true;
   }
 
   /** Adds an admitted peer to the topology, the gossip layer and the overlay transports. */

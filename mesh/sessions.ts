@@ -82,6 +82,8 @@ export interface SessionManagerDeps {
   readonly onPending: () => void;
   /** Called when the membership state has changed and must be saved to disk. */
   readonly onMembersChanged: () => void;
+  /** Called when another key is certified for this host's name, and no peer has admitted it. */
+  readonly onNameHeld: () => void;
   /** Called when hosts have been removed, or the CA key has changed. */
   readonly onHostsRemoved: (nowMs: number) => void;
   /** Called when a socket needs to be written to, closed or checked for liveness. */

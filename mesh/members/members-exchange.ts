@@ -96,6 +96,8 @@ interface Neighbour extends AuthenticatedHost {
   hasSentRecords: boolean;
   /** Whether the peer has a valid certificate under the CA key that both ends trust. */
   isCertified: boolean;
+  /** Whether that certificate is an admin's. */
+  isAdmin: boolean;
   /** The CA key in this host's latest `hello`. */
   announcedCaKey: string;
   isAccepted: boolean;
@@ -140,6 +142,7 @@ export class MembershipExchange {
       reply: 'nothing',
       hasSentRecords: false,
       isCertified: false,
+      isAdmin: false,
       announcedCaKey: '',
       isAccepted: false,
       hasAccepted: false,
@@ -206,7 +209,7 @@ export class MembershipExchange {
         this.#handleRefusal(peer, message.reason, nowMs);
         return;
       case 'name-free':
-        if (!peer.isPending || !peer.isCertified) return;
+        if (!peer.isPending || !peer.isCertified || !peer.isAdmin) return;
         // An unchanged `hello` would only make the peer repeat its message.
         if (this.#deps.members.takeOverName()) this.#sendHello(peer);
         break;
@@ -329,6 +332,7 @@ export class MembershipExchange {
     }
     if (members.status === 'unsupported') return 'unsupported';
     peer.isCertified = true;
+    peer.isAdmin = certificates.some((one) => one.isAdmin);
     this.#sendCatchUp(peer, !hello.hasSnapshot);
     return null;
   }
@@ -342,9 +346,16 @@ export class MembershipExchange {
       if (!peer.isAccepted) {
         if (!isNameFree(peer.connId, nowMs)) return;
         if (hello.hasPassword && this.#hasRival(peer, presented)) {
-          if (peer.reply !== 'name-free') this.#send(peer, { kind: 'name-free' });
-          peer.reply = 'name-free';
-          return;
+          if (members.isAdmin) {
+            if (peer.reply !== 'name-free') this.#send(peer, { kind: 'name-free' });
+            peer.reply = 'name-free';
+            return;
+          }
+          // A worker cannot approve a replacement, and must not store a certificate that causes one.
+          if (members.store.holderOf(peer.name)?.keyId !== peer.keyId) {
+            this.#refuse(peer, 'name-held', nowMs);
+            return;
+          }
         }
       }
       members.receive(presented, 'session');

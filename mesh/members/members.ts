@@ -88,8 +88,6 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   readonly psk: Uint8Array;
   /** The name that this host asks for if its certificate has none yet. */
   readonly nickname: string | undefined;
-  /** Whether there was no saved state for this host key when the router started. */
-  readonly isNew: boolean;
   /** The records and the views derived from them. Only this class may change the store. */
   readonly store: Omit<TrustStore, 'receive' | 'pin'>;
   readonly #store: TrustStore;
@@ -128,11 +126,10 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.psk = fromHex(psk);
     this.#deps = deps;
     this.#keyId = computeHostKeyId(hostKey.publicKey);
-    this.isNew = state?.keyId !== this.#keyId;
     this.#configuredCaKey = configured?.caKey ?? null;
     this.#tokenEpoch = state?.tokenEpoch ?? this.#newTokenEpoch();
     this.#firstSeen = new Map(Object.entries(state?.firstSeenMs ?? {}));
-    const records = state === null ? [] : restoreRecords(state, this.isNew);
+    const records = state === null ? [] : restoreRecords(state, state.keyId !== this.#keyId);
     this.#store = new TrustStore({ ...state, caKey, records }, deps.isSigned ?? isSignedBy);
     this.store = this.#store;
     if (state?.password) {
@@ -189,6 +186,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     if (revocation.reason === 'removed' && !isForgiven) return null;
     if (this.#store.holderOf(this.name) !== null) return 'name';
     return this.isAdmin ? 'key' : null;
+  }
+
+  /** Whether this host certified itself with the password, so that no admin checked its name. */
+  get isSelfCertified(): boolean {
+    return this.isAdmin && this.#ownCertificate?.author === this.name;
   }
 
   /** Whether a host that was removed as a worker has the password. If so, a rotation is needed. */
@@ -461,6 +463,15 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const keys = new Set([...this.#store.unrevokedKeysOf(this.name), ...known]);
     this.#certify(self, this.#selfIssuedFields(), [...keys]);
     return true;
+  }
+
+  /**
+   * Revokes this host's key after it has certified itself for another host's peer name. Otherwise a
+   * peer that saw the certificate could publish it later, and take the name from that host.
+   */
+  withdrawOwnCertificate(): void {
+    const own = this.#ownCertificate;
+    if (this.#canSign && own !== null) this.#sign([this.#revoke(own, 'replaced')]);
   }
 
   /**

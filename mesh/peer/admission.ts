@@ -201,7 +201,7 @@ export function closeReasonForDuplicatePeerName(
       )
     : createLocalCloseReason(
         'name-taken',
-        `host ${host} has the same peer name (${name}) as ${otherHost}; one of the two hosts will choose a new name automatically`,
+        `host ${host} has the same peer name (${name}) as ${otherHost}; unless one of them chooses a new name automatically, run 'weave status' on both`,
       );
 }
 

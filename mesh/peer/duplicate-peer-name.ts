@@ -1,5 +1,5 @@
 /**
- * Resolves peer name collisions. A cloned disk or a restored backup can start a second host with
+ * Detects peer name collisions. A cloned disk or a restored backup can start a second host with
  * the name of a running one. The collision is resolved before the newcomer enters the topology, so
  * the running host loses no traffic:
  *
@@ -10,26 +10,10 @@
  * closes or the query times out, the newcomer is assumed to be the same host after a restart.
  *
  * Legacy peers do not perform this check. Two hosts that join through legacy peers each find their
- * own name in the topology, and query each other by gossip. If there is no reply, a recently
- * started host gives up the name.
+ * own name in the topology, and query each other by gossip.
  *
- * The host with the longer uptime keeps the name. The announced uptime is also called the host's
- * name priority. A host that has exchanged data with another host adds a large bonus to it,
- * and so always wins against a host that has not. The loser reports `name-lost` and takes a new
- * name.
- *
- * In a network with a password, a claim to a name must be signed. Otherwise any member could evict
- * a host with one message. A clone has the same host key as the original but may belong to an
- * attacker, so these rules also apply:
- *
- * - A connected host never gives up its name to a clone that has not been admitted, regardless of
- *   the uptime that the clone claims.
- * - If a neighbour refuses a host because a clone already has the name, the refused host gives up
- *   the name only if it has no other neighbour.
- * - If the two hosts have different keys, a host gives up its name only if it is new to the network
- *   or no neighbour admits it. The other key must have a certificate for the name.
- *
- * members/trust-store.ts decides which of two keys is valid for a name.
+ * This module only reports a conflict and how it was authenticated. identity-decision.ts decides
+ * whether this host takes a new name. If it does not, it warns and stops allocating addresses.
  */
 import {
   ByteReader,
@@ -48,6 +32,7 @@ import { toSafeNickname } from '../../core/untrusted-text.js';
 import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/surrogate-channel.js';
 import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
 import { toSafeLinkAddress } from '../topology/link-address.js';
+import type { IdentityChallenge } from './identity-decision.js';
 
 /**
  * The handshake feature in which a router announces its name priority. If two hosts have the same
@@ -86,6 +71,8 @@ const CLAIM_RATE = { capacity: 50, refillMs: 20 };
  * a new one.
  */
 const MEMBER_BONUS_MS = 10 * 365 * 86_400_000;
+/** A flag in the name priority. A host with a key adds it unless it has evidence of being a copy. */
+const ORIGINAL_FLAG = 1e12;
 /**
  * Peer name collisions are decided by uptime, which Weave Net 2 peers do not announce. This is the
  * uptime that is assumed for them.
@@ -106,11 +93,6 @@ const QUERY_INTERVAL_MS = 1_000;
  * that it will never reply.
  */
 const SILENT_MS = 5_000;
-/**
- * When a neighbour refuses this host because its peer name is taken, the host waits this long for
- * another neighbour to admit it. After that, it may give up the name.
- */
-const ALONE_MS = 5_000;
 /**
  * A peer name collision is considered resolved when no topology entry from the other host has
  * arrived for this long. The period is long because the two hosts may keep displacing each other's
@@ -213,12 +195,20 @@ export const parseNamePriorityHandshakeField = (feature: string | undefined): nu
  * give up the name.
  */
 function yieldsTo(own: PeerNameClaim, other: PeerNameClaim): boolean {
-  const localPriorityMs = own.namePriorityMs ?? LEGACY_NAME_PRIORITY_MS;
-  const remotePriorityMs = other.namePriorityMs ?? LEGACY_NAME_PRIORITY_MS;
+  const localPriorityMs = (own.namePriorityMs ?? LEGACY_NAME_PRIORITY_MS) % ORIGINAL_FLAG;
+  const remotePriorityMs = (other.namePriorityMs ?? LEGACY_NAME_PRIORITY_MS) % ORIGINAL_FLAG;
   return Math.abs(localPriorityMs - remotePriorityMs) > TIE_MS
     ? localPriorityMs < remotePriorityMs
     : own.uid > other.uid;
 }
+
+const isOriginal = (claim: PeerNameClaim): boolean => (claim.namePriorityMs ?? 0) >= ORIGINAL_FLAG;
+
+/** A host that has completed a handshake. Its key is null if the handshake does not use one. */
+type ConnectingHost = PeerNameClaim & {
+  readonly nickname: string;
+  readonly hostKey: Uint8Array | null;
+};
 
 export interface PeerNameConflictResolverOptions {
   readonly name: PeerName;
@@ -231,11 +221,8 @@ export interface PeerNameConflictResolverDeps {
   readonly uid: () => bigint;
   /** Returns the public key registered for a peer name, or null if none is known. */
   readonly keyOf: (name: PeerName) => Uint8Array | null;
-  /**
-   * Returns whether this host is new to the network, meaning that it had no saved membership state
-   * when the router started.
-   */
-  readonly isNew: () => boolean;
+  /** Returns whether this host has local evidence that it is a copy of another host. */
+  readonly isCopied: () => boolean;
   /** Returns the other host keys that have a valid certificate for this host's peer name. */
   readonly rivalKeys: () => readonly Uint8Array[];
   /** Whether this host has no established connections. */
@@ -248,8 +235,8 @@ export interface PeerNameConflictResolverDeps {
    * keeps the name, or null if the connecting host may be admitted.
    */
   readonly onAnswer: (uid: bigint, kept: Uint8Array | null) => void;
-  /** Called when this host must give up its name to another host. */
-  readonly onLost: (holder: PeerNameOwner) => void;
+  /** Called when another host keeps this host's name. Returns true if this host gives it up. */
+  readonly onConflict: (challenge: IdentityChallenge, holder: PeerNameOwner) => boolean;
 }
 
 export class PeerNameConflictResolver implements PartialGossipChannel {
@@ -265,7 +252,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * at which the query about that host times out. There is at most one entry for each session that
    * is waiting to be admitted.
    */
-  readonly #pendingQueries = new Map<bigint, number>();
+  readonly #pendingQueries = new Map<bigint, { untilMs: number; newcomer: ConnectingHost }>();
   /**
    * Router processes that are known to have exited. Maps each UID to the time at which the exit was
    * noticed, oldest first. The map holds at most MAX_REMEMBERED entries.
@@ -281,10 +268,13 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   #isMember = false;
   #askedMs = Number.NEGATIVE_INFINITY;
   /**
-   * The time at which a neighbour first refused this host because a host with a different key owns
-   * its peer name. It is set only while this host has no connections, and is null otherwise.
+   * The UID that this router chose at random. A forged topology entry can change the current UID,
+   * so only this one shows that a reply is not a replay.
    */
-  #refusedMs: number | null = null;
+  #randomUid = 0n;
+  /** The last authenticated conflict in which this host kept its name. */
+  #conflict: { readonly sharesKey: boolean; readonly atMs: number; isCutOff: boolean } | null =
+    null;
   /**
    * The times at which this router first and last saw a topology entry that another host published
    * under this router's peer name.
@@ -302,6 +292,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    */
   start(nowMs: number): void {
     this.#startedMs = nowMs;
+    this.#randomUid = this.#deps.uid();
     this.#isMember = false;
   }
 
@@ -311,12 +302,14 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    */
   noteMember(): void {
     this.#isMember = true;
-    this.#refusedMs = null;
+    if (this.#conflict !== null) this.#conflict.isCutOff = false;
   }
 
   own(nowMs: number): PeerNameClaim & { readonly namePriorityMs: number } {
     const namePriorityMs =
-      Math.floor(nowMs - this.#startedMs) + (this.#isMember ? MEMBER_BONUS_MS : 0);
+      Math.floor(nowMs - this.#startedMs) +
+      (this.#isMember ? MEMBER_BONUS_MS : 0) +
+      (this.#deps.hostKey === null || this.#deps.isCopied() ? 0 : ORIGINAL_FLAG);
     return { name: this.#options.name, uid: this.#deps.uid(), namePriorityMs };
   }
 
@@ -338,7 +331,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * Asks the current owner of a peer name whether a connecting host with the same name may take it
    * over. Returns false if the owner is unreachable.
    */
-  queryOwner(newcomer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'>, nowMs: number): boolean {
+  queryOwner(newcomer: ConnectingHost, nowMs: number): boolean {
     const { uid } = newcomer;
     if (this.#pendingQueries.has(uid)) return true;
     const question = encodePeerNameMessage({
@@ -348,7 +341,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
       proof: NO_PROOF,
     });
     if (this.sender?.unicast(newcomer.name, question) !== true) return false;
-    this.#pendingQueries.set(uid, nowMs + PEER_NAME_QUERY_TIMEOUT_MS);
+    this.#pendingQueries.set(uid, { untilMs: nowMs + PEER_NAME_QUERY_TIMEOUT_MS, newcomer });
     return true;
   }
 
@@ -358,7 +351,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    */
   takeUnanswered(nowMs: number): bigint[] {
     const due = [...this.#pendingQueries]
-      .filter(([, untilMs]) => nowMs >= untilMs)
+      .filter(([, { untilMs }]) => nowMs >= untilMs)
       .map(([uid]) => uid);
     for (const uid of due) this.#pendingQueries.delete(uid);
     return due;
@@ -370,7 +363,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   nextTimeout(): TimerDeadline | null {
-    const atMs = Math.min(...this.#pendingQueries.values());
+    const atMs = Math.min(...[...this.#pendingQueries.values()].map(({ untilMs }) => untilMs));
     return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason: 'peer name query timeout' };
   }
 
@@ -382,6 +375,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * because such a neighbour admits hosts without checking for duplicate names.
    */
   isInDoubt(hasLegacyPeers: boolean, nowMs: number): boolean {
+    if (this.#hasConflict(nowMs)) return true;
     const isStart = this.#askedMs - this.#startedMs < GONE_MEMORY_MS;
     return nowMs - this.#askedMs < PEER_NAME_QUERY_TIMEOUT_MS && (hasLegacyPeers || !isStart);
   }
@@ -402,24 +396,35 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     if (!this.#deps.hasOnlyLegacyNeighbours()) return;
     // The host that shares this router's name has not answered any query. Either it runs Weave Net
     // 2, or the two hosts keep replacing each other's connection to the same neighbour. If this
-    // router started recently, it gives up the name after a timeout.
+    // router started recently, it reports a conflict after a timeout.
     const isYoung = nowMs - this.#startedMs < LEGACY_NAME_PRIORITY_MS;
     const timeoutMs = this.#deps.uid() > uid ? SILENT_MS : 3 * SILENT_MS;
     if (isYoung && nowMs - this.#rival.sinceMs >= timeoutMs) {
-      this.#deps.onLost({ nickname, address: '' });
+      this.#deps.onConflict('unverified', { nickname, address: '' });
     }
   }
 
-  /**
-   * Returns a warning if another host has been using this router's peer name and does not respond
-   * to queries.
-   */
+  /** Returns a warning if another host uses this router's peer name and neither gives it up. */
   warnings(nowMs: number): string[] {
-    if (this.#disputeMs(nowMs) < 3 * SILENT_MS) return [];
     const name = formatPeerName(this.#options.name);
+    const rejoin =
+      "run 'weave join-token' on an admin, then run 'weave stop' and the printed command";
+    if (this.#hasConflict(nowMs)) {
+      return [
+        this.#conflict?.sharesKey
+          ? `another host has this host's peer name and host key, so this host allocates no addresses; ${rejoin} on the copy. If you did not copy this host's disk, run 'weave remove ${name}' on an admin`
+          : `another member has this host's peer name (${name}), so this host allocates no addresses; ${rejoin} on this host`,
+      ];
+    }
+    if (this.#disputeMs(nowMs) < 3 * SILENT_MS) return [];
     return [
       `another host has the same peer name as this host (${name}), so both hosts lose connections; if the other host runs Weave Net 2, restart it with another --name`,
     ];
+  }
+
+  #hasConflict(nowMs: number): boolean {
+    const conflict = this.#conflict;
+    return conflict !== null && (conflict.isCutOff || nowMs - conflict.atMs < QUIET_MS);
   }
 
   /**
@@ -441,16 +446,15 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     const relayed = this.#relay.onGossip(payload, sender, nowMs);
     if (relayed === null || message.name !== this.#options.name) return relayed;
     const own = this.own(nowMs);
-    if (message.uid === own.uid || !this.#claims.tryTake(nowMs)) return relayed;
+    if (this.#isOwnUid(message.uid) || !this.#claims.tryTake(nowMs)) return relayed;
     // Do not give up the name because of a query, which may have been sent by this router before it
     // restarted. Only a reply proves that another host with this name is running.
     if (message.kind === 'question') {
-      if (this.#keeps(own, message, nowMs)) {
+      const sharesKey = this.#hasOurKey(message);
+      if (this.#keeps(own, message, sharesKey, nowMs)) {
         this.#spread(this.#signedMessage('kept', message.uid, nowMs), nowMs);
-      } else if (this.#hasOurKey(message)) this.#queryOwnName(nowMs);
-    } else if (message.kind === 'kept' && this.#mustYield(message, nowMs)) {
-      this.#deps.onLost({ nickname: message.nickname, address: '' });
-    }
+      } else if (sharesKey) this.#queryOwnName(nowMs);
+    } else this.#handleReply(message, '', nowMs);
     return relayed;
   }
 
@@ -462,27 +466,26 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const message = decodePeerNameMessage(payload);
     if (message.kind !== 'question') {
+      const { newcomer } = this.#pendingQueries.get(message.about) ?? {};
       const key = this.#deps.keyOf(message.name);
-      if (!this.#pendingQueries.has(message.about) || (key !== null && !isFrom(key, message)))
-        return;
+      if (newcomer?.name !== message.name || (key !== null && !isFrom(key, message))) return;
       this.#pendingQueries.delete(message.about);
-      this.#deps.onAnswer(message.about, message.kind === 'released' ? null : payload);
+      // Admit an original whose clone started first. The clone is then refused in turn.
+      const isClone =
+        isSameKey(key, newcomer.hostKey) && isOriginal(newcomer) && !isOriginal(message);
+      this.#deps.onAnswer(message.about, message.kind === 'released' || isClone ? null : payload);
       return;
     }
     if (message.name !== this.#options.name) return;
     const own = this.own(nowMs);
-    const isSame = message.uid === own.uid;
+    const isSame = this.#isOwnUid(message.uid);
     if (!isSame && !this.#claims.tryTake(nowMs)) return;
-    // In a network with a password, always keep the name. This host is already part of the network,
-    // whereas the other host has not been admitted yet.
-    const hasKey = this.#deps.hostKey !== null;
-    const isLost = !isSame && !hasKey && !this.#keeps(own, message, nowMs);
-    const kind = isSame || isLost ? 'released' : 'kept';
-    this.sender?.unicast(
-      source,
-      encodePeerNameMessage(this.#signedMessage(kind, message.uid, nowMs)),
-    );
-    if (isLost) this.#deps.onLost({ nickname: message.nickname, address: '' });
+    // A query is not signed, so a host with a key always keeps its name.
+    const yields =
+      !isSame && this.#deps.hostKey === null && !this.#keeps(own, message, false, nowMs);
+    const reply = this.#signedMessage(isSame || yields ? 'released' : 'kept', message.uid, nowMs);
+    this.sender?.unicast(source, encodePeerNameMessage(reply));
+    if (yields) this.#deps.onConflict('unverified', { nickname: message.nickname, address: '' });
   }
 
   /**
@@ -493,17 +496,16 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    *   announced none because it is imitating Weave Net 2.
    */
   handleSameNamePeer(
-    peer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'> & { readonly hostKey: Uint8Array | null },
+    peer: ConnectingHost,
     session: { readonly ownNamePriorityMs: number | null; readonly remoteAddr: string },
     nowMs: number,
   ): void {
-    const { name, nickname } = peer;
     const { hostKey, uid } = this.#deps;
-    const own = { name, uid: uid(), namePriorityMs: session.ownNamePriorityMs };
-    const isClone = hostKey === null || equalBytes(peer.hostKey ?? NO_PROOF, hostKey.publicKey);
-    if (this.#isSettled && isClone) return;
-    if (this.#keeps(own, peer, nowMs) || !(isClone || this.#mayGiveUp(nowMs))) return;
-    this.#deps.onLost({ nickname, address: session.remoteAddr });
+    const own = { name: peer.name, uid: uid(), namePriorityMs: session.ownNamePriorityMs };
+    const sharesKey = isSameKey(hostKey?.publicKey ?? null, peer.hostKey);
+    if ((sharesKey && isOriginal(peer)) || !this.#keeps(own, peer, sharesKey, nowMs)) {
+      this.#report(sharesKey, { ...peer, address: session.remoteAddr }, nowMs);
+    }
   }
 
   /**
@@ -514,78 +516,45 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     const reader = new ByteReader(refusal);
     const address = toSafeLinkAddress(decodeUtf8(reader.bytes(reader.u8())));
     const message = decodePeerNameMessage(reader.rest());
-    // While this host is connected to the network, it never gives up its name to a clone that has
-    // the same host key. Otherwise, an attacker with a copy of the disk could evict it.
-    const isClone = this.#isSettled && this.#isFromClone(message);
-    if (isClone || !this.#mustYield(message, nowMs)) return;
-    this.#deps.onLost({ nickname: message.nickname, address });
+    if (this.#claims.tryTake(nowMs)) this.#handleReply(message, address, nowMs);
+  }
+
+  /** Reports a conflict if the message is another host's reply that it keeps this host's name. */
+  #handleReply(message: PeerNameMessage, address: string, nowMs: number): void {
+    const { kind, name, uid, about, nickname } = message;
+    const isForThisRouter = name === this.#options.name && about === this.#randomUid;
+    if (kind !== 'kept' || !isForThisRouter || this.#winsTie(uid, nowMs)) return;
+    if (this.#deps.hostKey === null) this.#deps.onConflict('unverified', { nickname, address });
+    else if (this.#hasOurKey(message)) this.#report(true, { ...message, address }, nowMs);
+    else if (this.#deps.rivalKeys().some((key) => isFrom(key, message))) {
+      this.#report(false, { ...message, address }, nowMs);
+    }
+  }
+
+  /** Reports an authenticated conflict, and remembers it unless one of the hosts will resolve it. */
+  #report(sharesKey: boolean, other: PeerNameClaim & PeerNameOwner, nowMs: number): void {
+    const { nickname, address } = other;
+    if (this.#deps.onConflict(sharesKey ? 'own-key' : 'other-key', { nickname, address })) return;
+    const isCutOff = this.#deps.isAlone();
+    if (isCutOff || (sharesKey && isOriginal(other)))
+      this.#conflict = { sharesKey, atMs: nowMs, isCutOff };
   }
 
   /**
-   * Returns the refusal to send to a connecting host that has the same peer name as this router.
-   */
-  refusalFor(uid: bigint, nowMs: number): Uint8Array {
-    return encodePeerNameInUseMessage(
-      '',
-      encodePeerNameMessage(this.#signedMessage('kept', uid, nowMs)),
-    );
-  }
-
-  /**
-   * Whether this host has a host key and at least one working connection. Such a host never gives
-   * up its peer name to a clone of itself that is trying to join the network.
-   */
-  get #isSettled(): boolean {
-    return this.#deps.hostKey !== null && !this.#deps.isAlone();
-  }
-
-  /**
-   * Decides whether this host keeps its peer name. A decision to keep the name is remembered for
+   * Decides whether this host keeps its peer name. A decision by priority is remembered for
    * VERDICT_MS.
    */
-  #keeps(own: PeerNameClaim, other: PeerNameClaim, nowMs: number): boolean {
+  #keeps(own: PeerNameClaim, other: PeerNameClaim, sharesKey: boolean, nowMs: number): boolean {
+    if (sharesKey && (isOriginal(own) || isOriginal(other))) return isOriginal(own);
     if (isFresh(this.#keptAgainst, other.uid, nowMs, VERDICT_MS)) return true;
     if (yieldsTo(own, other)) return false;
     remember(this.#keptAgainst, other.uid, nowMs);
     return true;
   }
 
-  /**
-   * Returns true if this host must give up its peer name, given a message in which another host
-   * says that it keeps the name.
-   */
-  #mustYield(message: PeerNameMessage, nowMs: number): boolean {
-    if (message.about !== this.#deps.uid() || this.#winsTie(message.uid, nowMs)) return false;
-    if (this.#isFromClone(message)) return true;
-    // Without this check, any member could make an isolated host discard its name and certificate.
-    const isFromRival = this.#deps.rivalKeys().some((key) => isFrom(key, message));
-    return isFromRival && this.#mayGiveUp(nowMs);
-  }
-
-  /**
-   * Returns true if this host may give up its peer name to a host with a different key. It may do
-   * so if it is new to the network and started recently, or if no neighbour will admit it.
-   */
-  #mayGiveUp(nowMs: number): boolean {
-    const isYoung = nowMs - this.#startedMs < LEGACY_NAME_PRIORITY_MS;
-    return this.#isIsolated(nowMs) || (isYoung && this.#deps.isNew());
-  }
-
-  /** Records a refusal, and returns true if this host has been isolated for at least ALONE_MS. */
-  #isIsolated(nowMs: number): boolean {
-    if (!this.#deps.isAlone()) this.#refusedMs = null;
-    else this.#refusedMs ??= nowMs;
-    return this.#refusedMs !== null && nowMs - this.#refusedMs >= ALONE_MS;
-  }
-
-  /**
-   * Returns whether a message comes from a running clone of this host. The message must be signed
-   * with this host's own key. It must also refer to this router's current UID, which rules out
-   * replayed messages.
-   */
-  #isFromClone(message: PeerNameMessage): boolean {
-    const isToUs = this.#deps.hostKey === null || message.about === this.#deps.uid();
-    return isToUs && this.#hasOurKey(message);
+  /** This router never signs `kept` about its own UID, so such a reply cannot be a reflection. */
+  #isOwnUid(uid: bigint): boolean {
+    return uid === this.#randomUid || uid === this.#deps.uid();
   }
 
   #hasOurKey(message: PeerNameMessage): boolean {
@@ -610,6 +579,9 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     if (data !== null) this.sender?.neighbours(data);
   }
 }
+
+const isSameKey = (a: Uint8Array | null, b: Uint8Array | null): boolean =>
+  a !== null && b !== null && equalBytes(a, b);
 
 const isFrom = (key: Uint8Array, message: PeerNameMessage): boolean =>
   isSignedBy(key, message.proof, PROOF_LABEL, encodeClaim(message));

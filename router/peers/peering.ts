@@ -18,6 +18,7 @@ import type { HostFeature, HostNetwork } from '../../host/index.js';
 import { MeshRunner } from '../../mesh/io/runner.js';
 import { TcpTransport } from '../../mesh/io/tcp.js';
 import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';
+import { computeHostKeyId } from '../../mesh/members/trust-record.js';
 import { Mesh } from '../../mesh/mesh.js';
 import { IPV4_RANGE_FEATURE_KEY, IPV6_RANGE_FEATURE_KEY } from '../../mesh/peer/features.js';
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
@@ -27,12 +28,13 @@ import type { RouterConfig } from '../options/router-config.js';
 import type { IdentityChange } from './change-identity.js';
 import { chooseInitialPeers, shouldReuseStoredPeers } from './choose-start-targets.js';
 import { waitForInitialConnections } from './first-connections.js';
+import { MACHINE_POLL_INTERVAL_MS, MachineBinding } from './machine-binding.js';
 import type { MembersStore } from './members-store.js';
 import { chooseMinProtocolVersion } from './min-protocol-version.js';
 import { HostNetworkChangeWatcher } from './network-watch.js';
 import { NatPmpPortMapper } from './port-mapping.js';
 import type { PeersState } from './state.js';
-import { currentHostName } from './system-ids.js';
+import { currentHostName, readMachineFingerprint } from './system-ids.js';
 import { PeerHostnameResolver } from './unresolved-targets.js';
 import { VmCloneDetector } from './vm-clone-detector.js';
 
@@ -93,6 +95,8 @@ export class PeerConnectionService {
   connected: Promise<void> = Promise.resolve();
   readonly #context: PeerManagementContext;
   readonly #deps: PeerConnectionServiceDeps;
+  /** The evidence that this host is a clone. It is not needed in a network without a password. */
+  readonly #machine: MachineBinding | undefined;
   #isConnecting = false;
   #heardAtMs = Infinity;
 
@@ -101,6 +105,7 @@ export class PeerConnectionService {
     this.#deps = deps;
     const { targets, neighbours } = this.#chooseTargets();
     this.targets = targets;
+    this.#machine = this.#bindToMachine();
     this.mesh = this.#makeMesh();
     this.mesh.rememberNeighbours(neighbours);
     this.runner = this.#makeRunner();
@@ -258,7 +263,15 @@ export class PeerConnectionService {
    */
   #watchForCloning(): void {
     const { shutdown, env } = this.#context;
-    const onCloned = (): void => this.runner.handleCloned();
+    const onCloned = (isFork: boolean): void => {
+      if (isFork) this.#machine?.handleVmFork();
+      this.runner.handleCloned();
+      this.#machine?.poll(false);
+    };
+    env.scheduler.every(MACHINE_POLL_INTERVAL_MS, 'the machine identifiers', () => {
+      const links = [...this.mesh.topology.self.connections.values()];
+      this.#machine?.poll(links.some(({ established }) => established));
+    });
     const watch = new VmCloneDetector({ env, onCloned });
     watch.start();
     env.scheduler.every(500, 'VM clone detection', () => watch.poll());
@@ -298,6 +311,14 @@ export class PeerConnectionService {
     };
   }
 
+  #bindToMachine(): MachineBinding | undefined {
+    const { config, store } = this.#context;
+    const { members } = this.#context.members;
+    if (members === null) return undefined;
+    const readMachine = () => readMachineFingerprint(config.hostRoot);
+    return new MachineBinding(computeHostKeyId(members.hostKey.publicKey), { store, readMachine });
+  }
+
   #makeMesh(): Mesh {
     const { config, env } = this.#context;
     const { random } = env;
@@ -327,7 +348,11 @@ export class PeerConnectionService {
         ciphers: config.ciphers,
         extraFeatures: buildHandshakeFeatures(config),
       },
-      { ...env, overlays: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes] },
+      {
+        ...env,
+        evidence: this.#machine,
+        overlays: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes],
+      },
     );
   }
 

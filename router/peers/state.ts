@@ -27,6 +27,23 @@ export const peersStateSchema = z.object({
    * admin. If that key is retired, a rotation has made this host a worker.
    */
   adminCaKey: z.string().nullable().default(null),
+  /** The machine on which the host key was last used (see machine-binding.ts). */
+  machineBinding: z
+    .object({
+      keyId: z.string(),
+      /** The hashed IDs, which are empty if unknown, and the MAC addresses of the NICs. */
+      machine: z.object({
+        machineId: z.string(),
+        hardwareUuid: z.string(),
+        nics: z.array(z.string()),
+      }),
+      /** The connected time that remains until the key stops counting as new. */
+      newForMs: z.number(),
+      /** The connected time that remains until this host stops counting as a copy. */
+      copiedForMs: z.number(),
+    })
+    .nullable()
+    .default(null),
   /**
    * Details of the last time that this host had to give up its peer name because another host had
    * the same name. Null if that has never happened.

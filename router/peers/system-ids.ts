@@ -1,7 +1,10 @@
-/** Reads the machine identifiers from which the peer name is derived. */
+/** Reads the machine identifiers from which the peer name is derived, and that reveal a clone. */
+import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { hostname } from 'node:os';
+import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { SystemIds } from './derive-peer-name.js';
+import type { MachineFingerprint } from './machine-binding.js';
 
 /** Returns the contents of the first readable, non-empty file, or an empty array. */
 function firstOf(paths: readonly string[]): Uint8Array {
@@ -27,6 +30,33 @@ export function readSystemIds(hostRoot: string): SystemIds {
     hardwareUuid: firstOf(['/sys/class/dmi/id/product_uuid', '/sys/hypervisor/uuid']),
     hostName: hostname(),
   };
+}
+
+/** Reads the values that a hypervisor or an image's first boot changes when a host is cloned. */
+export function readMachineFingerprint(hostRoot: string): MachineFingerprint {
+  const { machineId, hardwareUuid } = readSystemIds(hostRoot);
+  // The machine ID is confidential. Source: machine-id(5).
+  const hash = (id: Uint8Array): string =>
+    id.length === 0
+      ? ''
+      : createHash('sha256').update('weave-net machine').update(id).digest('hex');
+  return { machineId: hash(machineId), hardwareUuid: hash(hardwareUuid), nics: listNicAddresses() };
+}
+
+/**
+ * Returns the MAC addresses of the NICs. Bridges and tunnels are left out, because a clone can have
+ * the same addresses on them. A container has no NIC, so its links to other namespaces are used.
+ */
+function listNicAddresses(): string[] {
+  const netlink = new RouteNetlink();
+  try {
+    const links = netlink.links().filter(({ mac }) => /[^0:]/.test(mac));
+    const nics = links.filter(({ kind }) => kind === '');
+    const uplinks = links.filter(({ master, peerNetnsId }) => master === 0 && peerNetnsId !== null);
+    return (nics.length > 0 ? nics : uplinks).map(({ mac }) => mac).sort();
+  } finally {
+    netlink.close();
+  }
 }
 
 /** Returns the hostname, which can change while the router is running. */

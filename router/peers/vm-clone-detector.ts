@@ -38,7 +38,8 @@ const HARDWARE_CLOCK = '/sys/class/rtc/rtc0/since_epoch';
 
 export interface VmCloneDetectorDeps {
   readonly env: Env;
-  readonly onCloned: () => void;
+  /** `isFork` is true if the VM generation ID changed, which a mere suspension does not cause. */
+  readonly onCloned: (isFork: boolean) => void;
 }
 
 export interface CloneDetectionSources {
@@ -118,7 +119,7 @@ export class VmCloneDetector {
     const text =
       'this machine was cloned or suspended; restarting encrypted connections with new keys';
     log.warn(text, { sign: first.sign.text });
-    onCloned();
+    onCloned(first.pauseMs === Number.POSITIVE_INFINITY);
   }
 
   #add(text: string, watch: () => () => number): void {

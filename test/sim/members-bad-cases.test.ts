@@ -6,6 +6,7 @@ import { networkPassword, removeHosts } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';
 import { listCloseCodes, type MemberNode, MembersWorld } from './world/members-world.js';
 import { forSeeds } from './world/seeded-random.js';
+import { NEW_HOST } from './world/sim-node.js';
 
 const MINUTE = 60_000;
 type Hosts = [MemberNode, MemberNode, MemberNode, MemberNode];
@@ -317,7 +318,12 @@ scenario(
     assert.deepEqual(a.mesh.membershipConfirmations(), []);
     a.kill();
     world.heal();
-    const reinstalled = world.launch(1);
+    // Workers cannot confirm that the old host is gone, so the new one takes another peer name.
+    const refused = world.launch(1, NEW_HOST);
+    refused.connect(workers);
+    world.runUntil(() => refused.lostTo !== null, 30_000, 'the request for a new name');
+    refused.kill();
+    const reinstalled = world.launch(9, { state: refused.members.state() });
     reinstalled.connect(workers);
     world.awaitMesh([reinstalled, ...workers]);
     assert.deepEqual(rulesOf(reinstalled), ['web db']);

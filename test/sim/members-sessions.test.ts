@@ -20,7 +20,7 @@ import {
 } from './world/members-world.js';
 import { RawPeer } from './world/raw-peer.js';
 import { forSeeds } from './world/seeded-random.js';
-import type { SimNode } from './world/sim-node.js';
+import { COPIED_HOST, NEW_HOST, type SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
 const OTHER_IP = '10.0.9.1';
@@ -145,8 +145,10 @@ for (const order of ['lower', 'higher'] as const) {
         else old.losePower();
         const hostKey = world.newKeyRelativeTo(old, order);
         const fresh =
-          role === 'admin' ? world.launch(2, { hostKey }) : world.join(2, a, { hostKey });
-        fresh.connect([c]);
+          role === 'admin'
+            ? world.launch(2, { hostKey, ...NEW_HOST })
+            : world.join(2, a, { hostKey });
+        fresh.connect(role === 'admin' ? [c, a] : [c]);
         world.awaitMesh([a, fresh, c], 15_000);
         assert.deepEqual(a.members.keyOf(old.name), hostKey.publicKey);
         assert.deepEqual(
@@ -171,7 +173,7 @@ for (const order of ['lower', 'higher'] as const) {
       const [a, holder, c] = nodes;
       const before = countEndedSessions(nodes);
       const hostKey = world.newKeyRelativeTo(holder, order);
-      const rival = world.launch(holder.name, { hostKey, ip: OTHER_IP });
+      const rival = world.launch(holder.name, { ...NEW_HOST, hostKey, ip: OTHER_IP });
       rival.connect([world.random.pick([a, holder, c])]);
       world.runUntil(() => rival.lostTo !== null, 30_000, 'the newcomer to give up the name');
       rival.kill();
@@ -191,6 +193,7 @@ for (const role of ['admin', 'worker'] as const) {
     const [a, { name, members }, c] = nodes;
     const before = countEndedSessions(nodes);
     const clone = world.start(name, {
+      ...COPIED_HOST,
       hostKey: members.hostKey,
       state: members.state(),
       ip: OTHER_IP,
@@ -217,7 +220,12 @@ scenario(
     const [a, original, c] = world.build(1, 2) as Hosts;
     original.losePower();
     const { hostKey } = original.members;
-    const clone = world.start(2, { hostKey, state: original.members.state(), ip: OTHER_IP });
+    const clone = world.start(2, {
+      ...COPIED_HOST,
+      hostKey,
+      state: original.members.state(),
+      ip: OTHER_IP,
+    });
     clone.connect([a, c]);
     world.awaitMesh([a, clone, c], 15_000);
     assert.deepEqual(a.members.revocations(), []);

@@ -11,7 +11,7 @@ import { hostKeyOf, networkPassword } from '../support/members.js';
 import { converge, isConverged, isFullMesh } from './world/expect.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
-import type { SimNode, SimNodeOptions } from './world/sim-node.js';
+import { COPIED_HOST, NEW_HOST, type SimNode, type SimNodeOptions } from './world/sim-node.js';
 
 const MINUTE = 60_000;
 const COPY_IP = '10.0.9.1';
@@ -39,7 +39,7 @@ function mesh(
 }
 
 const copyOf = (network: SimNetwork, node: SimNode, ip = COPY_IP): SimNode =>
-  network.addNode({ name: node.name }, ip);
+  network.addNode({ name: node.name, ...COPIED_HOST }, ip);
 
 /**
  * Returns the membership state of a separately installed host with the same name but a different
@@ -84,7 +84,7 @@ test('a slow host keeps its peer name when a clone with the same key and passwor
     const { network, nodes } = mesh(random, 4, { password: PASSWORD, lagMs: () => lagMs });
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
     lagMs = random.below(1_500);
-    const copy = network.addNode({ name: owner.name, password: PASSWORD }, COPY_IP);
+    const copy = network.addNode({ name: owner.name, password: PASSWORD, ...COPIED_HOST }, COPY_IP);
     copy.connect(others);
     network.runUntil(() => copy.lostTo !== null, 20_000, 'the clone to give up the name');
     lagMs = 0;
@@ -133,9 +133,9 @@ test('a peer name collision is resolved when one of the hosts supports only prot
     const network = newNetwork(random);
     const name = 1 as PeerName;
     const isOldFirst = random.chance(0.5);
-    const first = network.addNode({ name, maxVersion: isOldFirst ? 2 : 3 });
+    const first = network.addNode({ name, ...NEW_HOST, maxVersion: isOldFirst ? 2 : 3 });
     network.run(3 * MINUTE);
-    const second = network.addNode({ name, maxVersion: isOldFirst ? 3 : 2 }, COPY_IP);
+    const second = network.addNode({ name, ...NEW_HOST, maxVersion: isOldFirst ? 3 : 2 }, COPY_IP);
     network.run(MINUTE + random.below(5 * MINUTE));
     first.connect([second]);
     network.run(MINUTE);
@@ -148,7 +148,7 @@ test('a VM cloned from a memory snapshot gives up its peer name, and the origina
     const { network, nodes } = mesh(random, 3);
     const [original, ...others] = nodes as [SimNode, ...SimNode[]];
     const { uid } = original.mesh.topology.self;
-    const copy = network.addNode({ name: original.name, uid }, COPY_IP);
+    const copy = network.addNode({ name: original.name, uid, ...COPIED_HOST }, COPY_IP);
     copy.input((nowMs) => copy.mesh.handleCloned(nowMs));
     copy.connect(others);
     network.runUntil(() => copy.lostTo !== null, 1_000, 'the clone to give up the name');
@@ -198,7 +198,7 @@ test('a clone gives up its duplicate peer name within 15 s, even if only legacy 
     owner.connect([a]);
     converge(network, [a, b, owner], MINUTE);
     network.run(MINUTE);
-    const copy = network.addNode({ name: owner.name, discovery: false }, COPY_IP);
+    const copy = network.addNode({ name: owner.name, discovery: false, ...COPIED_HOST }, COPY_IP);
     copy.connect([b]);
     network.runUntil(() => copy.lostTo !== null, 15_000, 'the clone to give up the name');
     network.run(MINUTE);
@@ -215,7 +215,7 @@ test('the original host keeps its peer name when it and its clone connect to the
     owner.connect([hub]);
     converge(network, [hub, owner], MINUTE);
     network.run(15 * MINUTE);
-    const copy = network.addNode({ name: owner.name, discovery: false }, COPY_IP);
+    const copy = network.addNode({ name: owner.name, discovery: false, ...COPIED_HOST }, COPY_IP);
     copy.connect([hub]);
     network.run(10 * MINUTE);
     assert.equal(owner.lostTo, null);
@@ -229,7 +229,7 @@ test('exactly one of several clones that start simultaneously keeps the peer nam
   forSeeds(7580, 10, (random) => {
     const { network, nodes } = mesh(random, 4);
     const name = 9 as PeerName;
-    const copies = [1, 2, 3].map((i) => network.addNode({ name }, `10.0.9.${i}`));
+    const copies = [1, 2, 3].map((i) => network.addNode({ name, ...COPIED_HOST }, `10.0.9.${i}`));
     for (const copy of copies) copy.connect([random.pick(nodes), random.pick(copies)]);
     const owners = (): SimNode[] => copies.filter(({ lostTo }) => lostTo === null);
     network.runUntil(() => owners().length === 1, 30_000, 'a single owner of the name');
@@ -261,7 +261,10 @@ test('a new host gives up its peer name within 30 s if a running host with a dif
   forSeeds(7610, 6, (random) => {
     const { network, nodes } = mesh(random, 4, { password: PASSWORD });
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
-    const newcomer = network.addNode({ name: owner.name, members: withOtherKey(owner) }, COPY_IP);
+    const newcomer = network.addNode(
+      { ...NEW_HOST, name: owner.name, members: withOtherKey(owner) },
+      COPY_IP,
+    );
     newcomer.connect(random.chance(0.5) ? others : [random.pick(nodes)]);
     network.runUntil(() => newcomer.lostTo !== null, 30_000, 'the newcomer to give up the name');
     network.run(MINUTE);
@@ -294,7 +297,10 @@ test('when several new hosts with different keys use the same peer name, at most
     const { network, nodes } = mesh(random, 4, { password: PASSWORD });
     const name = 9 as PeerName;
     const clones = [1, 2, 3].map((i) =>
-      network.addNode({ name, members: withOtherKey({ name }, 90 + i) }, `10.0.9.${i}`),
+      network.addNode(
+        { name, members: withOtherKey({ name }, 90 + i), ...NEW_HOST },
+        `10.0.9.${i}`,
+      ),
     );
     for (const clone of clones) clone.connect([random.pick(nodes)]);
     const owners = (): SimNode[] => clones.filter(({ lostTo }) => lostTo === null);
@@ -324,7 +330,7 @@ test('if two long-running hosts have the same peer name, only one keeps it after
   });
 });
 
-test('when a partition heals, a host reclaims its peer name from its clone only if the network has no password', () => {
+test('when a partition heals, a host reclaims its peer name from its clone', () => {
   forSeeds(7650, 8, (random) => {
     const { network, nodes } = mesh(random, 4);
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -336,13 +342,9 @@ test('when a partition heals, a host reclaims its peer name from its clone only 
     network.run(MINUTE);
     assert.equal(copy.lostTo, null);
     network.heal();
-    // With a password, either host could be an attacker's clone, so the host that is already in the
-    // mesh keeps the name.
-    const hasKeys = owner.status().encryption;
-    const [stays, leaves] = hasKeys ? [copy, owner] : [owner, copy];
-    network.runUntil(() => leaves.lostTo !== null, MINUTE, 'one host to give up the name');
-    assert.equal(stays.lostTo, null);
-    converge(network, [...others, stays], 5 * MINUTE);
+    network.runUntil(() => copy.lostTo !== null, MINUTE, 'the clone to give up the name');
+    assert.equal(owner.lostTo, null);
+    converge(network, nodes, 5 * MINUTE);
   });
 });
 
@@ -361,11 +363,11 @@ test('peer names end up unique after a random sequence of host cloning, restarts
       if (kind === 0) network.partition([one], others.slice(random.below(others.length)));
       else if (kind === 1) network.heal();
       else if (kind === 2) {
-        const again = network.restart(one);
+        const again = network.restart(one, one.ip === '10.0.9.0' ? {} : COPIED_HOST);
         again.connect(others);
         hosts = hosts.map((host) => (host === one ? again : host));
       } else {
-        const copy = network.addNode({ name }, `10.0.9.${i}`);
+        const copy = network.addNode({ name, ...COPIED_HOST }, `10.0.9.${i}`);
         copy.connect([random.pick(others), random.pick(hosts)]);
         hosts.push(copy);
       }
@@ -376,5 +378,32 @@ test('peer names end up unique after a random sequence of host cloning, restarts
     const owners = (): SimNode[] => hosts.filter(({ lostTo }) => lostTo === null);
     network.runUntil(() => owners().length === 1, 10 * MINUTE, 'a single owner of the name');
     converge(network, [...others, ...owners()], 10 * MINUTE);
+  });
+});
+
+test('two connected hosts with one key and no local evidence both keep it, warn and stop allocating', () => {
+  forSeeds(7800, 3, (random) => {
+    const { network, nodes } = mesh(random, 3, { password: PASSWORD, discovery: false });
+    const [owner, left, right] = nodes as [SimNode, SimNode, SimNode];
+    network.partition([owner, left], [right]);
+    network.run(3 * MINUTE);
+    const copy = network.addNode(
+      { name: owner.name, password: PASSWORD, discovery: false },
+      COPY_IP,
+    );
+    copy.connect([right]);
+    network.run(MINUTE);
+    network.heal();
+    network.run(MINUTE);
+    for (let second = 0; second < 300; second++) {
+      network.run(1_000);
+      for (const host of [owner, copy]) {
+        assert.ok(host.lostTo === null && host.mesh.mayHaveNameConflict(network.nowMs));
+        assert.match(host.status().warnings.join(), /peer name and host key/);
+      }
+    }
+    copy.kill();
+    network.run(3 * MINUTE);
+    assert.deepEqual(owner.status().warnings, []);
   });
 });

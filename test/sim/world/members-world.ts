@@ -18,7 +18,7 @@ export type MemberNode = SimNode & { readonly members: NetworkMembership };
 
 export interface StartOptions
   extends Partial<Pick<MembershipOptions, 'hostKey' | 'state' | 'grant'>>,
-    Pick<SimNodeOptions, 'maxVersion' | 'minVersion' | 'discovery'> {
+    Pick<SimNodeOptions, 'maxVersion' | 'minVersion' | 'discovery' | 'evidence'> {
   readonly password?: string;
   readonly ip?: string;
 }

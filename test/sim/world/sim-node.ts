@@ -13,6 +13,7 @@ import type { MeshAction } from '../../../mesh/mesh-types.js';
 import type { OverlayTransport } from '../../../mesh/overlay.js';
 import type { ResolvedTarget } from '../../../mesh/peer/configured-peers.js';
 import type { PeerNameOwner } from '../../../mesh/peer/duplicate-peer-name.js';
+import type { LocalIdentityEvidence } from '../../../mesh/peer/identity-decision.js';
 import type { MeshStatus } from '../../../mesh/status.js';
 import { showBytes, showValue } from '../../support/golden.js';
 import { membersOf } from '../../support/members.js';
@@ -30,7 +31,13 @@ interface Polled {
   handleTimeout(nowMs: number): void;
 }
 
+/** The options of a host that runs from another machine's disk, and of a newly installed host. */
+export const COPIED_HOST = { evidence: { isCopied: true, isKeyNew: false } } as const;
+export const NEW_HOST = { evidence: { isCopied: false, isKeyNew: true } } as const;
+
 export interface SimNodeOptions extends NewMeshOptions {
+  /** What the host knows about its identity. By default, it is neither a copy nor new. */
+  readonly evidence?: LocalIdentityEvidence;
   /** Names of the gossip channels that this router implements. Defaults to `words`. */
   readonly channels?: readonly string[];
   readonly overlays?: readonly string[];
@@ -93,7 +100,7 @@ export class SimNode implements SimHost {
     const keys = hasKey ? { keys: network.hostKeys.of(options.name) } : {};
     this.mesh = newMesh(
       { ...identity, ...options, members },
-      { random, overlays, isSigned, ...keys },
+      { random, overlays, isSigned, evidence: options.evidence, ...keys },
     );
     for (const name of options.channels ?? ['words']) this.#addChannel(new SimChannel(name));
     this.mesh.onPeerGone((name) => this.gone.push(name));

@@ -21,25 +21,27 @@ const HOUR = 3_600_000;
 /** Creates a host that uses the contested name and records the messages it sends. */
 function host(uid: bigint, hostKey: HostKey, isAlone = false, hasOnlyLegacyNeighbours = false) {
   const sent: Uint8Array[] = [];
-  const state = { isLost: false, sent, answers: [] as string[] };
+  const state = { conflicts: [] as string[], sent, answers: [] as string[] };
   const claims = new PeerNameConflictResolver(
     { name, nickname: `run ${uid}` },
     {
       hostKey,
       uid: () => uid,
       isAlone: () => isAlone,
-      isNew: () => false,
+      isCopied: () => false,
       rivalKeys: () => (hostKey === ownKey ? [] : [ownKey.publicKey]),
-      keyOf: () => ownKey.publicKey,
+      keyOf: (peer) => (peer === name ? ownKey.publicKey : null),
       onAnswer: (_, kept) => {
         state.answers.push(kept === null ? 'released' : 'kept');
       },
       hasOnlyLegacyNeighbours: () => hasOnlyLegacyNeighbours,
-      onLost: () => {
-        state.isLost = true;
+      onConflict: (challenge) => {
+        state.conflicts.push(challenge);
+        return false;
       },
     },
   );
+  claims.start(0);
   const unicast = (_: PeerName, payload: Uint8Array): boolean => sent.push(payload) > 0;
   claims.sender = { unicast, broadcast: () => {}, neighbours: () => {} };
   return Object.assign(state, { claims });
@@ -51,7 +53,7 @@ function host(uid: bigint, hostKey: HostKey, isAlone = false, hasOnlyLegacyNeigh
  */
 function ask(owner: ReturnType<typeof host>, older: ReturnType<typeof host>): Uint8Array {
   const asking = host(9n, hostKeyOf(neighbour));
-  const newcomer = { ...older.claims.own(2 * HOUR), nickname: '' };
+  const newcomer = { ...older.claims.own(2 * HOUR), nickname: '', hostKey: null };
   assert.ok(asking.claims.queryOwner(newcomer, 0));
   owner.claims.onGossipUnicast(asking.sent[0] as Uint8Array, neighbour, HOUR);
   return owner.sent.at(-1) as Uint8Array;
@@ -70,20 +72,17 @@ test('a member cannot take the peer name of a running host by forging name claim
       owner.claims.handleRefusal(encodePeerNameInUseMessage('', payload), HOUR);
     }
   }
-  const session = { ownNamePriorityMs: HOUR, remoteAddr: '192.0.2.7:6783' };
-  const peer = { ...claim, hostKey: attacker.publicKey };
-  owner.claims.handleSameNamePeer(peer, session, HOUR);
-  assert.equal(owner.isLost, false);
+  assert.deepEqual(owner.conflicts, []);
 });
 
-test('a new host gives up its peer name because of a duplicate in gossip only if all its neighbours are legacy peers', () => {
+test('a new host reports a duplicate in gossip only if all its neighbours are legacy peers', () => {
   for (const hasOnlyLegacyNeighbours of [false, true]) {
     const young = host(5n, ownKey, false, hasOnlyLegacyNeighbours);
     // A v3 neighbour would have checked with this host before admitting another with the same name.
     for (const nowMs of [60_000, 80_000]) {
       young.claims.handleRival({ uid: 7n, nickname: '' }, nowMs);
     }
-    assert.equal(young.isLost, hasOnlyLegacyNeighbours);
+    assert.deepEqual(young.conflicts, hasOnlyLegacyNeighbours ? ['unverified'] : []);
   }
 });
 
@@ -95,26 +94,22 @@ test('replies to a flood of peer name claims are rate-limited', () => {
   assert.ok(owner.sent.length > 10 && owner.sent.length < 100, `${owner.sent.length}`);
 });
 
-test('a connected host keeps its peer name even if a clone claims a longer uptime', () => {
-  const [owner, clone] = [host(5n, ownKey), host(7n, ownKey, true)];
-  const old = { name, uid: 7n, namePriorityMs: 9e14, nickname: '', hostKey: ownKey.publicKey };
-  owner.claims.handleSameNamePeer(old, { ownNamePriorityMs: HOUR, remoteAddr: '' }, HOUR);
-  owner.claims.handleRefusal(clone.claims.refusalFor(5n, HOUR), HOUR);
-  const answer = ask(owner, clone);
-  assert.equal(owner.isLost, false);
-  clone.claims.handleRefusal(encodePeerNameInUseMessage('', answer), 2 * HOUR);
-  assert.equal(clone.isLost, true, 'an honest clone takes another name');
+test('a refused host reports whether the owner of its name has the same key', () => {
+  for (const key of [ownKey, hostKeyOf(neighbour)]) {
+    const [owner, newcomer] = [host(5n, ownKey), host(7n, key, true)];
+    newcomer.claims.handleRefusal(encodePeerNameInUseMessage('', ask(owner, newcomer)), 2 * HOUR);
+    assert.deepEqual(newcomer.conflicts, [key === ownKey ? 'own-key' : 'other-key']);
+    assert.deepEqual(owner.conflicts, []);
+  }
 });
 
-test('a new host gives up its peer name if a host with a different key is using that name', () => {
-  const newcomer = host(7n, hostKeyOf(neighbour), true);
-  const answer = ask(host(5n, ownKey), newcomer);
-  const refuse = (nowMs: number): void =>
-    newcomer.claims.handleRefusal(encodePeerNameInUseMessage('', answer), nowMs);
-  refuse(2 * HOUR);
-  assert.equal(newcomer.isLost, false, 'another neighbour may still admit the host');
-  refuse(2 * HOUR + 5_000);
-  assert.equal(newcomer.isLost, true);
+test('a reply about another peer name does not answer a query', () => {
+  const asking = host(9n, hostKeyOf(neighbour));
+  const claim = { name, uid: 7n, namePriorityMs: 0, nickname: '', proof: new Uint8Array(64) };
+  asking.claims.queryOwner({ ...claim, hostKey: null }, 0);
+  const reply = encodePeerNameMessage({ ...claim, kind: 'released', name: neighbour, about: 7n });
+  asking.claims.onGossipUnicast(reply, neighbour, 0);
+  assert.deepEqual(asking.answers, []);
 });
 
 test('an isolated host keeps its peer name if the key that claims it has no certificate', () => {
@@ -123,12 +118,12 @@ test('an isolated host keeps its peer name if the key that claims it has no cert
   for (const nowMs of [2 * HOUR, 3 * HOUR]) {
     victim.claims.handleRefusal(encodePeerNameInUseMessage('', answer), nowMs);
   }
-  assert.equal(victim.isLost, false);
+  assert.deepEqual(victim.conflicts, []);
 });
 
 test("a reply to a peer name query is accepted only if it is signed by the name's owner", () => {
   const asking = host(9n, hostKeyOf(neighbour));
-  const newcomer = { name, uid: 7n, namePriorityMs: 0, nickname: '' };
+  const newcomer = { name, uid: 7n, namePriorityMs: 0, nickname: '', hostKey: null };
   asking.claims.queryOwner(newcomer, 0);
   const query = asking.sent[0] as Uint8Array;
   for (const key of [hostKeyOf(neighbour), ownKey]) {

@@ -137,6 +137,18 @@ test('a removal voids all tokens, and the removed key is refused without using u
   joinAs(t, service, token, { name: HOST, hostKey: newKey() });
 });
 
+test('an ordinary token does not replace a stopped member', (t) => {
+  const { service, members } = serve(t);
+  joinAs(t, service, tokenOf(service, ADMIN), { name: HOST, hostKey: newKey() });
+  const attacker = { name: HOST, hostKey: newKey() };
+  for (const limits of [ONE, ANY, ADMIN]) {
+    assert.throws(() => joinAs(t, service, tokenOf(service, limits), attacker), {
+      code: 'join-name-held',
+    });
+  }
+  assert.deepEqual(members.revocations(), []);
+});
+
 test('only a single-use token takes over a peer name, and only from an unreachable host', (t) => {
   const { service, members, reachable } = serve(t);
   const [holder, other] = [

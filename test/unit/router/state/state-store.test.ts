@@ -62,6 +62,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     passedSelfTests: ['x'],
     memberNicknames: {},
     adminCaKey: null,
+    machineBinding: null,
     nameConflict: null,
     eventLog: { events: [], hostNicknames: {}, routerVersion: '' },
   });
