@@ -15,6 +15,8 @@ export interface JoinTokenRequest {
   readonly uses: number | null;
   /** Whether the host receives the password and becomes an admin. `uses` must then be 1. */
   readonly isAdmin?: boolean | undefined;
+  /** The peer name of the member that the host replaces. `uses` must then be 1. */
+  readonly replaces?: string | undefined;
 }
 
 export interface JoinTokenReply {

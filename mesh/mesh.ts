@@ -734,7 +734,7 @@ export class Mesh {
       .map(({ name }) => name);
   }
 
-  /** Stops the mesh if this host must discard its identity. Returns whether the mesh is stopping. */
+  /** Stops the mesh if this host must discard its identity. Returns whether it is stopping. */
   #reviewIdentity(
     challenge: IdentityChallenge,
     holder: PeerNameOwner = { nickname: this.topology.self.nickname, address: '' },

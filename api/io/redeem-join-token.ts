@@ -58,7 +58,8 @@ export interface RedeemedJoinToken {
 /**
  * Asks the router that issued the token to admit this host to the network. If this host's key has
  * been revoked, the request is retried with a new key. If another host already uses this host's
- * peer name, the request is retried with a new name and a new key.
+ * peer name, the request is retried with a new name and a new key. With a token that replaces a
+ * member, this host takes that member's peer name and a new key.
  * @param peer The issuer, as `HOST[:PORT]`.
  * @throws {WeaveError} With the codes of `requestJoin`.
  */
@@ -68,9 +69,14 @@ export async function redeemJoinToken(
   applicant: JoinApplicant,
   random: Random,
 ): Promise<RedeemedJoinToken> {
-  let { name } = applicant;
-  let seed = applicant.hostKeySeed ?? random.bytes(HOST_KEY_SEED_BYTES);
-  const retryable = new Set(['join-key-revoked', 'join-name-held']);
+  let name = token.replaces ?? applicant.name;
+  if (applicant.isNameConfigured && name !== applicant.name) {
+    const text = `this token replaces the host with the peer name ${formatPeerName(name)}, but the "name" option is ${formatPeerName(applicant.name)}; remove the option`;
+    throw new WeaveError('join-name-mismatch', text);
+  }
+  const isReplacement = token.replaces !== undefined;
+  let seed = (isReplacement ? null : applicant.hostKeySeed) ?? random.bytes(HOST_KEY_SEED_BYTES);
+  const retryable = new Set(isReplacement ? [] : ['join-key-revoked', 'join-name-held']);
   for (;;) {
     try {
       const identity = { ...applicant, name, hostKey: new HostKey(seed) };
@@ -90,7 +96,7 @@ export async function redeemJoinToken(
       seed = random.bytes(HOST_KEY_SEED_BYTES);
       if (error.code === 'join-key-revoked') continue;
       if (applicant.isNameConfigured) {
-        const text = `${error.message}. Remove the "name" option, so that this host can choose another name`;
+        const text = `${error.message}. Remove the "name" option, so that this host can choose another name, or use a token from 'weave join-token --replace ${formatPeerName(name)}'`;
         throw new WeaveError(error.code, text);
       }
       name = generatePeerName(random);

@@ -6,6 +6,7 @@
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
+import { parseJoinToken } from '../../api/join-token.js';
 import {
   JOIN_ENDPOINT,
   MAX_JOIN_TOKEN_TTL_SECONDS,
@@ -26,6 +27,7 @@ import type { AcceptedJoin } from '../host-actions.js';
 import { formatJoinCommand, type JoinInvitation, requestJoinInvitation } from '../issue-token.js';
 import { findOptionValue, parseCommandArgs, removeOptionFromArgs } from '../parse-args.js';
 import { checkHostRequirements, launchRouter, parseLaunchRequest } from './launch.js';
+import { findHost } from './members.js';
 
 const DEFAULT_TTL = '1h';
 const DEFAULT_USES = '1';
@@ -35,15 +37,16 @@ const CONNECT_TIMEOUT_MS = 15_000;
 export const joinToken: Command = {
   name: 'join-token',
   summary: 'print the command that adds another host to this network',
-  usage: ['join-token [--admin] [--ttl TIME] [--uses N]'],
+  usage: ['join-token [--admin] [--replace HOST] [--ttl TIME] [--uses N]'],
   options: [
     ['--admin', 'add an admin, which receives the network password, instead of a worker'],
+    ['--replace HOST', 'replace this stopped member, for example after reinstalling it'],
     ['--ttl TIME', `how long the token is valid, such as 30m or 7d (default: ${DEFAULT_TTL})`],
     ['--uses N', `number of hosts that can use the token (default: ${DEFAULT_USES})`],
   ],
   async run(args, context) {
     const { positionals, values, switches } = await parseCommandArgs(args, {
-      values: ['ttl', 'uses'],
+      values: ['ttl', 'uses', 'replace'],
       switches: ['admin'],
     });
     if (positionals.length > 0)
@@ -63,13 +66,23 @@ export const joinToken: Command = {
     if (isAdmin && uses !== '1') {
       throw new CommandUsageError('--uses: an admin token can be used by only one host');
     }
+    const replaced = values.get('replace')?.at(-1);
+    const replaces = replaced === undefined ? undefined : await findReplacedHost(replaced, context);
     const seconds = Math.floor(milliseconds / 1000);
-    const issued = await requestJoinInvitation({ seconds, uses: Number(uses), isAdmin }, context);
+    const issued = await requestJoinInvitation(
+      { seconds, uses: Number(uses), isAdmin, replaces },
+      context,
+    );
     printResult(context, `${formatJoinCommand(issued, context)}\n`, issued);
     if (!context.json) {
       const hosts = uses === '1' ? 'one host' : `${uses} hosts`;
       context.note(
         `Run this command as root on the other host. The token is valid for ${ttl} and can be used by ${hosts}. ${describeTokenRights(issued)}`,
+      );
+    }
+    if (replaces !== undefined && !context.json) {
+      context.note(
+        `The host that uses the token takes over the name, the address ranges and the access of ${replaces}, whose key is then revoked.`,
       );
     }
     if (issued.role === 'worker' && issued.isPasswordGuessable) {
@@ -80,6 +93,12 @@ export const joinToken: Command = {
     return EXIT_CODES.ok;
   },
 };
+
+async function findReplacedHost(query: string, { router }: CommandContext): Promise<string> {
+  const report = await router.report();
+  if (report.WeaveNet?.Members) return findHost(query, report);
+  throw new CommandUsageError('--replace: a network without a password has no members to replace');
+}
 
 function describeTokenRights({ role }: JoinInvitation): string {
   if (role === null) return 'Anyone who has the token can join the network.';
@@ -157,17 +176,24 @@ async function joinWhileRunning(
     );
   }
   const reply = await context.router.call(JOIN_ENDPOINT, { peer, token });
-  describeJoin({ role: reply.isAdmin ? 'admin' : 'worker', newName: reply.newName }, context);
+  describeJoin(
+    { role: reply.isAdmin ? 'admin' : 'worker', newName: reply.newName },
+    token,
+    context,
+  );
   printResult(context, '', reply);
   return EXIT_CODES.ok;
 }
 
 function describeJoin(
   { role, newName }: Pick<AcceptedJoin, 'role' | 'newName'>,
+  token: string,
   { note }: CommandContext,
 ): void {
-  if (newName !== null) {
-    note(`Another member has this host's peer name, so this host takes the name ${newName}.`);
+  if (newName !== null && parseJoinToken(token)?.replaces === undefined) {
+    note(
+      `Another member has this host's peer name, so this host takes the name ${newName}. If this host was reinstalled, remove its former entry in 'weave status members' with 'weave remove' on an admin.`,
+    );
   }
   if (role !== null) note(`Joined the network as ${role === 'admin' ? 'an admin' : 'a worker'}.`);
 }
@@ -232,7 +258,7 @@ async function redeemToken(
   const givenPath = findOptionValue('password-file', given);
   const path = givenPath || DEFAULT_PASSWORD_PATH;
   joined.save(path);
-  describeJoin(joined, context);
+  describeJoin(joined, token, context);
   // A network without roles is unencrypted. Clear any password that is configured on this host, or
   // the other hosts would reject its connections.
   if (role === null) return ['--password=', ...args];

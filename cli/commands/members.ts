@@ -131,7 +131,7 @@ function parseSinceMs(text: string): number {
 }
 
 /** Returns the peer name of the one host that matches `query`. */
-function findHost(query: string, { WeaveNet: extras }: RouterStatusReport): string {
+export function findHost(query: string, { WeaveNet: extras }: RouterStatusReport): string {
   const fail = (text: string) => new CliCommandError(EXIT_CODES.failed, text);
   const members = extras?.Members ?? null;
   if (members === null) {

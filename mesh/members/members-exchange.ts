@@ -351,7 +351,7 @@ export class MembershipExchange {
             peer.reply = 'name-free';
             return;
           }
-          // A worker cannot approve a replacement, and must not store a certificate that causes one.
+          // A worker cannot approve a replacement, so it must not store the new certificate.
           if (members.store.holderOf(peer.name)?.keyId !== peer.keyId) {
             this.#refuse(peer, 'name-held', nowMs);
             return;

@@ -71,7 +71,7 @@ const CLAIM_RATE = { capacity: 50, refillMs: 20 };
  * a new one.
  */
 const MEMBER_BONUS_MS = 10 * 365 * 86_400_000;
-/** A flag in the name priority. A host with a key adds it unless it has evidence of being a copy. */
+/** A flag in the name priority. A host with a key adds it unless it may be a copy. */
 const ORIGINAL_FLAG = 1e12;
 /**
  * Peer name collisions are decided by uptime, which Weave Net 2 peers do not announce. This is the
@@ -409,11 +409,12 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     const name = formatPeerName(this.#options.name);
     const rejoin =
       "run 'weave join-token' on an admin, then run 'weave stop' and the printed command";
+    const onNode = '(on a Kubernetes node, delete /var/lib/weave and reboot instead)';
     if (this.#hasConflict(nowMs)) {
       return [
         this.#conflict?.sharesKey
-          ? `another host has this host's peer name and host key, so this host allocates no addresses; ${rejoin} on the copy. If you did not copy this host's disk, run 'weave remove ${name}' on an admin`
-          : `another member has this host's peer name (${name}), so this host allocates no addresses; ${rejoin} on this host`,
+          ? `another host has this host's peer name and host key, so this host allocates no addresses; ${rejoin} on the copy ${onNode}. If you did not copy this host's disk, run 'weave remove ${name}' on an admin`
+          : `another member has this host's peer name (${name}), so this host allocates no addresses; ${rejoin} on this host ${onNode}`,
       ];
     }
     if (this.#disputeMs(nowMs) < 3 * SILENT_MS) return [];
@@ -531,7 +532,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     }
   }
 
-  /** Reports an authenticated conflict, and remembers it unless one of the hosts will resolve it. */
+  /** Reports an authenticated conflict, and remembers it unless either host will resolve it. */
   #report(sharesKey: boolean, other: PeerNameClaim & PeerNameOwner, nowMs: number): void {
     const { nickname, address } = other;
     if (this.#deps.onConflict(sharesKey ? 'own-key' : 'other-key', { nickname, address })) return;

@@ -86,7 +86,11 @@ export async function adoptJoinedPeerName(
   const join = readPendingJoin(dbPrefix);
   if (join === null || join.name === store.state.peerName) return;
   if (join.isRenamed) discardAddresses(dbPrefix);
-  store.update({ peerName: join.name, ...(join.isRenamed && { exposures: null }) });
+  store.update({
+    peerName: join.name,
+    nameConflict: null,
+    ...(join.isRenamed && { exposures: null }),
+  });
   await store.flush();
 }
 

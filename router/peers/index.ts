@@ -11,6 +11,7 @@ import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import { HostNaming } from './host-naming.js';
 import { JoinService } from './join-service.js';
+import { readMemberDirectory } from './member-directory.js';
 import { MembershipMonitor } from './member-monitor.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
 import { peerMetrics } from './metrics.js';
@@ -128,7 +129,7 @@ export interface MembershipFeature extends RouterFeature {
 /** Starts tracking the members of the network. Returns null if the network has no password. */
 export function startMembership(
   { env, store, members: membersStore }: PeerManagementContext,
-  { members, naming, peering }: PeerManagementFeature,
+  { members, naming, peering, join }: PeerManagementFeature,
   {
     ipam,
     ...cluster
@@ -136,6 +137,7 @@ export function startMembership(
 ): MembershipFeature | null {
   if (members === null || naming === null) return null;
   const deps = { env, store, members, mesh: peering.runner, ipam };
+  join.isLegacyPeer = (name) => readMemberDirectory(deps).legacyPeers.includes(name);
   const confirmations = () => peering.mesh.membershipConfirmations();
   const service = new MemberService({ ...deps, ...cluster, membersStore, confirmations });
   const monitor = new MembershipMonitor(deps);

@@ -50,6 +50,7 @@ const tokensSchema = z.array(
     usesLeft: z.number().int().nullable(),
     isReusable: z.boolean(),
     isAdmin: z.boolean(),
+    replaces: z.number().optional(),
     epoch: z.string(),
   }),
 );
@@ -87,6 +88,8 @@ interface Waiting {
 }
 
 export class JoinService {
+  /** Returns whether a Weave Net 2 host has this name. It is set once IPAM has started. */
+  isLegacyPeer: (name: PeerName) => boolean = () => false;
   readonly #options: JoinServiceOptions;
   readonly #deps: JoinServiceDeps;
   /** A rate-limited log for events that unauthenticated clients can trigger. */
@@ -141,6 +144,25 @@ export class JoinService {
     if (limits.isAdmin && limits.uses !== 1) {
       throw new RequestError('join-token-invalid', 'an admin token can be used by only one host');
     }
+    const { replaces } = limits;
+    if (replaces !== undefined && limits.uses !== 1) {
+      throw new RequestError(
+        'join-token-invalid',
+        'a token that replaces a member can be used by only one host',
+      );
+    }
+    if (replaces !== undefined && members === null) {
+      throw new RequestError(
+        'join-token-invalid',
+        'a network without a password has no members to replace; omit --replace',
+      );
+    }
+    if (replaces === this.#options.identity.name) {
+      throw new RequestError(
+        'join-token-invalid',
+        'a host cannot issue the token that replaces it; run this command on another admin',
+      );
+    }
     const wallMs = env.clock.wallMs();
     const tokens = this.#load();
     const token = tokens.issue(limits, wallMs, members?.tokenEpoch ?? '');
@@ -159,7 +181,7 @@ export class JoinService {
     const issuer = computeHostId(name, hostKey.publicKey);
     const password = members?.password() ?? null;
     return {
-      token: formatJoinToken({ ...token, issuer }),
+      token: formatJoinToken({ ...token, issuer, replaces }),
       expiresAtMs: wallMs + limits.validMs,
       role: members && (limits.isAdmin ? 'admin' : 'worker'),
       isPasswordGuessable: password !== null && !isGeneratedPassword(password),
@@ -311,6 +333,7 @@ export class JoinService {
       if (!isSameNetwork) return JoinRejectionCode.otherNetwork;
     }
     if (members === null) return null;
+    if ((token.replaces ?? name) !== name) return JoinRejectionCode.unknownToken;
     if (name === members.name) return JoinRejectionCode.nameHeld;
     const standing = members.checkJoiningHost(host);
     if (standing === 'key-revoked') return JoinRejectionCode.keyRevoked;
@@ -320,14 +343,17 @@ export class JoinService {
     if (known.some((member) => member.keyId === keyId && member.name !== name)) {
       return JoinRejectionCode.keyRevoked;
     }
-    // Admitting the host revokes all other keys for its name. A reusable token must never do that,
-    // because every host that has joined with the token still has it.
+    if (token.replaces === name)
+      return isReachable(name) ? JoinRejectionCode.replacedHostRunning : null;
+    // Admitting the host would revoke all other keys for its name.
     const hasRival = known.some((member) => member.name === name && member.keyId !== keyId);
-    if (hasRival && token.isReusable) return JoinRejectionCode.nameHeld;
+    if (hasRival) return JoinRejectionCode.nameHeld;
     // If the member with this key is running but the joining host's router is not, the joining host
     // is a clone of that member. A name without a certificate can belong to a Weave Net 2 host.
     const isAnotherHost = standing !== 'member' || networkTag === null;
-    return isAnotherHost && isReachable(name) ? JoinRejectionCode.nameHeld : null;
+    if (isAnotherHost && isReachable(name)) return JoinRejectionCode.nameHeld;
+    // A host with the password could use a Weave Net 2 host's name without any token.
+    return !token.isAdmin && this.isLegacyPeer(name) ? JoinRejectionCode.legacyNameHeld : null;
   }
 
   /** Issues the host's certificate and saves it. Returns null if the network is not encrypted. */

@@ -2,6 +2,7 @@
 import { JoinRejectionCode } from '../../api/join-exchange.js';
 import { type JoinToken, TOKEN_ID_BYTES, TOKEN_SECRET_BYTES } from '../../api/join-token.js';
 import { toHex } from '../../core/bytes.js';
+import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 
 /**
@@ -32,6 +33,8 @@ export interface IssuedJoinToken {
   readonly isReusable: boolean;
   /** Whether the token makes a host an admin. */
   readonly isAdmin: boolean;
+  /** The peer name of the member that the token replaces, if any. */
+  readonly replaces?: number | undefined;
   /**
    * The membership's `tokenEpoch` when the token was issued. It changes with every removal and
    * rotation, which voids any token that a removed host may know.
@@ -44,6 +47,7 @@ export interface JoinTokenLimits {
   /** The number of hosts that may use the token, or null for unlimited. */
   readonly uses: number | null;
   readonly isAdmin?: boolean | undefined;
+  readonly replaces?: PeerName | undefined;
 }
 
 export class JoinTokenRegistry {
@@ -63,7 +67,7 @@ export class JoinTokenRegistry {
 
   /** Creates a token and evicts old ones. `wallMs` is the current Unix time in milliseconds. */
   issue(
-    { validMs, uses, isAdmin = false }: JoinTokenLimits,
+    { validMs, uses, isAdmin = false, replaces }: JoinTokenLimits,
     wallMs: number,
     epoch: string,
   ): Pick<JoinToken, 'id' | 'secret'> {
@@ -84,6 +88,7 @@ export class JoinTokenRegistry {
       usesLeft: uses,
       isReusable: uses !== 1,
       isAdmin,
+      replaces,
       epoch,
     });
     return { id, secret };

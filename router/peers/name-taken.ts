@@ -41,7 +41,7 @@ export function assertNoPeerNameConflict(
   if (configuredName === null || lost?.name !== formatPeerName(configuredName)) return;
   throw new WeaveError(
     'name-taken',
-    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.ownerDescription}. Remove the option to let this host choose its own name. If this host is a permanent replacement for the other one, run 'weave reset --force' and start again`,
+    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.ownerDescription}. Remove the option to let this host choose its own name. If this host is a permanent replacement for the other one, run 'weave reset --force' and start again, or in a network with a password, join with a token from 'weave join-token --replace ${lost.name}'`,
   );
 }
 
@@ -52,5 +52,5 @@ export function formatPeerNameChangeWarning(
 ): string | null {
   if (nameConflict === null || wallMs - nameConflict.atMs > SHOWN_MS) return null;
   const { name, ownerDescription, atMs } = nameConflict;
-  return `this host had the same peer name (${name}) as ${ownerDescription}, probably because its disk was cloned. It switched to the peer name ${peerName} and to new IP addresses at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC`;
+  return `this host had the same peer name (${name}) as ${ownerDescription}, probably because its disk was cloned or reinstalled. It switched to the peer name ${peerName} and to new IP addresses at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC`;
 }

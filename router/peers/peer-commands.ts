@@ -6,6 +6,7 @@ import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-requ
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import { errorText } from '../../core/errors.js';
 import { parseEndpointIp } from '../../core/ip.js';
+import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { normalizeTargetAddress } from '../../core/target-address.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
@@ -100,9 +101,10 @@ export class PeerCommands {
     await ipam?.runner.leave();
   }
 
-  joinToken({ seconds, uses, isAdmin }: JoinTokenRequest): JoinTokenReply {
+  joinToken({ seconds, uses, isAdmin, replaces: peer }: JoinTokenRequest): JoinTokenReply {
     this.#deps.assertAdmin();
-    const limits = { validMs: seconds * 1000, uses, isAdmin };
+    const replaces = peer === undefined ? undefined : parsePeerName(peer);
+    const limits = { validMs: seconds * 1000, uses, isAdmin, replaces };
     const { expiresAtMs, ...issued } = this.#deps.join.issue(limits);
     return { ...issued, expires: new Date(expiresAtMs).toISOString(), port: this.#port };
   }

@@ -95,7 +95,7 @@ export class PeerConnectionService {
   connected: Promise<void> = Promise.resolve();
   readonly #context: PeerManagementContext;
   readonly #deps: PeerConnectionServiceDeps;
-  /** The evidence that this host is a clone. It is not needed in a network without a password. */
+  /** The evidence that this host is a clone. A network without a password needs none. */
   readonly #machine: MachineBinding | undefined;
   #isConnecting = false;
   #heardAtMs = Infinity;

@@ -50,6 +50,10 @@ const joinTokenRequest = z.strictObject({
     .max(1_000_000)
     .nullable(),
   isAdmin: z.boolean('expected true or false').optional(),
+  replaces: z
+    .string('expected a peer name')
+    .regex(/^([\da-f]{2}:){5}[\da-f]{2}$/, 'expected a peer name')
+    .optional(),
 });
 
 const peerNames = z

@@ -1,4 +1,4 @@
-/** Reads the machine identifiers from which the peer name is derived, and that reveal a clone. */
+/** Reads the machine identifiers, which determine the peer name and reveal a clone. */
 import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { hostname } from 'node:os';

@@ -48,7 +48,7 @@ const TESTED_ELSEWHERE = {
   'docs/second-network.md': 'cluster/beside',
 };
 
-const TOKEN = /weave-[\w-]{54}/g;
+const TOKEN = /weave-[\w-]{54,62}/g;
 const SAMPLE_TOKEN = `weave-${'x'.repeat(54)}`;
 /** Read-only commands, which are retried while earlier changes propagate. */
 const REPEATABLE = new RegExp(

@@ -207,7 +207,7 @@ e2e(
 );
 
 e2e(
-  'a reinstalled host keeps its peer name if it joins with a single-use token, but not with a reusable token',
+  'a reinstalled host replaces a member only with a token that names that member',
   [],
   async (lab) => {
     const [h1, h2] = await foundNetwork(lab);
@@ -220,11 +220,12 @@ e2e(
       for (const path of listStateFiles(join(h2.folder, 'db'))) rmSync(path);
     };
     await reinstall();
-    await joinWith(h2, h1, await issueToken(h1));
-    assert.equal(await nameOf(h2), name);
-    await reinstall();
-    assert.match(await joinWith(h2, h1, await issueToken(h1, '--uses=2')), /takes the name/);
+    assert.match(await joinWith(h2, h1, await issueToken(h1)), /takes the name/);
     assert.notEqual(await nameOf(h2), name);
+    await reinstall();
+    await joinWith(h2, h1, await issueToken(h1, '--replace', h2.nickname));
+    assert.equal((await h2.report()).Router.NickName, h2.nickname);
+    assert.equal(await nameOf(h2), name);
   },
 );
 
@@ -240,6 +241,7 @@ e2e(
     await waitConnections(h3, 2);
     assert.notEqual(await nameOf(h3), name);
     assert.deepEqual([await nameOf(h2), await isAdmin(h3)], [name, false]);
+    assert.equal((await h3.report()).Router.NickName, h3.nickname);
   },
 );
 
@@ -261,6 +263,32 @@ e2e(
     assert.match(await joinWith(h3, h1, await issueToken(h1, '--admin')), /takes the name/);
     await waitConnections(h3, 2);
     assert.deepEqual([await nameOf(h2), await isAdmin(h2), await isAdmin(h3)], [name, false, true]);
+  },
+);
+
+e2e(
+  'a clone on identical hardware keeps its key and allocates nothing until it joins again',
+  [],
+  async (lab) => {
+    const [h1, h2, h3] = await foundNetwork(lab);
+    await joinWith(h2, h1, await issueToken(h1));
+    const w2 = await Workload.join(h2, 'w2');
+    const { stdout } = await lab.exec(h2.netns, ['ip', '-o', 'link', 'show', 'eth0']);
+    const mac = /link\/ether (\S+)/.exec(stdout)?.[1];
+    lab.ip(h3.netns, [`link add spare address ${mac} type veth peer name spare netns ${h1.netns}`]);
+    cloneDisk(h2, h3);
+    await h3.weaveOk('launch', ...withPasswordFile(h3), ...RANGE, h1.address);
+    await waitStatus(h3, /peer name and host key.*join-token/s);
+    await waitFor('the pause', DEADLINE_MS, async () =>
+      /ipam_held\{reason="cloned"\} 1/.test((await h3.api('GET', '/metrics')).body),
+    );
+    assert.equal(hostKeyOf(h3), hostKeyOf(h2));
+
+    await h3.weaveOk('stop');
+    await joinWith(h3, h1, await issueToken(h1));
+    const w3 = await Workload.join(h3, 'w3');
+    assert.notEqual(w3.address, w2.address);
+    await waitFor('a reply', DEADLINE_MS, () => w3.reaches(w2.address));
   },
 );
 

@@ -209,3 +209,9 @@ test('a join token has no spaces and is rejected if characters are missing or ap
     assert.equal(parseJoinToken(wrong), null);
   }
 });
+
+test('only an authenticated rejection makes a host try another name or key', () => {
+  const { nameHeld } = JoinRejectionCode;
+  assert.throws(() => join(router({ find: () => nameHeld })), { code: 'join-refused' });
+  assert.throws(() => join(router({ admit: () => nameHeld })), { code: 'join-name-held' });
+});

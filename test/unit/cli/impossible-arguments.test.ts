@@ -46,6 +46,7 @@ const IMPOSSIBLE: Readonly<
   'join OPTION': null,
   'join-token --ttl': ['--ttl ?', ['0s', '5', '-1h', '4000d']],
   'join-token --uses': ['--uses ?', ['0', '-1', 'many']],
+  'join-token --replace': ['--replace ?', UNKNOWN_NAMES],
   'rename HOST': null,
   'rename NAME': null,
   'remove HOST': null,

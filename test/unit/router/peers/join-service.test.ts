@@ -149,21 +149,36 @@ test('an ordinary token does not replace a stopped member', (t) => {
   assert.deepEqual(members.revocations(), []);
 });
 
-test('only a single-use token takes over a peer name, and only from an unreachable host', (t) => {
-  const { service, members, reachable } = serve(t);
+test('a token replaces only the member that it names, and only while that is unreachable', (t) => {
+  const { start, service, members, reachable } = serve(t);
   const [holder, other] = [
     { name: HOST, hostKey: newKey() },
     { name: HOST, hostKey: newKey() },
   ];
   joinAs(t, service, tokenOf(service, ADMIN), holder);
-  assert.throws(() => joinAs(t, service, tokenOf(service, ANY), other), { code: 'join-name-held' });
-  const token = tokenOf(service);
+  assert.throws(() => tokenOf(service, { ...ANY, replaces: HOST }), /only one host/);
+  assert.throws(() => tokenOf(service, { ...ONE, replaces: ISSUER }), /another admin/);
+  const edited = {
+    ...tokenOf(service, { ...ONE, replaces: peerNameFromNumber(3) }),
+    replaces: HOST,
+  };
+  assert.throws(() => joinAs(t, service, edited, other), /token is unknown/);
+  const token = tokenOf(service, { ...ONE, replaces: HOST });
+  assert.equal(token.replaces, HOST);
   reachable.add(HOST);
-  assert.throws(() => joinAs(t, service, token, other), { code: 'join-name-held' });
+  assert.throws(() => joinAs(t, service, token, other), /still connected/);
   assert.deepEqual(members.keyOf(HOST), holder.hostKey.publicKey);
   reachable.clear();
-  joinAs(t, service, token, other);
+  joinAs(t, start(), token, other);
   assert.deepEqual(members.keyOf(HOST), other.hostKey.publicKey);
+});
+
+test('a worker takes the name of a stopped Weave Net 2 host only with a token that names it', (t) => {
+  const { service } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  service.isLegacyPeer = (name) => name === HOST;
+  assert.throws(() => joinAs(t, service, tokenOf(service), host), /--replace HOST/);
+  joinAs(t, service, tokenOf(service, { ...ONE, replaces: HOST }), host);
 });
 
 test('a token does not take the name of a running host that has no certificate', (t) => {
