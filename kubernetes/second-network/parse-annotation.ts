@@ -34,7 +34,8 @@ export function parseNetworkAnnotation(annotation: string | undefined): PodInter
     if (field === null || found.has(field)) {
       const expected =
         'expected "true", or an IP address, a MAC address or an interface name (at most one of each)';
-      throw new RequestError('annotation-invalid', `${expected}, got "${toSafeWord(token)}"`);
+      const shown = [...found.values(), token].map((one) => toSafeWord(one));
+      throw new RequestError('annotation-invalid', `${expected}, got "${shown.join(', ')}"`);
     }
     found.set(field, token);
   }

@@ -57,14 +57,14 @@ function interop(name: string, body: (lab: Lab) => Promise<void>): void {
   });
 }
 
-async function startChain(lab: Lab): Promise<[Host, Host, Host]> {
+async function startChain(lab: Lab, legacyArgs: string[] = []): Promise<[Host, Host, Host]> {
   const { hosts } = switchedHosts(lab, 3, { kinds: [ownRouter, legacy, ownRouter] });
   const [h1, h2, h3] = hosts as [Host, Host, Host];
   h1.block(h3);
   h3.block(h1);
   const args = ['--resolv-conf=', '--dns-listen-address=127.0.0.1:53'];
   await h1.startRouter({ password: PASSWORD, args });
-  await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
+  await h2.startRouter({ password: PASSWORD, args: legacyArgs, peers: [h1.address] });
   await h3.startRouter({ password: PASSWORD, args, peers: [h2.address] });
   await h1.waitEstablished(h2);
   await h3.waitEstablished(h2);
@@ -139,4 +139,29 @@ interop('DNS names converge after a v3 peer or a legacy peer crashes and restart
   await h2.startRouter({ password: PASSWORD, peers: [h1.address, h3.address] });
   await waitForAnswer(lab, h2, ['one.weave.local'], ['10.32.0.1'], 40_000);
   for (const host of [h1, h2, h3]) await waitForAnswer(lab, host, ['two.weave.local'], [], 40_000);
+});
+
+interop('unusual nicknames and container IDs survive a full exchange of state', async (lab) => {
+  const hosts = await startChain(lab, ['--nickname', 'old höst']);
+  const [h1, h2] = hosts;
+  await add(h1, 'our%20id', '10.32.0.1', 'web.weave.local');
+  await add(h2, 'their%20id', '10.32.0.2', 'web.weave.local');
+  const waitForBoth = async (): Promise<void> => {
+    for (const host of hosts) {
+      await waitForAnswer(lab, host, ['web.weave.local'], ['10.32.0.1', '10.32.0.2'], 10_000);
+    }
+  };
+  await waitForBoth();
+  // On a new connection, each side sends the other's entries back to it.
+  await h2.stopRouter();
+  await h2.startRouter({
+    password: PASSWORD,
+    args: ['--nickname', 'old höst'],
+    peers: [h1.address, hosts[2].address],
+  });
+  await h1.waitEstablished(h2);
+  await add(h2, 'their%20id', '10.32.0.2', 'web.weave.local');
+  await waitForBoth();
+  assert.match(await h1.weaveOk('status', 'peers'), /\(old%20h%C3%B6st\)/);
+  assert.match(await h1.weaveOk('status', 'dns'), /their%20id/);
 });
