@@ -6,6 +6,7 @@
 import type { RouterFeature } from '../api/feature.js';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/containers.js';
+import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 import type { DockerService, DockerServiceDeps } from './docker-service.js';
 import type { DockerConfig } from './options.js';
@@ -63,6 +64,8 @@ export async function createDockerFeature(
   deps: DockerServiceDeps,
 ): Promise<DockerFeature | null> {
   if (engineSockets.length === 0 && config.managed === null) return null;
+  // Such a router could not attach any container.
+  if (isUnprivilegedRelay()) return null;
   const { DockerService } = await import('./docker-service.js');
   const naming = dns?.naming ?? null;
   const service = new DockerService({ config, bridge, engineSockets, naming }, deps);

@@ -4,7 +4,7 @@
  * The kernel releases the lock when the process exits. The file is always empty.
  */
 
-import { closeSync, existsSync, mkdirSync, openSync } from 'node:fs';
+import { closeSync, constants, existsSync, mkdirSync, openSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StateFileName } from '../api/host-resources.js';
@@ -75,7 +75,9 @@ export class StateLock {
     const directory = dirname(this.path);
     try {
       mkdirSync(directory, { recursive: true, mode: 0o700 });
-      return openSync(this.path, 'a', 0o600);
+      // Root also takes the lock in a directory that belongs to an unprivileged relay.
+      const { O_WRONLY, O_CREAT, O_NOFOLLOW } = constants;
+      return openSync(this.path, O_WRONLY | O_CREAT | O_NOFOLLOW, 0o600);
     } catch (error) {
       if (!UNWRITABLE_CODES.has(errorCode(error))) throw error;
       return openSync(existsSync(this.path) ? this.path : nearestExistingDirectory(directory), 'r');

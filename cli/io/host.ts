@@ -3,11 +3,12 @@
 import { spawnSync } from 'node:child_process';
 import { lookup, Resolver } from 'node:dns/promises';
 import { createReadStream, existsSync, readFileSync, statSync } from 'node:fs';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline/promises';
 import { text as readStream } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
+import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { removeStateFiles } from '../../api/io/stored-files.js';
 import type { RouterIdentityOutput } from '../../api/join-token-request.js';
@@ -166,13 +167,16 @@ function isAlive(pid: number): boolean {
 }
 
 /**
- * Reports whether a process is a router owned by the current user. Routers are recognised by the
- * process title that router/process/conceal-secrets.ts sets.
+ * Reports whether a process is a router owned by the current user, or by the owner of the state
+ * directory, as an unprivileged relay is. Routers are recognised by the process title that
+ * router/process/conceal-secrets.ts sets.
  */
 function isRouter(pid: number): boolean {
   try {
     const title = readFileSync(`/proc/${pid}/cmdline`, 'latin1').split('\0')[0];
-    return title === 'weaver' && statSync(`/proc/${pid}`).uid === process.getuid?.();
+    const serviceUid = statSync(dirname(DEFAULT_DB_PREFIX), { throwIfNoEntry: false })?.uid;
+    const owners = [process.getuid?.(), serviceUid];
+    return title === 'weaver' && owners.includes(statSync(`/proc/${pid}`).uid);
   } catch {
     return false;
   }

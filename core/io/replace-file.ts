@@ -9,6 +9,7 @@ import {
   mkdirSync,
   openSync,
   renameSync,
+  rmSync,
   writeFileSync,
 } from 'node:fs';
 import { mkdir, open, rename } from 'node:fs/promises';
@@ -84,7 +85,9 @@ export function replaceFileSync(path: string, content: string | Uint8Array): voi
   const directory = dirname(path);
   const temporary = temporaryFor(path);
   mkdirSync(directory, { recursive: true, mode: 0o700 });
-  synced(temporary, 'w', (file) => {
+  // Never follow a symlink, because root also writes to an unprivileged relay's state directory.
+  rmSync(temporary, { force: true });
+  synced(temporary, 'wx', (file) => {
     fchmodSync(file, 0o600);
     writeFileSync(file, content);
   });

@@ -3,16 +3,34 @@
  * host.
  */
 import { closeSync, openSync, readFileSync } from 'node:fs';
+import { RequestError } from '../errors.js';
 
 /** The bit number of CAP_NET_ADMIN in a Linux capability set. Source: capabilities(7). */
 const CAP_NET_ADMIN = 12n;
+const CAP_SYS_ADMIN = 21n;
 const CONTAINER_OPTIONS = '--cap-add NET_ADMIN --device /dev/net/tun';
 
-function hasNetAdmin(): boolean {
+function hasCapability(bit: bigint): boolean {
   const [, set] = /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8')) ?? [];
-  // If /proc/self/status lists no capabilities, assume that the process has CAP_NET_ADMIN. A wrong
+  // If /proc/self/status lists no capabilities, assume that the process has this one. A wrong
   // assumption only means that the first netlink request fails instead.
-  return set === undefined || ((BigInt(`0x${set}`) >> CAP_NET_ADMIN) & 1n) === 1n;
+  return set === undefined || ((BigInt(`0x${set}`) >> bit) & 1n) === 1n;
+}
+
+/**
+ * Returns whether this process runs as in deploy/unprivileged-relay.conf. Such a router carries
+ * traffic, but can neither enter nor create network namespaces.
+ */
+export const isUnprivilegedRelay = (): boolean =>
+  process.getuid?.() !== 0 && hasCapability(CAP_NET_ADMIN) && !hasCapability(CAP_SYS_ADMIN);
+
+/** @throws {RequestError} `unprivileged-relay` if this router cannot attach workloads. */
+export function assertCanEnterNamespaces(): void {
+  if (!isUnprivilegedRelay()) return;
+  throw new RequestError(
+    'unprivileged-relay',
+    'this router is an unprivileged relay, so it cannot enter network namespaces; to attach workloads, remove unprivileged-relay.conf from weave.service and restart it',
+  );
 }
 
 /**
@@ -20,7 +38,7 @@ function hasNetAdmin(): boolean {
  * needs. Returns null if so, or otherwise a message that explains the problem and how to fix it.
  */
 export function findUnmetRouterRequirement(): string | null {
-  if (!hasNetAdmin()) {
+  if (!hasCapability(CAP_NET_ADMIN)) {
     return process.getuid?.() === 0
       ? `the router cannot create its bridge without CAP_NET_ADMIN; if it runs in a container, start the container with '${CONTAINER_OPTIONS}'`
       : 'the router cannot create its bridge without CAP_NET_ADMIN; run weaver as root';

@@ -115,6 +115,8 @@ export function populatePackageTree(
     .replace(/\/usr\/bin\/env node \S+\/main\.js/g, `/${HOME}/weaver`)
     .replace(/^Documentation=.*/m, 'Documentation=man:weaver(8) man:weave(8)');
   write('usr/lib/systemd/system/weave.service', unit);
+  const relayDropIn = readFileSync(join(root, 'deploy/unprivileged-relay.conf'));
+  write(`usr/share/${PACKAGE_NAME}/unprivileged-relay.conf`, relayDropIn);
   write('usr/lib/systemd/network/10-weave-net.network', NOT_FOR_NETWORKD);
   write('usr/lib/NetworkManager/conf.d/10-weave-net.conf', NOT_FOR_NETWORK_MANAGER);
   write('usr/share/man/man8/weave.8.gz', gzipText(renderWeaveManPage(version)));

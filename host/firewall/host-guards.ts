@@ -56,13 +56,14 @@ export function renderTrustedSubnetEgressRules(
   subnets: readonly Cidr[],
   meshPort: number,
   isTracking: boolean,
+  routerUid = 0,
 ): readonly string[] {
   if (subnets.length === 0) return [];
   const ports = `udp dport ${meshPort}-${meshPort + 1}`;
   return [
     'chain router-only {',
     `meta priority ${(VXLAN_SKB_PRIORITY >>> 16).toString(16)}:0 return`,
-    'meta skuid 0 return',
+    ...[...new Set([0, routerUid])].map((uid) => `meta skuid ${uid} return`),
     ...(isTracking ? ['ct direction reply return', 'ct status snat counter drop'] : []),
     'meta skuid != 0 counter drop',
     '}',

@@ -106,6 +106,8 @@ export interface HostRulesetInput {
   readonly hasPolicies?: boolean;
   /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
   readonly trustedSubnets?: readonly Cidr[];
+  /** The user that the router runs as. Like root, it may send data traffic to trusted subnets. */
+  readonly routerUid?: number;
   /** Whether another program's rules may apply NAT to forwarded traffic. */
   readonly hasForeignNat?: boolean;
   /**
@@ -138,7 +140,7 @@ function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInp
   return {
     ...input,
     exposures: exposures.filter(({ cidr }) => isInFamily(cidr.address)),
-    // Routes carry only IPv4, but the interfaces of unmasqueraded LANs are filtered in both families.
+    // Routes carry only IPv4, but unmasqueraded LANs' interfaces are filtered in both families.
     lans:
       family === 4 ? lans : { ...NO_ROUTED_LAN_SUBNETS, unmasqueraded: lans.unmasqueraded ?? [] },
     neighbours: neighbours.filter(isInFamily),
@@ -227,7 +229,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     `udp dport ${meshPort}-${meshPort + 1} counter drop`,
     ...lanePorts.map((range) => `udp dport ${range} counter drop`),
     '}',
-    ...renderTrustedSubnetEgressRules(ip, trustedSubnets, meshPort, isTracking),
+    ...renderTrustedSubnetEgressRules(ip, trustedSubnets, meshPort, isTracking, input.routerUid),
     ...dnsRedirect,
     ...(isTracking ? preserveSourceChain(ip) : []),
     ...lanChains(bridge, lans, exposures, isTracking),

@@ -12,6 +12,7 @@ import {
 } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorCode, isResourceExhaustion, RequestError } from '../../core/errors.js';
+import { assertCanEnterNamespaces } from '../../core/io/router-requirements.js';
 import { readIptablesLegacyFilter } from '../../sys/legacy-filter.js';
 import { libc } from '../../sys/libc.js';
 import { getNetnsId } from '../../sys/netlink/netns-id.js';
@@ -140,6 +141,7 @@ function ownNetns(): NetnsHandle {
 }
 
 function openNetns(path: string): NetnsHandle {
+  assertCanEnterNamespaces();
   let fd: number;
   try {
     // Open without blocking, because a user-supplied path could be a FIFO with no writer.

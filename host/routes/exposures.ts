@@ -486,6 +486,7 @@ export class ExposedAddressManager {
       meshPort,
       dnsPort,
       trustedSubnets,
+      routerUid: process.geteuid?.() ?? 0,
       containerBridges,
       lanBridges,
       hasLocalBridge: others.some(

@@ -2,12 +2,21 @@
  * Reads the small files that the router needs at startup, such as the configuration and the
  * password.
  */
-import { closeSync, fstatSync, lstatSync, openSync, readFileSync } from 'node:fs';
+import { closeSync, fstatSync, lstatSync, openSync, readFileSync, statSync } from 'node:fs';
 import { errorCode } from '../../core/errors.js';
 import type { FileReadResult } from './password.js';
 
 /** The maximum size of a configuration or password file. */
 const MAX_FILE_BYTES = 1024 * 1024;
+
+function isEmptyFile(path: string): boolean {
+  try {
+    const stat = statSync(path);
+    return stat.isFile() && stat.size === 0;
+  } catch {
+    return false;
+  }
+}
 
 /**
  * Reads a text file. Errors are returned, not thrown, so that the caller can report them with the
@@ -27,6 +36,8 @@ export function readLocalFile(path: string): FileReadResult {
     return { ok: true, text: readFileSync(fd, 'utf8'), mode: stat.mode & 0o777 };
   } catch (error) {
     const code = errorCode(error);
+    // An unprivileged relay may not open a worker's password file, but can see that it is empty.
+    if (code === 'EACCES' && isEmptyFile(path)) return { ok: true, text: '', mode: 0o600 };
     // Treat a dangling symlink as an error rather than as a missing file. The symlink may point to
     // a secret that isn't mounted yet.
     if (code === 'ENOENT' && lstatSync(path, { throwIfNoEntry: false }) !== undefined) {

@@ -3,10 +3,12 @@
  * router fills it in on its first start. Generating the password at first start rather than at
  * installation ensures that hosts created from the same disk image get different passwords.
  */
+
 import { encodeUtf8 } from '../../core/bytes.js';
 import { generateNetworkPassword } from '../../core/crypto/network-password.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
+import { isUnprivilegedRelay } from '../../core/io/router-requirements.js';
 import type { Random } from '../../core/random.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
@@ -25,6 +27,12 @@ export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): Loa
     throw new WeaveError(
       'password-missing',
       `this host doesn't have the password of ${peer}'s network; run 'weave join-token' on ${peer}, then run the printed command on this host. If that network has no password, run: weave launch --password= ${peer}`,
+    );
+  }
+  if (isUnprivilegedRelay()) {
+    throw new WeaveError(
+      'password-missing',
+      "an unprivileged relay must be a worker, so it cannot start a new network; run 'weave join-token' on an admin, then run the printed command on this host",
     );
   }
   const generated = generateNetworkPassword(random);

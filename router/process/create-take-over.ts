@@ -3,6 +3,7 @@
  * handover, the new settings are checked in two ways: by starting a temporary test router (a dry
  * run), and by making test connections to peers. This file provides both checks.
  */
+import { isUnprivilegedRelay } from '../../core/io/router-requirements.js';
 import type { HostFeature } from '../../host/index.js';
 import { TRIAL_PASSED_EXIT_CODE, TRIAL_VARIABLE } from '../../kubernetes/options.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../../mesh/io/handshake-probe.js';
@@ -63,6 +64,10 @@ async function tryDryRun(
   const { bridge, dbPrefix, socketPath } = context.config;
   if (host === null || !host.hasBridge()) {
     return `the bridge ${bridge} is not in this process's network namespace; run the new router in the host's namespace`;
+  }
+  if (isUnprivilegedRelay()) {
+    context.env.log.info('skipping the dry run, which needs CAP_SYS_ADMIN');
+    return null;
   }
   const { dryRunRouter } = await import('./dry-run.js');
   return await dryRunRouter({

@@ -76,7 +76,9 @@ export class ExitReasonRecorder {
     const record: RouterExitRecord = { process: this.#process, reason };
     this.#change(() => {
       mkdirSync(dirname(this.#path), { recursive: true, mode: 0o700 });
-      writeFileSync(this.#path, JSON.stringify(record), { mode: 0o600 });
+      // Never follow a symlink, because the directory may belong to an unprivileged relay.
+      rmSync(this.#path, { force: true });
+      writeFileSync(this.#path, JSON.stringify(record), { mode: 0o600, flag: 'wx' });
     });
   }
 

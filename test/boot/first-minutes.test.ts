@@ -12,13 +12,13 @@
  */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
-import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { buildRepository } from '../../deploy/package/repository.js';
 import { Machine } from '../support/lab/machine.js';
 import { Newcomer } from '../support/lab/newcomer.js';
-import { providePackages } from '../support/lab/packages.js';
+import { buildNextVersion, providePackages } from '../support/lab/packages.js';
 import { newReleaseKey } from '../support/release-key.js';
 import { requireTool } from '../support/requirements.js';
 import { runOk } from '../support/shell.js';
@@ -39,19 +39,6 @@ function installCommand(program: string): string {
   const [line] = new RegExp(`^${program} .*ADDRESS$`, 'm').exec(text) ?? [];
   assert.ok(line !== undefined, `docs/releasing.md has no installation command with ${program}`);
   return line.replaceAll('ADDRESS', `http://${WEB_SERVER}`);
-}
-
-/** Builds a copy of the Debian package with a higher version number, to simulate a new release. */
-async function buildNextVersion(packages: string, deb: string): Promise<void> {
-  const tree = join(packages, 'next');
-  await runOk(['dpkg-deb', '--raw-extract', join(packages, deb), tree]);
-  const bumpVersion = (path: string, version: string): void => {
-    const text = readFileSync(join(tree, path), 'utf8');
-    writeFileSync(join(tree, path), text.replace(version, `${version}9.`));
-  };
-  bumpVersion('DEBIAN/control', 'Version: ');
-  bumpVersion('usr/lib/weave-net/lib/package.json', '"version": "');
-  await runOk(['dpkg-deb', '-Znone', '--build', tree, join(packages, 'weave-net_9.deb')]);
 }
 
 /**

@@ -4,8 +4,10 @@
  * whose name is a number therefore takes precedence over a PID.
  * Source: docs/reference/cli.md 9.
  */
+
 import type { ContainerEngines } from '../../core/containers.js';
 import { isResourceExhaustion, RequestError } from '../../core/errors.js';
+import { assertCanEnterNamespaces } from '../../core/io/router-requirements.js';
 import type { NetnsHandle, NetnsTool } from '../../host/linux/host-deps.js';
 
 const MAX_TARGET_LENGTH = 4096;
@@ -96,6 +98,7 @@ function openFound(target: string, found: Found, deps: WorkloadTargetDeps): Netn
 }
 
 async function find(target: string, { netns, engines }: WorkloadTargetDeps): Promise<Found> {
+  assertCanEnterNamespaces();
   const plain = (path: string): Found => ({ path, container: null });
   if (target === '' || target.length > MAX_TARGET_LENGTH || target.includes('\0')) {
     throw new RequestError(

@@ -23,7 +23,7 @@ import {
   udp,
 } from '../../support/traffic/frames.js';
 import { waitFor } from '../../support/wait.js';
-import { HostFixture, PEER_MAC, run } from './rig.js';
+import { HostFixture, memoryExposureStore, PEER_MAC, run } from './rig.js';
 
 const EXPOSED = '10.2.1.100/24';
 
@@ -336,7 +336,7 @@ test('workloads can reply to clients with source port 6783, but cannot connect t
   if (!ready(t) || !requireTool(t, 'socat')) return;
   const site = await build(t);
   const { rig, external, workload } = site;
-  await (await attach(site)).expose(EXPOSED, { masquerade: true });
+  await (await attach(site)).expose(EXPOSED, { masquerade: true, open: true });
   for (const protocol of ['TCP', 'UDP']) {
     const serve = `timeout 9 socat ${protocol}-LISTEN:8080,fork SYSTEM:"echo here"`;
     const ask = `timeout 2 socat -T1 - ${protocol}:10.2.1.1:8080,bind=:6783,reuseaddr`;
@@ -388,7 +388,7 @@ test('overlay traffic is forwarded when the iptables-nft FORWARD policy is DROP'
   );
   assert.equal(await network.reconcile(), false);
   const rules = await rig.rules();
-  await rig.up();
+  await rig.up({ exposureStore: memoryExposureStore(network.exposures()) });
   assert.equal(await rig.rules(), rules);
   await network.tearDown();
   assert.equal(await iptables('-S'), before);
@@ -602,7 +602,7 @@ test('when iptables-legacy drops DNS queries from workloads, the warning include
   await legacy('-A', 'INPUT', '-p', 'udp', '--dport', '6783:6784', '-j', 'ACCEPT');
   const network = await rig.up({ dnsPort: 6787 });
   await network.weaveAttach.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
-  await network.expose(EXPOSED, { masquerade: true, open: true });
+  await network.expose(EXPOSED, { masquerade: true });
   // Redirect port 53 to 6787, as when another DNS server is using port 53.
   const [server = ''] = EXPOSED.split('/');
   await network.setNameServer({ addresses: [server], port: 6787, clientPort: 53 });
@@ -675,7 +675,7 @@ test('leftover Weave Net 2 policy rules are removed once the new policy table is
   for (const rule of LEGACY_POLICY_RULES) await iptables(...rule.split(' '));
   const network = await rig.up({ portSecurity: { checksPods: false, expectNpc: true } });
   await network.weaveAttach.attach(site.workload, ['10.2.1.1/24'], { multicastRoute: true });
-  await network.expose(EXPOSED, { masquerade: true });
+  await network.expose(EXPOSED, { masquerade: true, open: true });
   assert.equal(await rig.pings(site.external, '10.2.1.1'), false);
   await rig.inside(rig.host, 'nft', 'add table inet weave-npc; add chain inet weave-npc forward');
   assert.equal(await network.reconcile(), true);

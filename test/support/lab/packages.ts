@@ -3,7 +3,7 @@
  * install them.
  */
 import assert from 'node:assert/strict';
-import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
+import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { arch, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
@@ -42,4 +42,17 @@ export async function providePackages(t: TestContext): Promise<Packages | null> 
   await runOk(['ip', 'link', 'add', 'cable', 'type', 'bridge']);
   await runOk(['ip', 'link', 'set', 'cable', 'up']);
   return { bridge: 'cable', packages, deb };
+}
+
+/** Builds a copy of the Debian package with a higher version number, to simulate a new release. */
+export async function buildNextVersion(packages: string, deb: string): Promise<void> {
+  const tree = join(packages, 'next');
+  await runOk(['dpkg-deb', '--raw-extract', join(packages, deb), tree]);
+  const bumpVersion = (path: string, version: string): void => {
+    const text = readFileSync(join(tree, path), 'utf8');
+    writeFileSync(join(tree, path), text.replace(version, `${version}9.`));
+  };
+  bumpVersion('DEBIAN/control', 'Version: ');
+  bumpVersion('usr/lib/weave-net/lib/package.json', '"version": "');
+  await runOk(['dpkg-deb', '-Znone', '--build', tree, join(packages, 'weave-net_9.deb')]);
 }
