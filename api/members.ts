@@ -109,7 +109,7 @@ export interface MembersChangeSummary {
   readonly sameToken: readonly ListedHost[];
   /** The remaining hosts that this host cannot reach. */
   readonly unreachable: readonly ListedHost[];
-  /** Warnings about the removed hosts' names in rules, and about IPAM damage that will stay. */
+  /** Warnings about the removed hosts' names in rules, and about changes that will stay. */
   readonly aftermath: readonly string[];
   /** The password rotation, or null if the change only revokes the keys of workers. */
   readonly rotation: RotationSummary | null;

@@ -3,9 +3,11 @@
  * lists which hosts, access rules and route approvals are kept and which are dropped. The same code
  * plans both the preview that the user sees and the actual change, so that the two are consistent.
  */
+
 import type { ListedEntry, ListedHost, MembersChangeSummary } from '../../api/members.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { describeRingLeftovers } from '../../ipam/removal/ring-leftovers.js';
+import { isConfirmedName } from '../../mesh/members/certified-names.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import { formatPolicyKey } from '../../mesh/members/trust-store.js';
 import {
@@ -158,6 +160,7 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
       unreachable: listUnreachable(remaining, mesh),
       aftermath: [
         ...deps.describeEndingNames(removedNames),
+        ...(rotates ? describeRenames(members, keptNames) : []),
         ...(ring === undefined ? [] : describeRingLeftovers(ring, isAccountedFor)),
       ],
       rotation: rotates ? rotation : null,
@@ -166,6 +169,27 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
     removedNames: [...removedNames],
     remaining,
   };
+}
+
+/**
+ * Lists the remaining hosts whose names have changed under the current password. A stolen admin may
+ * have renamed them, so that other rules apply to them.
+ */
+function describeRenames(
+  members: ChangePlanDeps['members'],
+  kept: ReadonlySet<PeerName>,
+): string[] {
+  const firstNames = new Map<PeerName, string>();
+  for (const entry of [...members.store.records.values()].flatMap(({ entries }) => entries)) {
+    if (entry.type !== 'certificate' || !isConfirmedName(entry.hostName)) continue;
+    if (!firstNames.has(entry.name)) firstNames.set(entry.name, entry.hostName.label);
+  }
+  return [members.name, ...kept].flatMap((name) => {
+    const [former, current] = [firstNames.get(name), members.hostNames.nameOf(name)];
+    if (former === undefined || former === current) return [];
+    const peer = formatPeerName(name);
+    return `${former} was renamed to ${current ?? peer}; to undo that, run 'weave rename ${peer} ${former}' afterwards`;
+  });
 }
 
 export const listUnreachable = (

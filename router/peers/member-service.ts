@@ -56,10 +56,20 @@ export type MemberServiceDeps = ChangePlanDeps &
     readonly storeInSecret?: (password: string, removedPeers: readonly string[]) => Promise<string>;
   };
 
+/** How a rotation treats this host's own certificate. */
+interface OwnCertificateChange {
+  /** Whether `--force` was given, which lifts the certificate's unknown restrictions. */
+  readonly force: boolean;
+  /** The host name at the time of the preview, or null to keep the current one. */
+  readonly hostName: string | null;
+}
+
 export class MemberService {
   readonly #deps: MemberServiceDeps;
   /** The entries that each pending preview listed. The value is null if it showed no rotation. */
   readonly #previews = new Map<string, KeptEntries | null>();
+  /** This host's name at the time of each preview, whose entries list only the other hosts. */
+  readonly #previewedOwnNames = new WeakMap<KeptEntries, string | null>();
   /** The removed Weave Net 2 hosts that still own addresses. No revocation records them. */
   readonly #unreleased = new Set<PeerName>();
 
@@ -87,7 +97,8 @@ export class MemberService {
     const plan = planChange({ remove, mustRotate, sinceMs, approved }, this.#deps);
     const isRotationUnconfirmed =
       previewId !== undefined && approved === null && plan.summary.rotation !== null;
-    return dryRun || isRotationUnconfirmed ? this.#preview(plan) : await this.#apply(plan, force);
+    const own = { force, hostName: (approved && this.#previewedOwnNames.get(approved)) ?? null };
+    return dryRun || isRotationUnconfirmed ? this.#preview(plan) : await this.#apply(plan, own);
   }
 
   /**
@@ -162,6 +173,8 @@ export class MemberService {
   #preview({ summary, kept }: ChangePlan): MembersChangePreview {
     const previewId = toHex(this.#deps.env.random.bytes(8));
     this.#previews.set(previewId, summary.rotation === null ? null : kept);
+    const { hostNames, name } = this.#deps.members;
+    this.#previewedOwnNames.set(kept, hostNames.nameOf(name));
     const [oldest = ''] = this.#previews.keys();
     if (this.#previews.size > MAX_PREVIEWS) this.#previews.delete(oldest);
     return { ...summary, isApplied: false, previewId };
@@ -177,7 +190,7 @@ export class MemberService {
   }
 
   /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
-  async #apply(plan: ChangePlan, force: boolean): Promise<MembersChangeResult> {
+  async #apply(plan: ChangePlan, own: OwnCertificateChange): Promise<MembersChangeResult> {
     const { members, membersStore, mesh, storeInSecret } = this.#deps;
     const { summary, kept, removedNames, remaining } = plan;
     const faults: string[] = [];
@@ -190,7 +203,7 @@ export class MemberService {
       const password = members.generatePassword();
       const secret =
         storeInSecret && (await storeInSecret(password, removedNames.map(formatPeerName)));
-      this.#rotate(kept, password, force);
+      this.#rotate(kept, password, own);
       const passwordFile = secret ?? membersStore.passwordFile;
       saved = { passwordFile, password: passwordFile === null ? password : null };
     }
@@ -223,10 +236,11 @@ export class MemberService {
     }
   }
 
-  #rotate(kept: KeptEntries, password: string, resetsOwnCertificate = false): void {
+  #rotate(kept: KeptEntries, password: string, own?: OwnCertificateChange): void {
     const { members, membersStore } = this.#deps;
     const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
     const hostNameOf = (member: MemberSummary): string | null => {
+      if (member.name === members.name) return own?.hostName ?? null;
       const listed = kept.get(formatEntryId(member));
       return listed?.type === 'host' ? (listed.hostName ?? null) : null;
     };
@@ -235,7 +249,7 @@ export class MemberService {
         keepsMember: keeps,
         keepsPolicy: keeps,
         hostNameOf,
-        resetsOwnCertificate,
+        resetsOwnCertificate: own?.force === true,
         password,
       }),
     );

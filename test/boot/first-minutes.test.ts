@@ -190,7 +190,8 @@ A TCP stream pauses for ${pauseMs.toFixed(0)} ms at most while both hosts are up
   const rpm = readdirSync(packages).find((name) => name.endsWith('.rpm')) ?? '';
   await p2.install(['rpm', '--nodeps', '--install', join(packages, rpm)]);
   // Join tokens are single-use, so create a new token.
-  const again = /echo \S+ \| weave join \S+/.exec(await p1.ok('weave join-token'))?.[0] ?? '';
+  const token = await p1.ok('weave join-token --replace p2');
+  const again = /echo \S+ \| weave join \S+/.exec(token)?.[0] ?? '';
   assert.match(await p2.ok(again), /\(p2\) pid \d+/);
   await waitFor('the connection', DEADLINE_MS, async () =>
     /established encrypted .*\(p1\)/.test(await p2.ok('weave status connections')),

@@ -83,10 +83,10 @@ const SCENARIOS: Readonly<Record<string, Scenario>> = {
     await pings(p1, 'w2');
     await expectOutput(p1, 'weave doctor p2', /No faults found/);
   },
-  'changing the hostname updates the DNS name of the host': async (p1, p2) => {
-    await p2.ok('hostnamectl set-hostname db1');
+  'weave rename updates the DNS name of the host': async (p1) => {
+    await p1.ok('weave rename p2 db1');
     await pings(p1, 'db1.weave.local', '');
-    await p2.ok('hostnamectl set-hostname p2');
+    await p1.ok('weave rename db1 p2');
     await pings(p1, 'p2.weave.local', '');
   },
   'multicast traffic reaches a workload on another host': async (p1, p2) => {

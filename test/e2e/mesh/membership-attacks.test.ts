@@ -472,7 +472,7 @@ e2e(
     const admins = attacker.records
       .flatMap(({ entries }) => entries)
       .flatMap((entry) => (entry.type === 'certificate' && entry.isAdmin ? [entry] : []));
-    assert.equal(admins.length, 2);
+    assert.equal(new Set(admins.map(({ name }) => name)).size, 2);
     const changes = attacker.sign([
       ...admins.map((admin) => revocation(attacker, admin, 'removed')),
       attacker.certificate(identity, true),

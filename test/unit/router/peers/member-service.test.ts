@@ -255,10 +255,23 @@ test('a rotation undoes a rename that a stolen admin makes after the preview', a
   const rig = new MemberRig();
   rig.addWorker(3);
   rig.members.rename(nameOf(3), 'db');
+  rig.members.rename(nameOf(1), 'host1');
   const stolen = rig.addAdmin(2);
   const { previewId } = await preview(rig, { remove: [peerOf(2)] });
   stolen.rename(nameOf(3), 'public');
+  stolen.rename(nameOf(1), 'db');
   replicate(stolen, rig.members);
   await apply(rig, { remove: [peerOf(2)], previewId });
   assert.equal(rig.members.hostNames.nameOf(nameOf(3)), 'db');
+  assert.equal(rig.members.hostNames.nameOf(nameOf(1)), 'host1');
+});
+
+test('the preview of a rotation lists renamed hosts', async () => {
+  const rig = new MemberRig();
+  rig.members.rename(nameOf(1), 'db');
+  const stolen = rig.addAdmin(2);
+  stolen.rename(nameOf(1), 'public');
+  replicate(stolen, rig.members);
+  const { aftermath } = await preview(rig, { remove: [peerOf(2)] });
+  assert.match(aftermath.join(), /db was renamed to public; .*'weave rename \S+:01 db'/);
 });
