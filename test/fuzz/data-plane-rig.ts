@@ -95,6 +95,7 @@ export class DataPlaneRig {
         [BEHIND, REMOTE],
       ]),
       sealed: new Set([BEHIND]),
+      sealingPolicy: { legacyPeers: new Set([FAR]), exemptsUnknownMacs: false },
       broadcast: new Map([
         [LOCAL, [REMOTE, FAR]],
         [REMOTE, [FAR]],

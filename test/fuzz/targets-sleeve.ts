@@ -53,6 +53,8 @@ const frames = [
   ...vectors.classification.map(({ frame_hex }) => fromHex(frame_hex)),
   ...vectors.icmp_frag_needed.map((each) => Buffer.from(each.offending_frame_base64, 'base64')),
   ...vectors.fragmentation.map(({ frame_base64 }) => Buffer.from(frame_base64, 'base64')),
+  // A resend request.
+  fromHex(`${'00'.repeat(14)}574e53010000003c02000000000201`),
 ].map((frame) => concat(frame));
 const PROTOCOLS = [{}, { udp: true }, { ipv6: true }, { ipv6: true, udp: true }];
 
@@ -100,6 +102,7 @@ const batchSeeds = [
   ...vectors.packets.flatMap(({ encrypted, packet_hex: hex }) =>
     encrypted || hex === undefined ? [] : encodeBatch([fromHex(hex).slice(WIRE_PEER_NAME_BYTES)]),
   ),
+  ...frames.map((frame) => encodeBatch([frameRecord(BEHIND, LOCAL, frame)])),
   ...[LOCAL, FAR].flatMap((to) => [
     ...frames.map((frame) => encodeBatch([frameRecord(REMOTE, to, frame)])),
     encodeBatch([frameRecord(REMOTE, to, new Uint8Array(MAX_RECORDS_BYTES - 14).fill(2))]),
