@@ -1,0 +1,33 @@
+/** Checks that the tables in docs/security.md cover every message and record type. */
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { CONTROL_TAG } from '../../mesh/control-message.js';
+import { HOST_RECORD_TYPE, RECORD_AUTHORITY } from '../../mesh/records/record.js';
+import { projectRoot } from '../support/vectors.js';
+
+/** Returns the cells of all table rows in one section of a document. */
+function readRows(path: string, heading: string): string[][] {
+  const sections = readFileSync(join(projectRoot, path), 'utf8').split(/^## /m);
+  const lines = sections.find((text) => text.startsWith(heading))?.split('\n') ?? [];
+  return lines.filter((line) => line.startsWith('| ')).map((line) => line.slice(2).split(' | '));
+}
+
+const rows = readRows('docs/security.md', 'Messages and records');
+const findRow = (pattern: string) => rows.find(([name = '']) => new RegExp(pattern).test(name));
+
+test('the threat model lists every control message and gossip channel', () => {
+  const [, ...channels] = readRows('ARCHITECTURE.md', 'Gossip channels').map(([name = '']) => name);
+  assert.ok(channels.includes('`topology`'));
+  const tags = Object.values(CONTROL_TAG).map((tag) => `tag ${tag}\\b`);
+  for (const pattern of [...tags, ...channels]) assert.ok(findRow(pattern), pattern);
+});
+
+test('the threat model gives the role that each record type requires', () => {
+  const senders = { member: /^member/, admin: /^admin/, 'no-password': /^no host/ };
+  for (const [name, type] of Object.entries(HOST_RECORD_TYPE)) {
+    const authority = RECORD_AUTHORITY[name as keyof typeof HOST_RECORD_TYPE];
+    assert.match(findRow(`type ${type}:`)?.[1] ?? '', senders[authority], name);
+  }
+});
