@@ -97,7 +97,9 @@ export const joinToken: Command = {
 async function findReplacedHost(query: string, { router }: CommandContext): Promise<string> {
   const report = await router.report();
   if (report.WeaveNet?.Members) return findHost(query, report);
-  throw new CommandUsageError('--replace: a network without a password has no members to replace');
+  throw new CommandUsageError(
+    `cannot replace ${query}, because a network without a password has no members; omit --replace`,
+  );
 }
 
 function describeTokenRights({ role }: JoinInvitation): string {
