@@ -594,6 +594,10 @@ export class RangeHandshakeManager {
   #acceptDonation(donor: PeerName, message: RangeHandshakeMessage, nowMs: number): void {
     const { transfer: range, claim } = message;
     if (range === null || message.confirmedBy === undefined || !this.isLargeNetwork) return;
+    // Any member can add invented peers to the topology, so count only hosts with a certificate.
+    const { isMember } = this.#deps;
+    const remoteMembers = [...this.claims.known].filter(isMember).length - 1;
+    if (isMember(this.#localPeer) && remoteMembers <= this.#batchSize) return;
     if (claim.ring !== this.#deps.localState().ring) return;
     // If a peer has already replied to this host, its reply overrides the donor's list.
     const confirmedBy = message.confirmedBy.filter(
