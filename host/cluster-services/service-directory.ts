@@ -18,12 +18,19 @@ import {
   type ServiceTable,
 } from './service-record.js';
 
+/**
+ * How long a table stays in use after its publisher's demotion. A password rotation demotes the
+ * cluster's nodes until they have read the new password, which must not interrupt Services.
+ */
+const DEMOTION_GRACE_MS = 60_000;
+
 export interface ServiceDirectoryDeps {
   readonly records: Pick<RecordPubSub, 'subscribe'>;
-  readonly store: StoredState<{ clusterServices: SavedServices | null }>;
+  readonly store: Pick<StoredState<{ clusterServices: SavedServices | null }>, 'state' | 'update'>;
   /** The IPAM range. Endpoints and DNS servers outside it are ignored. */
   readonly range: Cidr;
   readonly isTrusted: (peer: PeerName) => boolean;
+  readonly nowMs: () => number;
   readonly canReach: (peer: PeerName) => boolean;
   readonly hasLeft: (peer: PeerName) => boolean;
 }
@@ -53,6 +60,8 @@ export class ServiceDirectory {
   readonly #deps: ServiceDirectoryDeps;
   readonly #publications = new Map<PeerName, Publication>();
   #chosen: { readonly publisher: PeerName; readonly table: SelectedServices } | null = null;
+  /** When the chosen table's publisher was found to be demoted, or null while it is an admin. */
+  #demotedAtMs: number | null = null;
 
   /**
    * Subscribes to the Service records that cluster nodes publish. Construct this object before the
@@ -98,8 +107,19 @@ export class ServiceDirectory {
       );
     if (best !== undefined) this.#chosen = best;
     else if (this.#chosen !== null && hasLeft(this.#chosen.publisher)) this.#chosen = null;
+    this.#expireIfDemoted();
     this.#save();
     return this.#chosen?.table ?? null;
+  }
+
+  #expireIfDemoted(): void {
+    const { isTrusted, nowMs } = this.#deps;
+    if (this.#chosen === null || isTrusted(this.#chosen.publisher)) {
+      this.#demotedAtMs = null;
+      return;
+    }
+    this.#demotedAtMs ??= nowMs();
+    if (nowMs() - this.#demotedAtMs >= DEMOTION_GRACE_MS) this.#chosen = null;
   }
 
   #tableOf(publication: Publication): ServiceTable | null {

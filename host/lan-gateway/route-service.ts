@@ -163,6 +163,7 @@ export class LanRouteService {
             store,
             range,
             isTrusted,
+            nowMs: () => env.clock.nowMs(),
             canReach,
             hasLeft,
           });

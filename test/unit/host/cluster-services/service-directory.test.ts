@@ -49,6 +49,8 @@ function createFixture(clusterServices: SavedServices | null = null) {
     saveError: null,
   };
   const [down, left] = [new Set<number>(), new Set<number>()];
+  const workers = new Set([WORKER]);
+  const clock = { nowMs: 0 };
   let subscriber: RecordSubscriber<unknown>;
   const directory = new ServiceDirectory({
     records: {
@@ -58,7 +60,8 @@ function createFixture(clusterServices: SavedServices | null = null) {
     },
     store,
     range: parseCidr('10.32.0.0/12'),
-    isTrusted: (peer) => peer !== WORKER,
+    isTrusted: (peer) => !workers.has(peer),
+    nowMs: () => clock.nowMs,
     canReach: (peer) => !down.has(peer),
     hasLeft: (peer) => left.has(peer),
   });
@@ -71,7 +74,7 @@ function createFixture(clusterServices: SavedServices | null = null) {
   };
   const deliver = (host: number, records: readonly object[]): void =>
     subscriber.onRecords(host as PeerName, records);
-  return { directory, store, down, left, publish, deliver };
+  return { directory, store, down, left, workers, clock, publish, deliver };
 }
 
 test('Kubernetes Services and DNS domains are ignored if a non-admin host publishes them', () => {
@@ -126,6 +129,20 @@ test('Service ranges and cluster DNS settings persist across restarts until the 
   assert.deepEqual([directory.select(), store.state.clusterServices], [null, null]);
   const untrusted = createFixture({ ...saved, publisher: '00:00:00:00:00:01' });
   assert.equal(untrusted.directory.select(), null);
+});
+
+test('a Service table outlasts each brief demotion of its publisher, but not a lasting one', () => {
+  const { directory, store, workers, clock, publish } = createFixture();
+  publish(2, {});
+  for (const expected of [EMPTY, EMPTY, null]) {
+    workers.delete(2);
+    directory.select();
+    workers.add(2);
+    directory.select();
+    clock.nowMs += expected === null ? 60_000 : 40_000;
+    assert.deepEqual(directory.select(), expected);
+  }
+  assert.deepEqual([directory.dns, store.state.clusterServices], [null, null]);
 });
 
 test('Service records from a non-admin host are ignored without being read', () => {
