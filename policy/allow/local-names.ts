@@ -289,10 +289,13 @@ const namesOf = (id: string, { table, domain }: LocalNamesContext): string[] => 
 
 /** Returns the VMs on other hosts whose DNS name is the target of a rule, keyed by VM ID. */
 function findRemoteVms({ evaluator, domain, publishers }: LocalNamesContext) {
+  const rankOf = (origin: PeerName): number => Number(publishers.hasRole(origin, null));
   const entries = evaluator.targets
     .filter(isNamedEndpoint)
     .flatMap((target) => evaluator.entriesOf(target))
-    .filter((entry) => isDnsNameChosenByVm(entry) && entry.origin !== publishers.self);
+    .filter((entry) => isDnsNameChosenByVm(entry) && entry.origin !== publishers.self)
+    // The last entry for a VM wins, and a worker's must not displace an admin's.
+    .sort((a, b) => rankOf(a.origin) - rankOf(b.origin));
   return new Map<string, { readonly label: string; readonly origin: PeerName }>(
     entries.map(({ containerId, hostname, origin }) => [
       containerId,

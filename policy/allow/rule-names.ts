@@ -259,7 +259,28 @@ export class RuleNames {
         ([name]) =>
           `the source name ${name} will stay reserved, so a workload that takes it gets no access; to release it, remove the rules that use it`,
       );
-    return [...new Set(warnings), ...reserved];
+    return [...new Set(warnings), ...reserved, ...this.#describePinnedVms(hosts)];
+  }
+
+  /**
+   * Lists the VMs on the remaining hosts that keep a name that they did not ask for. A removed host
+   * may have supplied that name by faking a migration.
+   */
+  #describePinnedVms(removed: ReadonlySet<PeerName>): string[] {
+    if (this.#network === null) return [];
+    const { publishers, nicknameOf, names } = this.#network;
+    const own: readonly RuleNameNotice[] = this.local.warnings.map((warning) => ({ warning }));
+    return [[publishers.self, own] as const, ...this.#notices]
+      .filter(([host]) => !removed.has(host))
+      .flatMap(([host, notices]) =>
+        notices
+          .flatMap(({ warning }) => (warning?.code === 'vm-renamed' ? warning : []))
+          .slice(0, MAX_WARNINGS)
+          .map(
+            (warning) =>
+              `a name that may have come from a removed host will stay: on ${nicknameOf(host)}, ${formatRuleNameWarning(warning, names.domain)}`,
+          ),
+      );
   }
 
   /** Returns the previous DNS names whose access rules still apply, from all hosts. */

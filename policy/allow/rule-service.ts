@@ -500,6 +500,14 @@ export class RuleService {
 
   /** Returns a warning for each target name that would end if the given hosts were removed. */
   describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
+    if (hosts.size === 0) return [];
+    const { exemption } = this.#options;
+    const usesNames = this.#rules.some(({ from, to }) => [from, to].some(isNamedEndpoint));
+    if (exemption !== null && usesNames) {
+      return [
+        `this host does not enforce access rules (${exemption.text}), so it cannot list the names that end with this removal, which may leave their addresses open; run this command on an admin that enforces rules, or first check 'weave allow' and 'weave status dns' on a worker that does`,
+      ];
+    }
     return this.#ruleNames.describeRemoval(hosts, this.#rules);
   }
 

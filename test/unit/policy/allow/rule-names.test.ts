@@ -8,8 +8,10 @@ import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/record.js';
 import type { LocalSubjects } from '../../../../policy/allow/local-names.js';
-import { parseRule } from '../../../../policy/allow/rule.js';
+import { formatCanonicalRule, parseRule } from '../../../../policy/allow/rule.js';
+import { createRuleFault } from '../../../../policy/allow/rule-faults.js';
 import { RuleNames } from '../../../../policy/allow/rule-names.js';
+import { RuleService } from '../../../../policy/allow/rule-service.js';
 import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../policy/allow/state.js';
 import { MemoryState } from '../../../support/policy-authority.js';
 
@@ -231,6 +233,34 @@ test('the preview of a removal lists the source names that stay reserved for the
   assert.match(describe(WORKER).join(), /source name web will stay reserved/);
 });
 
+test('the preview of a removal says that a host that enforces no rules cannot list the names', async () => {
+  const rules = [{ text: formatCanonicalRule(parseRule('web', 'db')), version: 1, isActive: true }];
+  const store = new MemoryState(allowRulesStateSchema.parse({ rules }));
+  const hostDeps = { nft: { watch: () => null, listChains: () => [] }, netns: {} };
+  const service = new RuleService(
+    { bridge: 'weave', dnsPort: null, exemption: createRuleFault('kubernetes') },
+    { store, hostDeps, env: {} } as never,
+  );
+  await service.start();
+  assert.match(service.describeRemoval(new Set([ADMIN])).join(), /cannot list the names/);
+  assert.deepEqual(service.describeRemoval(new Set()), []);
+});
+
+test('the preview of a removal lists a VM that keeps a name that it did not ask for', () => {
+  const [router, other] = [new Router(), new Router(WORKER)];
+  router.publish(ADMIN, 'public', DB, VM);
+  router.targetsOfVm('db');
+  other.receiveFrom(router);
+  for (const { names, rules } of [router, other]) {
+    const warnings = names.describeRemoval(new Set([ADMIN]), rules);
+    assert.match(
+      warnings.join(),
+      /on host1, the VM \S+ asked to be named db, but keeps the name public/,
+    );
+    assert.deepEqual(names.describeRemoval(new Set([SELF]), rules), []);
+  }
+});
+
 test('a relayed name ends with the removal of its relay, whichever publisher it claims', () => {
   for (const origin of [SELF, WORKER]) {
     const before = new Router();
@@ -351,6 +381,13 @@ test('access rules still protect a VM that migrates from another host and change
   const router = new Router();
   router.publish(WORKER, 'db', DB, VM);
   assert.deepEqual(router.targetsOfVm('x'), ['db']);
+});
+
+test('a worker cannot rename a VM that migrates from an admin host', () => {
+  const router = new Router();
+  router.publish(ADMIN, 'db', DB, VM);
+  router.publish(WORKER, 'public', DB, VM);
+  assert.deepEqual(router.targetsOfVm('public'), ['db']);
 });
 
 test("a host that takes over a workload's DNS name does not inherit the workload's permissions", () => {
