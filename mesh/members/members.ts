@@ -263,6 +263,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const own = this.#ownCertificate;
     if (own === null || isConfirmedName(own.hostName)) return;
     if (!this.#canSign || this.status !== 'member') return;
+    // A reinstalled host inherits its name when it replaces its former key.
+    if (this.rivalKeys().length > 0) return;
     const label = this.chooseHostName(this.name, this.nickname ?? '', isInUse);
     this.#sign([{ ...own, hostName: this.#stampName(label) }]);
   }
@@ -480,8 +482,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    */
   admitLegacyPeer(name: PeerName): void {
     const keys = name === this.name ? [] : this.#store.unrevokedKeysOf(name);
-    if (this.#canSign && keys.length > 0)
-      this.#sign(keys.slice(0, MAX_REPLACED_KEYS).map((key) => this.#revoke(key, 'replaced')));
+    if (!this.#canSign || keys.length === 0) return;
+    const revoked = keys.slice(0, MAX_REPLACED_KEYS).map((key) => this.#revoke(key, 'replaced'));
+    this.#sign([...revoked, ...this.#certifySuffixedNames([name])]);
   }
 
   /**

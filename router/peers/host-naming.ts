@@ -14,6 +14,8 @@ const KEYWORDS: readonly string[] = ['any', 'nobody', 'none'];
 export class HostNaming {
   /** The DNS table, or null if DNS is disabled or has not started yet. */
   dns: { readonly table: Pick<DnsNameTable, 'lookUp'>; readonly domain: string } | null = null;
+  /** Returns the Weave Net 2 hosts that have this name. It is set once IPAM has started. */
+  legacyPeersNamed: (label: string) => readonly PeerName[] = () => [];
   readonly #members: NetworkMembership;
 
   constructor(members: NetworkMembership) {
@@ -25,7 +27,8 @@ export class HostNaming {
    * because its workload may only be stopped, and the host would gain the workload's access.
    */
   isWithheld(label: string, peer: PeerName): boolean {
-    return this.#isInUse(label, peer) || this.#isInRules(label);
+    if (this.#isInUse(label, peer) || this.#isInRules(label)) return true;
+    return this.legacyPeersNamed(label).some((other) => other !== peer);
   }
 
   /** Makes this admin's provisional name permanent. Call this after the initial sync. */

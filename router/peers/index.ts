@@ -138,14 +138,18 @@ export function startMembership(
   if (members === null || naming === null) return null;
   const deps = { env, store, members, mesh: peering.runner, ipam };
   join.isLegacyPeer = (name) => readMemberDirectory(deps).legacyPeers.includes(name);
+  naming.legacyPeersNamed = (label) => {
+    const { legacyPeers, nicknameOf } = readMemberDirectory(deps);
+    return legacyPeers.filter((name) => toDnsLabel(nicknameOf(name)) === label);
+  };
   const confirmations = () => peering.mesh.membershipConfirmations();
   const service = new MemberService({ ...deps, ...cluster, membersStore, confirmations });
   const monitor = new MembershipMonitor(deps);
   let pollsWithPeers = 0;
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'name of this host', () => {
     // A host that has peers waits for them, so that it cannot take a name that it has not seen.
-    const isFounder = peering.targetCount() === 0 && peering.mesh.topology.peers.size === 1;
     const hasPeers = peering.mesh.topology.peers.size > 1;
+    const isFounder = !hasPeers && peering.targetCount() + store.state.neighbours.length === 0;
     pollsWithPeers = hasPeers ? pollsWithPeers + 1 : 0;
     if (peering.isInitialSyncDone() && (isFounder || pollsWithPeers > NAME_SYNC_POLLS))
       naming.confirmOwnName();

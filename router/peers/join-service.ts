@@ -352,8 +352,11 @@ export class JoinService {
     // is a clone of that member. A name without a certificate can belong to a Weave Net 2 host.
     const isAnotherHost = standing !== 'member' || networkTag === null;
     if (isAnotherHost && isReachable(name)) return JoinRejectionCode.nameHeld;
+    // A host that went back to Weave Net 2 has only revoked keys, but still owns its addresses.
+    const isDowngraded = standing === 'new' && members.revocationReasonOf(name) === 'replaced';
+    const isLegacy = isDowngraded || this.isLegacyPeer(name);
     // A host with the password could use a Weave Net 2 host's name without any token.
-    return !token.isAdmin && this.isLegacyPeer(name) ? JoinRejectionCode.legacyNameHeld : null;
+    return !token.isAdmin && isLegacy ? JoinRejectionCode.legacyNameHeld : null;
   }
 
   /** Issues the host's certificate and saves it. Returns null if the network is not encrypted. */

@@ -122,3 +122,27 @@ test('a certificate hides the records of every type that another peer has for it
   admin.removeWorkers([C]);
   assert.deepEqual(counts(), [4, 1]);
 });
+
+test('a reinstalled admin inherits its name, whichever of its two keys sorts first', () => {
+  for (const [formerKey, newKey] of [
+    [C, D],
+    [D, C],
+  ] as const) {
+    const admin = launch(A, 'a');
+    admit(admin, newKey, 'db', formerKey);
+    const reinstalled = launch(newKey, 'localhost', 2000);
+    sync(admin, reinstalled);
+    reinstalled.confirmOwnName(() => false);
+    reinstalled.takeOverName();
+    assert.equal(reinstalled.hostNames.nameOf(newKey), 'db');
+  }
+});
+
+test('the loser of a name conflict does not inherit the name when the winner is downgraded', () => {
+  const [a, b] = [launch(A, 'a'), launch(B, 'b', 2000)];
+  admit(a, D, 'web');
+  admit(b, C, 'web');
+  sync(a, b);
+  a.admitLegacyPeer(D);
+  assert.equal(a.hostNames.nameOf(C), 'web-0003');
+});

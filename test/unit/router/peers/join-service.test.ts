@@ -181,6 +181,15 @@ test('a worker takes the name of a stopped Weave Net 2 host only with a token th
   joinAs(t, service, tokenOf(service, { ...ONE, replaces: HOST }), host);
 });
 
+test('a worker takes the name of a downgraded host only with a token that names it', (t) => {
+  const { service, members } = serve(t);
+  joinAs(t, service, tokenOf(service), { name: HOST, hostKey: newKey() });
+  members.admitLegacyPeer(HOST);
+  const host = { name: HOST, hostKey: newKey() };
+  assert.throws(() => joinAs(t, service, tokenOf(service), host), /--replace HOST/);
+  joinAs(t, service, tokenOf(service, { ...ONE, replaces: HOST }), host);
+});
+
 test('a token does not take the name of a running host that has no certificate', (t) => {
   const { service, members, reachable } = serve(t);
   const [host, token] = [{ name: HOST, hostKey: newKey() }, tokenOf(service, ANY)];
