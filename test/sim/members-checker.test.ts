@@ -74,8 +74,8 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
     patches: [
       [
         'members',
-        'kept.push({ ...chosen, isAdmin: false });',
-        'kept.push(...keys.map((key) => ({ ...key, isAdmin: false })));',
+        'kept.push(this.#toSnapshotCertificate(chosen, options));',
+        'kept.push(...keys.map((key) => this.#toSnapshotCertificate(key, options)));',
       ],
     ],
   },
