@@ -84,6 +84,8 @@ export class LocalNames {
   readonly #workloads: Map<string, string[]>;
   readonly #vms: Map<string, string>;
   #formerWorkloadNames = new Map<string, readonly string[]>();
+  /** The name that this host asked for, if it got a suffix and that name's rules protect it. */
+  #requestedHostName: FormerName | null = null;
   #subjects: LocalSubjects | null = null;
 
   constructor({ hostNames, hostLabel, workloads, vms }: LocalNamesState) {
@@ -112,11 +114,12 @@ export class LocalNames {
 
   /** The previous DNS names of this host and its workloads whose access rules still apply. */
   get formerNames(): FormerName[] {
-    return this.warnings.flatMap(({ code, name, address }) =>
+    const names = this.warnings.flatMap(({ code, name, address }) =>
       (code === 'former-host' || code === 'former-workload') && address !== undefined
         ? { name, address }
         : [],
     );
+    return names.concat(this.#requestedHostName ?? []);
   }
 
   formerNamesOf(port: WorkloadPort): readonly string[] {
@@ -166,7 +169,8 @@ export class LocalNames {
     const hasRules = (name: string): boolean => evaluator.targetsNamed(name).length > 0;
     // A host that was certified with a suffix is also protected under the name that it asked for.
     const id = formatPeerName(publishers.self);
-    const chosen = withSuffix(label.replace(new RegExp(`-${nameSuffixOf(id)}$`), ''), id);
+    const requested = label.replace(new RegExp(`-${nameSuffixOf(id)}$`), '');
+    const chosen = withSuffix(requested, id);
     const given = namesOf(EXPOSED_HOST_OWNER_ID, context);
     const saved = this.hostLabels.filter(hasRules);
     // Find the rule targets that match this host by address or by a saved name. A new hostname has
@@ -180,6 +184,10 @@ export class LocalNames {
     this.#hostLabel = { label, isIgnored };
     const current = [...(isIgnored ? [] : chosen), ...given];
     this.hostLabels = [...new Set([...saved, ...current.filter(hasRules)])];
+    // DNS does not list this name, so other hosts would report that its rules protect nothing.
+    const isUnlisted = requested !== label && !isIgnored && hasRules(requested);
+    this.#requestedHostName =
+      isUnlisted && address !== undefined ? { name: requested, address } : null;
     for (const name of this.hostLabels.filter((one) => !current.includes(one)))
       this.warnings.push({ code: 'former-host', holder: label, name, address });
     if (isIgnored) this.warnings.push({ code: 'host-renamed', name: label, address });

@@ -1,9 +1,10 @@
 /** Tests what the names in the rules stand for as names change, disappear and change hands. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { nameSuffixOf } from '../../../../core/domain-name.js';
 import type { Ip } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
-import type { PeerName } from '../../../../core/peer-name.js';
+import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/record.js';
@@ -414,3 +415,13 @@ for (const [taker, id] of Object.entries({ host: HOST, container: CONTAINER })) 
     assert.deepEqual(router.sources(), [DB]);
   });
 }
+
+test('other hosts learn that a host with a suffix is protected under the name that it asked for', () => {
+  const [host, admin] = [new Router(), new Router(ADMIN)];
+  assert.deepEqual(host.targetsOfHost(`db-${nameSuffixOf(formatPeerName(SELF))}`), ['db']);
+  admin.receiveFrom(host);
+  assert.deepEqual(admin.names.listFormerNames(), [{ name: 'db', address: DB, origin: SELF }]);
+  host.targetsOfHost('db');
+  admin.receiveFrom(host);
+  assert.deepEqual(admin.names.listFormerNames(), []);
+});
