@@ -12,6 +12,7 @@ import {
   MAX_JOIN_TOKEN_TTL_SECONDS,
   NETWORK_WIDE_OPTION_NAMES,
 } from '../../api/join-token-request.js';
+import { nameSuffixOf } from '../../core/domain-name.js';
 import { parseDuration } from '../../core/duration.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import {
@@ -96,7 +97,11 @@ export const joinToken: Command = {
 
 async function findReplacedHost(query: string, { router }: CommandContext): Promise<string> {
   const report = await router.report();
-  if (report.WeaveNet?.Members) return findHost(query, report);
+  if (report.WeaveNet?.Members) {
+    const advice =
+      "to reuse its name, join without --replace, then use 'weave rename' if the new host gets a suffix";
+    return findHost(query, report, advice);
+  }
   throw new CommandUsageError(
     `cannot replace ${query}, because a network without a password has no members; omit --replace`,
   );
@@ -151,6 +156,7 @@ export const join: Command = {
         ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS)
         : null;
     if (fault === null) {
+      if (exitCode === EXIT_CODES.ok) await explainNameSuffix(context);
       const isInteractive = context.host.isTerminal && !context.json;
       const thisHost =
         exitCode === EXIT_CODES.ok && isInteractive
@@ -164,6 +170,17 @@ export const join: Command = {
     throw new CliCommandError(EXIT_CODES.timeout, `${text}\n${fault}`);
   },
 };
+
+/** Tells the user if the admin added a suffix to this host's name, and how to remove it. */
+async function explainNameSuffix({ router, note }: CommandContext): Promise<void> {
+  const { Name: peer, NickName: name, Encryption: hasPassword } = (await router.report()).Router;
+  const suffix = `-${nameSuffixOf(peer)}`;
+  if (!hasPassword || !name.endsWith(suffix)) return;
+  const requested = name.slice(0, -suffix.length);
+  note(
+    `This host is named ${name}, because the name ${requested} is in use or reserved. It does not get the access that rules grant to ${requested}. If it replaces a host of that name, make sure that the old host is removed, then run 'weave rename ${name} ${requested}' on an admin.`,
+  );
+}
 
 /** Lets the running router redeem the token, so that its workloads stay connected. */
 async function joinWhileRunning(

@@ -130,8 +130,15 @@ function parseSinceMs(text: string): number {
   return Math.max(sinceMs, 0);
 }
 
-/** Returns the peer name of the one host that matches `query`. */
-export function findHost(query: string, { WeaveNet: extras }: RouterStatusReport): string {
+/**
+ * Returns the peer name of the one host that matches `query`.
+ * @param removedAdvice The advice to print if that host has already been removed.
+ */
+export function findHost(
+  query: string,
+  { WeaveNet: extras }: RouterStatusReport,
+  removedAdvice = "if it was an admin and the password has not changed since, run 'weave password rotate', because an admin can revoke its own key and keep the password",
+): string {
   const fail = (text: string) => new CliCommandError(EXIT_CODES.failed, text);
   const members = extras?.Members ?? null;
   if (members === null) {
@@ -169,7 +176,7 @@ export function findHost(query: string, { WeaveNet: extras }: RouterStatusReport
     if (peer !== undefined && isOnlyReplaced && isKeyless) return peer;
     throw fail(
       revoked.length > 0
-        ? `${shown} has already been removed; if it was an admin and the password has not changed since, run 'weave password rotate', because an admin can revoke its own key and keep the password`
+        ? `${shown} has already been removed; ${removedAdvice}`
         : `no host ${shown} in this network; 'weave status members' lists them`,
     );
   }

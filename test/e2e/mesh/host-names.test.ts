@@ -63,13 +63,15 @@ e2e("a host's name is the one in its certificate", [], async (lab, t) => {
     const token = /weave-\S+/.exec(await h1.weaveOk('join-token'))?.[0] ?? '';
     const config = join(h4.folder, 'weave.yaml');
     writeFileSync(config, '');
-    await h4.weaveOk(
+    const joined = await h4.weave(
       ...['join', h1.address, token, '--name', h4.name, '--nickname', 'DB.example.org'],
       ...['--socket', h4.socketPath, '--docker-api=', '--no-dns', '--config', config],
       ...['--db-prefix', join(h4.folder, 'db'), '--log-file', join(h4.folder, 'log')],
       ...['--password-file', join(h4.folder, 'password')],
     );
+    assert.equal(joined.code, 0, joined.stderr);
     await h4.weaveOk('stop');
+    assert.match(joined.stderr, /is named db-0004, .* rename db-0004 db' on an admin/);
     assert.match(await h1.weaveOk('status', 'members'), /:04\(db-0004\)/);
     assert.equal(await lookUp(h2, 'db'), db.ipv4);
   });

@@ -180,3 +180,11 @@ test('on a worker, the commands name the admins, and --force explains its effect
   assert.match(stderr, /will generate a new password and become the only admin/);
   assert.match(stdout, /For each one, run 'weave join-token' on this host/);
 });
+
+test("join-token --replace explains how to reuse a removed host's name", async (t) => {
+  const { rig, run } = await network(t);
+  await run('remove', '--yes', 'host3');
+  rig.online.delete(nameOf(3));
+  const { stderr } = await run('join-token', '--replace', 'host3');
+  assert.match(stderr, /already been removed; to reuse its name, join without --replace/);
+});
