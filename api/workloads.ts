@@ -166,4 +166,6 @@ export interface ExposedAddressInfo {
   readonly cidr: string;
   /** Whether workload traffic to other networks is masqueraded. */
   readonly masquerade: boolean;
+  /** Whether machines on the underlay may connect to the address's subnet through this host. */
+  readonly open: boolean;
 }

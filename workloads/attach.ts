@@ -314,7 +314,9 @@ export class AttachService implements AttachOperations {
   }
 
   async exposures(): Promise<readonly ExposedAddressInfo[]> {
-    return this.#deps.host.exposures().map(({ cidr, masquerade }) => ({ cidr, masquerade }));
+    return this.#deps.host
+      .exposures()
+      .map(({ cidr, masquerade, open }) => ({ cidr, masquerade, open }));
   }
 
   #setResolver(name: string, resolver: ResolverConfig | null): string | null {

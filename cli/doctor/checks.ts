@@ -102,6 +102,16 @@ const CHECKS: Readonly<Record<string, Check>> = {
       ),
     ];
   },
+  async isolation(sources) {
+    return (await sources.exposures())
+      .filter(({ open }) => open)
+      .map(({ cidr, masquerade }) =>
+        createOkFinding(
+          'isolation',
+          `the subnet of ${cidr} is open to every machine that can route through this host; to close it, run 'weave expose ${cidr} --closed${masquerade ? '' : ' --without-masquerade'}'`,
+        ),
+      );
+  },
   async 'packet filter'(_sources, _report, refused) {
     return (await refused).filter(({ subject }) => !subject.startsWith(CONNECTION_FINDING_PREFIX));
   },

@@ -30,6 +30,7 @@ export function createDoctorDataSources({ host, router }: CommandContext) {
     vmPorts: async () => (await router.call(WorkloadEndpoints.vmCheck, {})).findings,
     routes: (report: RouterStatusReport) => checkRoutes(router, report),
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
+    exposures: async () => (await router.call(WorkloadEndpoints.exposures, {})).exposures,
     probeFirewall: async (packets: readonly ProbePacket[]) =>
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
     probeRuleTargets: async () => (await router.call(AllowRuleEndpoints.probe, {})).results,

@@ -182,6 +182,16 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     ]);
   },
 
+  'weave doctor prints a command that closes an open subnet': async ({ h1, outsider, targets }) => {
+    const { stdout } = await h1.weave('doctor');
+    const advice = /is open to every machine.* (expose .*)'/.exec(stdout)?.[1];
+    assert.ok(advice, stdout);
+    await h1.weaveOk(...advice.split(' '));
+    await expectClosed(outsider, targets);
+    assert.doesNotMatch((await h1.weave('doctor')).stdout, /isolation:/);
+    await h1.weaveOk('expose');
+  },
+
   'weave expose --closed and weave hide close the subnet again': async (fixture) => {
     const { h1, outsider, far, targets } = fixture;
     await h1.weaveOk('expose', '--closed');

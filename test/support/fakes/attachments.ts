@@ -71,10 +71,13 @@ export class FakeAttachments implements AttachOperations {
     return this.attached;
   }
 
-  async expose(addresses: readonly string[], { masquerade }: { readonly masquerade: boolean }) {
+  async expose(
+    addresses: readonly string[],
+    { masquerade, open = false }: { readonly masquerade: boolean; readonly open?: boolean },
+  ) {
     this.#fail();
     const cidrs = addressesOf(addresses, '10.32.0.2/12');
-    for (const cidr of cidrs) this.exposed.set(cidr, { cidr, masquerade });
+    for (const cidr of cidrs) this.exposed.set(cidr, { cidr, masquerade, open });
     return cidrs;
   }
 

@@ -29,6 +29,7 @@ const HEALTHY: DoctorDataSources = {
   vmPorts: async () => [],
   routes: async () => [],
   attachments: async () => [],
+  exposures: async () => [],
   probeFirewall: async () => [],
   probeRuleTargets: async () => [],
   askName: async () => [],

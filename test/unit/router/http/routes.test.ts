@@ -196,7 +196,7 @@ test("the expose and hide HTTP endpoints update the host's addresses, and return
   const { fake, counters, send } = control();
   await send({ method: 'POST', url: '/expose/10.2.1.1/24?skipNAT=1' });
   const { body } = await send({ method: 'GET', url: '/exposures' });
-  assert.equal(body, '{"exposures":[{"cidr":"10.2.1.1/24","masquerade":false}]}\n');
+  assert.equal(body, '{"exposures":[{"cidr":"10.2.1.1/24","masquerade":false,"open":true}]}\n');
   assert.equal((await send({ method: 'DELETE', url: '/expose/10.2.1.1/24' })).status, 204);
   assert.equal(fake.attachments.exposed.size, 0);
   fake.attachments.failure = new Error('nft: no such table');
