@@ -4,7 +4,7 @@
  * `weaver` on the command line.
  * Source: docs/reference/cli.md 4 "launch".
  */
-import { DEFAULT_LOG_PATH, DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
+import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';
@@ -89,12 +89,7 @@ export const launch: Command = {
     const exitCode = await launchRouter(args, context);
     const isInteractive = context.host.isTerminal && !context.json && !args.includes('--help');
     if (exitCode !== EXIT_CODES.ok || !isInteractive) return exitCode;
-    const { Targets: targets, Encryption: hasPassword } = (await context.router.report()).Router;
-    if (!hasPassword) {
-      context.note(
-        `Warning: this network has no password, so its traffic is NOT encrypted and any machine can join it. To encrypt it, put the same password in ${DEFAULT_PASSWORD_PATH} on all hosts, and restart their routers with --password-file=${DEFAULT_PASSWORD_PATH}.`,
-      );
-    }
+    const { Targets: targets } = (await context.router.report()).Router;
     const hasPeers = targets !== null && targets.length > 0;
     const fault = hasPeers ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS) : null;
     if (fault === null) await showJoinLine(context);

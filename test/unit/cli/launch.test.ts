@@ -334,15 +334,3 @@ test('weave launch gives the router a private log file and passes the password t
   assert.equal(readFileSync(logFile, 'utf8'), 'old\n--port=1 p 4\n');
   assert.equal(statSync(logFile).mode & 0o777, 0o600);
 });
-
-test('when run in a terminal, weave launch warns if the network has no password', async (t) => {
-  for (const Encryption of [false, true]) {
-    const { control, host, weave, startRouter } = await fixture(t, false);
-    setRouterPid(control, 42);
-    const { base } = control.reporter;
-    control.reporter.base = { ...base, Router: { ...base.Router, Encryption } };
-    host.isTerminal = true;
-    host.onSleep = startRouter;
-    assert.equal((await weave(['launch'])).stderr.includes('NOT encrypted'), !Encryption);
-  }
-});
