@@ -406,6 +406,7 @@ export class HostNetwork {
   tearDown(): Promise<void> {
     return this.#queue.run(async () => {
       this.#isUp = false;
+      this.routes.stop();
       await this.filter.stop();
       this.#exposures.forget();
       const leftovers = listRemovableHostResources(this.#options.bridge, this.#deps);

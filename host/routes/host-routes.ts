@@ -49,6 +49,7 @@ export class HostRouteManager {
   readonly #meshPort: number;
   readonly #deps: HostRouteManagerDeps;
   #hasTooManyRoutes = false;
+  #isStopped = false;
   /** The remote ports on which this router connects to its peers. Holds at most MAX_PEER_PORTS. */
   #peerPorts: readonly number[] = [];
   /** The endpoints that `handleDial` has recorded, least recently dialled first. */
@@ -88,12 +89,17 @@ export class HostRouteManager {
     if (!isKnown) this.onNewPeerEndpoint();
   }
 
+  /** Ends the checks, so that a late route change cannot reinstall rules during `weave reset`. */
+  stop(): void {
+    this.#isStopped = true;
+  }
+
   /**
    * Checks for conflicts and updates the routing rules. Call this whenever the host's addresses or
    * routes change.
    */
   check(): void {
-    if (this.#hasTooManyRoutes) return;
+    if (this.#isStopped || this.#hasTooManyRoutes) return;
     const { ip, netns } = this.#deps;
     const { health } = this.#deps.env;
     const all = this.#routes();

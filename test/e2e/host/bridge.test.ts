@@ -298,3 +298,17 @@ test('weave reset removes interfaces and firewall rules from the host and its wo
   assert.deepEqual(network.exposures(), []);
   assert.equal(await network.reconcile(), false);
 });
+
+test('a route change during weave reset does not reinstall routing rules', async (t) => {
+  if (!ready(t)) return;
+  const rig = await HostFixture.create(t);
+  const before = await rig.ip('rule');
+  const network = await rig.up();
+  await network.expose('10.2.1.100/24', { masquerade: true });
+  await network.tearDown();
+  // Recreate the moment at which the rules have been removed, but the bridge still exists.
+  await rig.ip('link', 'add', 'weave', 'up', 'type', 'bridge');
+  await rig.ip('address', 'add', '10.2.1.100/24', 'dev', 'weave');
+  network.routes.check();
+  assert.equal(await rig.ip('rule'), before);
+});
