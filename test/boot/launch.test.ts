@@ -76,7 +76,7 @@ test('weave launch configures the systemd service, and the settings persist acro
   const args = ['--nickname=my "host"\\', '--hostname-match=^aws-(.*)$', '--dns-ttl=7'];
   await machine.ok(`weave launch --password= --no-restart ${args.map((w) => `'${w}'`).join(' ')}`);
   const report = await machine.ok(`weave report -f '{{.Router.NickName}} {{.DNS.TTL}}'`);
-  assert.equal(report, 'my "host"\\ 7');
+  assert.equal(report, `${encodeURIComponent('my "host"\\')} 7`);
   assert.match(await machine.ok('weave status'), /Encryption: disabled/);
   assert.equal(await state('is-enabled'), 'disabled');
 });
