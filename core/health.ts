@@ -5,6 +5,7 @@
  */
 import type { Clock } from './clock.js';
 import type { Logger } from './log.js';
+import { formatProblem, type Problem } from './problem.js';
 import { RateLimitedLog } from './rate-limited-log.js';
 
 export class HealthTracker {
@@ -26,9 +27,14 @@ export class HealthTracker {
    * @param warnings One or more sentences without a full stop, each giving the cause and the fix.
    *   Null or undefined clears the key.
    */
-  set(key: string, warnings: string | readonly string[] | null | undefined): void {
+  set(
+    key: string,
+    warnings: string | Problem | readonly (string | Problem)[] | null | undefined,
+  ): void {
     const before = this.get(key);
-    const now = typeof warnings === 'string' ? [warnings] : (warnings ?? []);
+    const now = [warnings ?? []]
+      .flat()
+      .map((one) => (typeof one === 'string' ? one : formatProblem(one)));
     const nowMs = this.#clock.nowMs();
     for (const text of now) if (!before.includes(text)) this.#log.warn(key, text, {}, nowMs);
     if (now.length > 0) this.#warnings.set(key, now);

@@ -1,0 +1,78 @@
+/**
+ * Defines the one record that describes something wrong. `weave status`, `weave doctor`, the
+ * dashboard and the metrics all show these records.
+ */
+
+/**
+ * The severities, from best to worst. `ok` marks a check of `weave doctor` that passed, and
+ * `unknown` marks a check that could not be run. Neither says that anything is broken.
+ */
+export const SEVERITIES = ['ok', 'unknown', 'warning', 'fault'] as const;
+export type Severity = (typeof SEVERITIES)[number];
+
+export interface Problem {
+  /** A constant in kebab case that names the kind of problem. It is a label in the metrics. */
+  readonly code: string;
+  readonly severity: Severity;
+  /**
+   * What is affected, as `AREA` or `AREA/OBJECT`, for example `routes/192.168.1.0/24`. Two records
+   * with the same code and subject describe the same problem.
+   */
+  readonly subject: string;
+  /** What is wrong and why, without a trailing full stop. Programs must not interpret it. */
+  readonly message: string;
+  readonly fix: Fix | null;
+}
+
+export interface Fix {
+  /** The advice that is shown: a shell command, or a sentence that quotes commands. */
+  readonly text: string;
+  /**
+   * A shell command that removes the problem when root runs it on this host. Null if the fix needs
+   * a decision or another host, or if its commands only help to find the cause.
+   */
+  readonly command: string | null;
+}
+
+export const fixByCommand = (command: string, text = command): Fix => ({ text, command });
+
+/** Returns a function that creates problems. A string as `fix` is advice without a command. */
+const withSeverity =
+  (severity: Severity) =>
+  (code: string, subject: string, message: string, fix: Fix | string | null = null): Problem => ({
+    code,
+    severity,
+    subject,
+    message,
+    fix: typeof fix === 'string' ? { text: fix, command: null } : fix,
+  });
+
+export const createFault = withSeverity('fault');
+export const createWarning = withSeverity('warning');
+
+export const createPassedCheck = (subject: string, message: string, fix?: Fix | string): Problem =>
+  withSeverity('ok')('passed', subject, message, fix);
+
+export const createSkippedCheck = (subject: string, message: string, fix?: Fix | string): Problem =>
+  withSeverity('unknown')('not-checked', subject, message, fix);
+
+/** Returns a string that is equal for two records of the same problem. */
+export const identifyProblem = ({ code, subject }: Problem): string => `${code} ${subject}`;
+
+/** Keeps the first record of each problem. Passed and skipped checks are all kept. */
+export function removeDuplicateProblems(problems: readonly Problem[]): Problem[] {
+  const seen = new Set<string>();
+  return problems.filter((problem) => {
+    if (problem.severity === 'ok' || problem.severity === 'unknown') return true;
+    const id = identifyProblem(problem);
+    return !seen.has(id) && seen.add(id);
+  });
+}
+
+/** Orders severities from worst to best. */
+export const compareSeverities = (a: Severity, b: Severity): number =>
+  SEVERITIES.indexOf(b) - SEVERITIES.indexOf(a);
+
+/** Formats a problem's message and fix as one line. */
+export const formatProblem = ({ message, fix }: Problem): string =>
+  fix === null ? message : `${message}; ${fix.text}`;
