@@ -8,6 +8,7 @@
  * router restarts. Paths inherited from the previous local router linger in the same way. A
  * lingering path is removed when:
  * - a new connection to the neighbour has its own path, or is encrypted;
+ * - frames go unanswered while user space has a route to the neighbour;
  * - a new connection or a relayed route has existed for a few seconds; or
  * - five minutes have passed, which is long enough to upgrade a slow host.
  *
@@ -41,6 +42,11 @@ export const STALE_VXLAN_ROUTE_TIMEOUT_MS = 5 * 60_000;
  * or route to the same peer has existed for this long.
  */
 export const VXLAN_ROUTE_REPLACEMENT_DELAY_MS = 5_000;
+/**
+ * A lingering path is removed sooner if its frames get no reply for this long while there is
+ * another route. The routes to a router that has stopped disappear well within this time.
+ */
+const UNANSWERED_MS = 600;
 /**
  * How long to keep accepting VXLAN frames from a sender after its path is removed or its short peer
  * ID changes. The delay is needed because the sender may not know about the change yet.
@@ -161,6 +167,10 @@ interface Lingering extends Omit<VxlanPeerRoute, 'vni'> {
   readonly peer: PeerName | null;
   readonly localShortId: number;
   readonly sinceMs: number;
+  /** The traffic counters at the last poll. */
+  frames?: FrameCounts;
+  /** The time of the first unanswered frame that could have taken another route. */
+  unansweredSinceMs?: number | null;
 }
 
 /** The VXLAN route and allowed senders that the eBPF maps hold for one peer. */
@@ -342,6 +352,8 @@ export class VxlanTunnelManager {
       this.#drain(path, nowMs);
     }
     this.#syncMaps(nowMs);
+    // A lingering path is polled more often once it has an alternative.
+    if (this.#lingering.size > 0) this.#pollAtMs = nowMs;
   }
 
   /** Marks all VXLAN paths as failed, and permanently disables the kernel fast path. */
@@ -371,6 +383,7 @@ export class VxlanTunnelManager {
       if (timeout !== null && timeout.atMs <= nowMs) path.lifecycle.handleTimeout(nowMs);
       this.#drain(path, nowMs);
     }
+    for (const [shortId, path] of this.#lingering) this.#pollLingering(path, shortId, nowMs);
     this.#endLingering((path, shortId) => this.#isReplaced(path, shortId, nowMs), nowMs);
     this.#schedulePoll(nowMs);
   }
@@ -581,7 +594,17 @@ export class VxlanTunnelManager {
     for (const { pair } of over) this.#deps.tables.refuse(pair);
   }
 
+  #pollLingering(path: Lingering, shortId: number, nowMs: number): void {
+    const now = this.#deps.tables.traffic(shortId);
+    const before = path.frames ?? now;
+    path.frames = now;
+    if (now.framesReceived !== before.framesReceived || !this.#hasRoute(path, shortId)) {
+      path.unansweredSinceMs = null;
+    } else if (now.framesSent !== before.framesSent) path.unansweredSinceMs ??= nowMs;
+  }
+
   #isReplaced(path: Lingering, shortId: number, nowMs: number): boolean {
+    if (nowMs - (path.unansweredSinceMs ?? nowMs) >= UNANSWERED_MS) return true;
     const ageMs = nowMs - path.sinceMs;
     if (ageMs < VXLAN_ROUTE_REPLACEMENT_DELAY_MS) return false;
     if (ageMs >= STALE_VXLAN_ROUTE_TIMEOUT_MS) return true;
@@ -589,6 +612,12 @@ export class VxlanTunnelManager {
       if (!this.#isPeer(peer, path, shortId)) continue;
       return confirmedMs !== null && nowMs - confirmedMs >= VXLAN_ROUTE_REPLACEMENT_DELAY_MS;
     }
+    return this.#hasRoute(path, shortId);
+  }
+
+  /** Returns whether user space has a direct or relayed route to the peer of a lingering path. */
+  #hasRoute(path: Lingering, shortId: number): boolean {
+    if (path.peer !== null) return this.#unicast.has(path.peer);
     return [...this.#unicast.keys()].some((peer) => this.#isPeer(peer, path, shortId));
   }
 
@@ -598,6 +627,9 @@ export class VxlanTunnelManager {
 
   #schedulePoll(nowMs: number): void {
     let inMs = this.#lingering.size + this.#retired.length > 0 ? LINGER_CHECK_MS : null;
+    if ([...this.#lingering].some(([shortId, path]) => this.#hasRoute(path, shortId))) {
+      inMs = COUNTER_POLL_INTERVAL_MS;
+    }
     for (const { lifecycle, confirmedMs } of this.#paths.values()) {
       if (lifecycle.state === 'prepared') continue;
       const isNew =

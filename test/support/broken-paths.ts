@@ -75,6 +75,15 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   'nothing from h1 arrives at h2': { begin: ([h1, h2]) => h2.block(h1) },
   'nothing from h2 arrives at h1': { begin: ([h1, h2]) => h1.block(h2) },
   'nothing passes between them': { begin: partition },
+  'the session ends together with the path': {
+    begin: (hosts) => {
+      const [h1, h2] = hosts;
+      stopUdp(hosts);
+      const rules = fromAll(h1, 'meta l4proto tcp reject with tcp reset').join('\n');
+      const chain = `chain refuse {\ntype filter hook input priority 0;\n${rules}\n}`;
+      h2.lab.nft(h2.netns, `table inet broken {\n${chain}\n}`);
+    },
+  },
   'IPv4 fails, one way': { begin: ([h1, h2]) => drop(h2, from(h1, 4)) },
   'IPv6 fails, both ways': {
     begin: ([h1, h2]) => {

@@ -472,3 +472,33 @@ test('after its control connection closes, a kernel data path is kept until it t
   assert.equal(b.tables.pairs.size, 0);
   assert.equal(b.paths.nextTimeout(), null);
 });
+
+test('a kernel data path that breaks together with its connection gives way to another route', () => {
+  for (const via of [C, B]) {
+    const network = new Network();
+    const { a } = network;
+    const connId = network.connect();
+    network.run(1_000);
+    a.maxDeliveredBytes = 0;
+    network.stop(connId);
+    network.run(1_500);
+    assert.ok(routeTo(a), 'the route is kept while there is no alternative');
+    network.learn(a, [[B, via]]);
+    network.run(1_000);
+    assert.equal(routeTo(a), undefined);
+  }
+});
+
+test('a stale route to a restarting router does not end one-way traffic on the kernel data path', () => {
+  const network = new Network();
+  const { a, b } = network;
+  b.workloads = 'idle';
+  const connId = network.connect();
+  network.run(1_000);
+  network.stop(connId);
+  network.learn(a, [[B, C]]);
+  network.run(400);
+  network.learn(a);
+  network.run(VXLAN_ROUTE_REPLACEMENT_DELAY_MS * 2);
+  assert.ok(routeTo(a));
+});
