@@ -293,7 +293,7 @@ export const suggestIpamFix = (code: IpamFaultCode | null, subject: string): str
 
 /** Maps equivalent error codes to a single fault code. */
 const CODE_ALIASES: readonly (readonly [RegExp, FaultCode])[] = [
-  [/-timeout$/, 'tcp-etimedout'],
+  [/-timeout$|^socket-unacknowledged$/, 'tcp-etimedout'],
   [/^tcp-(enetunreach|ehostdown|enetdown)$/, 'tcp-ehostunreach'],
   [/^(EAI_\w+|ENOTFOUND)$|resol/, 'unresolvable'],
   [/^closed-during-handshake$/, 'not-weave'],

@@ -188,7 +188,10 @@ function targetStatus(
   target: DialTargetStatus,
   source: MeshStatusSources,
 ): ConnectionStatus | null {
-  const { address, state, lastError, tryAtMs, isInMesh, direct } = target;
+  const { address, state, tryAtMs, isInMesh, direct } = target;
+  // The first dial after an inbound session has failed is a retry, not a first attempt.
+  const lastError =
+    target.lastError ?? (target.peer === null ? null : source.sessions.lastErrorOf(target.peer));
   if (isInMesh && !direct && NO_ROUTE_CODES.test(lastError?.code ?? '')) return null;
   const peer = target.peer === null ? null : { name: target.peer, nickname: target.nickname };
   const common = { ...NO_SESSION, address, peer, outbound: true, lastError };

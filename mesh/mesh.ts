@@ -615,6 +615,19 @@ export class Mesh {
     this.#neighbours.dialer.retryNow(nowMs);
   }
 
+  /**
+   * Tests the session and the data path to a neighbour, and takes them down if it does not respond.
+   * Does nothing if the peer has no link to this host.
+   */
+  testLink(peer: PeerName, nowMs: number): void {
+    this.#nowMs = nowMs;
+    const connId = this.#sessions.table.byPeer(peer)?.connId;
+    if (connId === undefined) return;
+    this.#overlays.testPath(connId);
+    this.#sessions.probe(connId, nowMs);
+    this.onPending();
+  }
+
   /** Changes this host's nickname, unless it has a certified host name. */
   rename(nickname: string, nowMs: number): void {
     this.#nowMs = nowMs;

@@ -321,6 +321,13 @@ export class TransportSelector {
     }
   }
 
+  /** Makes every transport of a connection check that its path still works. */
+  testPath(connId: number): void {
+    for (const { overlay, state } of this.#connections.get(connId)?.candidates ?? []) {
+      if (state !== 'failed') overlay.testPath?.(connId);
+    }
+  }
+
   stop(connId: number, isFinal = false): void {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return;
@@ -406,9 +413,7 @@ export class TransportSelector {
         }
         break;
       case 'path-in-doubt':
-        for (const { overlay: other, state } of connection.candidates) {
-          if (state !== 'failed') other.testPath?.(event.connId);
-        }
+        this.testPath(event.connId);
         break;
       case 'failed':
         this.#fail(connection, candidate, event.code, event.reason);

@@ -147,6 +147,11 @@ export class SessionManager {
     return this.#terminationCount;
   }
 
+  /** Returns the error that ended the last session with a peer, unless a newer session works. */
+  lastErrorOf(peer: PeerName): { readonly code: string; readonly text: string } | null {
+    return this.#lastEnds.get(peer) ?? null;
+  }
+
   /** Returns the recently refused inbound connections. */
   refusals(nowMs: number): readonly RefusedConnection[] {
     return this.#refusals.list(nowMs);

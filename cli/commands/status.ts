@@ -3,6 +3,7 @@ import { OverviewEndpoints } from '../../api/overview.js';
 import type { RouterClient } from '../../api/router-client.js';
 import { findClosestWord } from '../../core/did-you-mean.js';
 import { escapeUnprintable } from '../../core/text.js';
+import { checkLiveness } from '../check-liveness.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { diagnoseRulesAndIpam } from '../doctor/checks.js';
 import { createDoctorDataSources } from '../doctor/sources.js';
@@ -70,6 +71,7 @@ export const status: Command = {
       );
     }
     const { router, host, json, stdout } = context;
+    await failIfRouterUnreachable(checkLiveness(context));
     if (json) {
       stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
       return EXIT_CODES.ok;

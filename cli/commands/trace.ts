@@ -16,6 +16,7 @@ import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { cidrContains, parseCidr, parseIp } from '../../core/ip.js';
+import { checkLiveness } from '../check-liveness.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import {
   buildTraceProbe,
@@ -45,6 +46,7 @@ export const trace: Command = {
     }
     const wanted = parsePort(port || `${DEFAULT_PORT}`);
     const { router } = context;
+    await checkLiveness(context);
     const [report, { attachments }] = await Promise.all([
       router.report(),
       router.call(WorkloadEndpoints.attachments, {}),

@@ -8,6 +8,7 @@ import { PacketFilterEndpoints, type ProbePacket } from '../../api/packet-filter
 import type { RouterStatusReport } from '../../api/report.js';
 import { AllowRuleEndpoints } from '../../api/rules.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
+import { checkLiveness } from '../check-liveness.js';
 import type { CommandContext } from '../command-interface.js';
 import { checkRoutes } from './route-checks.js';
 
@@ -19,11 +20,15 @@ function once<T>(load: () => Promise<T>): () => Promise<T> {
   };
 }
 
-export function createDoctorDataSources({ host, router }: CommandContext) {
+export function createDoctorDataSources({ host, router, note }: CommandContext) {
   return {
     ...host.inspector,
     /** Returns the router's report, or null if no router is running. */
-    report: once(async () => ((await router.isRunning()) ? await router.report() : null)),
+    report: once(async () => {
+      if (!(await router.isRunning())) return null;
+      await checkLiveness({ router, note });
+      return await router.report();
+    }),
     /** Returns the reason why the router is not ready, or null if it is ready. */
     notReadyReason: once(() => router.notReadyReason()),
     allocator: async () => (await router.call(WorkloadEndpoints.ipamCheck, {})).findings,

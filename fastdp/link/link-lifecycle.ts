@@ -296,6 +296,7 @@ export class LinkLifecycle {
 
   /** Rechecks reachability and the path MTU after a suspected path failure. */
   handleDoubt(nowMs: number): void {
+    this.#tcp?.doubt(nowMs);
     if (this.#state !== 'established') return;
     this.#reachability.doubt?.(nowMs);
     this.#pmtu.handleDoubt(nowMs);

@@ -97,10 +97,15 @@ export class TcpFallback {
     this.#framesSent = this.#traffic.framesSent;
     this.#hasReceived = false;
     if (!this.isInUse) return;
-    if (isSending && !hasReceived && this.#probedMs === null) this.#probe(nowMs);
+    if (isSending && !hasReceived) this.doubt(nowMs);
     // If this host is only receiving, send an unsolicited report to show that it is alive. The
     // neighbour's probes could otherwise time out while they are queued behind its data frames.
     if (hasReceived && !isSending) this.#sendState(LinkControlMessageType.tcpReport);
+  }
+
+  /** Probes the neighbour over TCP now, if the link depends on TCP. */
+  doubt(nowMs: number): void {
+    if (this.isInUse && this.#probedMs === null) this.#probe(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {

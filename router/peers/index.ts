@@ -5,12 +5,15 @@
  */
 
 import type { RouterFeature } from '../../api/feature.js';
+import { LIVENESS_ENDPOINT } from '../../api/liveness.js';
 import { toDnsLabel } from '../../core/domain-name.js';
+import { createGetRoute } from '../../core/io/route-helpers.js';
 import type { RouterMembershipOperations } from '../../kubernetes/index.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import { HostNaming } from './host-naming.js';
 import { JoinService } from './join-service.js';
+import { LivenessChecker } from './liveness.js';
 import { readMemberDirectory } from './member-directory.js';
 import { MembershipMonitor } from './member-monitor.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
@@ -69,6 +72,7 @@ export function createPeerManagementFeature(
   const peering = new PeerConnectionService(context, deps);
   const { mesh, runner, unresolved } = peering;
   const routerInfo = new RouterInfoExchange(name, version, mesh.records, env.clock);
+  const liveness = new LivenessChecker({ mesh, overlay: deps.dataPlane.overlay, clock: env.clock });
 
   const { dbPrefix } = config;
   const networkOptions = collectNetworkOptions(config, members?.psk ?? null);
@@ -99,6 +103,7 @@ export function createPeerManagementFeature(
     routerInfo,
     join,
     naming,
+    routes: [createGetRoute(LIVENESS_ENDPOINT, () => liveness.check(), { mayBlock: true })],
     metrics: peerMetrics,
     report: () => ({ extras: { Routers: routerInfo.report() } }),
     checkMesh: () => {

@@ -1,5 +1,5 @@
 /**
- * Tests how peers report a host that has been stopped or has left the network.
+ * Tests how peers report a host that has been stopped, has lost power or has left the network.
  *
  *   [h1] ──┐
  *   [h2] ──┼── switch
@@ -54,3 +54,27 @@ e2e(
     }
   },
 );
+
+for (const layout of ['a neighbour', 'a relayed host'] as const) {
+  e2e(`the first weave status after ${layout} loses power reports it`, [], async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2, h3] = hosts;
+    const args = [...ARGS, ...(layout === 'a neighbour' ? [] : ['--no-discovery'])];
+    await h2.startRouter({ password: PASSWORD, args });
+    for (const host of [h1, h3]) {
+      await host.startRouter({ password: PASSWORD, args, peers: [h2.address] });
+      await host.waitEstablished(h2);
+    }
+    if (layout === 'a neighbour') await waitFullMesh(hosts);
+    for (const host of hosts) await allocate(host, 'first');
+    const routes = async (): Promise<string[]> =>
+      ((await h1.report()).Router.UnicastRoutes ?? []).map(({ Dest }) => Dest);
+    await waitFor('a route', 10_000, async () => (await routes()).includes(h3.name));
+    assert.equal((await h1.weave('status')).stderr, '');
+    lab.ip(h3.netns, ['link set eth0 down']);
+    await h3.stopRouter('SIGKILL');
+    await h1.weave('status');
+    assert.deepEqual((await routes()).sort(), [h1.name, h2.name]);
+    assert.match(await doctorOn(h1), /FAULT +to host3: /);
+  });
+}
