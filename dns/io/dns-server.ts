@@ -67,7 +67,7 @@ export interface DnsServerDeps {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
-  /** Called when the set of listening addresses changes. */
+  /** Called when the listening addresses or the listening port change. */
   readonly onAddresses?: (addresses: readonly string[]) => void;
 }
 
@@ -187,22 +187,29 @@ export class DnsServer {
   /** Updates the listeners and allowed client networks to match the host's current addresses. */
   async refresh(): Promise<void> {
     if (this.#networks.refresh()) this.#limits.forget();
-    const before = this.#listeners.addresses;
+    const describe = (): string => `${this.#listeners.addresses} ${this.port}`;
+    const before = describe();
     await this.#listeners.refresh();
     // If the listening addresses have changed, filter the list of upstream resolvers again. This
     // ensures that the server never forwards queries to one of its own addresses.
-    if (this.#listeners.addresses.join() !== before.join()) {
+    if (describe() !== before) {
       this.#setUpstreams(this.#configured);
       this.#deps.onAddresses?.(this.#listeners.addresses);
     }
     this.#probe();
   }
 
-  get #clientPort(): number {
-    return this.#options.clientPort ?? this.#listeners.port;
+  /**
+   * Returns whether a query to port 53 of an address reaches this server. Port 53 is never
+   * redirected on loopback, where it belongs to the host's own resolver, such as dnsmasq.
+   */
+  #answersOnPort53(address: string): boolean {
+    if (!this.#listeners.addresses.includes(address)) return false;
+    const isRedirected = this.#options.clientPort === DNS_PORT && !address.startsWith('127.');
+    return this.port === DNS_PORT || isRedirected;
   }
 
-  /** The listening port. Tests use this after letting the kernel choose a port. */
+  /** The listening port, which differs from the configured one while that is in use. */
   get port(): number {
     return this.#listeners.port;
   }
@@ -333,11 +340,8 @@ export class DnsServer {
     const { log } = this.#deps;
     const isNew = servers !== this.#configured;
     this.#configured = servers;
-    // Entries in resolv.conf always refer to port 53. If this server uses another port, an entry
-    // with one of its addresses refers to a different DNS server and need not be skipped.
-    const ownAddresses = new Set(this.#clientPort === DNS_PORT ? this.#listeners.addresses : []);
     const usable = servers.filter(
-      (server) => isNameServerAddress(server) && !ownAddresses.has(server),
+      (server) => isNameServerAddress(server) && !this.#answersOnPort53(server),
     );
     const ignored = servers.filter((server) => !usable.includes(server));
     if (isNew && ignored.length > 0) {

@@ -3,6 +3,9 @@
  * host's addresses, or on the addresses of the bridges that workloads and containers use. Each
  * address has its own UDP and TCP socket instead of a wildcard socket, so that responses are sent
  * from the address that was queried.
+ *
+ * If nftables redirects the clients' queries, the listening port makes no difference to them. The
+ * server then also listens on a fallback port for as long as another program has the usual one.
  */
 
 import { readFileSync } from 'node:fs';
@@ -47,15 +50,29 @@ export interface DnsListenersDeps {
 
 /** Maximum number of addresses to listen on. Real hosts have a few dozen at most. */
 const MAX_ADDRESSES = 128;
+/**
+ * The fallback ports, as offsets from the configured port. They are fixed, so that a firewall rule
+ * for one of them still applies after a reboot.
+ */
+const FALLBACK_PORT_OFFSETS = [10_000, 20_000];
 const LOOPBACK = '127.0.0.1';
 const WILDCARDS: readonly (string | null)[] = [null, '0.0.0.0', '::'];
+
+interface Binding {
+  readonly address: string;
+  /** The requested port, which is 0 if the kernel chose one. */
+  readonly port: number;
+  readonly sockets: readonly DnsSocketListener[];
+}
 
 export class DnsListeners {
   readonly #options: DnsListenOptions;
   readonly #deps: DnsListenersDeps;
-  /** Open listeners, keyed by address. The map holds at most MAX_ADDRESSES entries. */
-  readonly #open = new Map<string, readonly DnsSocketListener[]>();
-  /** The error code for each address that could not be bound. */
+  /** The open sockets. The set holds at most MAX_ADDRESSES entries for each port. */
+  readonly #open = new Set<Binding>();
+  /** The port that serves clients: the configured port, or a fallback port. */
+  #activePort: number;
+  /** The error code for each address that could not be bound on the active port. */
   #failed = new Map<string, string>();
   #refreshing: Promise<void> = Promise.resolve();
   #closed = false;
@@ -63,25 +80,34 @@ export class DnsListeners {
   constructor(options: DnsListenOptions, deps: DnsListenersDeps) {
     this.#options = options;
     this.#deps = deps;
+    this.#activePort = options.port;
   }
 
   /** The addresses that currently have listeners. */
   get addresses(): readonly string[] {
-    return [...this.#open.keys()];
+    return this.#bindingsOn(this.#activePort).map(({ address }) => address);
   }
 
   /**
    * The addresses that could not be bound, each with the reason. They are retried on every refresh.
    */
   get failures(): readonly string[] {
-    const { port } = this.#options;
-    return [...this.#failed].map(
+    const port = this.#activePort;
+    const failures = [...this.#failed].map(
       ([address, code]) => `${address} port ${port}: ${describeBindError(code)}`,
     );
+    if (port === this.#options.port) return failures;
+    const moved = `port ${this.#options.port}, which another program uses; workloads are served on port ${port}, but resolvers that forward to the usual port get no answers until that program is stopped`;
+    return [moved, ...failures];
   }
 
+  /** The port on which all of `addresses` are served. */
   get port(): number {
-    return [...this.#open.values()][0]?.[0]?.port ?? this.#options.port;
+    return this.#bindingsOn(this.#activePort)[0]?.sockets[0]?.port ?? this.#activePort;
+  }
+
+  #bindingsOn(port: number): readonly Binding[] {
+    return [...this.#open].filter((binding) => binding.port === port);
   }
 
   /**
@@ -96,7 +122,7 @@ export class DnsListeners {
   async close(): Promise<void> {
     this.#closed = true;
     await this.#refreshing;
-    for (const address of [...this.#open.keys()]) await this.#closeAddress(address);
+    for (const binding of [...this.#open]) await this.#unbind(binding);
   }
 
   get #isWildcard(): boolean {
@@ -121,11 +147,12 @@ export class DnsListeners {
       return chosen.map(({ address }) => address).slice(0, MAX_ADDRESSES);
     }
     const isTaken = portsInUse(clientPort);
+    const open = this.addresses;
     const isServed = ({ interfaceName: name, address, isIpv4 }: LocalAddress): boolean =>
       name === overlay ||
       // Also listen on loopback, so that processes on the host can query the server directly.
       address === LOOPBACK ||
-      (isIpv4 && isDockerBridge(name, docker) && (this.#open.has(address) || !isTaken(address)));
+      (isIpv4 && isDockerBridge(name, docker) && (open.includes(address) || !isTaken(address)));
     return addresses
       .filter(isServed)
       .map(({ address }) => address)
@@ -135,41 +162,61 @@ export class DnsListeners {
   async #refresh(): Promise<void> {
     if (this.#closed) return;
     const wanted = this.#wanted();
-    for (const address of this.#open.keys()) {
-      if (!wanted.includes(address)) await this.#closeAddress(address);
+    const { port } = this.#options;
+    const previous = this.#activePort;
+    let chosen = { port, failed: await this.#bindAll(wanted, port) };
+    for (const offset of this.#isOnBridges ? FALLBACK_PORT_OFFSETS : []) {
+      if (!isPortInUse(chosen.failed)) break;
+      const failed = await this.#bindAll(wanted, port + offset);
+      if (!isPortInUse(failed)) chosen = { port: port + offset, failed };
     }
-    const failed = new Map<string, string>();
-    for (const address of wanted.filter((one) => !this.#open.has(one))) {
-      try {
-        this.#open.set(address, await this.#listen(address));
-      } catch (error) {
-        failed.set(address, errorCode(error));
-      }
+    this.#activePort = chosen.port;
+    this.#failed = chosen.failed;
+    // Keep the previous port until the next refresh, because the redirect still points to it.
+    const ports = [port, chosen.port, previous];
+    for (const binding of [...this.#open]) {
+      const isNeeded = wanted.includes(binding.address) && ports.includes(binding.port);
+      if (!isNeeded) await this.#unbind(binding);
     }
-    this.#failed = failed;
   }
 
-  async #listen(address: string): Promise<readonly DnsSocketListener[]> {
+  /** Opens the sockets that are missing. Returns the error code for each address that failed. */
+  async #bindAll(addresses: readonly string[], port: number): Promise<Map<string, string>> {
+    const open = new Set(this.#bindingsOn(port).map(({ address }) => address));
+    const failed = new Map<string, string>();
+    for (const address of new Set(addresses.filter((one) => !open.has(one)))) {
+      await this.#bind(address, port).catch((error: unknown) => {
+        failed.set(address, errorCode(error));
+      });
+    }
+    return failed;
+  }
+
+  async #bind(address: string, port: number): Promise<void> {
     const { onDatagram, onMessage, isServed, log } = this.#deps;
-    const tcp = await listenForDnsOverTcp(address, this.#options.port, onMessage, isServed);
+    const tcp = await listenForDnsOverTcp(address, port, onMessage, isServed);
+    const binding = { address, port, sockets: [tcp] };
     try {
       const udp = await listenForDnsOverUdp(address, tcp.port, onDatagram, (error) => {
         log.warn('DNS socket failed; reopening it', { address, code: errorCode(error) });
-        void this.#closeAddress(address);
+        void this.#unbind(binding);
       });
-      return [tcp, udp];
+      binding.sockets.push(udp);
+      this.#open.add(binding);
     } catch (error) {
       await tcp.close();
       throw error;
     }
   }
 
-  async #closeAddress(address: string): Promise<void> {
-    const listeners = this.#open.get(address) ?? [];
-    this.#open.delete(address);
-    await Promise.all(listeners.map((listener) => listener.close()));
+  async #unbind(binding: Binding): Promise<void> {
+    this.#open.delete(binding);
+    await Promise.all(binding.sockets.map((socket) => socket.close()));
   }
 }
+
+const isPortInUse = (failed: ReadonlyMap<string, string>): boolean =>
+  [...failed.values()].includes('EADDRINUSE');
 
 /**
  * Reads the kernel's UDP socket tables, and returns a function that tests whether `port` is taken

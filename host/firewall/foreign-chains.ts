@@ -43,7 +43,8 @@ const MAX_CHAINS = 32;
 export class ThirdPartyFirewallManager {
   readonly #bridge: string;
   readonly #dockerBridges: readonly string[];
-  readonly #dnsPort: number | null;
+  /** The port on which the DNS server listens, or null if DNS is disabled. */
+  dnsPort: number | null;
   readonly #expectNpc: boolean;
   readonly #deps: HostDeps;
   /**
@@ -75,7 +76,7 @@ export class ThirdPartyFirewallManager {
   ) {
     this.#bridge = bridge;
     this.#dockerBridges = dockerBridges;
-    this.#dnsPort = dnsPort;
+    this.dnsPort = dnsPort;
     this.#expectNpc = expectNpc;
     this.#deps = deps;
   }
@@ -90,7 +91,7 @@ export class ThirdPartyFirewallManager {
     let repaired = false;
     const wanted = {
       bridge: this.#bridge,
-      dnsPort: this.#dnsPort,
+      dnsPort: this.dnsPort,
       networks,
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
       dnsInterfaces: listDnsClientInterfaces(links, this.#bridge, this.#dockerBridges),
@@ -213,7 +214,7 @@ export class ThirdPartyFirewallManager {
       ];
     }
     const [forward, toHost] = ['FORWARD', 'INPUT'].map((chain) => `iptables-legacy -I ${chain}`);
-    const port = this.#dnsPort;
+    const port = this.dnsPort;
     const isOpen = input.openPorts.some(
       ({ from, first, last }) =>
         (from === '' || from === bridge) && port !== null && first <= port && port <= last,

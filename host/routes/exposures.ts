@@ -397,6 +397,7 @@ export class ExposedAddressManager {
   async setNameServer(server: DnsRedirect): Promise<void> {
     if (JSON.stringify(server) === JSON.stringify(this.#nameServer)) return;
     this.#nameServer = server;
+    this.#foreign.dnsPort = server.port;
     this.#dnsRedirectError = null;
     await this.#applyRules();
   }

@@ -217,9 +217,9 @@ export class NameService implements DnsNameOperations {
 
   #checkSplitDns(): void {
     if (this.#server.status().addresses.length === 0) return;
-    const { host, port } = this.#options.config.listen;
+    const { host } = this.#options.config.listen;
     const isOnLoopback = host === null || host === '0.0.0.0' || host === '::';
-    const server = isOnLoopback ? `127.0.0.1:${port}` : this.#withPort(host);
+    const server = isOnLoopback ? `127.0.0.1:${this.#server.port}` : this.#withPort(host);
     void this.#splitDns?.check(server, this.#deps.lans.clusterDns()?.domains);
   }
 
@@ -230,7 +230,7 @@ export class NameService implements DnsNameOperations {
     const { host } = this.#deps;
     const { log } = this.#deps.env;
     try {
-      await host.setNameServer({ addresses, port, clientPort });
+      await host.setNameServer({ addresses, port: this.#server.port, clientPort });
     } catch (error) {
       log.error('failed to redirect DNS queries to the DNS server', {
         code: errorCode(error),
@@ -412,7 +412,7 @@ export class NameService implements DnsNameOperations {
     const { port, clientPort } = this.#options.config.listen;
     // If port 53 is redirected to the DNS server by NAT, return the server's real port on 127.0.0.1
     // instead. That address works even if a firewall blocks port 53 or another DNS server uses it.
-    return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${port}`;
+    return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${this.#server.port}`;
   }
 
   #withPort(address: string): string {

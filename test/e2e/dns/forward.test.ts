@@ -144,3 +144,72 @@ e2e(
     assert.equal((await queryFromRemoteNetwork()).status, 'NOERROR');
   },
 );
+
+e2e('workloads resolve names when other programs share the DNS ports', TOOLS, async (lab, t) => {
+  const { h1, resolvConf } = start(lab);
+  const dnsmasq = (...options: string[]) =>
+    lab.start(
+      h1.netns,
+      [
+        ...['dnsmasq', '--keep-in-foreground', '--no-resolv', '--no-hosts', '--pid-file='],
+        ...['--conf-file=/dev/null', '--user=root', ...options],
+      ],
+      { label: 'dnsmasq' },
+    );
+  const local = ['--listen-address=127.0.0.1', '--bind-interfaces'];
+  const resolver = dnsmasq(
+    ...[...local, '--server=/weave.local/127.0.0.1#6787', '--address=/www.example/192.0.2.80'],
+  );
+  writeFileSync(resolvConf, 'nameserver 127.0.0.1\n');
+  // The router must open whichever port it uses in this firewall.
+  const input = 'type filter hook input priority 0; policy drop; iif lo accept;';
+  lab.nft(h1.netns, `table ip strict { chain input { ${input} }; }`);
+  const options = { args: ['--resolv-conf', resolvConf] };
+  await h1.startRouter(options);
+  const workload = lab.addNetns('w');
+  await h1.weaveOk('expose', '10.2.1.100/24');
+  await h1.weaveOk('attach', '10.2.1.1/24', '--name', 'web', workload);
+  const resolves = (netns: string, server: string, address: string, ...words: string[]) =>
+    waitFor(`${words} at ${server}`, 20_000, async () => {
+      return `${await digShort(lab, netns, server, ...words)}` === address;
+    });
+  const warnings = () => h1.weaveOk('report', '-f', '{{.WeaveNet.Warnings}}');
+
+  await t.test('a resolver on 127.0.0.1 is used for external names', async () => {
+    await resolves(workload, '10.2.1.100', '192.0.2.80', 'www.example');
+    await resolves(h1.netns, '127.0.0.1', '10.2.1.1', 'web.weave.local');
+    assert.doesNotMatch(await warnings(), /resolver/);
+  });
+
+  await t.test('the server moves to another port while port 6787 is in use', async () => {
+    await h1.stopRouter();
+    const script = "require('dgram').createSocket('udp4').bind(6787)";
+    const program = lab.start(h1.netns, [process.execPath, '-e', script], { label: 'program' });
+    await waitFor('the other program', 10_000, async () =>
+      (await lab.exec(h1.netns, ['ss', '-Huln'])).stdout.includes('0.0.0.0:6787'),
+    );
+    await h1.startRouter(options);
+    await resolves(workload, '10.2.1.100', '10.2.1.1', 'web');
+    await resolves(workload, '10.2.1.100', '10.2.1.1', 'web', '+tcp');
+    assert.equal(await h1.weaveOk('dns-lookup', 'web'), '10.2.1.1\n');
+    assert.match(await warnings(), /cannot listen on port 6787/);
+    program.kill('SIGKILL');
+    await waitFor('the fallback port to close', 20_000, async () => {
+      return !(await lab.exec(h1.netns, ['ss', '-Huln'])).stdout.includes(':16787');
+    });
+    await resolves(workload, '10.2.1.100', '10.2.1.1', 'web');
+    await resolves(h1.netns, '127.0.0.1', '10.2.1.1', 'web.weave.local');
+    assert.doesNotMatch(await warnings(), /cannot listen/);
+  });
+
+  await t.test('a resolver on 127.0.0.1 that forwards everything back is not used', async () => {
+    await h1.stopRouter();
+    resolver.kill('SIGKILL');
+    await resolver.ended;
+    dnsmasq(...local, '--server=127.0.0.1#6787', '--address=/ready.example/192.0.2.1');
+    await resolves(h1.netns, '127.0.0.1', '192.0.2.1', 'ready.example');
+    await h1.startRouter(options);
+    await waitFor('loop detection', 20_000, async () => /queries back/.test(await warnings()));
+    assert.equal((await dig(lab, workload, '10.2.1.100', 'www.example')).status, 'SERVFAIL');
+  });
+});
