@@ -10,14 +10,11 @@ import type { HealthTracker } from '../health.js';
 /**
  * Minimum delay before a change is written to disk. The actual delay is SAVE_DELAY_FACTOR times the
  * duration of the previous write, clamped between MIN_SAVE_DELAY_MS and MAX_SAVE_DELAY_MS. As a
- * result, the saver normally spends at most 10% of the time writing.
+ * result, the saver spends at most 10% of the time on writes that no caller is waiting for.
  */
 const MIN_SAVE_DELAY_MS = 5;
 const SAVE_DELAY_FACTOR = 9;
-/**
- * Upper limit on the save delay. CLI commands wait for their changes to be saved, so the delay must
- * stay short even on a slow disk.
- */
+/** Upper limit on the save delay, which bounds the changes that a power failure can lose. */
 const MAX_SAVE_DELAY_MS = 1_000;
 /** Delay before retrying a failed write. */
 const RETRY_MS = 10_000;
@@ -63,13 +60,18 @@ export class DebouncedSaver {
   }
 
   /**
-   * Waits until all changes made so far have been written. Returns null if the write succeeded, or
-   * otherwise its error message.
+   * Writes all changes made so far without the usual delay. Concurrent callers share one write.
+   * Returns null if the write succeeded, or otherwise its error message.
    */
   async saved(): Promise<string | null> {
-    if (this.#isChanged) return await new Promise((resolve) => this.#waiting.push(resolve));
-    await this.#writing;
-    return this.#fault;
+    if (!this.#isChanged) {
+      await this.#writing;
+      return this.#fault;
+    }
+    return await new Promise((resolve) => {
+      this.#waiting.push(resolve);
+      this.#write();
+    });
   }
 
   /** Marks the state as changed and schedules a write. */
@@ -130,7 +132,8 @@ export class DebouncedSaver {
     this.#lastSaveMs = performance.now() - startedMs;
     this.#writing = null;
     this.#resolveWaiters(waiting);
-    if (this.#isChanged) this.#schedule();
+    if (this.#waiting.length > 0) this.#write();
+    else if (this.#isChanged) this.#schedule();
   }
 
   #recordResult(fault: string | null): void {

@@ -94,3 +94,18 @@ test('a slow write of the state file delays the next write by at most one second
   t.mock.timers.tick(1000);
   assert.equal(disk.writes.length, 2);
 });
+
+test('a caller that waits for a write is not delayed by the debounce timer', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const { disk, save, change } = createFixture();
+  change();
+  const first = save.saved();
+  assert.equal(disk.writes.length, 1);
+  change();
+  const later = [save.saved(), save.saved()];
+  disk.writes[0]?.();
+  assert.equal(await first, null);
+  disk.writes[1]?.();
+  assert.deepEqual(await Promise.all(later), [null, null]);
+  assert.deepEqual([disk.content, disk.writes.length], [2, 2]);
+});
