@@ -273,6 +273,11 @@ export class DataPlane {
     datagrams.onSendFailure = (failure) => this.#handleSendFailure(failure);
   }
 
+  /** Sets the bridge's MTU, which is the highest MTU that ICMP errors advertise. */
+  setWorkloadMtu(mtu: number): void {
+    this.#forwarding.setWorkloadMtu(mtu);
+  }
+
   setForwarding(tables: ForwardingTables): void {
     this.#invalidateFlowCaches();
     this.#routes.setTables(tables);

@@ -404,6 +404,9 @@ export class DataPlaneLoop {
         dataPlane.setPairKey(command.peer, command.key, this.#nowMs);
         command.key.key.fill(0);
         return;
+      case 'workload-mtu':
+        dataPlane.setWorkloadMtu(command.mtu);
+        return;
       case 'pair-mtu':
         dataPlane.setPairMtu(command.peer, command.mtu);
         return;

@@ -83,6 +83,7 @@ export type DataPlaneCommand =
   | { readonly type: 'stop'; readonly connId: number }
   | { readonly type: 'forwarding'; readonly tables: ForwardingTables }
   | { readonly type: 'pair-key'; readonly peer: PeerName; readonly key: EndToEndKey }
+  | { readonly type: 'workload-mtu'; readonly mtu: number }
   | { readonly type: 'pair-mtu'; readonly peer: PeerName; readonly mtu: number }
   | {
       readonly type: 'branches';

@@ -232,6 +232,11 @@ export class SleeveOverlay implements OverlayTransport {
     this.#send({ type: 'pair-key', peer, key });
   }
 
+  /** Tells all data plane threads the bridge's MTU. Call this after they have been opened. */
+  setWorkloadMtu(mtu: number): void {
+    for (const plane of [this, ...this.lanes]) plane.#send({ type: 'workload-mtu', mtu });
+  }
+
   setPairMtu(peer: PeerName, mtu: number): void {
     this.#send({ type: 'pair-mtu', peer, mtu });
   }

@@ -81,6 +81,11 @@ export class FrameForwarder implements FragmentSink {
   /** Destination of the frame that is being fragmented. */
   #fragmentTarget = this.#target;
   #fragmentResult: DropReason = DropReason.none;
+  /**
+   * The highest MTU that ICMP errors advertise. A path can carry more than the receiving bridge
+   * delivers, and the bridge drops the excess silently.
+   */
+  #workloadMtu = Number.POSITIVE_INFINITY;
   /** Receives locally generated ICMP errors. Must be set before the first frame. */
   onIcmpError: IcmpErrorSink = () => {};
   /**
@@ -99,6 +104,11 @@ export class FrameForwarder implements FragmentSink {
     this.#peerSealer = deps.peerSealer;
     this.#arp = deps.arp;
     this.#groups = deps.groups;
+  }
+
+  setWorkloadMtu(mtu: number): void {
+    this.#workloadMtu = mtu;
+    this.#peerSealer.workloadMtu = mtu;
   }
 
   /**
@@ -332,7 +342,7 @@ export class FrameForwarder implements FragmentSink {
           ? this.#fragmentResult
           : DropReason.notFragmentable;
       case MtuAction.answer: {
-        const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, mtu);
+        const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, Math.min(mtu, this.#workloadMtu));
         if (bytes === 0) return DropReason.tooBigSilent;
         const { source, destination } = target;
         this.onIcmpError(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);

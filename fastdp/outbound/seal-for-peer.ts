@@ -42,6 +42,8 @@ export class EndToEndFrameEncryptor implements FragmentSink {
   #target: SendTarget | null = null;
   #pair: RelayedPeerKeyState | null = null;
   #fragmentResult: DropReason = DropReason.none;
+  /** The highest MTU that ICMP errors advertise. `FrameForwarder` sets it. */
+  workloadMtu = Number.POSITIVE_INFINITY;
 
   constructor(deps: EndToEndFrameEncryptorDeps) {
     this.#deps = deps;
@@ -70,7 +72,7 @@ export class EndToEndFrameEncryptor implements FragmentSink {
       const isFragmented = fragmentFrame(frame, mtu, this.#fragment, this);
       return isFragmented ? this.#fragmentResult : DropReason.notFragmentable;
     }
-    const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, mtu);
+    const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, Math.min(mtu, this.workloadMtu));
     if (bytes === 0) return DropReason.tooBigSilent;
     const { source, destination } = target;
     this.onIcmpError(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);

@@ -132,6 +132,7 @@ export async function loadDataPlane(
     open: async () => {
       await overlay.open();
       await lanes?.open();
+      overlay.setWorkloadMtu((await deps.host.bridgeState()).mtu);
       kernel = await startKernelForwarding(context, deps, overlay, kernelTests);
       await deps.host.attachTap(kernel.overlay === null ? null : VXLAN_DEVICE_NAME);
       sampler = createFlowSampler(kernel, env);
