@@ -102,7 +102,7 @@ function overlayProbes(
 ): FirewallProbe[] {
   const exposed = findHostCidr(attachments, family);
   const workload = attachments
-    .filter(({ target }) => target !== EXPOSE_PSEUDO_CONTAINER_ID)
+    .filter(({ target, isOff }) => target !== EXPOSE_PSEUDO_CONTAINER_ID && isOff !== true)
     .flatMap(({ cidrs }) => cidrs.find(hasFamily(family)) ?? [])[0];
   const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength));
   const probes: FirewallProbe[] = [];

@@ -18,6 +18,7 @@ import {
 } from '../../core/ip.js';
 import type { NftTraceEvent } from '../../core/nftables.js';
 import type { HostDeps } from '../linux/host-deps.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
 import type { AttachedWorkload, LinkState } from '../linux/link-state.js';
 import {
   buildFirewallProbePacket,
@@ -26,6 +27,7 @@ import {
   deriveReplyFlow,
   FIREWALL_PROBE_FINAL_CHAINS,
   type FirewallProbeFlow,
+  PROBE_FLOODED_MAC,
   PROBE_PACKET_IP_IDS,
   PROBE_PLACEHOLDER_MAC,
   readPacketSourceAddress,
@@ -96,8 +98,7 @@ async function probe(
   const flow: FirewallProbeFlow = { ...query, from, to };
   const entry = host.entryOf(flow);
   if (entry === 'unfiltered') return { refusal: null, source: from };
-  // This host has no route to the source address, so report that no firewall rule dropped the
-  // packet.
+  // The packet cannot get as far as the firewall, so report that no rule dropped it.
   if (entry === null) return { refusal: null, source: null };
   const outer = entry.isSwitched || host.has(to) ? undefined : host.linkTo(to);
   // Discard the probe after the last firewall chain if it is bridged, is addressed to this host, or
@@ -165,7 +166,7 @@ class Host {
   /**
    * Returns the interface on which to inject a probe for the flow. Returns `unfiltered` if the
    * flow's packets bypass the firewall. Returns null if this host has no route to the flow's source
-   * address.
+   * address, or if the bridge has no working port to forward the packets to.
    */
   entryOf({ from, to }: FirewallProbeFlow): InjectionPoint | 'unfiltered' | null {
     if (this.has(from)) return { device: null, destination: '' };
@@ -174,7 +175,11 @@ class Host {
     const sender = workloads.find(({ cidrs }) =>
       cidrs.some((one) => hasAddress(one, from) && cidrContains(networkOf(parseCidr(one)), to)),
     );
-    if (this.has(to) || (receiver === undefined && sender === undefined)) {
+    // VMs are not listed as workloads, but traffic within a subnet of the bridge is never routed.
+    const isWithinSubnet = links
+      .flatMap(({ name, addresses }) => (name === bridge ? addresses : []))
+      .some((cidr) => [from, to].every((address) => cidrContains(networkOf(cidr), address)));
+    if (this.has(to) || (receiver === undefined && sender === undefined && !isWithinSubnet)) {
       const link = this.linkTo(from);
       return link === undefined ? null : { device: link.name, destination: link.mac };
     }
@@ -185,12 +190,16 @@ class Host {
     if (!isFiltered) return 'unfiltered';
     // If the sender is not a local workload, the packet enters the bridge through the TAP or VXLAN
     // device.
-    const uplink = links.find(({ master, kind }) => master === bridge && kind !== 'veth');
+    const ports = links.filter(({ master, carrier }) => master === bridge && carrier);
+    const uplink = ports.find(({ name }) => name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX));
     const device = sender?.portName ?? uplink?.name;
     if (device === undefined) return 'unfiltered';
+    const isEgress = ({ name }: LinkState): boolean =>
+      receiver === undefined ? name !== device : name === receiver.portName;
+    if (!ports.some(isEgress) || sender?.isUp === false) return null;
     const ends = {
       source: sender?.mac ?? PROBE_PLACEHOLDER_MAC,
-      destination: receiver?.mac ?? PROBE_PLACEHOLDER_MAC,
+      destination: receiver?.mac ?? PROBE_FLOODED_MAC,
     };
     return { device, ...ends, isSwitched: true };
   }

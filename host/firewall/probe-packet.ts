@@ -24,6 +24,8 @@ export const PROBE_PACKET_IP_IDS = { stops: 0xbeef, leaves: 0xbef0, ruleTarget: 
 const TTL = 2;
 /** A locally administered MAC address, used when the real address is unknown. */
 export const PROBE_PLACEHOLDER_MAC = '02:57:4e:00:00:01';
+/** A destination MAC address that no interface has, so that the bridge floods the probe. */
+export const PROBE_FLOODED_MAC = '02:57:4e:00:00:02';
 /** The nftables hook priorities that place the probe's chains before and after all other chains. */
 export const PROBE_CHAIN_PRIORITIES = { first: -2_000_000_000, last: 2_000_000_000 } as const;
 const { first: FIRST, last: LAST } = PROBE_CHAIN_PRIORITIES;
