@@ -25,6 +25,8 @@ export const NPC_NFT_TABLE = 'weave-npc';
 export const BRIDGE_PORT_NFT_TABLE = 'weave-ports';
 /** The NFLOG group through which the bridge port table passes DHCP requests to the router. */
 export const DHCP_NFLOG_GROUP = 22350;
+/** The NFLOG group through which that table reports VMs' packets that exceed the bridge's MTU. */
+export const OVERSIZED_NFLOG_GROUP = 22351;
 /**
  * The nftables table for `weave allow` (families inet and bridge). It exists only while there are
  * rules.

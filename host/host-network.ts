@@ -16,6 +16,7 @@ import type { MulticastFloodReason } from '../multicast/flood-reasons.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
 import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
+import { ExternalPortRestorer, type ExternalPortStore } from './bridge/external-ports.js';
 import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
 import { MulticastSnooping } from './bridge/multicast-snooping.js';
 import { PortAliasRestorer } from './bridge/port-aliases.js';
@@ -57,6 +58,7 @@ export interface HostNetworkOptions {
   /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
   readonly exposureStore: ExposedAddressStore;
+  readonly externalPortStore: ExternalPortStore;
   readonly portSecurity: PortSecurityOptions;
   /** Whether bridged packets between workloads must traverse netfilter. */
   readonly filtersBridge: boolean;
@@ -87,6 +89,7 @@ export class HostNetwork {
   readonly #netfilter: BridgeNetfilter | null;
   readonly #snooping = new MulticastSnooping();
   readonly #aliases = new PortAliasRestorer();
+  readonly #externalPorts: ExternalPortRestorer;
   readonly #attachments: AttachedWorkloadScanner;
   readonly #exposures: ExposedAddressManager;
   readonly routes: HostRouteManager;
@@ -129,6 +132,7 @@ export class HostNetwork {
       neighbours: () => this.#exposures.neighbours,
     });
     this.ipv6Forwarding = new Ipv6ForwardingChecker(deps);
+    this.#externalPorts = new ExternalPortRestorer(options.externalPortStore, deps);
     this.#attachments = new AttachedWorkloadScanner(this.#bridge, deps);
     const onPortRepair = (): void => {
       this.#counters.portRepairs += 1;
@@ -177,6 +181,8 @@ export class HostNetwork {
   setUpBridge({ isTapHandedOver = false } = {}): Promise<boolean> {
     return this.#queue.run(async () => {
       this.#exposures.adopt(await this.#bridge.setUp(isTapHandedOver), this.routes.addressCheck());
+      const { bridge, links } = this.#bridge.require();
+      this.#externalPorts.repair(bridge, links);
       return this.portSecurity.hasTable();
     });
   }
@@ -331,6 +337,10 @@ export class HostNetwork {
     if (this.repairKernelPort()) counters.tapRepairs += 1;
     this.#bridge.checkHairpin(links);
     const bridge = links.find(wanted) ?? this.#bridge.require().bridge;
+    if (this.#externalPorts.repair(bridge, links)) {
+      counters.bridgeRepairs += 1;
+      links = this.#bridge.links();
+    }
     this.#checkIpv6Mtu(bridge);
     if (this.#exposures.isIncomplete(bridge)) {
       counters.addressRepairs += this.#exposures.repairAddresses(
@@ -349,6 +359,12 @@ export class HostNetwork {
     await this.portSecurity.reconcile(linkNames(links), guarded);
     health.set('kernel table overflow', this.#fullTables.check(netns.readTableUsage(netns.host)));
     return totalRepairs(counters) > before;
+  }
+
+  /** Whether the kernel routes IPv4 packets that arrive on the bridge. */
+  get forwardsIpv4(): boolean {
+    const { sysctl, netns } = this.#deps;
+    return sysctl.read(netns.host, `net/ipv4/conf/${this.#options.bridge}/forwarding`) !== '0';
   }
 
   /** Whether another program has disabled IPv6 on the bridge by lowering its MTU. */

@@ -137,5 +137,9 @@ function networkOptions(
       read: () => store.state.exposures,
       write: (exposures) => store.update({ exposures: [...exposures] }),
     },
+    externalPortStore: {
+      read: () => store.state.externalPorts,
+      write: (externalPorts) => store.update({ externalPorts }),
+    },
   };
 }

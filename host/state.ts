@@ -18,6 +18,17 @@ export const hostStateSchema = z.object({
     )
     .nullable()
     .default(null),
+  /** The bridge ports that Weave Net did not create. See bridge/external-ports.ts. */
+  externalPorts: z
+    .array(
+      z.object({
+        key: z.string(),
+        bridgeIndex: z.number(),
+        hairpin: z.boolean(),
+        isIsolated: z.boolean(),
+      }),
+    )
+    .default([]),
 });
 
 export type StoredHostState = z.infer<typeof hostStateSchema>;
@@ -31,6 +42,6 @@ export type StoredHostState = z.infer<typeof hostStateSchema>;
 export function sanitizeHostState(
   { exposures }: StoredHostState,
   isReadable: (check: () => void) => boolean,
-): StoredHostState {
+): Pick<StoredHostState, 'exposures'> {
   return { exposures: exposures?.filter(({ cidr }) => isReadable(() => parseCidr(cidr))) ?? null };
 }

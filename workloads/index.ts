@@ -51,6 +51,7 @@ import { createVmCheckRoute, createWorkloadApiRoutes } from './routes.js';
 import type { StoredIpamRangeState } from './state.js';
 import { type BridgeLoopListener, watchForBridgeLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';
+import { answerOversizedPackets } from './vms/oversized-packets.js';
 import { checkVmPorts } from './vms/vm-port-check.js';
 import { VmService } from './vms/vm-service.js';
 
@@ -122,8 +123,8 @@ interface LaterFeatures extends Pick<WorkloadRenumbererDeps, 'docker' | 'cni'> {
 
 export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
   /**
-   * Starts three periodic tasks: checking the workloads' gateways, detecting bridge loops, and
-   * updating the IPAM and DNS warnings.
+   * Starts the periodic tasks: checking the workloads' gateways, detecting bridge loops, answering
+   * oversized packets from VMs, and updating the IPAM and DNS warnings.
    */
   watch(loops: BridgeLoopListener): void;
   /**
@@ -211,6 +212,7 @@ export async function startWorkloads(
     watch: (loops) => {
       env.scheduler.every(5000, 'workload gateway check', () => attachments.reconciler.check());
       watchForBridgeLoops(config.bridge, { env, host, facts: loops });
+      shutdown.add('path MTU discovery for VMs', answerOversizedPackets(deps));
       // Update the warnings periodically, so that they are logged even if no client requests a
       // status report.
       env.scheduler.every(30_000, 'IPAM and DNS health check', () => void refreshStatus());

@@ -7,7 +7,7 @@ import { type Cidr, isIpv6 } from '../../core/ip.js';
 /**
  * Returns the sysctl settings for an overlay interface. The settings shorten the ARP and NDP
  * timers, so that the interface quickly notices when an IP address moves to another workload. They
- * also disable the processing of IPv6 router advertisements.
+ * also disable IPv6 router advertisements and duplicate address detection.
  * Source: docs/reference/host-network.md 5.
  * @param addresses The addresses that will be assigned to the interface.
  */
@@ -20,6 +20,8 @@ export function buildNeighbourSysctls(
     // Re-enable IPv6, because container engines disable it in containers that have no IPv6 address.
     [`${ipv6}/disable_ipv6`, '0'],
     [`${ipv6}/ndisc_notify`, '1'],
+    // Keep the IPv6 addresses while the interface is down, as the kernel does for IPv4.
+    [`${ipv6}/keep_addr_on_down`, '1'],
     ...shortNeighbourTimers('ipv6', interfaceName),
   ];
   return [
@@ -30,6 +32,9 @@ export function buildNeighbourSysctls(
     // Send a gratuitous ARP when the interface comes up or its MAC address changes.
     [`net/ipv4/conf/${interfaceName}/arp_notify`, '1'],
     noRouterAdvertisements(interfaceName),
+    // The link-local address is derived from a unique MAC address. Duplicate address detection
+    // would only make it unusable for up to two seconds after the interface comes up.
+    [`${ipv6}/accept_dad`, '0'],
     ...(addresses.some(({ address }) => isIpv6(address)) ? ipv6Settings : []),
   ];
 }

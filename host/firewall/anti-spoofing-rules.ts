@@ -10,9 +10,9 @@
  *                    Drop priority tags (VLAN 0), which receivers treat as untagged.
  *    closed pods     Allow only ARP, in both directions, until network policies are applied.
  *    external ports  Clamp the TCP MSS, because VMs default to an MTU of 1500 and the bridge drops
- *                    oversized frames. Rate-limit a port that returns the host's own frames, which
- *                    indicates a loop. These ports are matched by name, because some kernels
- *                    cannot match on the bridge.
+ *                    oversized frames. Report other oversized packets to the router. Rate-limit a
+ *                    port that returns the host's own frames, which indicates a loop. These ports
+ *                    are matched by name, because some kernels cannot match on the bridge.
  *
  * Ports are stored as set elements, so the rules do not change when ports come and go. Each element
  * of the `pods` set has a comment that identifies its pod, which the router reads back after a
@@ -25,6 +25,7 @@
 import {
   BRIDGE_PORT_NFT_TABLE,
   DHCP_NFLOG_GROUP,
+  OVERSIZED_NFLOG_GROUP,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../api/host-resources.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
@@ -161,6 +162,22 @@ const WITHIN_NIC_RATE = `update @nic-rates { iifname limit rate ${NIC_UPDATE_RAT
 /** Limits each port's DHCP requests, so that one VM cannot crowd out the requests of other VMs. */
 const WITHIN_DHCP_RATE = 'update @dhcp-rates { iifname limit rate 50/second burst 100 packets }';
 
+/** The MTU of a guest that has not been configured with the bridge's. */
+const GUEST_MTU = 1500;
+
+/**
+ * Returns the rules that report packets which are too large for the bridge. The packets are not
+ * dropped, because a GSO frame can have the same length and still consist of segments that fit.
+ */
+const reportOversizedRules = (mtu: number, bridgeMac: string): string[] =>
+  mtu >= GUEST_MTU
+    ? []
+    : [
+        `meta length > ${mtu} meta length <= ${GUEST_MTU} meta l4proto != 6 ether daddr != ${bridgeMac} ` +
+          'update @oversized-rates { iifname limit rate 2/second burst 4 packets } ' +
+          `log group ${OVERSIZED_NFLOG_GROUP}`,
+      ];
+
 /** Returns a rule that clamps the TCP MSS. A smaller MSS is left unchanged. */
 const clampMssRule = (etherType: string, bytes: number): string =>
   `ether type ${etherType} tcp flags & syn == syn tcp option maxseg size set ${bytes}`;
@@ -253,6 +270,7 @@ const buildChains = (
     `iifname @looped ether daddr != ${mac} jump looped-port`,
     HIDE_QUERIES,
     `meta pkttype 1-2 ${rateLimitRule('broadcasts', limits)}`,
+    ...reportOversizedRules(mtu, mac),
     'jump segments',
     'accept',
   ],
@@ -348,6 +366,7 @@ const SETS: Readonly<Record<string, string>> = {
   nics: `type ifname . ether_addr . ipv4_addr; size ${MAX_NICS}; flags dynamic,timeout; timeout 10s;`,
   'nic-rates': dynamicPortSet(SOURCE_LIFETIME),
   'dhcp-rates': dynamicPortSet(SOURCE_LIFETIME),
+  'oversized-rates': dynamicPortSet(SOURCE_LIFETIME),
   looped: dynamicPortSet(LOOPED_LIFETIME),
   'loop-frames': dynamicPortSet(SOURCE_LIFETIME),
   broadcasts: dynamicPortSet(SOURCE_LIFETIME),

@@ -11,6 +11,7 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, cidrContains, cidrsOverlap, networkOf, parseCidr } from '../../core/ip.js';
 import type { HostNetwork } from '../host-network.js';
+import { readCarrierChanges } from '../linux/carrier-changes.js';
 import type { HostDeps, LanRoutingPlan } from '../linux/host-deps.js';
 import { NO_SOURCE } from '../linux/lan-routes.js';
 import { type AttachedWorkload, isDefaultRoute, type RouteState } from '../linux/link-state.js';
@@ -50,7 +51,8 @@ export class WorkloadLanRoutes {
     const { host, hostDeps, env } = this.#deps;
     const { ip, netns } = hostDeps;
     const ports = ip.links(netns.host).filter((one) => one.master === this.#bridge && one.carrier);
-    const inputs = JSON.stringify([networks, exposed, ports.map(({ index }) => index)]);
+    const portStates = ports.map(({ index, name }) => [index, readCarrierChanges(name)]);
+    const inputs = JSON.stringify([networks, exposed, portStates]);
     if (inputs === this.#lastInputs && ++this.#idleSyncs < MAX_IDLE_SYNCS) return;
     const workloads = (await host.attachments()).filter(({ isUp }) => isUp);
     const errors = new Map<string, string>();

@@ -14,6 +14,8 @@ export interface LinkSettings {
   readonly hairpin?: boolean;
   /** Makes the bridge port receive all multicast, regardless of snooping. */
   readonly isMulticastRouter?: true;
+  /** Stops the bridge port from reaching other isolated ports. */
+  readonly isIsolated?: boolean;
   /** The interface group, which firewall rules can match. */
   readonly group?: number;
   readonly up?: true;

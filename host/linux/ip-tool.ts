@@ -96,6 +96,7 @@ function setLink(netlink: RouteNetlink, name: string, settings: LinkSettings): v
   if (master !== undefined) {
     netlink.setMaster(index, master === null ? 0 : netlink.link(master).index);
   }
+  if (settings.isIsolated) netlink.setIsolated(index);
   if (hairpin !== undefined) netlink.setHairpin(index, hairpin);
   if (isMulticastRouter) netlink.setMulticastRouter(index);
   if (group !== undefined) netlink.setGroup(index, group);

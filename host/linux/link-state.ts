@@ -29,6 +29,8 @@ export interface LinkState {
   readonly hairpin: boolean;
   /** Whether this bridge port receives all multicast, regardless of snooping. */
   readonly isMulticastRouter: boolean;
+  /** Whether this bridge port is isolated, so that it cannot reach other isolated ports. */
+  readonly isIsolated: boolean;
   /** The interface group, which is 0 by default. */
   readonly group: number;
   /** The interface alias. `weave attach` stores the workload's name or ID in the alias. */

@@ -61,6 +61,7 @@ const toLinkState = (
   group: link.group,
   hairpin: link.hairpin,
   isMulticastRouter: link.isMulticastRouter,
+  isIsolated: link.isIsolated,
   master: nameOf(link.master),
   peerIndex: link.kind === 'veth' && link.peerIndex !== 0 ? link.peerIndex : null,
   peerName: link.kind === 'veth' && link.peerNetnsId === null ? nameOf(link.peerIndex) : null,

@@ -78,7 +78,7 @@ const IFLA_INFO_KIND = 1;
 const IFLA_INFO_DATA = 2;
 const IFLA_INFO_SLAVE_DATA = 5;
 const VETH_INFO_PEER = 1;
-const IFLA_BRIDGE_PORT = { mode: 4, multicastRouter: 25 } as const;
+const IFLA_BRIDGE_PORT = { mode: 4, multicastRouter: 25, isolated: 33 } as const;
 /**
  * The value of the bridge port option `multicast_router` that makes a port receive the traffic of
  * all multicast groups permanently.
@@ -159,6 +159,8 @@ export interface NetlinkLink {
   readonly hairpin: boolean;
   /** Whether this bridge port is a permanent multicast router port, which receives all groups. */
   readonly isMulticastRouter: boolean;
+  /** Whether this bridge port is isolated, so that it cannot reach other isolated ports. */
+  readonly isIsolated: boolean;
   /** The UDP port of a VXLAN device, or 0 for other interfaces. */
   readonly vxlanPort: number;
   /** A tunnel's remote address, or null if the interface is not a point-to-point tunnel. */
@@ -382,6 +384,10 @@ export class RouteNetlink {
   /** Enables or disables hairpin mode on a bridge port. */
   setHairpin(port: number, isOn: boolean): void {
     this.#setPort(port, (info) => info.attributeU8(IFLA_BRIDGE_PORT.mode, isOn ? 1 : 0));
+  }
+
+  setIsolated(port: number): void {
+    this.#setPort(port, (info) => info.attributeU8(IFLA_BRIDGE_PORT.isolated, 1));
   }
 
   /**
@@ -665,6 +671,7 @@ function parseLink({ body }: NetlinkMessage): NetlinkLink {
     peerNetnsId: attributes.get(IFLA.linkNetnsId)?.readInt32LE(0) ?? null,
     hairpin: portOption(IFLA_BRIDGE_PORT.mode) === 1,
     isMulticastRouter: portOption(IFLA_BRIDGE_PORT.multicastRouter) === PERMANENT_ROUTER,
+    isIsolated: portOption(IFLA_BRIDGE_PORT.isolated) === 1,
     vxlanPort: kind === 'vxlan' ? vxlanPort(options) : 0,
     remote: remoteOf(kind, options),
     bridge: kind === 'bridge' && options !== undefined ? parseBridge(options) : null,

@@ -56,12 +56,14 @@ export class VmDnsNameRegistrar {
    * Returns the registered DNS label, which has a suffix if the requested name was taken. Returns
    * null if no name is registered.
    * @param previous The result of the previous call, which may predate a router restart.
+   * @param mayDropSuffix Whether a VM with a suffix takes the requested name if that is now free.
    */
   set(
     id: string,
     requested: string | null,
     addresses: readonly Ip[],
     previous: string | null = null,
+    mayDropSuffix = false,
   ): string | null {
     const names = this.#names;
     const present = [...names.table.entriesOfContainer(id)];
@@ -75,7 +77,7 @@ export class VmDnsNameRegistrar {
     const wanted =
       label === null || addresses.length === 0
         ? null
-        : this.#choose(id, label, addresses, previous);
+        : this.#choose(id, label, addresses, { previous, mayDropSuffix });
     for (const { hostname, data } of present) {
       if (hostname === wanted && addresses.includes(data as Ip)) continue;
       names.remove({ hostname, containerId: id, record: parseAddressRecord(data) });
@@ -100,7 +102,15 @@ export class VmDnsNameRegistrar {
    * Chooses a name that no other host, workload or VM has, or returns null if there is none. VMs
    * cloned from the same image often report the same hostname.
    */
-  #choose(id: string, label: string, addresses: readonly Ip[], previous: string | null) {
+  #choose(
+    id: string,
+    label: string,
+    addresses: readonly Ip[],
+    {
+      previous,
+      mayDropSuffix,
+    }: { readonly previous: string | null; readonly mayDropSuffix: boolean },
+  ) {
     const { table, domain } = this.#names;
     const present = [...table.entriesOfContainer(id)][0]?.hostname ?? null;
     const entriesOf = (name: string) => [...table.lookUp(canonicalizeDomainName(name))];
@@ -132,6 +142,8 @@ export class VmDnsNameRegistrar {
     // address, so it could make them collide with an existing name.
     const isFree = (one: string): boolean =>
       !isReservedForHost(this.#names, one) && (one === present || entriesOf(one).every(isOwn));
+    const plain = `${label}.${domain}`;
+    if (mayDropSuffix && name !== plain && isFree(plain)) return plain;
     return [name, longName].find(isFree) ?? null;
   }
 }

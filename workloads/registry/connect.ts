@@ -11,7 +11,11 @@
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
-import { cidrListIncludesAddress, cidrListIncludesCidr } from '../../core/host-cidr.js';
+import {
+  cidrListIncludesAddress,
+  cidrListIncludesCidr,
+  MULTICAST_NETWORK,
+} from '../../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '../../core/ip.js';
 import { type Mac, parseMac } from '../../core/mac.js';
 import { SerialQueue } from '../../core/serial-queue.js';
@@ -43,6 +47,11 @@ export interface PlannedRoute {
   /** The next hop, or null for an on-link route. */
   readonly gateway: Ip | null;
 }
+
+export const MULTICAST_ROUTE: PlannedRoute = {
+  destination: parseCidr(MULTICAST_NETWORK),
+  gateway: null,
+};
 
 export interface WorkloadInterfaceSpec {
   /**

@@ -15,10 +15,11 @@ import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../..
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
+import { readCarrierChanges } from '../../host/linux/carrier-changes.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import type { WorkloadConnector } from './connect.js';
+import { MULTICAST_ROUTE, type WorkloadConnector } from './connect.js';
 import {
   computeDesiredNetworkConfig,
   DEFAULT_ROUTES,
@@ -32,9 +33,15 @@ import { openTargetNetns } from './workload-target.js';
 export interface ReconcilerDeps {
   readonly env: Env;
   readonly workloads: Pick<WorkloadRegistryRunner, 'registry' | 'setRoutes'>;
-  readonly host: Pick<HostNetwork, 'attachments' | 'exposures' | 'expose' | 'ipv6Forwarding'>;
+  readonly host: Pick<
+    HostNetwork,
+    'attachments' | 'exposures' | 'expose' | 'forwardsIpv4' | 'ipv6Forwarding'
+  >;
   readonly hostDeps: Pick<HostDeps, 'netns' | 'engines'>;
-  readonly connector: Pick<WorkloadConnector, 'find' | 'moveRoutes' | 'syncDerivedIpv6'>;
+  readonly connector: Pick<
+    WorkloadConnector,
+    'find' | 'addRoutes' | 'moveRoutes' | 'syncDerivedIpv6'
+  >;
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   /**
    * The IPAM allocation range, or null if IPAM is disabled. The warning about a missing gateway is
@@ -57,8 +64,8 @@ interface DesiredState {
   readonly entry: StoredWorkload;
   readonly wanted: WorkloadNetworkConfig;
   /**
-   * The desired configuration serialised as JSON. A workload is skipped if this string has not
-   * changed since the workload was last configured.
+   * The desired configuration and the port's carrier changes, serialised as JSON. A workload is
+   * skipped if this string has not changed since the workload was last configured.
    */
   readonly key: string;
 }
@@ -104,9 +111,13 @@ export class WorkloadReconciler {
     return routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null;
   }
 
-  /** Returns the gateway and DNS settings to offer to a VM with this address. */
+  /**
+   * Returns the gateway and DNS settings to offer to a VM with this address. A host that does not
+   * forward is not offered as a gateway, because that route could displace one on another NIC.
+   */
   async configurationOf(cidr: Cidr): Promise<WorkloadNetworkConfig> {
     const wanted = computeDesiredNetworkConfig({ routes: DEFAULT_ROUTES }, [cidr], this.#state());
+    if (!this.#deps.host.forwardsIpv4) return { ...wanted, routes: [] };
     await this.#promoteGateways([{ wanted }]);
     return wanted;
   }
@@ -151,7 +162,8 @@ export class WorkloadReconciler {
     // container runtime, so they must not be removed if forwarding is disabled later.
     const forwardsIpv6 = state.forwardsIpv6 || entry.id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
     const wanted = computeDesiredNetworkConfig(entry, cidrs, { ...state, forwardsIpv6 });
-    return { entry, wanted, key: JSON.stringify([entry.port, wanted]) };
+    const flaps = entry.port === null ? null : readCarrierChanges(entry.port);
+    return { entry, wanted, key: JSON.stringify([entry.port, flaps, wanted]) };
   }
 
   #state(): HostGatewayState {
@@ -194,11 +206,14 @@ export class WorkloadReconciler {
       const isPod = id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
       const found = connector.find(netns, dev, isPod ? id : '');
       if (found?.port.name !== port) return;
+      // Leave a link that the workload has set down. It is configured when it comes up again.
+      if (!found.link.up) return;
       // Update the workload's IPv6 addresses, unless it is a pod or a container on a Docker
       // network. A pod's addresses cannot change, and Docker manages the addresses on its networks.
       if (!isPod && spec !== null) {
         await connector.syncDerivedIpv6(netns, found, spec.cidrs.map(parseCidr));
       }
+      if (spec?.multicastRoute) connector.addRoutes(netns, dev, [MULTICAST_ROUTE]);
       connector.moveRoutes(netns, dev, routes, wanted.routes);
     } finally {
       netns.close();

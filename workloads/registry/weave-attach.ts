@@ -4,19 +4,15 @@
  * docs/reference/host-network.md 4.
  */
 import { RequestError } from '../../core/errors.js';
-import {
-  cidrListIncludesCidr,
-  MULTICAST_NETWORK,
-  parseInterfaceCidr,
-} from '../../core/host-cidr.js';
-import { type Cidr, formatCidr, parseCidr } from '../../core/ip.js';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/host-cidr.js';
+import { type Cidr, formatCidr } from '../../core/ip.js';
 import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
 import {
   deriveWorkloadVethName,
   WORKLOAD_INTERFACE_NAME,
   WORKLOAD_READY_FLAG,
 } from '../../host/linux/interface-names.js';
-import type { WorkloadConnector } from './connect.js';
+import { MULTICAST_ROUTE, type WorkloadConnector } from './connect.js';
 import { identifyTargetWorkload, openTargetNetns } from './workload-target.js';
 
 /** The properties of a workload that address allocation needs. */
@@ -33,8 +29,6 @@ export interface WorkloadIdentity {
   /** Whether the interface exists without an address, because an attach was interrupted. */
   readonly isHalfAttached: boolean;
 }
-
-const MULTICAST_ROUTE = { destination: parseCidr(MULTICAST_NETWORK), gateway: null };
 
 /**
  * Attaches and detaches workloads. Each workload is specified by a target: a network namespace, a

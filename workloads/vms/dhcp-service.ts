@@ -3,17 +3,19 @@
  * performs the I/O, calls the allocator and probes for other DHCP servers. Another server only
  * causes a warning, because any workload can imitate one.
  *
- * Messages arrive in two ways. `DhcpRequestReader` delivers the requests of local VMs with their
+ * Messages arrive in two ways. `PortFrameReader` delivers the requests of local VMs with their
  * ingress port, and only those requests can change a VM's name or addresses. A packet socket on the
  * bridge delivers the replies of other DHCP servers, and the requests of VMs that have moved to
  * another host.
  */
 import { setTimeout as delay } from 'node:timers/promises';
+import { DHCP_NFLOG_GROUP } from '../../api/host-resources.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
+import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac, parseMac } from '../../core/mac.js';
 import { randomIntBelow } from '../../core/random.js';
 import type { HostNetwork } from '../../host/host-network.js';
@@ -34,8 +36,8 @@ import {
   parseDhcp,
   readFrameMacs,
 } from './dhcp-message.js';
-import { DhcpRequestReader } from './dhcp-request-reader.js';
 import { type DhcpAction, DhcpServer } from './dhcp-server.js';
+import { PortFrameReader } from './port-frame-reader.js';
 import { vmIdForMac } from './vm-registry.js';
 import type { VmService } from './vm-service.js';
 
@@ -59,6 +61,8 @@ export interface DhcpServiceDeps {
 }
 
 const READ_MS = 200;
+/** The first byte of an IPv4 header without options. */
+const PLAIN_IPV4 = 0x45;
 const SEARCH_MS = 10 * 60_000;
 /** The interval between probes while another DHCP server answers them. */
 const RECHECK_MS = 30_000;
@@ -105,7 +109,7 @@ export class DhcpService {
   /** The number of consecutive probes that no other DHCP server has answered. */
   #unanswered = 0;
   readonly #startedMs: number;
-  readonly #requests = new DhcpRequestReader();
+  readonly #requests = new PortFrameReader(DHCP_NFLOG_GROUP);
   /** The transaction ID of each client's last DHCPREQUEST for an address that was unavailable. */
   readonly #failedRequests = new Map<Mac, number>();
   /** The MAC address that was most recently rejected on each bridge port, keyed by port index. */
@@ -239,7 +243,9 @@ export class DhcpService {
     if (bridgeFrames.length + portFrames.length === 0) return;
     const ports = [...this.#deps.vms.refreshPorts().values()];
     const vmPorts = new Set(ports.flatMap(({ index, isVm }) => (isVm ? index : [])));
-    const vmFrames = portFrames.filter(({ port }) => vmPorts.has(port));
+    const vmFrames = portFrames.filter(
+      ({ port, frame }) => vmPorts.has(port) && frame[ETHERNET_HEADER_BYTES] === PLAIN_IPV4,
+    );
     const bridgeMac = vmFrames.length === 0 ? null : parseMac(this.#bridge().mac);
     for (const { frame, port } of vmFrames) {
       const message = this.#parse(frame);
@@ -401,7 +407,7 @@ export class DhcpService {
     const { mac, mtu } = this.#bridge();
     const frame = buildDhcpReply(message, { mac: parseMac(mac), address: hostAddress }, address, {
       prefixLength: cidr?.prefixLength ?? 0,
-      gateway: routes.flatMap(({ gateway }) => gateway ?? [])[0] as Ip | null,
+      gateway: (routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null) as Ip | null,
       nameServer: (resolver?.address ?? null) as Ip | null,
       domain: resolver?.search.replace(/\.$/, '') ?? null,
       mtuBytes: mtu,

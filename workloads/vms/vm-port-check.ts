@@ -2,7 +2,6 @@
  * The `weave doctor` check for VM ports. It reads the state of each port from the kernel, sends ARP
  * probes to the VM's addresses, and injects a DHCP request into the port.
  */
-import { readFileSync } from 'node:fs';
 import {
   createFaultFinding,
   createFindingFromFaultCode,
@@ -118,25 +117,15 @@ async function checkPort(
 /** Returns a finding for the first kernel setting that stops the port from working, or null. */
 function checkPortSettings(
   subject: string,
-  { name, up, mtu }: LinkState,
+  { name, up, mtu, isIsolated }: LinkState,
   bridgeMtu: number,
 ): DiagnosticFinding | null {
   const details = { host: name, number: bridgeMtu };
   if (!up) return createFindingFromFaultCode('fault', subject, 'vm-port-down', details);
-  if (isPortIsolated(name)) {
+  if (isIsolated) {
     return createFindingFromFaultCode('warning', subject, 'vm-port-isolated', details);
   }
   return mtu < bridgeMtu
     ? createFindingFromFaultCode('fault', subject, 'vm-port-mtu', details)
     : null;
-}
-
-/** Returns whether a bridge port has the `isolated` flag. Source: sysfs-class-net, brport. */
-function isPortIsolated(port: string): boolean {
-  try {
-    return readFileSync(`/sys/class/net/${port}/brport/isolated`, 'utf8').trim() === '1';
-  } catch {
-    // The port has just been removed.
-    return false;
-  }
 }

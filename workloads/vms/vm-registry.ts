@@ -173,6 +173,14 @@ export class VmRegistry {
     return this.#entries.get(id)?.port ?? null;
   }
 
+  /**
+   * Returns how long ago a VM appeared on its bridge port. The result is infinite if the VM was
+   * already running when the router started.
+   */
+  uptimeMsOf(id: string, wallMs: number): number {
+    return wallMs - (this.#entries.get(id) ?? UNBOUND).boundMs;
+  }
+
   /** Returns the IDs of the VMs that are running behind a bridge port. */
   runningOn(port: number): string[] {
     return [...this.#entries].flatMap(([id, one]) => (one.isOn && one.port === port ? id : []));

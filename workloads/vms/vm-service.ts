@@ -64,6 +64,12 @@ const REVIEW_MS = 10_000;
  * new host time to register the name.
  */
 const NAME_GRACE_MS = 5_000;
+/**
+ * How long after its start a VM that got a name suffix still takes the plain name if that becomes
+ * free. A VM that replaces another one can start before the old record is gone. Later, the suffix
+ * stays, so that a clone does not take the name whenever the original reboots.
+ */
+const NAME_HANDOVER_MS = 20_000;
 
 export class VmService {
   readonly #options: VmServiceOptions;
@@ -136,13 +142,19 @@ export class VmService {
    * @throws {RequestError} `machine-on` if the VM is still running.
    */
   async release(target: string): Promise<readonly string[] | null> {
-    const found = this.listByDnsName().find((one) => one.target === target || one.mac === target);
+    const matches = this.listByDnsName().filter((one) => [one.target, one.mac].includes(target));
+    // A stopped VM is listed under the name that it asked for, which its replacement may now have.
+    const found = matches.find(({ isOff }) => isOff) ?? matches[0];
     if (found === undefined) return null;
     if (found.isOff !== true) {
       const text = `VM ${target} is still using its address; shut it down or detach its NIC from the bridge first`;
       throw new RequestError('machine-on', text, 409);
     }
-    this.#perform(this.#registry.release(vmIdForMac(parseMac(found.mac))));
+    const id = vmIdForMac(parseMac(found.mac));
+    const label = this.#registry.labelOf(id);
+    this.#perform(this.#registry.release(id));
+    // The operator has freed the name, so a VM that asked for it gets it even if rules protect it.
+    for (const vm of this.#registry.list()) if (vm.label === label) this.#updateName(vm, true);
     await this.#deps.runner.flush();
     await this.#deps.workloadStore.flush();
     return found.cidrs;
@@ -261,15 +273,24 @@ export class VmService {
     const actions = this.#registry.update(ports, nics, clock.wallMs());
     for (const action of actions) this.#perform(action);
     this.#reportRefused(ports);
-    for (const { id, label, dnsLabel, lastSeenMs } of names === null ? [] : this.#registry.list()) {
-      const isThere = this.#registry.isOn(id) || clock.wallMs() - lastSeenMs < NAME_GRACE_MS;
-      const addresses = isThere ? this.#held(id).map(({ address }) => address) : [];
-      this.#registry.amend(id, { dnsLabel: names?.set(id, label, addresses, dnsLabel) ?? null });
+    for (const vm of this.#registry.list()) {
+      const isNew = this.#registry.uptimeMsOf(vm.id, clock.wallMs()) < NAME_HANDOVER_MS;
+      // A protected name may be missing only because its owner's host is restarting.
+      this.#updateName(vm, isNew && names?.isPinned(vm.id) === false);
     }
     const state = JSON.stringify(this.#registry.list().map((vm) => ({ ...vm, lastSeenMs: 0 })));
     if (state !== this.#storedState) this.#deps.workloadStore.touch();
     this.#storedState = state;
     await this.#detectMigrations();
+  }
+
+  #updateName({ id, label, dnsLabel, lastSeenMs }: StoredVm, mayDropSuffix: boolean): void {
+    const { names, env } = this.#deps;
+    if (names === null) return;
+    const isThere = this.#registry.isOn(id) || env.clock.wallMs() - lastSeenMs < NAME_GRACE_MS;
+    const addresses = isThere ? this.#held(id).map(({ address }) => address) : [];
+    const registered = names.set(id, label, addresses, dnsLabel, mayDropSuffix);
+    this.#registry.amend(id, { dnsLabel: registered });
   }
 
   /**

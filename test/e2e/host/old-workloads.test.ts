@@ -49,6 +49,8 @@ class Fixture {
   docker: DockerHost | null = null;
   options: Record<string, readonly string[]> = { range: ['--ipalloc-range', RANGE] };
   password: string | null = null;
+  /** The long-running workload of each kind. */
+  readonly old = new Map<string, Sample>();
 
   constructor(lab: Lab, [host, ...others]: readonly [Host, Host, Host]) {
     this.lab = lab;
@@ -185,6 +187,18 @@ const EVENTS: Readonly<Record<string, (fixture: Fixture) => Promise<unknown>>> =
       return (await lab.exec(host.netns, ['ip', 'route', 'show', 'dev', 'weave'])).stdout !== '';
     });
   },
+  'the workloads set their links down and up': async (fixture) => {
+    for (const sample of fixture.old.values()) {
+      const script = ['down', 'up'].map((state) => `ip link set ${sample.interfaceName} ${state}`);
+      const inside = ['nsenter', `--net=${await sample.netns()}`, 'sh', '-c', script.join(' && ')];
+      assert.equal((await fixture.lab.exec(fixture.host.netns, inside)).code, 0);
+    }
+    // Wait for the periodic check, because attaching a workload would trigger one.
+    const { name } = fixture.old.get('a network namespace') as Sample;
+    await waitFor('the default route', 20_000, async () => {
+      return (await fixture.lab.exec(name, ['ip', 'route'])).stdout.includes('default');
+    });
+  },
   [HIDDEN]: ({ host }) => host.weaveOk('hide'),
   'the host is exposed again': ({ host }) => host.weaveOk('expose', '10.36.100.2/16'),
   'IPv6 forwarding is enabled': async ({ lab, host }) => {
@@ -279,7 +293,7 @@ async function compareAll(
   events: typeof EVENTS,
   t: TestContext,
 ): Promise<void> {
-  const old = new Map<string, Sample>();
+  const { old } = fixture;
   for (const [kind, attach] of Object.entries(kinds)) old.set(kind, await attach(fixture));
   const differences: string[] = [];
   for (const [event, trigger] of Object.entries(events)) {

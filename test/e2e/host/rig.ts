@@ -110,6 +110,7 @@ export class HostFixture {
       portSecurity: { checksPods: false, expectNpc: false },
       filtersBridge: false,
       exposureStore: memoryExposureStore(null),
+      externalPortStore: { read: () => [], write: () => {} },
     };
     const network = new FixtureNetwork({ ...defaults, ...options }, adapt(deps));
     this.#networks.push(network);

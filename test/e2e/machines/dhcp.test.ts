@@ -50,6 +50,7 @@ e2e(
     const [h1, h2] = (await start(lab, 2)) as [Host, Host];
     // Wait for the first lease, because a newly started router first waits for other hosts.
     assert.ok(await new VirtualMachine(h1, 'early', 8).requestLease('udhcpc', 'early'));
+    lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
     for (const [index, client] of DHCP_CLIENTS.entries()) {
       // The request is sent before the router has noticed the port, and the client would retry only
       // after 3 s.
@@ -195,3 +196,18 @@ e2e(
     assert.notEqual(code, 0);
   },
 );
+
+e2e('a VM gets a default route only from a host that forwards', ['udhcpc'], async (lab) => {
+  const [h1] = (await start(lab, 1)) as [Host];
+  const boot = async (number: number, forwarding: string): Promise<VirtualMachine> => {
+    lab.sysctl(h1.netns, 'net/ipv4/ip_forward', forwarding);
+    const machine = new VirtualMachine(h1, `vm${number}`, number);
+    assert.ok(await machine.requestLease('udhcpc', `vm${number}`));
+    return machine;
+  };
+  const hasDefaultRoute = async (machine: VirtualMachine): Promise<boolean> =>
+    (await machine.exec('ip', 'route')).stdout.includes('default via');
+  const [first, second] = [await boot(1, '0'), await boot(2, '1')];
+  await waitFor('the default route', 10_000, () => hasDefaultRoute(second));
+  assert.equal(await hasDefaultRoute(first), false);
+});

@@ -1,6 +1,6 @@
 /**
  * Tests that forged DHCP messages change nothing for another VM, that less common DHCP messages are
- * answered, and that `weave doctor` finds broken VM ports.
+ * answered, that `weave doctor` finds broken VM ports, and that VMs survive common changes.
  *
  *   db, vm, container ── [h1] ── [h2] ── vm, container
  */
@@ -10,7 +10,7 @@ import { DhcpSocket } from '../../../sys/ethernet/dhcp-socket.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
 import { parseDhcp, DhcpMessageType as Type } from '../../../workloads/vms/dhcp-message.js';
-import { e2e, startMesh } from '../../support/e2e.js';
+import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { VirtualMachine } from '../../support/lab/virtual-machine.js';
@@ -196,5 +196,116 @@ e2e('weave doctor finds broken VM ports, and its fixes work', [], async (lab) =>
   await waitFor('a working port', 10_000, async () => {
     const findings = await diagnose();
     return findings.length === 1 && findings[0]?.text.startsWith('the VM answers');
+  });
+});
+
+e2e('VMs keep working through changes to themselves and to the bridge', [], async (lab, t) => {
+  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+  const [h1, h2] = hosts;
+  lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '0');
+  const args = [...ARGS, '--ipalloc-init', 'consensus=2'];
+  await startMesh(hosts, { args, password: PASSWORD });
+  const first = new VirtualMachine(h1, 'first', 1);
+  await waitForName(h2, 'app1', await lease(first, { hostName: 'app1' }));
+  const far = await Workload.join(h2, 'far');
+
+  const assertNoFalseFault = async (): Promise<void> => {
+    assert.doesNotMatch((await h1.weave('doctor')).stdout, /blocks packets between workloads/);
+  };
+  await t.test('weave doctor finds no firewall fault when all VMs are stopped', async () => {
+    first.switchOff();
+    await assertNoFalseFault();
+    first.switchOn();
+    await waitForName(h2, 'app1', await lease(first, { hostName: 'app1' }));
+  });
+
+  await t.test('weave doctor finds no firewall fault for a VM on a TAP device', async () => {
+    // Like a TAP device, a veth whose other end is on the host does not lead to a workload.
+    lab.ip(first.netns, [`link set eth0 netns ${h1.netns} name guest0`]);
+    lab.ip(h1.netns, ['link set guest0 up']);
+    await assertNoFalseFault();
+    lab.ip(h1.netns, [`link set guest0 netns ${first.netns} name eth0`]);
+    lab.ip(first.netns, ['link set eth0 up']);
+    await waitForName(h2, 'app1', await lease(first, { hostName: 'app1' }));
+  });
+
+  first.switchOff();
+  const vm = new VirtualMachine(h1, 'second', 2);
+  const address = await lease(vm, { hostName: 'app1' });
+  await t.test('a VM that replaces another one immediately gets its name', async () => {
+    await waitForName(h2, 'app1', address);
+    assert.equal(await resolve(h2, 'app1-0002'), '');
+  });
+
+  await t.test("a guest with an MTU of 1500 learns the bridge's MTU", async () => {
+    const near = await Workload.join(h1, 'near');
+    lab.ip(h1.netns, ['link set tap2 mtu 1500']);
+    lab.ip(vm.netns, ['link set eth0 mtu 1500']);
+    const ping = (to: string, ...options: string[]) => vm.exec('ping', ...options, to);
+    await waitFor('a reply', 10_000, async () => (await ping(far.address, '-c1')).code === 0);
+    assert.match((await ping(far.address, '-c1', '-s1472', '-Mdo')).stdout, /mtu = 1376/);
+    // The smallest packets fit the path between the hosts, and the largest are sent without DF.
+    for (const size of [1360, 1472, 3000]) {
+      for (const to of [near.address, far.address]) {
+        lab.ip(vm.netns, ['route flush cache']);
+        await waitFor(`a reply to ${size} bytes from ${to}`, 20_000, async () => {
+          return (await ping(to, '-c1', '-W2', `-s${size}`)).code === 0;
+        });
+      }
+    }
+  });
+
+  await t.test(
+    'VMs are reattached with their port settings after the bridge is deleted',
+    async () => {
+      const unplugged = new VirtualMachine(h1, 'unplugged', 3);
+      await waitForName(h2, 'unplugged', await lease(unplugged, { hostName: 'unplugged' }));
+      lab.ip(h1.netns, ['link set tap2 type bridge_slave isolated on', 'link set tap3 nomaster']);
+      await waitForName(h2, 'unplugged', '');
+      const assertRestored = async (): Promise<void> => {
+        await waitFor('a reply from the VM', 30_000, () => far.reaches(address));
+        await waitForName(h2, 'app1', address);
+        const { stdout } = await lab.exec(h1.netns, [
+          'ip',
+          '-d',
+          '-o',
+          'link',
+          'show',
+          'master',
+          'weave',
+        ]);
+        assert.match(stdout, /tap2.* isolated on/);
+        assert.doesNotMatch(stdout, /tap3/);
+      };
+      lab.ip(h1.netns, ['link del weave']);
+      await assertRestored();
+      await h1.stopRouter();
+      lab.ip(h1.netns, ['link del weave']);
+      await h1.startRouter({ args, password: PASSWORD, peers: [h2.address] });
+      await assertRestored();
+    },
+  );
+
+  await t.test('a protected name passes to a new VM only after weave detach', async () => {
+    await h1.weaveOk('allow', 'host2', 'app1');
+    await ask(vm, { type: Type.request, wanted: address });
+    vm.switchOff();
+    const newAddress = await lease(new VirtualMachine(h1, 'third', 4), { hostName: 'app1' });
+    await waitForName(h2, 'app1-0004', newAddress);
+    await holdFor(6_000);
+    assert.equal(await resolve(h2, 'app1'), address);
+    await h1.weaveOk('detach', vm.mac);
+    await waitForName(h2, 'app1', newAddress);
+  });
+
+  await t.test('the link-local address of a new workload is usable immediately', async () => {
+    const netns = lab.addNetns('fresh');
+    // Make duplicate address detection, which the lab disables, take a long time.
+    lab.sysctl(netns, 'net/ipv6/conf/default/accept_dad', '1');
+    lab.sysctl(netns, 'net/ipv6/conf/default/dad_transmits', '100');
+    await h2.weaveOk('attach', netns);
+    const { stdout } = await lab.exec(netns, ['ip', '-6', 'address', 'show', 'ethwe']);
+    assert.match(stdout, /inet6 fe80:/);
+    assert.doesNotMatch(stdout, /tentative/);
   });
 });

@@ -74,6 +74,7 @@ test('readLinks returns the attributes of a bridge, its ports and their veth pee
       multicastSnooping: true,
       filtersPackets: true,
       isMulticastRouter: false,
+      isIsolated: false,
       multicastQuerier: false,
       group: 0,
       addresses: [parseCidr('10.1.1.1/24'), parseCidr('10.1.1.2/24')],

@@ -16,6 +16,7 @@ const PLAIN: LinkState = {
   peerNetnsId: null,
   hairpin: false,
   isMulticastRouter: false,
+  isIsolated: false,
   alias: '',
   group: 0,
   stp: false,

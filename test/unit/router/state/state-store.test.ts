@@ -38,6 +38,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     neighbours: [],
     configuredTargets: [],
     exposures: null,
+    externalPorts: [],
     rules: [],
     routeApprovals: { caKey: null, entries: [] },
     signedRules: { caKey: null, entries: [] },

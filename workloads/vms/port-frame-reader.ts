@@ -1,9 +1,8 @@
 /**
- * Receives DHCP requests together with the bridge port on which they arrived. A sender can forge
- * every byte of a frame, but not its port. A packet socket on the bridge does not report the port,
- * so an nftables rule in anti-spoofing-rules.ts passes the requests to the router through NFLOG.
+ * Receives frames, such as DHCP requests, together with the bridge port on which they arrived. A
+ * sender can forge every byte of a frame, but not its port. A packet socket on the bridge does not
+ * report the port, so nftables rules in anti-spoofing-rules.ts pass the frames on through NFLOG.
  */
-import { DHCP_NFLOG_GROUP } from '../../api/host-resources.js';
 import { errorText } from '../../core/errors.js';
 import { NflogReader } from '../../sys/netlink/packet-log.js';
 
@@ -16,27 +15,31 @@ export interface PortFrame {
 const MAX_PACKET_BYTES = 1500;
 /** Maximum number of reads per `receive` call, so that a flood cannot block the caller. */
 const MAX_READS = 256;
-/** The first byte of an IPv4 header without options. */
-const PLAIN_IPV4 = 0x45;
 
-export class DhcpRequestReader {
+export class PortFrameReader {
+  readonly #group: number;
   #reader: NflogReader | null = null;
-  /** The error from the last attempt to receive DHCP requests, or null if the attempt succeeded. */
+  /** The error from the last attempt to receive frames, or null if the attempt succeeded. */
   error: string | null = null;
 
+  /** @param group The NFLOG group to read. */
+  constructor(group: number) {
+    this.#group = group;
+  }
+
   /**
-   * Returns the requests received since the last call. After an error, the next call reopens the
+   * Returns the frames received since the last call. After an error, the next call reopens the
    * socket. During an upgrade, for example, the previous router may still hold the NFLOG group.
    */
   receive(): PortFrame[] {
     const frames: PortFrame[] = [];
     try {
-      this.#reader ??= new NflogReader(DHCP_NFLOG_GROUP, MAX_PACKET_BYTES);
+      this.#reader ??= new NflogReader(this.#group, MAX_PACKET_BYTES);
       for (let reads = 0; reads < MAX_READS; reads++) {
         const packets = this.#reader.take();
         if (packets === null) break;
         for (const { ingress, payload } of packets === 'lost' ? [] : packets) {
-          if (ingress === undefined || payload[0] !== PLAIN_IPV4) continue;
+          if (ingress === undefined) continue;
           const frame = Buffer.concat([ingress.linkHeader, payload]);
           frames.push({ port: ingress.interfaceIndex, frame });
         }

@@ -1,0 +1,48 @@
+/**
+ * Tells VMs the bridge's MTU through path MTU discovery. Some DHCP clients, such as
+ * systemd-networkd, ignore the MTU option, and a bridge drops oversized frames without an error.
+ *
+ * The error is sent even if the packet lacks the DF bit, because a bridge does not fragment either.
+ * TCP needs none of this, because its MSS is clamped.
+ */
+import { OVERSIZED_NFLOG_GROUP } from '../../api/host-resources.js';
+import type { Env } from '../../core/env.js';
+import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
+import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp.js';
+import type { HostNetwork } from '../../host/host-network.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
+import { isVmBridgePort } from '../../host/linux/interface-names.js';
+import { sendFrame } from '../../sys/ethernet/packet-socket.js';
+import { PortFrameReader } from './port-frame-reader.js';
+
+export interface OversizedPacketDeps {
+  readonly env: Env;
+  readonly host: Pick<HostNetwork, 'portSecurity'>;
+  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
+}
+
+const POLL_MS = 500;
+/** Maximum number of errors per poll. Sending one blocks the router for about 15 ms. */
+const MAX_ERRORS = 4;
+
+/** Starts answering oversized packets with ICMP errors. Returns a function that stops it. */
+export function answerOversizedPackets({ env, host, hostDeps }: OversizedPacketDeps): () => void {
+  const reader = new PortFrameReader(OVERSIZED_NFLOG_GROUP);
+  const error = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
+  const stopPolling = env.scheduler.every(POLL_MS, 'path MTU discovery for VMs', () => {
+    const { externalPorts, mtu } = host.portSecurity.bridge;
+    if (externalPorts.length === 0) return;
+    let sent = 0;
+    for (const { port, frame } of reader.receive()) {
+      const bytes = buildIcmpTooBig(error, parseFrame(new Frame(), frame, 0, frame.length), mtu);
+      const link = bytes === 0 ? null : hostDeps.ip.link(hostDeps.netns.host, port);
+      if (link === null || !link.carrier || !isVmBridgePort(link)) continue;
+      sendFrame(link.name, error.subarray(0, bytes));
+      if (++sent === MAX_ERRORS) return;
+    }
+  });
+  return () => {
+    stopPolling();
+    reader.close();
+  };
+}
