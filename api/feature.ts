@@ -5,8 +5,10 @@
  * calls them in start order. The HTTP server, the report and `/metrics` then loop over the results,
  * so they know nothing about any particular feature.
  */
+
 import type { Route } from '../core/io/route-helpers.js';
 import type { MetricFamily } from '../core/metrics.js';
+import type { Problem } from '../core/problem.js';
 import type { NetworkEvent } from './overview.js';
 import type { ExtendedStatusReport, RouterStatusReport } from './report.js';
 
@@ -40,6 +42,11 @@ export interface ReportSection {
   readonly legacy?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
   /** The fields that the feature adds to the `WeaveNet` section of the status report. */
   readonly extras?: Partial<ExtendedStatusReport>;
+  /**
+   * The problems that follow from the feature's current state. A problem that should also be logged
+   * goes to `Env.health` instead.
+   */
+  readonly problems?: readonly Problem[];
   /** Event counters, keyed by name. They are merged into `WeaveNet.Counters`. */
   readonly counters?: Readonly<Record<string, number>>;
   /** Debugging data, keyed by name. It is merged into `Router.OverlayDiagnostics.sleeve`. */

@@ -2,16 +2,17 @@
  * Classifies the health of each host from one router's point of view. `weave doctor`, `weave top`,
  * the dashboard and the metrics all use this classification, so they always agree.
  */
+
 import { nameSuffixOf } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
+import { createFault, createWarning, type Problem, type Severity } from '../core/problem.js';
 import { parseTargetHost } from '../core/target-address.js';
 import {
-  describeFault,
   explainConnectionFault,
   getPeerUdpPort,
   isConnectionOverTcp,
   type MembershipState,
-} from './faults.js';
+} from './connection-problems.js';
 import type { ConnectionStatusReport, ExtendedStatusReport, RouterStatusReport } from './report.js';
 
 export const HOST_STATES = [
@@ -37,18 +38,20 @@ export const HOST_STATES = [
 ] as const;
 export type HostState = (typeof HOST_STATES)[number];
 
-/** Severity levels, from best to worst. */
-export const HEALTH_LEVELS = ['ok', 'warning', 'fault'] as const;
+/** The severities that a host can have, from best to worst. `ok` means that it has no problem. */
+export const HEALTH_LEVELS = ['ok', 'warning', 'fault'] as const satisfies Severity[];
 export type HealthLevel = (typeof HEALTH_LEVELS)[number];
 
 interface Assessment {
   readonly state: HostState;
-  readonly level: HealthLevel;
-  /** Description of the problem without a trailing full stop, or empty if the host is healthy. */
-  readonly problem: string;
-  /** The suggested command or action, if any. */
-  readonly fix: string | null;
+  readonly problem: Problem | null;
 }
+
+export const levelOf = ({ problem }: Pick<Assessment, 'problem'>): HealthLevel =>
+  problem === null ? 'ok' : problem.severity === 'fault' ? 'fault' : 'warning';
+
+/** The area of the problems that concern another host. Their object is the host's nickname. */
+export const HOST_AREA = 'host';
 
 export interface HostHealth extends Assessment {
   /** The peer name, or null if no router has responded at the connection's address yet. */
@@ -81,7 +84,10 @@ const SLOW_MS = 300;
 /** Compares names in natural order, so that `node-9` sorts before `node-10`. */
 export const { compare: compareNames } = new Intl.Collator('en', { numeric: true });
 
-const ok = (state: HostState): Assessment => ({ state, level: 'ok', problem: '', fix: null });
+const ok = (state: HostState): Assessment => ({ state, problem: null });
+
+const adviseMeasuringLoss = (host: string): string =>
+  `run 'weave ping ${host} --sweep' to see whether loss depends on packet size, and 'ip -s link' to check for NIC errors`;
 
 /**
  * Returns the health of every host. The local host comes first, followed by the other peers sorted
@@ -100,21 +106,26 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     const address = () => (connection === null ? '' : connections.addressOf(connection));
     const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
     if (name === router.Name) return { ...host, ...ok('self') };
+    const subject = `${HOST_AREA}/${host.nickname}`;
     // A connection over TCP has its own diagnosis, which names the port to open.
     const isOverTcp = connection !== null && isConnectionOverTcp(weaveNet?.Connections[connection]);
     if (avoided.has(name) && !isOverTcp) {
-      const problem = `the direct link is avoided because of ${avoided.get(name)}`;
-      const fix = describeFault('lossy').fix(address() || name, 0, 'connected');
-      return { ...host, state: 'relayed', level: 'warning', problem, fix };
+      const text = `the direct link is avoided because of ${avoided.get(name)}`;
+      const fix = adviseMeasuringLoss(address() || name);
+      return {
+        ...host,
+        state: 'relayed',
+        problem: createWarning('link-avoided', subject, text, fix),
+      };
     }
-    const direct = connection === null ? null : connections.assess(connection);
+    const direct = connection === null ? null : connections.assess(connection, subject);
     if (direct !== null && connections.isEstablished(connection)) return { ...host, ...direct };
     // The route to this peer is direct although there is no TCP connection. This means that the
     // link was set up by NAT traversal.
     if (routes.get(name) === name) return { ...host, ...ok('connected') };
     // Traffic is relayed. A missing direct connection is normal behind NAT, so it is not a fault.
     if (routes.has(name)) return Object.assign(host, ok('relayed'));
-    return { ...host, ...assessUnreachable(direct, absentSeconds) };
+    return { ...host, ...assessUnreachable(subject, direct, absentSeconds) };
   };
   const peers = router.Peers ?? [];
   const present = new Set(peers.map(({ Name }) => Name));
@@ -143,19 +154,17 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     );
   const healthyNicknames = new Set(
     // A reinstalled host gets a suffix while its former identity still has the certified name.
-    hosts.flatMap(({ level, name, nickname }) =>
-      level === 'ok' ? nickname.replace(`-${nameSuffixOf(name ?? '')}`, '') : [],
+    hosts.flatMap(({ problem, name, nickname }) =>
+      problem === null ? nickname.replace(`-${nameSuffixOf(name ?? '')}`, '') : [],
     ),
   );
   const withSuggestedFix = (host: HostHealth): HostHealth => {
-    if (host.level !== 'fault' || host.fix !== null || !healthyNicknames.has(host.nickname))
+    const { problem, name, nickname } = host;
+    if (problem?.severity !== 'fault' || problem.fix !== null || !healthyNicknames.has(nickname))
       return host;
-    const { text, fix } = describeFault('namesake');
-    return {
-      ...host,
-      problem: `${host.problem}; ${text}`,
-      fix: fix(host.name ?? '', 0, 'connected'),
-    };
+    const message = `${problem.message}; another host has the same nickname`;
+    const fix = `if the host was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${name}' on an admin`;
+    return { ...host, problem: createFault(problem.code, problem.subject, message, fix) };
   };
   return [
     ...hosts.map(withSuggestedFix),
@@ -167,13 +176,20 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
  * Returns the health of a host that cannot be reached, either directly or through other peers.
  * @param seconds How long the host has been unreachable, or null if unknown.
  */
-function assessUnreachable(direct: Assessment | null, seconds: number | null): Assessment {
-  if (direct?.state === 'stopped' && direct.level === 'ok') return direct;
-  const since = seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`;
-  const base = { state: 'unreachable', level: 'fault', fix: null } as const;
+function assessUnreachable(
+  subject: string,
+  direct: Assessment | null,
+  seconds: number | null,
+): Assessment {
   if (direct !== null && seconds === null) return direct;
-  if (direct?.level !== 'fault') return { ...base, problem: `unreachable${since}` };
-  return { ...direct, problem: `unreachable${since}: ${direct.problem}` };
+  if (direct?.state === 'stopped' && direct.problem === null) return direct;
+  const text = `unreachable${seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`}`;
+  if (direct?.problem?.severity !== 'fault')
+    return { state: 'unreachable', problem: createFault('host-unreachable', subject, text) };
+  return {
+    ...direct,
+    problem: { ...direct.problem, message: `${text}: ${direct.problem.message}` },
+  };
 }
 
 export function getMembershipState({
@@ -228,21 +244,21 @@ class Connections {
     return index !== null && this.#extras[index]?.ErrorCode === 'peer-removed';
   }
 
-  assess(index: number): Assessment {
+  assess(index: number, subject: string): Assessment {
     const connection = this.#connections[index] as ConnectionStatusReport;
     const extra = this.#extras[index];
     if (isConnectionOverTcp(extra)) {
-      const { text, fix } = describeFault('over-tcp');
+      const port = getPeerUdpPort(connection, this.#port);
+      const text = 'connected over TCP, because UDP is blocked';
+      const fix = `for more speed, open UDP port ${port} on both hosts and on any firewall between them: 'ufw allow ${port}/udp'`;
       const isPlain = isUnencryptedConnection(connection.Attrs, this.#hasPassword);
       return {
         state: isPlain ? 'unencrypted' : 'connected',
-        level: 'warning',
-        problem: text,
-        fix: fix('', getPeerUdpPort(connection, this.#port), this.#membership),
+        problem: createWarning('over-tcp', subject, text, fix),
       };
     }
     if (connection.State === 'established')
-      return assessEstablished(connection, extra, this.#hasPassword);
+      return assessEstablished(subject, connection, extra, this.#hasPassword);
     if (connection.State === 'stopped') {
       // An inbound connection attempt from the host, even a failed one, shows that its router is
       // running again.
@@ -250,14 +266,17 @@ class Connections {
         ({ Outbound, Address }) =>
           !Outbound && parseTargetHost(Address) === parseTargetHost(connection.Address),
       );
-      return inboundIndex < 0 ? ok('stopped') : this.assess(inboundIndex);
+      return inboundIndex < 0 ? ok('stopped') : this.assess(inboundIndex, subject);
     }
-    const { fault, fix } = explainConnectionFault(connection, extra, this.#membership);
     if (connection.State === 'connecting' || connection.State === 'waiting') {
-      return { state: 'connecting', level: 'warning', problem: 'not connected yet', fix: null };
+      return {
+        state: 'connecting',
+        problem: createWarning('connecting', subject, 'not connected yet'),
+      };
     }
+    const problem = explainConnectionFault(connection, extra, subject, this.#membership);
     const isStopped = extra?.ErrorCode === 'tcp-econnrefused';
-    return { state: isStopped ? 'stopped' : 'unreachable', level: 'fault', problem: fault, fix };
+    return { state: isStopped ? 'stopped' : 'unreachable', problem };
   }
 
   /**
@@ -275,13 +294,17 @@ class Connections {
       // expected as long as an admin relays the traffic.
       if (name === null && ErrorCode === 'legacy-needs-admin' && this.#reachesLegacyPeer) return [];
       if (!Outbound || this.isRemoved(connection) || (name !== null && hosts.has(name))) return [];
-      return [{ name, nickname: NickName || Address, connection, ...this.assess(connection) }];
+      const nickname = NickName || Address;
+      return [
+        { name, nickname, connection, ...this.assess(connection, `${HOST_AREA}/${nickname}`) },
+      ];
     });
   }
 }
 
 /** Classifies an established connection by its loss, latency and encryption. */
 function assessEstablished(
+  subject: string,
   { Address, Attrs }: ConnectionStatusReport,
   extra: Extra | undefined,
   hasPassword: boolean,
@@ -291,14 +314,16 @@ function assessEstablished(
     LossPercent: loss = 0,
     Probes: probes = 0,
   } = extra?.RoundTrip ?? {};
-  const degraded = (state: 'lossy' | 'slow', measurement: string): Assessment => {
-    const { text, fix } = describeFault(state);
-    const suggestedFix = fix(parseTargetHost(Address), 0, 'connected');
-    return { state, level: 'warning', problem: `${measurement} ${text}`, fix: suggestedFix };
-  };
+  const host = parseTargetHost(Address);
+  const degraded = (state: 'lossy' | 'slow', text: string, fix: string): Assessment => ({
+    state,
+    problem: createWarning(state, subject, text, fix),
+  });
   const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
-  if (isCertain && loss >= LOSS_PERCENT) return degraded('lossy', `${loss} %`);
-  if (ms !== null && ms >= SLOW_MS) return degraded('slow', `${Math.round(ms)} ms`);
+  if (isCertain && loss >= LOSS_PERCENT)
+    return degraded('lossy', `${loss} % packet loss`, adviseMeasuringLoss(host));
+  if (ms !== null && ms >= SLOW_MS)
+    return degraded('slow', `${Math.round(ms)} ms round-trip time`, `weave ping ${host}`);
   return ok(isUnencryptedConnection(Attrs, hasPassword) ? 'unencrypted' : 'connected');
 }
 

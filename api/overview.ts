@@ -3,7 +3,9 @@
  * seconds. The dashboard and `weave top` display it. Hosts are referenced by their index in
  * `hosts`.
  */
+
 import { defineGetEndpoint } from '../core/json-endpoint.js';
+import type { Problem } from '../core/problem.js';
 import type { HealthLevel, HostState } from './host-health.js';
 
 /**
@@ -20,7 +22,7 @@ export interface NetworkOverview {
   /** One-line summary of the network's health, without a trailing full stop. */
   readonly summary: { readonly level: HealthLevel; readonly text: string };
   /** Current problems, most severe first. */
-  readonly problems: readonly NetworkProblemSummary[];
+  readonly problems: readonly OverviewProblem[];
   /** All known hosts, starting with the local host. */
   readonly hosts: readonly HostStatusSummary[];
   /**
@@ -58,13 +60,9 @@ export const OverviewLinkState = {
   oneWay: 2,
 } as const;
 
-export interface NetworkProblemSummary {
-  readonly level: HealthLevel;
-  /** Indexes of the affected hosts. */
-  readonly hosts: readonly number[];
-  readonly text: string;
-  /** The suggested command or action, or null if there is no separate fix. */
-  readonly fix: string | null;
+export interface OverviewProblem extends Problem {
+  /** Index of the affected host, which is 0 for a problem of the local host. */
+  readonly host: number;
 }
 
 export interface HostStatusSummary {

@@ -3,6 +3,7 @@
  * everything added in version 3 is under `WeaveNet`.
  * Source: docs/reference/http-api.md 8.
  */
+import type { Problem } from '../core/problem.js';
 import type { AdvertisedRouteInfo, AllowRulesReport } from './rules.js';
 
 /** A list that is `null` when empty, as in Weave Net 2. Clients must accept both forms. */
@@ -396,8 +397,10 @@ export interface MulticastStatusReport {
  * have. Empty lists are `[]`, never null.
  */
 export interface ExtendedStatusReport {
-  /** Problems that need an administrator's attention, one sentence each. */
-  readonly Warnings: readonly string[];
+  /** Everything that the router knows to be wrong, most severe first. */
+  readonly Problems: readonly Problem[];
+  /** The MTU of the bridge, or null if the bridge is missing. */
+  readonly BridgeMtu?: number | null;
   readonly Connections: readonly {
     readonly Address: string;
     readonly Overlay: string | null;

@@ -2,8 +2,9 @@
  * JSON endpoints for attaching workloads and for the host's own overlay addresses. Requests are
  * validated in workloads/routes.ts. Weave Net 2 has no such routes.
  */
+
 import { defineGetEndpoint, definePostEndpoint } from '../core/json-endpoint.js';
-import type { DiagnosticFinding } from './findings.js';
+import type { Problem } from '../core/problem.js';
 
 export const IPAM_DISABLED_MESSAGE = 'IPAM is disabled on this router (--ipalloc-range is empty)';
 
@@ -18,12 +19,11 @@ export const WorkloadEndpoints = {
   hide: definePostEndpoint<UnexposeRequest, AddressesReply>('/hide'),
   exposures: defineGetEndpoint<{ readonly exposures: readonly ExposedAddressInfo[] }>('/exposures'),
   /** Probes the bridge ports of VMs. It sends packets, so only root may call it. */
-  vmCheck: definePostEndpoint<
-    Record<string, never>,
-    { readonly findings: readonly DiagnosticFinding[] }
-  >('/vms/check'),
+  vmCheck: definePostEndpoint<Record<string, never>, { readonly checks: readonly Problem[] }>(
+    '/vms/check',
+  ),
   /** Lists pending IPAM requests and problems. */
-  ipamCheck: defineGetEndpoint<{ readonly findings: readonly DiagnosticFinding[] }>('/ipam/check', {
+  ipamCheck: defineGetEndpoint<{ readonly problems: readonly Problem[] }>('/ipam/check', {
     disabledMessage: IPAM_DISABLED_MESSAGE,
   }),
 };

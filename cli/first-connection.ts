@@ -1,8 +1,9 @@
 /** Waits for the router's first connection after `weave launch` or `weave join`. */
 
-import { diagnoseConnections } from '../api/findings.js';
-import { isUnencryptedConnection } from '../api/host-health.js';
+import { HOST_AREA, isUnencryptedConnection } from '../api/host-health.js';
+import { formatProblemLines, problemsOf } from '../api/problem-list.js';
 import { RouterUnreachableError } from '../api/transport.js';
+import { areaOf } from '../core/problem.js';
 import type { CommandContext } from './command-interface.js';
 
 const POLL_MS = 200;
@@ -39,11 +40,11 @@ export async function waitForFirstPeerConnection(
       return null;
     }
     if (report !== null && isLate) {
-      return diagnoseConnections(report)
-        .map(
-          ({ subject, text, fix }) => `${subject}: ${text}${fix === null ? '' : `\n  -> ${fix}`}`,
-        )
-        .join('\n');
+      const problems = problemsOf(report).filter(
+        (one) => one.code === 'not-a-member' || areaOf(one) === HOST_AREA,
+      );
+      const lines = problems.flatMap((problem) => formatProblemLines(problem));
+      return lines.join('\n') || 'no other host has connected';
     }
     await host.sleep(POLL_MS);
   }

@@ -2,7 +2,7 @@
  * Defines the side effects that commands have on the local host, such as starting the router and
  * cleaning up after it. Tests substitute a fake implementation.
  */
-import type { FaultCode } from '../api/faults.js';
+import type { ConnectionError } from '../api/connection-problems.js';
 import type { JoinTokenReply, NetworkWideOptions } from '../api/join-token-request.js';
 import type { ContainerHostsFile } from '../core/etc-hosts-of-container.js';
 import type { Family } from '../core/ip.js';
@@ -131,7 +131,7 @@ export interface HostActions {
    * Tests whether a router is listening at `HOST[:PORT]`. Returns null if a router responds.
    * Otherwise returns a code that identifies the failure.
    */
-  probePeer(peer: string): Promise<FaultCode | null>;
+  probePeer(peer: string): Promise<ConnectionError | null>;
   /**
    * Finds a container's /etc/hosts file. Returns null if the container is not found in any
    * container engine on this host.

@@ -4,7 +4,7 @@
  * the local router's own connections.
  * Source: docs/reference/wire-protocol.md 7.
  */
-import { isConnectionOverTcp } from '../api/faults.js';
+import { isConnectionOverTcp } from '../api/connection-problems.js';
 import { formatHostLabel } from '../api/find-endpoint.js';
 import { isUnencryptedConnection } from '../api/host-health.js';
 import type { PeerStatusReport, RouterStatusReport } from '../api/report.js';

@@ -1,14 +1,15 @@
 /**
  * Formats the summary that `weave status` prints on a terminal: the overall health, the hosts, and
- * their problems. The overall health is normally the same as in the web dashboard. It can be worse,
- * because the summary also checks the access rules and IPAM (see `diagnoseRulesAndIpam`).
+ * the problems. It shows the same data as the web dashboard.
  */
-import type { DiagnosticFinding } from '../api/findings.js';
-import { HEALTH_LEVELS, type HealthLevel } from '../api/host-health.js';
+
+import type { HealthLevel } from '../api/host-health.js';
 import { formatLocalRole } from '../api/host-labels.js';
 import type { HostStatusSummary, NetworkOverview } from '../api/overview.js';
-import { formatHostList, formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
+import { formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
+import { formatProblemLines } from '../api/problem-list.js';
 import type { RouterStatusReport } from '../api/report.js';
+import { compareSeverities } from '../core/problem.js';
 import { escapeUnprintable } from '../core/text.js';
 import { joinLines } from './command-interface.js';
 import { formatTable } from './table.js';
@@ -28,40 +29,11 @@ const LABELS: Readonly<Record<HealthLevel, string>> = {
   fault: 'FAULT',
 };
 
-/**
- * A problem with a host or with one of the router's services. `subject` names the host or service.
- */
-interface Problem extends Pick<DiagnosticFinding, 'subject' | 'text' | 'fix'> {
-  readonly level: HealthLevel;
-}
-
-/**
- * Formats the status summary for a terminal.
- * @param findings The results of `diagnoseRulesAndIpam`.
- */
-export function formatStatusSummary(
-  overview: NetworkOverview,
-  report: RouterStatusReport,
-  findings: readonly DiagnosticFinding[],
-): string {
-  const hostProblems = overview.problems.map(({ hosts, ...problem }) => ({
-    ...problem,
-    subject: formatHostList(overview, hosts),
-  }));
-  const serviceProblems = findings
-    .filter(({ state }) => state !== 'ok')
-    .map(
-      ({ state, ...rest }): Problem => ({ ...rest, level: state === 'fault' ? state : 'warning' }),
-    );
-  // A problem with a service, such as IPAM, may also appear among the router's own warnings. Drop
-  // the warning in that case, so that the problem is shown only once.
-  const otherProblems = hostProblems.filter(
-    ({ text }) => !serviceProblems.some((problem) => text.includes(problem.text)),
-  );
+export function formatStatusSummary(overview: NetworkOverview, report: RouterStatusReport): string {
   const sections = [
-    [verdict(overview.summary, serviceProblems)],
+    [`${LABELS[overview.summary.level]}: ${overview.summary.text}`],
     hostTable(overview),
-    problemLines([...otherProblems, ...serviceProblems]),
+    problemLines(overview),
     settingLines(report),
     ["'weave status --full' shows all services. 'weave doctor' also tests this host."],
   ];
@@ -73,23 +45,15 @@ export function formatStatusSummary(
     .join('\n');
 }
 
-const worstFirst = (a: { level: HealthLevel }, b: { level: HealthLevel }): number =>
-  HEALTH_LEVELS.indexOf(b.level) - HEALTH_LEVELS.indexOf(a.level);
-
-function verdict(summary: NetworkOverview['summary'], serviceProblems: readonly Problem[]): string {
-  const [worst = summary] = [summary, ...serviceProblems].sort(worstFirst);
-  const services = [...new Set(serviceProblems.map(({ subject }) => subject))].join(' and ');
-  const suffix = services === '' ? '' : `; there are problems with ${services}`;
-  return `${LABELS[worst.level]}: ${summary.text}${suffix}`;
-}
-
 /**
  * Formats the host table, with this host first and then the hosts that need attention. Hosts that
  * do not fit are summarised in a final line.
  */
 function hostTable({ hosts }: NetworkOverview): string[] {
   const isConnected = ({ state }: HostStatusSummary): number => Number(state === 'connected');
-  const others = hosts.slice(1).sort((a, b) => worstFirst(a, b) || isConnected(a) - isConnected(b));
+  const others = hosts
+    .slice(1)
+    .sort((a, b) => compareSeverities(a.level, b.level) || isConnected(a) - isConnected(b));
   const sorted = [...hosts.slice(0, 1), ...others];
   const table = formatTable(COLUMNS, sorted.slice(0, MAX_HOST_ROWS).map(hostCells));
   const omitted = sorted.slice(MAX_HOST_ROWS).map(({ state }) => HOST_STATE_LABELS[state]);
@@ -111,14 +75,12 @@ function hostCells({ nickname, address, state, path }: HostStatusSummary): strin
   ];
 }
 
-function problemLines(problems: readonly Problem[]): string[] {
+function problemLines({ problems, hosts }: NetworkOverview): string[] {
   const lines = problems
-    .toSorted(worstFirst)
     .slice(0, MAX_PROBLEMS)
-    .flatMap(({ subject, text, fix }) => [
-      `${subject}: ${text}`,
-      ...(fix === null ? [] : [`  -> ${fix}`]),
-    ]);
+    .flatMap((one) =>
+      formatProblemLines(one, one.host === 0 ? undefined : hosts[one.host]?.nickname),
+    );
   return problems.length > MAX_PROBLEMS
     ? [...lines, "… and more problems; run 'weave doctor'"]
     : lines;

@@ -1,8 +1,8 @@
 /** Tells the user why a request is blocked when address allocation takes a long time. */
 
-import { formatFinding } from '../api/findings.js';
 import { ApiResponseError, RouterUnreachableError } from '../api/transport.js';
 import { WorkloadEndpoints } from '../api/workloads.js';
+import { formatProblem } from '../core/problem.js';
 import type { CommandContext } from './command-interface.js';
 
 /**
@@ -20,10 +20,10 @@ export async function awaitAddressAllocation<T>(
   request: Promise<T>,
 ): Promise<T> {
   const explain = async (): Promise<void> => {
-    const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
-    if (findings.length === 0) return;
+    const { problems } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
+    if (problems.length === 0) return;
     context.note("Waiting for an address (run 'weave ipam check' for the current status):");
-    for (const finding of findings) context.note(`  ${formatFinding(finding)}`);
+    for (const problem of problems) context.note(`  ${formatProblem(problem)}`);
   };
   const cancel = context.host.after(EXPLAIN_AFTER_MS, () => {
     explain().catch((error: unknown) => {

@@ -13,6 +13,7 @@ import {
 } from '../api/io/cni-spool.js';
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
+import { createWarning } from '../core/problem.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import { cniRequestSchema } from './request-schema.js';
 
@@ -90,7 +91,14 @@ export class CniSpoolReplayer {
       }
       health.set(key, null);
     } catch (error) {
-      health.set(key, `failed to replay spooled CNI requests (will retry): ${errorText(error)}`);
+      health.set(
+        key,
+        createWarning(
+          'cni-replay-failed',
+          'pods',
+          `failed to replay spooled CNI requests (will retry): ${errorText(error)}`,
+        ),
+      );
     }
   }
 }

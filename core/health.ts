@@ -1,20 +1,24 @@
 /**
- * Tracks the current health warnings, which appear in `weave status`, the metrics and `weave
- * doctor`. A warning is logged only when it first appears, so a periodic check can set the same
- * warning repeatedly without flooding the log.
+ * Stores the problems that features have found in the background, until the router adds them to its
+ * report. A problem is logged only when it first appears, so a periodic check can set the same
+ * problem repeatedly without flooding the log.
  */
+
 import type { Clock } from './clock.js';
 import type { Logger } from './log.js';
-import { formatProblem, type Problem } from './problem.js';
+import {
+  formatProblem,
+  identifyProblem,
+  type Problem,
+  removeDuplicateProblems,
+} from './problem.js';
 import { RateLimitedLog } from './rate-limited-log.js';
 
 export class HealthTracker {
   readonly #clock: Clock;
   readonly #log: RateLimitedLog;
-  /**
-   * The current warnings, keyed by subject. The map stays small, because all keys are constants.
-   */
-  readonly #warnings = new Map<string, readonly string[]>();
+  /** The current problems, by check. The map stays small, because all keys are constants. */
+  readonly #problems = new Map<string, readonly Problem[]>();
 
   constructor({ clock, log }: { readonly clock: Clock; readonly log: Logger }) {
     this.#clock = clock;
@@ -22,33 +26,28 @@ export class HealthTracker {
   }
 
   /**
-   * Replaces the warnings that are stored under a key.
-   * @param key A constant string that names the subject, for example `state file`.
-   * @param warnings One or more sentences without a full stop, each giving the cause and the fix.
-   *   Null or undefined clears the key.
+   * Replaces the problems that a check has found.
+   * @param check A constant string that names the check, for example `state file`.
+   * @param problems Null if the check found nothing.
    */
-  set(
-    key: string,
-    warnings: string | Problem | readonly (string | Problem)[] | null | undefined,
-  ): void {
-    const before = this.get(key);
-    const now = [warnings ?? []]
-      .flat()
-      .map((one) => (typeof one === 'string' ? one : formatProblem(one)));
+  set(check: string, problems: Problem | readonly Problem[] | null): void {
+    const before = this.#problems.get(check) ?? [];
+    const now = removeDuplicateProblems([problems ?? []].flat());
+    const known = new Set(before.map(identifyProblem));
     const nowMs = this.#clock.nowMs();
-    for (const text of now) if (!before.includes(text)) this.#log.warn(key, text, {}, nowMs);
-    if (now.length > 0) this.#warnings.set(key, now);
-    else if (this.#warnings.delete(key)) {
-      this.#log.info(key, 'warning cleared', { was: before.join('; ') }, nowMs);
+    for (const problem of now) {
+      if (!known.has(identifyProblem(problem)))
+        this.#log.warn(check, formatProblem(problem), {}, nowMs);
+    }
+    if (now.length > 0) this.#problems.set(check, now);
+    else if (this.#problems.delete(check)) {
+      const was = before.map(({ message }) => message).join('; ');
+      this.#log.info(check, 'warning cleared', { was }, nowMs);
     }
   }
 
-  get(key: string): readonly string[] {
-    return this.#warnings.get(key) ?? [];
-  }
-
-  /** All current warnings, in the order in which their keys were first set. */
-  get all(): readonly string[] {
-    return [...this.#warnings.values()].flat();
+  /** All current problems, in the order in which their checks first found one. */
+  get all(): readonly Problem[] {
+    return [...this.#problems.values()].flat();
   }
 }

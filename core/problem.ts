@@ -36,6 +36,9 @@ export interface Fix {
 
 export const fixByCommand = (command: string, text = command): Fix => ({ text, command });
 
+/** Returns a fix whose advice is a clause that quotes the command. */
+export const fixByRunning = (command: string): Fix => fixByCommand(command, `run '${command}'`);
+
 /** Returns a function that creates problems. A string as `fix` is advice without a command. */
 const withSeverity =
   (severity: Severity) =>
@@ -55,6 +58,9 @@ export const createPassedCheck = (subject: string, message: string, fix?: Fix | 
 
 export const createSkippedCheck = (subject: string, message: string, fix?: Fix | string): Problem =>
   withSeverity('unknown')('not-checked', subject, message, fix);
+
+/** Returns the part of a problem's subject that precedes the object. */
+export const areaOf = ({ subject }: Problem): string => subject.split('/', 1)[0] as string;
 
 /** Returns a string that is equal for two records of the same problem. */
 export const identifyProblem = ({ code, subject }: Problem): string => `${code} ${subject}`;

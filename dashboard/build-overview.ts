@@ -1,11 +1,12 @@
 /** Builds the dashboard's overview from the router's report. The types are in api/overview.ts. */
 
-import { diagnoseMulticastDrops } from '../api/findings.js';
 import {
   assessHostHealth,
   compareNames,
+  HOST_AREA,
   type HostHealth,
   isUnencryptedConnection,
+  levelOf,
 } from '../api/host-health.js';
 import { createMemberLabeler } from '../api/host-labels.js';
 import {
@@ -17,26 +18,26 @@ import {
   type PeerConnectionSummary,
   type WorkloadSummary,
 } from '../api/overview.js';
+import { problemsOf } from '../api/problem-list.js';
 import type { MembershipReport, PeerStatusReport, RouterStatusReport } from '../api/report.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/workloads.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/containers.js';
+import { areaOf, type Problem } from '../core/problem.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../host/linux/interface-names.js';
 import { buildMulticastStatusRows } from '../multicast/index.js';
 import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-texts.js';
-import { findNetworkProblems, summarizeHealth } from './find-problems.js';
-import { findRuleAndRouteProblems, summarizeRoutes, summarizeRules } from './rules-and-routes.js';
+import { summarizeHealth } from './headline.js';
+import { summarizeRoutes, summarizeRules } from './rules-and-routes.js';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;
+/** Maximum number of problems to list. A network partition causes one for every host. */
+const MAX_PROBLEMS = 20;
 
-/**
- * Builds the network overview that the dashboard displays.
- * @param notReadyReason The reason why this host cannot carry traffic, or null if it is ready.
- */
+/** Builds the network overview that the dashboard displays. */
 export function buildDashboardOverview(
   report: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
-  notReadyReason: string | null,
   events: NetworkOverview['events'] = [],
 ): NetworkOverview {
   const extras = report.WeaveNet;
@@ -45,12 +46,16 @@ export function buildDashboardOverview(
   const { links, counts } = linksOf(report.Router.Peers ?? [], indexOf);
   const workloads = workloadsOf(report, attachments, indexOf);
   const names = new Map(workloads.map(({ name, address }) => [address, name]));
-  const warnings = warningsOf(report);
-  const policyProblems = findRuleAndRouteProblems(report);
+  const problems = problemsOf(report);
+  const bySubject = new Map(
+    classified.map(({ nickname }, index) => [`${HOST_AREA}/${nickname}`, index]),
+  );
   return {
     version: report.Version,
-    summary: summarizeHealth(classified, links, notReadyReason, warnings.length, policyProblems),
-    problems: findNetworkProblems(classified, links, warnings, notReadyReason, policyProblems),
+    summary: summarizeHealth(classified, problems),
+    problems: problems
+      .slice(0, MAX_PROBLEMS)
+      .map((problem) => ({ ...problem, host: bySubject.get(problem.subject) ?? 0 })),
     hosts: hostsOf(report, classified, counts, attachments, namedHosts(report)),
     links,
     removed: removedHosts(report),
@@ -75,8 +80,8 @@ export function buildDashboardOverview(
  * between hosts and their overlay names and addresses, which are expensive in a large network.
  */
 export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'hosts'> {
-  /** The local host's active health warnings. */
-  readonly warnings: readonly string[];
+  /** The problems of the local host. Those of other hosts are in `hosts`. */
+  readonly problems: readonly Problem[];
   /**
    * Peer names of the hosts that are reached through another host, because a direct connection to
    * them failed.
@@ -96,15 +101,10 @@ export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapsho
     version: report.Version,
     hosts: hostsOf(report, classified, [], [], new Map()),
     removedPeers: new Set(listRemovals(report).map(({ Peer }) => Peer)),
-    warnings: warningsOf(report),
+    problems: problemsOf(report).filter((problem) => areaOf(problem) !== HOST_AREA),
     relayedPeers: new Set([...failed.map(({ name }) => name), ...behindNat]),
   };
 }
-
-const warningsOf = (report: RouterStatusReport): readonly string[] => [
-  ...(report.WeaveNet?.Warnings ?? []),
-  ...diagnoseMulticastDrops(report).map(({ subject, text, fix }) => `${subject} ${text}; ${fix}`),
-];
 
 function hostsOf(
   report: RouterStatusReport,
@@ -121,7 +121,7 @@ function hostsOf(
   const owners = new Map((extras?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
   const routers = new Map(extras?.Routers?.map((one) => [one.Peer, one]));
   const traffic = new Map((extras?.DataPlane?.Traffic ?? []).map((one) => [one.Peer, one]));
-  return classified.map(({ name, nickname, state, level, problem, connection }, index) => {
+  return classified.map(({ name, nickname, state, problem, connection }, index) => {
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
     const owner = owners.get(name ?? '');
@@ -130,8 +130,8 @@ function hostsOf(
       name,
       nickname,
       state,
-      level,
-      problem,
+      level: levelOf({ problem }),
+      problem: problem?.message ?? '',
       address: entry?.Address ?? (state === 'self' ? (cidr?.replace(/\/.*/, '') ?? null) : null),
       dnsName: entry?.Hostname.replace(/\.$/, '') ?? null,
       fingerprint: fingerprints.get(name ?? '') ?? null,

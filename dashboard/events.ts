@@ -7,9 +7,11 @@
  * The log is short and may be read days later, so a flapping host must not fill it. A state change
  * is logged only after two consecutive polls have seen it.
  */
-import type { HostState } from '../api/host-health.js';
+
+import { type HostState, levelOf } from '../api/host-health.js';
 import type { HostStatusSummary, NetworkEvent } from '../api/overview.js';
 import { MAX_PEERS } from '../core/limits.js';
+import { formatProblem, identifyProblem, type Problem } from '../core/problem.js';
 import { parseTargetHost } from '../core/target-address.js';
 import type { NetworkSnapshot } from './build-overview.js';
 
@@ -21,8 +23,10 @@ const MAX_JOIN_EVENTS = 10;
  * cover a router restart.
  */
 const GONE_AFTER_MS = 2 * 60_000;
-/** A warning that recurs within this time is not logged again. */
-const WARNING_DEDUP_MS = 10 * 60_000;
+/** A problem that recurs within this time is not logged again. */
+const PROBLEM_DEDUP_MS = 10 * 60_000;
+/** The problems that every start of a router causes briefly. They are not logged. */
+const TRANSIENT_CODES = new Set(['not-ready', 'allocation-delayed', 'no-owners', 'route-blocked']);
 const STOPPED = 'was stopped';
 const RELAYED = 'is relayed through other hosts';
 /** The states in which a remote host cannot exchange traffic with this host. */
@@ -69,8 +73,8 @@ export class NetworkEventLog {
    */
   readonly #departed = new Set<string>();
   #previousVersion: string;
-  /** The time at which each health warning was last seen. Entries expire after WARNING_DEDUP_MS. */
-  readonly #warnings = new Map<string, number>();
+  /** The time at which each problem was last seen. Entries expire after PROBLEM_DEDUP_MS. */
+  readonly #problemSeenMs = new Map<string, number>();
 
   constructor({ events, hostNicknames, routerVersion }: StoredEventLog, nowMs: number) {
     this.#list = events;
@@ -135,7 +139,8 @@ export class NetworkEventLog {
       this.#hosts.delete(name);
       if (!now.removedPeers.has(name)) add('ok', nickname, 'has left');
     }
-    this.#findWarnings(now, nowMs, (text) => add('warning', localNickname, text));
+    for (const problem of this.#findNewProblems(now, nowMs))
+      add(levelOf({ problem }), localNickname, formatProblem(problem));
     this.append(found);
     return found;
   }
@@ -189,18 +194,15 @@ export class NetworkEventLog {
     return (last?.level ?? 'ok') === level && last?.text !== STOPPED;
   }
 
-  /**
-   * Adds an event for each health warning of this host that is new. Digits are ignored when
-   * comparing warnings, because a warning may contain a counter that changes between polls.
-   */
-  #findWarnings({ warnings }: NetworkSnapshot, nowMs: number, add: (text: string) => void): void {
-    for (const text of warnings) {
-      const key = text.replaceAll(/\d+/g, '#');
-      if (!this.#warnings.has(key)) add(text);
-      this.#warnings.set(key, nowMs);
+  #findNewProblems({ problems }: NetworkSnapshot, nowMs: number): Problem[] {
+    const fresh = problems.filter(
+      (problem) =>
+        !TRANSIENT_CODES.has(problem.code) && !this.#problemSeenMs.has(identifyProblem(problem)),
+    );
+    for (const problem of problems) this.#problemSeenMs.set(identifyProblem(problem), nowMs);
+    for (const [id, seenMs] of this.#problemSeenMs) {
+      if (nowMs - seenMs > PROBLEM_DEDUP_MS) this.#problemSeenMs.delete(id);
     }
-    for (const [key, seenMs] of this.#warnings) {
-      if (nowMs - seenMs > WARNING_DEDUP_MS) this.#warnings.delete(key);
-    }
+    return fresh;
   }
 }

@@ -38,8 +38,8 @@ const FILES: readonly (readonly [path: string, file: DashboardFileName, type: st
 /** The functions that provide the data for the dashboard's overview of the network. */
 export interface DashboardDataSources {
   readonly report: () => Promise<RouterStatusReport>;
-  /** Returns the result of the readiness probe. If the router is not ready, `text` explains why. */
-  readonly readiness: () => Promise<{ readonly ok: boolean; readonly text: string }>;
+  /** Runs the readiness probe, so that the next report includes its result. */
+  readonly probeReadiness: () => Promise<unknown>;
   readonly attachments: () => Promise<readonly WorkloadAttachmentInfo[]>;
 }
 
@@ -73,12 +73,9 @@ function pageRoutes(): Route[] {
 function overviewRoutes(sources: DashboardDataSources, recorder: DashboardHistorySource): Route[] {
   const overview = singleFlight(async () => {
     const { buildDashboardOverview } = await import('./build-overview.js');
-    const [report, attachments, { ok, text }] = await Promise.all([
-      sources.report(),
-      sources.attachments(),
-      sources.readiness(),
-    ]);
-    return buildDashboardOverview(report, attachments, ok ? null : text, recorder.events);
+    await sources.probeReadiness();
+    const [report, attachments] = await Promise.all([sources.report(), sources.attachments()]);
+    return buildDashboardOverview(report, attachments, recorder.events);
   });
   const history = singleFlight(async () => recorder.history);
   return [

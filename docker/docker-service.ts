@@ -32,11 +32,7 @@ import { DockerNetworkManager } from './engine-networks.js';
 import { IpamDriver } from './ipam-driver.js';
 import { ContainerNetworkConfigurator } from './joined-containers.js';
 import { type DockerLease, DockerLeases } from './leases.js';
-import {
-  getLegacyRouterWarning,
-  LEGACY_ROUTER_ENTRY_POINT,
-  LEGACY_ROUTER_WARNING_KEY,
-} from './legacy/router-container.js';
+import { getLegacyRouterWarning, LEGACY_ROUTER_ENTRY_POINT } from './legacy/router-container.js';
 import { NetworkDriver } from './network-driver.js';
 import type { DockerConfig, ProxyConfig } from './options.js';
 import type { PluginCounters } from './plugin-app.js';
@@ -102,6 +98,7 @@ export class DockerService implements WorkloadListener {
    */
   #needsScan = false;
   #hasTriedToServe = false;
+  #hasLegacyRouter = false;
   readonly counters: PluginCounters & Record<string, number> = {
     'docker-requests': 0,
     'docker-request-failures': 0,
@@ -265,8 +262,7 @@ export class DockerService implements WorkloadListener {
       void this.#proxied.handleStarted(id).catch((error) => this.#scanLater(error));
     } else if (kind === 'destroyed') {
       void this.#ipam.forget(id).catch((error) => this.#logFailure(error));
-      if (this.#deps.env.health.get(LEGACY_ROUTER_WARNING_KEY).length > 0)
-        void this.#scanContainers();
+      if (this.#hasLegacyRouter) void this.#scanContainers();
     } else if (kind === 'renamed') {
       void this.#configurator.setUpPending(id).catch((error) => this.#logFailure(error));
       if (formerName === undefined) return;
@@ -303,7 +299,9 @@ export class DockerService implements WorkloadListener {
         WAIT_ENTRY_POINT,
         LEGACY_ROUTER_ENTRY_POINT,
       ]);
-      this.#deps.env.health.set(LEGACY_ROUTER_WARNING_KEY, getLegacyRouterWarning(found));
+      const warning = getLegacyRouterWarning(found);
+      this.#hasLegacyRouter = warning !== null;
+      this.#deps.env.health.set('Weave Net 2 router', warning);
       await this.#proxied.handleListed(found);
     } catch (error) {
       this.#scanLater(error);

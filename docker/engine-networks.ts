@@ -2,8 +2,10 @@
  * Tracks the Docker networks that use this plugin. It also creates the default network, `weave`,
  * when an engine appears, and recreates it after `docker system prune`.
  */
+
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
+import { createWarning, type Problem } from '../core/problem.js';
 import type { DockerEngineClient, DockerNetwork } from './docker-engines.js';
 import {
   type DockerNetworkSettings,
@@ -102,7 +104,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
    * missing.
    */
   async prepare(sockets: readonly string[]): Promise<void> {
-    const problems: string[] = [];
+    const problems: Problem[] = [];
     for (const socket of sockets) {
       try {
         for (const { Id, Options } of await this.#listNetworks(socket)) {
@@ -110,7 +112,13 @@ export class DockerNetworkManager implements NetworkSettingsStore {
         }
         await this.#createDefault(socket);
       } catch (error) {
-        problems.push(`the Docker network "weave" is not available: ${errorText(error)}`);
+        problems.push(
+          createWarning(
+            'docker-network-missing',
+            `Docker/${socket}`,
+            `the Docker network "weave" is not available: ${errorText(error)}`,
+          ),
+        );
       }
     }
     this.#deps.env.health.set('Docker network "weave"', problems);

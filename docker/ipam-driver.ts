@@ -296,7 +296,7 @@ export class IpamDriver {
       if (!signal.aborted) throw error;
       const reasons = this.#addresses.runner
         .explain()
-        .map(({ text }) => text)
+        .map(({ message }) => message)
         .join('; ');
       const text = `timed out after ${REQUEST_TIMEOUT_MS / 1000} s waiting for an address from ${formatCidr(wanted)}`;
       throw new RequestError('ipam-timeout', reasons === '' ? text : `${text}: ${reasons}`);

@@ -7,6 +7,7 @@
 
 import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
+import { createWarning } from '../core/problem.js';
 import type { DockerEngineClient } from './docker-engines.js';
 
 export interface PendingContainerReconnect {
@@ -117,9 +118,12 @@ export class ContainerReconnector {
     const failed = [...this.#waiting].filter(([, lastError]) => lastError !== null);
     this.#deps.env.health.set(
       'Docker reconnections',
-      failed.map(
-        ([{ container }, lastError]) =>
+      failed.map(([{ container }, lastError]) =>
+        createWarning(
+          'docker-reconnect-failed',
+          `Docker/${container.name}`,
           `failed to reconnect container ${container.name} to its Docker network with a new address: ${lastError}; retrying`,
+        ),
       ),
     );
   }

@@ -5,13 +5,15 @@
  * reach each other.
  * Source: docs/reference/host-network.md.
  */
-import { formatSetMtuCommand } from '../api/faults.js';
+
 import type { PacketVerdict, ProbePacket } from '../api/packet-filter.js';
+import { formatSetMtuCommand } from '../api/problem-list.js';
 import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
 import { parseInterfaceCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { formatMac, type Mac, parseMac } from '../core/mac.js';
+import { createWarning, fixByRunning } from '../core/problem.js';
 import type { MulticastFloodReason } from '../multicast/flood-reasons.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
@@ -372,10 +374,21 @@ export class HostNetwork {
     return this.#hasLostIpv6;
   }
 
+  /** The bridge's current MTU, or null if the bridge is missing. */
+  get bridgeMtu(): number | null {
+    const { ip, netns } = this.#deps;
+    return ip.link(netns.host, this.#options.bridge)?.mtu ?? null;
+  }
+
   #checkIpv6Mtu({ mtu }: LinkState): void {
     this.#hasLostIpv6 = this.#deps.ipv6Mapping.range !== null && mtu < IPV6_MIN_MTU;
-    const text = `this host has no IPv6 overlay address because the bridge MTU was lowered to ${mtu}; run '${formatSetMtuCommand(IPV6_MIN_MTU)}'`;
-    this.#deps.env.health.set('bridge MTU', this.#hasLostIpv6 ? text : null);
+    const problem = createWarning(
+      'ipv6-mtu',
+      'bridge',
+      `this host has no IPv6 overlay address because the bridge MTU was lowered to ${mtu}`,
+      fixByRunning(formatSetMtuCommand(IPV6_MIN_MTU)),
+    );
+    this.#deps.env.health.set('bridge MTU', this.#hasLostIpv6 ? problem : null);
   }
 
   /**
@@ -412,7 +425,12 @@ export class HostNetwork {
     if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
     const problem = this.policyProblem;
     const what = 'network policies and Services do not work between pods on this host';
-    this.#deps.env.health.set('bridge netfilter', problem && `${what}: ${problem}`);
+    this.#deps.env.health.set(
+      'bridge netfilter',
+      problem === null
+        ? null
+        : createWarning('bridge-netfilter-off', 'bridge', `${what}: ${problem}`),
+    );
   }
 
   /**

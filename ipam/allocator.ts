@@ -8,12 +8,14 @@
  *
  * Source: docs/reference/ipam.md.
  */
+
 import { strict as assert } from 'node:assert';
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { RequestError } from '../core/errors.js';
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
+import type { Problem } from '../core/problem.js';
 import type { DigestSyncState, GossipData } from '../mesh/gossip-channel.js';
 import { AllocationState } from './allocation/allocation-state.js';
 import { PendingAddressRequests } from './allocation/requests.js';
@@ -28,7 +30,6 @@ import {
   IPAM_CHANNEL,
   type IpamAction,
   type IpamDeps,
-  type IpamFinding,
   type IpamGauges,
   type IpamOptions,
   type IpamRequestId,
@@ -457,7 +458,7 @@ export class Allocator implements IpamStateMachine {
     return !this.#arrival.isOver && owned.heldWithin([ring.range]).length > 0;
   }
 
-  explain(nowMs: number): readonly IpamFinding[] {
+  explain(nowMs: number): readonly Problem[] {
     return explainIpamProblems(this.#statusParts(), this.status(nowMs), nowMs);
   }
 

@@ -1,13 +1,12 @@
-/**
- * Builds the findings of `weave ipam check`: every IPAM problem or blocked request, with its cause.
- * The suggested fixes are in api/faults.ts.
- */
+/** Lists every IPAM problem and blocked request, with its cause and a suggested fix. */
+
 import { formatDuration } from '../core/duration.js';
 import { formatIpv4, formatIpv4Cidr, type NumericIpv4Cidr } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { formatPeerName } from '../core/peer-name.js';
+import { createFault, type Problem } from '../core/problem.js';
 import { escapeUnprintable } from '../core/text.js';
-import type { IpamFinding, IpamProblemCode, IpamStatus } from './interfaces.js';
+import type { IpamStatus } from './interfaces.js';
 import { findReasonNotToSuggestRemoval } from './peers/rmpeer-check.js';
 import { cidrToHostRange, cidrToRange, rangeSize, rangesOverlap } from './space/range.js';
 import { describeDuplicateAddressUser, type IpamStatusInputs } from './status.js';
@@ -15,22 +14,23 @@ import { describeDuplicateAddressUser, type IpamStatusInputs } from './status.js
 /** Maximum number of problems of each kind that `weave ipam check` lists. */
 const MAX_PER_CATEGORY = 20;
 
-/**
- * Creates one entry for the output of `weave ipam check`. `code` selects the suggested fix, and is
- * null if the problem resolves automatically. `subject` is the host or address that the fix refers
- * to.
- */
-const finding = (text: string, code: IpamProblemCode | null = null, subject = ''): IpamFinding => ({
-  code,
-  text,
-  subject,
-});
+/** Creates the problem for a request that waits for something which resolves automatically. */
+const delayed = (object: string, text: string): Problem =>
+  createFault('allocation-delayed', `addresses/${object}`, text);
+
+const cutOff = (subject: string, text: string): Problem =>
+  createFault(
+    'cut-off',
+    subject,
+    text,
+    "if those hosts are running, check the link with 'ip -br link', the route with 'ip route', and the firewall with 'weave doctor'",
+  );
 
 export function explainIpamProblems(
   inputs: IpamStatusInputs,
   status: IpamStatus,
   nowMs: number,
-): IpamFinding[] {
+): Problem[] {
   return [
     ...explainVote(inputs, status),
     ...explainPause(inputs, status),
@@ -46,13 +46,15 @@ export function explainIpamProblems(
   ];
 }
 
-function explainVote(_inputs: IpamStatusInputs, { vote }: IpamStatus): IpamFinding[] {
+function explainVote(_inputs: IpamStatusInputs, { vote }: IpamStatus): Problem[] {
   if (vote === null) return [];
   if (!vote.elector) {
     return [
-      finding(
-        'this host is an IPAM observer and has not yet received the range assignments from any peer',
+      createFault(
         'not-told',
+        'addresses',
+        'this host is an IPAM observer and has not yet received the range assignments from any peer',
+        "run 'weave connect HOST', where HOST owns addresses or takes part in the IPAM consensus",
       ),
     ];
   }
@@ -61,16 +63,24 @@ function explainVote(_inputs: IpamStatusInputs, { vote }: IpamStatus): IpamFindi
     missing > 0
       ? `the allocation range has not been divided among peers yet: only ${vote.knownNodes} of the ${vote.quorum} peers required for a quorum have been seen`
       : 'the allocation range has not been divided among peers yet: not enough peers have voted yet';
-  return [finding(text, 'no-owners')];
+  return [
+    createFault(
+      'no-owners',
+      'addresses',
+      text,
+      'start the missing hosts, or if the network has fewer hosts than expected, launch with --ipalloc-init consensus=NUMBER',
+    ),
+  ];
 }
 
-function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatus): IpamFinding[] {
+function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatus): Problem[] {
   switch (held) {
     case null:
       return [];
     case 'starting':
       return [
-        finding(
+        delayed(
+          'all',
           'allocation is paused until another range owner confirms the IP ranges of this host, because they may have been taken over while it was stopped or suspended',
         ),
       ];
@@ -79,22 +89,25 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatu
         .slice(0, 8)
         .map((peer) => inputs.peers.describe(peer));
       return [
-        finding(
+        delayed(
+          'all',
           `allocation is paused until these peers confirm the IP ranges of this host: ${names.join(', ')}. This normally takes milliseconds, or up to a minute if a peer is unresponsive`,
         ),
       ];
     }
     case 'cloned':
-      return [finding('allocation is paused because another host may have the same peer name')];
+      return [
+        delayed('all', 'allocation is paused because another host may have the same peer name'),
+      ];
     case 'isolated': {
       const { allocationState, peers, options } = inputs;
       const missing = [...allocationState.ring.owners()]
         .filter((peer) => peer !== options.localPeer && !peers.isReachable(peer))
         .map((peer) => peers.describe(peer));
       return [
-        finding(
+        cutOff(
+          'addresses',
           `allocation is paused because most range owners are unreachable (${missing.slice(0, 8).join(', ')}) and may take over the IP ranges of this host`,
-          'cut-off',
         ),
       ];
     }
@@ -105,7 +118,7 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatu
  * Reports unreachable peers that own address ranges. A peer that has only been unreachable briefly
  * is not reported, because it is likely to return.
  */
-function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: number): IpamFinding[] {
+function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: number): Problem[] {
   const { peers, allocationState } = inputs;
   const view = { peers, owners: allocationState.ring.owners() };
   const absent = status.owners.filter(
@@ -122,9 +135,15 @@ function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: numb
     const share = ((100 * addresses) / status.universeAddresses).toFixed(1);
     const name = formatPeerName(peer);
     const text = `${escapeUnprintable(peers.describe(peer))} owns ${addresses} addresses (${share} % of the range, ${free} free when last seen) and has been unreachable for ${formatDuration(unreachableMs)}`;
-    if (doubt?.kind !== 'minority') return finding(text, 'owner-gone', name);
+    if (doubt?.kind !== 'minority')
+      return createFault(
+        'owner-gone',
+        `addresses/${name}`,
+        text,
+        `if the host is permanently gone, run 'weave rmpeer ${name}' on an admin`,
+      );
     const here = `this host can reach only ${doubt.reached} of ${doubt.owners} range owners`;
-    return finding(`${text}; ${here}`, 'cut-off');
+    return cutOff(`addresses/${name}`, `${text}; ${here}`);
   });
 }
 
@@ -132,22 +151,29 @@ function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: numb
  * Reports that this host is isolated. It does not advise removing peers, because an isolated host
  * cannot tell which peers are dead.
  */
-function explainIsolation({ peers }: IpamStatusInputs, absent: IpamStatus['owners']): IpamFinding {
+function explainIsolation({ peers }: IpamStatusInputs, absent: IpamStatus['owners']): Problem {
   const names = absent.slice(0, 8).map(({ peer }) => escapeUnprintable(peers.describe(peer)));
   const all = absent.length > names.length ? `${names.join(', ')}, …` : names.join(', ');
-  return finding(
+  return cutOff(
+    'addresses',
     `this host cannot reach any other range owner (${all}). Addresses already in use are not affected`,
-    'cut-off',
   );
 }
 
-function explainFullRing({ allocationState }: IpamStatusInputs): IpamFinding[] {
+function explainFullRing({ allocationState }: IpamStatusInputs): Problem[] {
   if (!allocationState.isRingFull) return [];
   const text = `the allocation range has been split into ${allocationState.ring.entries.length} parts and cannot be split further, so hosts cannot obtain addresses from each other. A faulty or compromised host may have caused this`;
-  return [finding(text, 'ring-full')];
+  return [
+    createFault(
+      'ring-full',
+      'addresses',
+      text,
+      "each host can still allocate from its own ranges; to lift the limit, run 'weave reset --force' on all hosts, create the network again, and reattach the workloads",
+    ),
+  ];
 }
 
-function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
+function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): Problem[] {
   if (status.entries.length === 0 || status.pauseReason !== null) return [];
   const waiting = new Map<string, { subnet: NumericIpv4Cidr; idents: string[] }>();
   for (const { ident, subnet } of status.pendingAllocates) {
@@ -159,7 +185,12 @@ function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): IpamFin
   return [...waiting].slice(0, MAX_PER_CATEGORY).map(([key, { subnet, idents }]) => {
     const who = idents.slice(0, 3).join(', ') + (idents.length > 3 ? ', …' : '');
     const text = `${idents.length} request(s) waiting for a free address in ${key} (${who})`;
-    return finding(`${text}: ${describeDistribution(inputs, subnet)}`, 'none-free');
+    return createFault(
+      'none-free',
+      `addresses/${key}`,
+      `${text}: ${describeDistribution(inputs, subnet)}`,
+      'detach unused workloads, or attach the new ones to another subnet',
+    );
   });
 }
 
@@ -192,7 +223,7 @@ function describeDistribution(
 function explainClaims(
   { allocationState, peers }: IpamStatusInputs,
   status: IpamStatus,
-): IpamFinding[] {
+): Problem[] {
   return status.pendingClaims.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr }) => {
     const owner = allocationState.ring.ownerOf(cidr.address);
     const [address, workload] = [formatIpv4Cidr(cidr), escapeUnprintable(ident)];
@@ -202,45 +233,50 @@ function explainClaims(
       : peers.isReachable(owner)
         ? `the claim of ${address} for ${workload} is pending: its owner ${ownerName} has not replied yet`
         : `the claim of ${address} for ${workload} is pending: its owner ${ownerName} is unreachable`;
-    return finding(text);
+    return delayed(address, text);
   });
 }
 
-function explainConflicts({ peers }: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
-  return status.conflicts.slice(0, MAX_PER_CATEGORY).map(({ reason, theirs, sinceMs }) => {
+function explainConflicts({ peers }: IpamStatusInputs, status: IpamStatus): Problem[] {
+  return status.conflicts.slice(0, MAX_PER_CATEGORY).map(({ reason, theirs, sinceMs }, index) => {
     const who = escapeUnprintable(peers.describe(theirs));
     const text = `an IP range has been disputed for ${formatDuration(sinceMs)} and is excluded from allocation: ${reason}`;
-    return finding(text, 'range-disputed', who);
-  });
-}
-
-function explainRefusals(
-  { allocationState, peers }: IpamStatusInputs,
-  nowMs: number,
-): IpamFinding[] {
-  return allocationState.conflicts.refusals.map(({ peer, text, sinceMs }) => {
-    const who = escapeUnprintable(peers.describe(peer));
-    const since = formatDuration(nowMs - sinceMs);
-    return finding(
-      `unable to synchronise IPAM state with ${who} for ${since}: ${escapeUnprintable(text)}`,
-      'ranges-differ',
-      who,
+    return createFault(
+      'range-disputed',
+      `addresses/${index}`,
+      text,
+      `choose which host gives up its addresses (this host or ${who}), run 'weave reset' there, and launch it again`,
     );
   });
 }
 
-function explainStranded({ peers }: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
+function explainRefusals({ allocationState, peers }: IpamStatusInputs, nowMs: number): Problem[] {
+  return allocationState.conflicts.refusals.map(({ peer, text, sinceMs }) => {
+    const who = escapeUnprintable(peers.describe(peer));
+    const since = formatDuration(nowMs - sinceMs);
+    return createFault(
+      'ranges-differ',
+      `addresses/${who}`,
+      `unable to synchronise IPAM state with ${who} for ${since}: ${escapeUnprintable(text)}`,
+      `run 'weave join-token' on the host whose addresses you want to keep (this host or ${who}); then run 'weave reset --force' and the printed command on the other host, and reattach its workloads`,
+    );
+  });
+}
+
+function explainStranded({ peers }: IpamStatusInputs, status: IpamStatus): Problem[] {
   const duplicates = new Set(status.duplicates.map(({ cidr }) => cidr.address));
   const waiting = status.stranded.filter(({ cidr }) => !duplicates.has(cidr.address));
   return waiting.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr, owner }) => {
     const address = formatIpv4(cidr.address);
     const who = escapeUnprintable(peers.describe(owner));
     if (owner === 0) {
-      return finding(
+      return delayed(
+        address,
         `address ${address} of ${escapeUnprintable(ident)} cannot be confirmed until the allocation range has been divided among peers`,
       );
     }
-    return finding(
+    return delayed(
+      address,
       peers.isReachable(owner)
         ? `address ${address} of ${escapeUnprintable(ident)} is in a range owned by ${who}; a transfer has been requested`
         : `address ${address} of ${escapeUnprintable(ident)} is in a range owned by ${who}; that peer is unreachable`,
@@ -248,29 +284,44 @@ function explainStranded({ peers }: IpamStatusInputs, status: IpamStatus): IpamF
   });
 }
 
-function explainDuplicates({ peers }: IpamStatusInputs, { duplicates }: IpamStatus): IpamFinding[] {
-  const findings = duplicates.slice(0, MAX_PER_CATEGORY).map((one) => {
+function explainDuplicates({ peers }: IpamStatusInputs, { duplicates }: IpamStatus): Problem[] {
+  const problems = duplicates.slice(0, MAX_PER_CATEGORY).map((one) => {
     const [address, who] = [formatIpv4(one.cidr.address), peers.describe(one.peer)];
-    return finding(
-      `${address} is in use twice: here by ${escapeUnprintable(one.ident)}, and ${describeDuplicateAddressUser(one, who)}`,
+    return createFault(
       'used-twice',
+      `addresses/${address}`,
+      `${address} is in use twice: here by ${escapeUnprintable(one.ident)}, and ${describeDuplicateAddressUser(one, who)}`,
+      'detach one of the two workloads and reattach it to give it a new address',
     );
   });
-  const more = duplicates.length - findings.length;
-  return more > 0 ? [...findings, finding(`${more} more addresses are in use twice`)] : findings;
+  const more = duplicates.length - problems.length;
+  return more > 0
+    ? [
+        ...problems,
+        createFault('used-twice', 'addresses', `${more} more addresses are in use twice`),
+      ]
+    : problems;
 }
 
-function explainUnmanaged({ unmanaged: devices }: IpamStatus): IpamFinding[] {
-  const findings = devices.slice(0, MAX_PER_CATEGORY).map(({ address, mac }) => {
+function explainUnmanaged({ unmanaged: devices }: IpamStatus): Problem[] {
+  const problems = devices.slice(0, MAX_PER_CATEGORY).map(({ address, mac }) => {
     const text = formatIpv4(address);
-    return finding(
+    return createFault(
+      'unmanaged-address',
+      `addresses/${text}`,
       `${text} is excluded from allocation: the device with MAC ${formatMac(mac)} is using it, although Weave Net did not assign it`,
-      'stranger',
-      text,
+      `remove ${text} from that workload, or attach the workload with 'weave attach ${text}/PREFIX WORKLOAD'`,
     );
   });
-  const more = devices.length - findings.length;
+  const more = devices.length - problems.length;
   return more > 0
-    ? [...findings, finding(`${more} more addresses are in use by unmanaged devices`)]
-    : findings;
+    ? [
+        ...problems,
+        createFault(
+          'unmanaged-address',
+          'addresses',
+          `${more} more addresses are in use by unmanaged devices`,
+        ),
+      ]
+    : problems;
 }

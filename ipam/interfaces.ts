@@ -9,11 +9,13 @@
  * Weave Net 2 equivalents.
  * Source: docs/reference/ipam.md 7, 8, 10 to 13, 16, 17.
  */
+
 import type { TimerDeadline } from '../core/clock.js';
 import type { Ipv4, NumericIpv4Cidr } from '../core/ipv4.js';
 import type { LogFields } from '../core/log.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
+import type { Problem } from '../core/problem.js';
 import type { Random } from '../core/random.js';
 import type { GossipChannel, GossipData } from '../mesh/gossip-channel.js';
 import type { MemberKeyring, SignatureVerifier } from '../mesh/members/keyring.js';
@@ -638,31 +640,7 @@ export interface IpamStateMachine extends GossipChannel {
    */
   readonly isArriving: boolean;
   /**
-   * Returns the findings for `weave ipam check`: problems and blocked requests, with their causes.
+   * Returns all problems and blocked requests, with their causes.
    */
-  explain(nowMs: number): readonly IpamFinding[];
-}
-
-/** IPAM problems for which api/faults.ts suggests a fix. */
-export type IpamProblemCode =
-  | 'no-owners'
-  | 'not-told'
-  | 'cut-off'
-  | 'owner-gone'
-  | 'none-free'
-  | 'ring-full'
-  | 'range-disputed'
-  | 'ranges-differ'
-  | 'used-twice'
-  | 'stranger';
-
-export interface IpamFinding {
-  /** The problem code, or null if the problem resolves automatically. */
-  readonly code: IpamProblemCode | null;
-  /** One-sentence description, without a trailing full stop. */
-  readonly text: string;
-  /**
-   * The host or address that the suggested fix refers to. Empty if the fix concerns only this host.
-   */
-  readonly subject: string;
+  explain(nowMs: number): readonly Problem[];
 }

@@ -8,11 +8,13 @@
  *   handleDialed ──────────────────┴─> handshake ─> members ─> onAdmitted ─> onMessage* ─> onEnded
  *                                                └> refused ───────────────────────────> onEnded
  */
+
 import { wipeBytes } from '../core/bytes.js';
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DecodeError } from '../core/errors.js';
 import { parseEndpointIp } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import type { Problem } from '../core/problem.js';
 import type { Random } from '../core/random.js';
 import type { RateLimitedLog } from '../core/rate-limited-log.js';
 import { truncateForErrorMessage } from '../core/text.js';
@@ -158,7 +160,7 @@ export class SessionManager {
   }
 
   /** Returns warnings about problems that need an administrator's attention. */
-  warnings(nowMs: number): readonly string[] {
+  warnings(nowMs: number): readonly Problem[] {
     return this.#deps.names.warnings(nowMs);
   }
 

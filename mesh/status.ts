@@ -3,7 +3,9 @@
  * object in the same event loop iteration in which it was created, because `PeerStatus.connections`
  * is computed lazily.
  */
+
 import type { PeerName } from '../core/peer-name.js';
+import type { Problem } from '../core/problem.js';
 import type { OverlayAttributes } from './overlay.js';
 import type { HolePunchFailure } from './pair/direct-links-through-nat.js';
 
@@ -104,5 +106,5 @@ export interface MeshStatus {
   /** Event counters by stable name, such as handshakes by result code and messages by tag. */
   readonly counters: Readonly<Record<string, number>>;
   /** Warnings that need an administrator's attention, such as a duplicate peer name. */
-  readonly warnings: readonly string[];
+  readonly warnings: readonly Problem[];
 }

@@ -5,6 +5,7 @@
 
 import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
+import { createWarning, type Problem } from '../core/problem.js';
 import { type LoggedPacket, NflogReader } from '../sys/netlink/packet-log.js';
 
 /**
@@ -66,11 +67,15 @@ export class DroppedPacketReader {
    */
   #open(): NflogReader | null {
     let packets: NflogReader | null = null;
-    let problem: string | null = null;
+    let problem: Problem | null = null;
     try {
       packets = new NflogReader(this.#group, this.#copyBytes);
     } catch (error) {
-      problem = `cannot log the connections that network policies drop: ${errorText(error)}`;
+      problem = createWarning(
+        'drop-log-failed',
+        'policies',
+        `cannot log the connections that network policies drop: ${errorText(error)}`,
+      );
     }
     this.#deps.env.health.set('drop log', problem);
     return packets;

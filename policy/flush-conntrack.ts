@@ -6,6 +6,7 @@
 import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
 import type { Ip } from '../core/ip.js';
+import { createWarning, type Problem } from '../core/problem.js';
 import { Conntrack } from '../sys/netlink/conntrack.js';
 
 export class ConntrackFlusher {
@@ -21,7 +22,7 @@ export class ConntrackFlusher {
    * starts to use the addresses, because it would also disrupt the workload's own connections.
    */
   flush(addresses: ReadonlySet<Ip>): void {
-    let problem: string | null = null;
+    let problem: Problem | null = null;
     try {
       this.#conntrack ??= new Conntrack();
       const count = this.#conntrack.deleteEntries(addresses);
@@ -29,7 +30,11 @@ export class ConntrackFlusher {
         this.#env.log.info('flushed stale conntrack entries for reused addresses', { count });
       }
     } catch (error) {
-      problem = `failed to flush conntrack entries, so new pods may inherit old connections: ${errorText(error)}`;
+      problem = createWarning(
+        'conntrack-flush-failed',
+        'policies',
+        `failed to flush conntrack entries, so new pods may inherit old connections: ${errorText(error)}`,
+      );
     }
     this.#env.health.set('conntrack flush', problem);
   }

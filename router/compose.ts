@@ -286,7 +286,7 @@ export class RouterInstance {
       mesh: peers.peering.mesh,
       roundTrips,
       report: reporter.report,
-      readiness: () => reporter.health.ready(),
+      probeReadiness: () => reporter.health.ready(),
       attachments: () => attachments.list(),
       takeEvents: () => [
         ...(parts.membership?.monitor.takeEvents() ?? []),

@@ -22,6 +22,7 @@ import {
 import { singleFlight } from '../core/io/single-flight.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../core/ip.js';
 import { formatMac } from '../core/mac.js';
+import { formatProblem } from '../core/problem.js';
 import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
@@ -40,7 +41,7 @@ import type {
 import type { NameService } from './names/name-service.js';
 import type { WorkloadConnector } from './registry/connect.js';
 import { DEFAULT_ROUTES } from './registry/desired-config.js';
-import { formatMissingGatewayWarning, WorkloadReconciler } from './registry/reconciler.js';
+import { describeMissingGateway, WorkloadReconciler } from './registry/reconciler.js';
 import type { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { restoreContainerEtcHosts } from './registry/restore-hosts.js';
 import type { WorkloadInterfaceManager } from './registry/weave-attach.js';
@@ -192,7 +193,7 @@ export class AttachService implements AttachOperations {
     await Promise.all([this.#deps.workloadStore.flush(), this.#deps.store.flush()]);
     const gateway = this.reconciler.gatewayOf(id);
     if (gateway !== null) return gateway.includes(':') ? host.ipv6Forwarding.warning : null;
-    return formatMissingGatewayWarning(target, addresses.map(formatCidr));
+    return formatProblem(describeMissingGateway(target, addresses.map(formatCidr)));
   }
 
   async detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
@@ -307,10 +308,9 @@ export class AttachService implements AttachOperations {
     await this.#deps.names?.exposureChanged(
       hidden.filter((one) => !kept.has(parseCidr(one).address)),
     );
-    await this.reconciler.check();
+    const problem = await this.reconciler.check();
     await this.#deps.store.flush();
-    const [fault] = this.#deps.env.health.get('workload gateway');
-    return { addresses: hidden, ...(fault === undefined ? {} : { error: fault }) };
+    return { addresses: hidden, ...(problem === null ? {} : { error: formatProblem(problem) }) };
   }
 
   async exposures(): Promise<readonly ExposedAddressInfo[]> {

@@ -52,7 +52,7 @@ import type { StoredIpamRangeState } from './state.js';
 import { type BridgeLoopListener, watchForBridgeLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';
 import { answerOversizedPackets } from './vms/oversized-packets.js';
-import { checkVmPorts } from './vms/vm-port-check.js';
+import { checkVmPorts, findVmPortProblems } from './vms/vm-port-check.js';
 import { VmService } from './vms/vm-service.js';
 
 // The router needs these exports to set up the host, before this feature starts.
@@ -205,6 +205,8 @@ export async function startWorkloads(
       buildWorkloadsReport({
         ...refreshStatus(),
         dhcp: dhcp?.state ?? null,
+        vmProblems:
+          vms === null ? [] : findVmPortProblems(config.bridge, { ...deps, vms, dhcp, probes }),
         externalPorts: host.portSecurity.bridge.externalPorts,
         hosts: names?.hosts ?? [],
         ownAddress: describeHostAddress(host.exposures(), hostAddress),

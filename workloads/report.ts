@@ -1,8 +1,10 @@
 /** Builds the section of the report that covers addresses, names and virtual machines. */
+
 import type { ReportSection } from '../api/feature.js';
 import type { ExtendedStatusReport } from '../api/report.js';
 import { parseCidr } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
+import type { Problem } from '../core/problem.js';
 import { escapeUnprintable } from '../core/text.js';
 import type { ExposedAddressRecord } from '../host/routes/exposures.js';
 import type { HostAddressAssigner } from './addresses/host-address.js';
@@ -26,6 +28,7 @@ export interface WorkloadsStatus {
   /** The status of the name service, or null if it is disabled. */
   readonly dns: DnsReportInput | null;
   readonly dhcp: string | null;
+  readonly vmProblems?: readonly Problem[];
   /** The names of the bridge ports that Weave Net did not create. */
   readonly externalPorts?: readonly string[];
   /** The hosts that have a name on the overlay. */
@@ -36,6 +39,7 @@ export interface WorkloadsStatus {
 export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
   const { ipam, dns, hosts, externalPorts = [] } = status;
   return {
+    problems: [...(ipam?.problems ?? []), ...(status.vmProblems ?? [])],
     legacy: {
       IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
       DNS: dns === null ? undefined : buildDnsReport(dns),

@@ -2,8 +2,8 @@
  * The HTTP routes behind `weave attach`, `detach`, `ps`, `expose` and `hide`, and the schemas of
  * their requests. The messages in the schemas are shown to users.
  */
+
 import * as z from 'zod';
-import type { DiagnosticFinding } from '../api/findings.js';
 import { ApiPath } from '../api/http-paths.js';
 import {
   MAX_ADDRESSES_PER_REQUEST,
@@ -22,6 +22,7 @@ import {
   sendText,
 } from '../core/io/route-helpers.js';
 import { formatCidr, parseCidr } from '../core/ip.js';
+import type { Problem } from '../core/problem.js';
 import type { IpamOperations } from './addresses/ipam-control.js';
 import { createIpamApiRoutes } from './addresses/routes.js';
 import type { AttachOperations } from './attach-control.js';
@@ -109,9 +110,9 @@ export function createWorkloadApiRoutes({
 }
 
 /** Returns the HTTP endpoint that `weave doctor` calls to check the bridge ports of VMs. */
-export const createVmCheckRoute = (check: () => Promise<readonly DiagnosticFinding[]>): Route =>
+export const createVmCheckRoute = (check: () => Promise<readonly Problem[]>): Route =>
   createPostRoute(WorkloadEndpoints.vmCheck, z.strictObject({}), async () => ({
-    findings: await check(),
+    checks: await check(),
   }));
 
 function attachRoutes(attachments: AttachOperations): Route[] {

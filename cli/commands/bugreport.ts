@@ -1,7 +1,7 @@
 /** `weave bugreport` collects diagnostic information in a single file, with secrets removed. */
 
-import { formatFinding } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
+import { formatProblem } from '../../core/problem.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { EXIT_CODES, toCliCommandError } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
@@ -89,7 +89,7 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
       JSON.stringify((await router.call(WorkloadEndpoints.attachments, {})).attachments, null, 1),
     ),
     await part('weave ipam check', async () =>
-      (await router.call(WorkloadEndpoints.ipamCheck, {})).findings.map(formatFinding).join('\n'),
+      (await router.call(WorkloadEndpoints.ipamCheck, {})).problems.map(formatProblem).join('\n'),
     ),
     await part('weave status npc', () => router.policyStatus()),
     await part('weave report', () => router.reportText()),

@@ -1,6 +1,8 @@
 /** `weave doctor` checks this host and its connections, and suggests a fix for each problem. */
-import type { DiagnosticFinding } from '../../api/findings.js';
+
+import { formatProblemLines } from '../../api/problem-list.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { compareSeverities, type Problem } from '../../core/problem.js';
 import { getTargetPortOrDefault, parseTargetAddress } from '../../core/target-address.js';
 import { type Command, printResult } from '../command-interface.js';
 import { runDoctorChecks } from '../doctor/checks.js';
@@ -21,15 +23,21 @@ export const doctor: Command = {
     if (others.length > 0)
       throw new CommandUsageError(`expected one host, got ${positionals.join(' ')}`);
     if (name !== null) getTargetPortOrDefault(parseTargetAddress(name), DEFAULT_MESH_PORT);
-    const findings = await runDoctorChecks(
+    const results = await runDoctorChecks(
       createDoctorDataSources(context),
       name,
       context.host.isRoot,
     );
-    const verdict = summarise(findings);
-    printResult(context, `${findings.map(line).join('')}\n${verdict ?? 'No faults found.'}\n`, {
-      findings,
-    });
+    const problems = results
+      .filter(({ severity }) => severity !== 'ok')
+      .sort((a, b) => compareSeverities(a.severity, b.severity));
+    const passed = results.filter(({ severity }) => severity === 'ok');
+    const verdict = summarise(problems);
+    printResult(
+      context,
+      `${results.map(formatResult).join('')}\n${verdict ?? 'No faults found.'}\n`,
+      { problems, passed },
+    );
     return verdict === null ? EXIT_CODES.ok : EXIT_CODES.failed;
   },
 };
@@ -38,18 +46,18 @@ export const doctor: Command = {
  * Builds the last line of the `weave doctor` output, which says how many faults were found and how
  * many checks could not be run. Returns null if both counts are zero.
  */
-function summarise(findings: readonly DiagnosticFinding[]): string | null {
+function summarise(problems: readonly Problem[]): string | null {
   const parts = [
     ['fault', 'fault', 'faults'],
     ['unknown', 'check could not be run', 'checks could not be run'],
-  ].flatMap(([state, one, several]) => {
-    const count = findings.filter((finding) => finding.state === state).length;
+  ].flatMap(([severity, one, several]) => {
+    const count = problems.filter((problem) => problem.severity === severity).length;
     return count === 0 ? [] : [`${count} ${count === 1 ? one : several}`];
   });
   return parts.length === 0 ? null : `${parts.join(', ')}.`;
 }
 
-function line({ subject, state, text, fix }: DiagnosticFinding): string {
-  const first = `${LABELS[state]}  ${subject}: ${text}\n`;
-  return fix === null ? first : `${first}         -> ${fix}\n`;
+function formatResult(result: Problem): string {
+  const [first, fix] = formatProblemLines(result);
+  return `${LABELS[result.severity]}  ${first}\n${fix === undefined ? '' : `       ${fix}\n`}`;
 }

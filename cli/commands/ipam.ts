@@ -1,7 +1,7 @@
 /** The IPAM commands: `weave ipam check`, `weave prime` and `weave rmpeer`. */
 
-import { formatFinding } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
+import { formatProblem } from '../../core/problem.js';
 import { type Command, printResult } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
@@ -18,9 +18,9 @@ export const ipam: Command = {
   async run(args, context) {
     if (args.length !== 1 || args[0] !== 'check')
       throw new CommandUsageError("expected 'ipam check'");
-    const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
-    const sentences = findings.length === 0 ? [NO_PROBLEMS] : findings.map(formatFinding);
-    printResult(context, sentences.map((sentence) => `${sentence}\n`).join(''), { findings });
+    const { problems } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
+    const sentences = problems.length === 0 ? [NO_PROBLEMS] : problems.map(formatProblem);
+    printResult(context, sentences.map((sentence) => `${sentence}\n`).join(''), { problems });
     return EXIT_CODES.ok;
   },
 };

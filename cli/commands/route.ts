@@ -3,13 +3,13 @@
  */
 
 import { ExitNodeEndpoints, NO_EXIT_NODE } from '../../api/exit-node.js';
-import { formatFinding } from '../../api/findings.js';
 import type {
   AdvertisedRouteInfo,
   LanRouteChangeRequest,
   RouteGatewayInfo,
 } from '../../api/rules.js';
 import { EXIT_ROUTE, formatReturnRouteAdvice, LanRouteEndpoints } from '../../api/rules.js';
+import { formatProblem } from '../../core/problem.js';
 import { type Command, joinLines, printResult } from '../command-interface.js';
 import { checkRoutes } from '../doctor/route-checks.js';
 import { CommandUsageError, EXIT_CODES } from '../exit.js';
@@ -68,7 +68,7 @@ export const route: Command = {
     }
     // Right after a change, the other hosts may not have applied it yet, so probes would mislead.
     const report = change === null ? await router.report() : null;
-    const findings = report === null ? [] : await checkRoutes(router, report);
+    const checks = report === null ? [] : await checkRoutes(router, report);
     const exitNodes = report?.WeaveNet?.ExitNodes?.Offers;
     const lines = routes.flatMap(routeLines);
     for (const { Name, NickName } of exitNodes ?? []) {
@@ -77,11 +77,11 @@ export const route: Command = {
       );
     }
     if (lines.length === 0) lines.push('No routes are advertised.');
-    const results = findings.map(
-      (one) => `  ${one.state === 'fault' ? 'FAULT: ' : ''}${formatFinding(one)}`,
+    const results = checks.map(
+      (one) => `  ${one.severity === 'fault' ? 'FAULT: ' : ''}${formatProblem(one)}`,
     );
     const checked = results.length === 0 ? [] : ['On this host:', ...results];
-    printResult(context, joinLines([...lines, ...checked]), { routes, exitNodes, findings });
+    printResult(context, joinLines([...lines, ...checked]), { routes, exitNodes, checks });
     return EXIT_CODES.ok;
   },
 };

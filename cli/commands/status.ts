@@ -5,8 +5,6 @@ import { findClosestWord } from '../../core/did-you-mean.js';
 import { escapeUnprintable } from '../../core/text.js';
 import { checkLiveness } from '../check-liveness.js';
 import type { Command, CommandContext } from '../command-interface.js';
-import { diagnoseRulesAndIpam } from '../doctor/checks.js';
-import { createDoctorDataSources } from '../doctor/sources.js';
 import {
   CliCommandError,
   EXIT_CODES,
@@ -101,11 +99,7 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
       router.call(OverviewEndpoints.overview, {}),
       router.report(),
     ]);
-    return formatStatusSummary(
-      overview,
-      report,
-      await diagnoseRulesAndIpam(createDoctorDataSources(context), report),
-    );
+    return formatStatusSummary(overview, report);
   } catch (error) {
     const failure = toCliCommandError(error);
     if (failure === null) throw error;

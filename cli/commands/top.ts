@@ -1,6 +1,7 @@
 /**
  * `weave top` shows a live view of each host's latency, loss and throughput, and of dropped frames.
  */
+
 import { HEALTH_LEVELS } from '../../api/host-health.js';
 import {
   type HostStatusSummary,
@@ -15,6 +16,7 @@ import {
   HOST_STATE_LABELS,
   type ThroughputRates,
 } from '../../api/overview-format.js';
+import { formatProblem } from '../../core/problem.js';
 import type { Command } from '../command-interface.js';
 import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
@@ -110,14 +112,14 @@ function render({ hosts: [self], problems }: NetworkOverview, view: TopView, row
   const names = [self?.address, self?.dnsName].filter((name) => name != null);
   // List only this host's own problems (host index 0) above the table. Problems with other hosts
   // are shown in their table rows.
-  const localProblems = problems.filter(({ hosts: [first] }) => first === 0).slice(0, 2);
+  const localProblems = problems.filter(({ host }) => host === 0).slice(0, 2);
   const flows = (view.flows ?? []).slice(0, SHOWN_FLOWS);
   const flowLines = view.flows === null ? 0 : flows.length + 2;
   const shown = hosts.slice(0, Math.max(3, rows - OTHER_LINES - flowLines));
   const more = hosts.length - shown.length;
   return [
     `${self?.nickname}${names.length === 0 ? '' : ` (${names.join(', ')})`}: ${summary.text}\n`,
-    ...localProblems.map(({ text }) => `Warning: ${text}\n`),
+    ...localProblems.map((problem) => `Warning: ${formatProblem(problem)}\n`),
     ...(hosts.length === 0 ? [] : table(COLUMNS, shown.map(hostCells))),
     ...(more > 0 ? [`… and ${more} more\n`] : []),
     ...(view.flows === null ? [] : table(FLOW_COLUMNS, flows.map(flowCells))),

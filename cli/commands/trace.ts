@@ -5,7 +5,6 @@ import {
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../api/find-endpoint.js';
-import { createSkippedFinding, type DiagnosticFinding } from '../../api/findings.js';
 import { PacketFilterEndpoints } from '../../api/packet-filter.js';
 import { PING_ENDPOINT } from '../../api/ping.js';
 import { PolicyEndpoints, type PortSpec, parsePort } from '../../api/policies.js';
@@ -16,6 +15,7 @@ import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { cidrContains, parseCidr, parseIp } from '../../core/ip.js';
+import { createSkippedCheck, type Problem } from '../../core/problem.js';
 import { checkLiveness } from '../check-liveness.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import {
@@ -87,16 +87,16 @@ export const trace: Command = {
       line(destination),
       ...(fault === null ? [] : [`FAULT: ${fault}\n`]),
       `Policies: ${policies.lines.join('\n  ')}\n`,
-      ...refusals.map(({ subject, state, text: sentence, fix }) =>
-        state === 'unknown'
+      ...refusals.map(({ subject, severity, message: sentence, fix }) =>
+        severity === 'unknown'
           ? `${subject}: ${sentence}\n`
-          : `FAULT: ${sentence}\n${fix === null ? '' : `  -> ${fix}\n`}`,
+          : `FAULT: ${sentence}\n${fix === null ? '' : `  -> ${fix.text}\n`}`,
       ),
     ];
     const result = { source, destination, hops, legs, relays, fault, policies, refusals };
     printResult(context, text.join(''), result);
     const isAllowed = fault === null && policies.allowed !== false;
-    const isRefused = refusals.some(({ state }) => state !== 'unknown');
+    const isRefused = refusals.some(({ severity }) => severity !== 'unknown');
     return isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed;
   },
 };
@@ -140,7 +140,7 @@ async function probeFirewall(
     readonly attachments: readonly WorkloadAttachmentInfo[];
   },
   { router, host }: CommandContext,
-): Promise<readonly DiagnosticFinding[]> {
+): Promise<readonly Problem[]> {
   const protocol = ({ TCP: 'tcp', UDP: 'udp', SCTP: null } as const)[port.protocol];
   if (protocol === null || port.number === null) return [];
   const packet = { ...ends, protocol, port: port.number };
@@ -155,7 +155,7 @@ async function probeFirewall(
     // The router refuses the firewall probe if the caller is not root or the kernel lacks support.
     // Report the check as skipped in that case.
     if (error instanceof ApiResponseError)
-      return [createSkippedFinding('packet filter', `not checked: ${error.message}`)];
+      return [createSkippedCheck('packet filter', `not checked: ${error.message}`)];
     throw error;
   }
 }

@@ -1,21 +1,23 @@
-/** Implements the `weave doctor` checks. A check that throws is reported as `UNKNOWN`. */
-import {
-  CONNECTION_FINDING_PREFIX,
-  createFaultFinding,
-  createFindingFromFaultCode,
-  createOkFinding,
-  createSkippedFinding,
-  createWarningFinding,
-  type DiagnosticFinding,
-  diagnoseConnections,
-  diagnoseMulticastDrops,
-  findNetworkRejection,
-  formatFinding,
-  isHostIsolated,
-} from '../../api/findings.js';
+/**
+ * Implements `weave doctor`, which adds the results of its probes to the router's list of problems.
+ * A check that throws is reported as `UNKNOWN`.
+ */
+
+import { explainConnectionError } from '../../api/connection-problems.js';
+import { assessHostHealth, HOST_AREA } from '../../api/host-health.js';
+import { explainNotReady, isCutOff, problemsOf } from '../../api/problem-list.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { errorText } from '../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import {
+  areaOf,
+  createFault,
+  createPassedCheck,
+  createSkippedCheck,
+  fixByCommand,
+  type Problem,
+  removeDuplicateProblems,
+} from '../../core/problem.js';
 import {
   getTargetPortOrDefault,
   parseTargetAddress,
@@ -23,69 +25,74 @@ import {
   replaceTargetPort,
 } from '../../core/target-address.js';
 import { CliCommandError } from '../exit.js';
-import { buildFirewallProbes, diagnoseFirewallDrops } from './firewall-checks.js';
-import { diagnosePathMtu } from './mtu-checks.js';
-import { checkRuleTargets, diagnoseRules } from './rule-checks.js';
+import {
+  buildFirewallProbes,
+  diagnoseFirewallDrops,
+  formatForwardingCommand,
+} from './firewall-checks.js';
+import { checkRuleTargets, describeRules } from './rule-checks.js';
 import type { DoctorDataSources } from './sources.js';
 
-/**
- * A `weave doctor` check that can only be performed while a router is running.
- * @param refused The results of the firewall probe. There is one finding for each kind of traffic
- *   that the host's firewall blocks.
- */
+/** A `weave doctor` check that can only be performed while a router is running. */
 type Check = (
   sources: DoctorDataSources,
   report: RouterStatusReport,
-  refused: Promise<readonly DiagnosticFinding[]>,
-) => Promise<readonly DiagnosticFinding[]>;
+) => Promise<readonly Problem[]>;
 
 /** Explains why no router is running. */
-function explainMissingRouter(sources: DoctorDataSources): DiagnosticFinding {
-  if (sources.isMeshPortInUse()) return createFindingFromFaultCode('fault', 'router', 'port-taken');
+function explainMissingRouter(sources: DoctorDataSources): Problem {
+  const text = 'no router is running on this host';
+  if (sources.isMeshPortInUse()) {
+    return createFault(
+      'port-taken',
+      'router',
+      `${text}, and another program is using port 6783`,
+      "find the process with 'ss -lntup sport = :6783' and stop it, or run 'weave launch --port PORT' on all hosts",
+    );
+  }
   const last = sources.lastExitReason();
-  const after = last === null ? '' : `; the last router exited because: ${last}`;
-  return createFindingFromFaultCode('fault', 'router', 'no-router', { after });
+  const cause = last === null ? '' : `; the last router exited because: ${last}`;
+  return createFault('no-router', 'router', `${text}${cause}`, fixByCommand('weave launch'));
 }
 
 /**
  * Reports the interfaces, firewall rules and other resources that a stopped router left on this
  * host.
  */
-function checkLeftovers(sources: DoctorDataSources): DiagnosticFinding[] {
+function checkLeftovers(sources: DoctorDataSources): Problem[] {
   const kinds = [...new Set(sources.leftovers().map((one) => one.replace(/:.*/s, '')))].join(', ');
   // Report leftovers as harmless. Do not advise the user to run `weave reset`, because that command
   // removes the network interface of every workload.
   return kinds === ''
     ? []
     : [
-        createOkFinding(
+        createPassedCheck(
           'leftovers',
           `a stopped router left these resources, which will be reused at the next start: ${kinds}`,
         ),
       ];
 }
 
-async function checkIpam(
-  sources: DoctorDataSources,
-  report: RouterStatusReport,
-): Promise<readonly DiagnosticFinding[]> {
-  if (report.IPAM == null || isHostIsolated(report)) return [];
-  const faults = await sources.allocator();
-  return faults.length > 0
-    ? faults
-    : [createOkFinding('addresses', 'no pending requests, no conflicts')];
+/** Describes the other hosts that have no problem. */
+function describeHealthyHosts(report: RouterStatusReport): Problem[] {
+  if (problemsOf(report).some(({ code }) => code === 'not-a-member')) return [];
+  const [, ...others] = assessHostHealth(report);
+  if (others.length === 0)
+    return [createPassedCheck('hosts', "no other hosts yet; run 'weave join-token' to add one")];
+  const healthy = others.filter(({ problem }) => problem === null);
+  const stopped = healthy.filter(({ state }) => state === 'stopped');
+  const connected = healthy.length - stopped.length;
+  const relayed = others.filter(({ state }) => state === 'relayed').length;
+  const how =
+    relayed === 0 ? '' : `, ${relayed} relayed; run 'weave status connections' to see why`;
+  const summary = `${connected} of ${others.length} other hosts are connected${how}`;
+  return [
+    ...(connected === 0 ? [] : [createPassedCheck('hosts', summary)]),
+    ...stopped.map(({ nickname }) => createPassedCheck(`${HOST_AREA}/${nickname}`, STOPPED)),
+  ];
 }
 
-/**
- * Checks the `weave allow` rules and IP address allocation (IPAM) for problems. Both `weave doctor`
- * and `weave status` run these checks.
- */
-export async function diagnoseRulesAndIpam(
-  sources: DoctorDataSources,
-  report: RouterStatusReport,
-): Promise<DiagnosticFinding[]> {
-  return [...diagnoseRules(report), ...(await checkIpam(sources, report))];
-}
+const STOPPED = 'the router on that host was stopped';
 
 /**
  * The checks that `weave doctor` performs if a router is running, keyed by name. The name is shown
@@ -94,9 +101,10 @@ export async function diagnoseRulesAndIpam(
 const CHECKS: Readonly<Record<string, Check>> = {
   async bridge(sources) {
     const { exists, isUp } = sources.bridge();
-    if (exists && isUp) return [createOkFinding('bridge', 'the bridge is up')];
+    if (exists && isUp) return [createPassedCheck('bridge', 'the bridge is up')];
     return [
-      createFaultFinding(
+      createFault(
+        'bridge-down',
         'bridge',
         `the bridge is ${exists ? 'down' : 'missing'}; the router will repair it automatically`,
       ),
@@ -106,50 +114,40 @@ const CHECKS: Readonly<Record<string, Check>> = {
     return (await sources.exposures())
       .filter(({ open }) => open)
       .map(({ cidr, masquerade }) =>
-        createOkFinding(
+        createPassedCheck(
           'isolation',
           `the subnet of ${cidr} is open to every machine that can route through this host; to close it, run 'weave expose ${cidr} --closed${masquerade ? '' : ' --without-masquerade'}'`,
         ),
       );
   },
-  async 'packet filter'(_sources, _report, refused) {
-    return (await refused).filter(({ subject }) => !subject.startsWith(CONNECTION_FINDING_PREFIX));
-  },
+  'packet filter': probeFirewall,
   async router(sources, report) {
-    const { NickName: nickname } = report.Router;
-    // Omit the warning that this host is not a member. The 'hosts' check reports that as a fault.
-    const rejection = findNetworkRejection(report);
-    const warnings = (report.WeaveNet?.Warnings ?? [])
-      .filter((text) => rejection === null || !text.startsWith(rejection.fault))
-      .map((text) => createWarningFinding('router', text));
-    const notReadyReason = await sources.notReadyReason();
-    if (notReadyReason === null)
-      return [createOkFinding('router', `the router on ${nickname} is ready`), ...warnings];
-    // If the router is not ready because of an IP address conflict, don't report that here.
-    // `checkIpam` reports the conflict together with a suggested fix.
-    const isConflict = report.WeaveNet?.Ipam?.Summary.startsWith(notReadyReason.trim()) ?? false;
-    return isHostIsolated(report) || isConflict
-      ? warnings
-      : [createFaultFinding('router', `not ready: ${notReadyReason.trim()}`), ...warnings];
+    const reason = await sources.notReadyReason();
+    if (reason === null)
+      return [createPassedCheck('router', `the router on ${report.Router.NickName} is ready`)];
+    // The router lists the cause, unless only this probe has revealed it.
+    return problemsOf(report)[0]?.severity === 'fault' ? [] : [explainNotReady(reason)];
   },
-  async hosts(_sources, report, refused) {
-    // Ignore a failure of the firewall probe here, because the 'packet filter' check reports it.
-    return diagnoseConnections(report, await refused.catch(() => []));
-  },
-  'packet sizes': async (sources, report) => diagnosePathMtu(report, sources.bridge().mtu),
+  hosts: async (_sources, report) => describeHealthyHosts(report),
   async forwarding(sources) {
     const off = sources.hasDefaultRoute() ? sources.disabledForwardingSysctl() : null;
-    return off === null
-      ? []
-      : [createFindingFromFaultCode('ok', 'forwarding', 'forwarding-off', { host: off })];
+    if (off === null) return [];
+    const text =
+      'IP forwarding is disabled, so workloads cannot reach other networks through this host. To enable it:';
+    return [createPassedCheck('forwarding', text, fixByCommand(formatForwardingCommand(off)))];
   },
   routes: (sources, report) => sources.routes(report),
-  async multicast(_sources, report) {
-    return diagnoseMulticastDrops(report);
-  },
-  rules: async (_sources, report) => diagnoseRules(report),
+  rules: async (_sources, report) => describeRules(report),
   'rule targets': checkRuleTargets,
-  addresses: checkIpam,
+  async addresses(_sources, report) {
+    // The list omits the allocator's problems while this host is cut off from the others.
+    const problems = problemsOf(report);
+    const isInDoubt =
+      isCutOff(report) || problems.some((problem) => areaOf(problem) === 'addresses');
+    return report.IPAM == null || isInDoubt
+      ? []
+      : [createPassedCheck('addresses', 'no pending requests, no conflicts')];
+  },
   async 'VM ports'(sources, { WeaveNet: extras }) {
     return extras?.ExternalPorts === undefined ? [] : await sources.vmPorts();
   },
@@ -157,26 +155,29 @@ const CHECKS: Readonly<Record<string, Check>> = {
     if (dns == null) return [];
     try {
       await sources.askName(`doctor.${dns.Domain}`);
-      return [createOkFinding('names', `the DNS server at ${dns.Address} responds`)];
+      return [createPassedCheck('names', `the DNS server at ${dns.Address} responds`)];
     } catch (error) {
       if (!(error instanceof CliCommandError)) throw error;
       return [
-        createFindingFromFaultCode('fault', 'names', 'names-silent', {
-          after: `: ${error.message}`,
-        }),
+        createFault(
+          'names-silent',
+          'names',
+          `workload names cannot be resolved: ${error.message}`,
+          "see 'weave status dns' and the router's log",
+        ),
       ];
     }
   },
 };
 
 /**
- * Asks the router to send probe packets through the local firewall, and returns findings for the
- * dropped packets.
+ * Asks the router to send probe packets through the local firewall, and returns a problem for each
+ * kind of traffic that is dropped.
  */
 async function probeFirewall(
   sources: DoctorDataSources,
   report: RouterStatusReport,
-): Promise<readonly DiagnosticFinding[]> {
+): Promise<readonly Problem[]> {
   const isGateway = sources.disabledForwardingSysctl() === null && sources.hasDefaultRoute();
   const attachments = await sources.attachments();
   const probes = buildFirewallProbes({
@@ -186,7 +187,14 @@ async function probeFirewall(
     isGateway,
   });
   const verdicts = await sources.probeFirewall(probes.map(({ packet }) => packet));
-  return diagnoseFirewallDrops(probes, verdicts, sources);
+  // A blocked connection is no problem if other hosts relay the traffic.
+  const affected = assessHostHealth(report).flatMap(({ problem, connection }) => {
+    const address = report.Router.Connections?.[connection ?? -1]?.Address;
+    return problem === null || address === undefined ? [] : `to ${parseTargetHost(address)}`;
+  });
+  return diagnoseFirewallDrops(probes, verdicts, sources).filter(
+    (problem) => !problem.subject.startsWith('to ') || affected.includes(areaOf(problem)),
+  );
 }
 
 /** Checks whether a router responds on the remote host named in `weave doctor HOST`. */
@@ -194,7 +202,7 @@ async function checkPeer(
   sources: DoctorDataSources,
   name: string,
   report: RouterStatusReport | null,
-): Promise<DiagnosticFinding[]> {
+): Promise<Problem[]> {
   const subject = `host ${name}`;
   const target = parseTargetAddress(name);
   const address = target.ip ?? (await sources.resolve(target.host)) ?? target.host;
@@ -203,47 +211,56 @@ async function checkPeer(
   // fail even if the host is healthy.
   // A short name that does not resolve on the LAN may be the name of a member.
   const memberName = `${address.toLowerCase()}.${report?.DNS?.Domain}`;
-  const members = report?.WeaveNet?.Hosts ?? [];
-  if (members.some((host) => host.Address === address || host.Hostname === memberName)) {
-    return [createOkFinding(subject, 'the host is a member of this network')];
-  }
-  const number = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);
-  const code = await sources.probePeer(replaceTargetPort(name, number));
-  if (code !== null) {
+  const named = report?.WeaveNet?.Hosts?.find(
+    (host) => host.Address === address || host.Hostname === memberName,
+  );
+  const known = (report === null ? [] : assessHostHealth(report)).find((host) =>
+    named === undefined
+      ? host.name !== null && host.nickname === address
+      : host.name === named.Peer,
+  );
+  if (known?.problem != null) return [known.problem];
+  if (known?.state === 'stopped') return [createPassedCheck(subject, STOPPED)];
+  if (named !== undefined || known !== undefined)
+    return [createPassedCheck(subject, 'the host is a member of this network')];
+  const port = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);
+  const error = await sources.probePeer(replaceTargetPort(name, port));
+  if (error === 'lookup-failed')
+    return [createSkippedCheck(subject, 'not checked: the lookup of the hostname failed')];
+  if (error !== null) {
     // The advice for an unreachable host includes an `ip route get` command, which needs an IP
     // address rather than a hostname.
-    const host = code === 'tcp-ehostunreach' ? address : target.host;
-    return [
-      createFindingFromFaultCode('fault', subject, code, { host, number, membership: 'connected' }),
-    ];
+    const host = error === 'tcp-ehostunreach' ? address : target.host;
+    return [explainConnectionError(error, subject, { host, port, membership: 'connected' })];
   }
   const isConnected = (report?.Router.Connections ?? []).some(
     ({ Address, State }) => parseTargetHost(Address) === address && State === 'established',
   );
   return [
     isConnected || report === null
-      ? createOkFinding(subject, 'a Weave router responds')
-      : createFindingFromFaultCode('ok', subject, 'not-connected', { host: name }),
+      ? createPassedCheck(subject, 'a Weave router responds')
+      : createPassedCheck(
+          subject,
+          'a Weave router responds, but this host is not connected to it',
+          fixByCommand(`weave connect ${name}`),
+        ),
   ];
 }
 
 /**
- * Runs all checks and returns their findings.
+ * Runs all checks, and returns their results together with the router's problems.
  * @param peer An additional remote host to check, as `HOST[:PORT]`.
  */
 export async function runDoctorChecks(
   sources: DoctorDataSources,
   peer: string | null,
   isRoot: boolean,
-) {
-  const findings: DiagnosticFinding[] = [];
+): Promise<Problem[]> {
+  const results: Problem[] = [];
   const skipped = new Map<string, string[]>();
-  const run = async (
-    subject: string,
-    check: () => Promise<readonly DiagnosticFinding[]>,
-  ): Promise<void> => {
+  const run = async (subject: string, check: () => Promise<readonly Problem[]>): Promise<void> => {
     try {
-      findings.push(...(await check()));
+      results.push(...(await check()));
     } catch (error) {
       const reason = errorText(error);
       skipped.set(reason, [...(skipped.get(reason) ?? []), subject]);
@@ -251,7 +268,16 @@ export async function runDoctorChecks(
   };
   let report: RouterStatusReport | null = null;
   await run('kernel', async () =>
-    sources.hasTun() ? [] : [createFindingFromFaultCode('fault', 'kernel', 'no-tun')],
+    sources.hasTun()
+      ? []
+      : [
+          createFault(
+            'no-tun',
+            'kernel',
+            '/dev/net/tun is missing; the router requires it',
+            fixByCommand('modprobe tun'),
+          ),
+        ],
   );
   await run('router', async () => {
     report = await sources.report();
@@ -260,22 +286,15 @@ export async function runDoctorChecks(
     return [explainMissingRouter(sources)];
   });
   if (report !== null) {
-    const refused = probeFirewall(sources, report);
-    refused.catch(() => {});
     for (const [subject, check] of Object.entries(CHECKS)) {
-      await run(subject, () => check(sources, report as unknown as RouterStatusReport, refused));
+      await run(subject, () => check(sources, report as unknown as RouterStatusReport));
     }
+    results.push(...problemsOf(report));
   }
   if (peer !== null) await run(`host ${peer}`, () => checkPeer(sources, peer, report));
-  const skippedFindings = [...skipped].map(([reason, subject]): DiagnosticFinding => {
-    const [what, why] = [subject.join(', '), `: ${reason}`];
-    return isRoot
-      ? createSkippedFinding(what, `not checked${why}`)
-      : createFindingFromFaultCode('unknown', what, 'not-root', { after: why });
-  });
-  // Drop router warnings that duplicate a fault found by the checks.
-  const lines = findings.flatMap((one) => (one.state === 'fault' ? [formatFinding(one)] : []));
-  const isNew = ({ state, text }: DiagnosticFinding): boolean =>
-    state !== 'warning' || !lines.some((line) => line.includes(text));
-  return [...findings.filter(isNew), ...skippedFindings];
+  for (const [reason, subjects] of skipped) {
+    const fix = isRoot ? undefined : 'sudo weave doctor';
+    results.push(createSkippedCheck(subjects.join(', '), `not checked: ${reason}`, fix));
+  }
+  return removeDuplicateProblems(results);
 }

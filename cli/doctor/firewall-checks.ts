@@ -1,18 +1,16 @@
 /**
- * Defines the probe packets that a host's firewall must allow, and the findings that `weave doctor`
+ * Defines the probe packets that a host's firewall must allow, and the problems that `weave doctor`
  * prints when they are dropped. The router sends the probes; see
  * host/firewall/find-dropping-rule.ts.
  */
 
 import {
-  describeFault,
   getPeerUdpPort,
   isConnectionOverTcp,
   isFastdpHeartbeatMissing,
   isPeerUnresponsive,
-} from '../../api/faults.js';
+} from '../../api/connection-problems.js';
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
-import type { DiagnosticFinding } from '../../api/findings.js';
 import { ALLOW_RULES_NFT_TABLE, NFT_TABLE, NPC_NFT_TABLE } from '../../api/host-resources.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
@@ -31,6 +29,7 @@ import {
 } from '../../core/ip.js';
 import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
 import { getExtraThreadUdpPort } from '../../core/ports.js';
+import { createFault, createWarning, fixByCommand, type Problem } from '../../core/problem.js';
 import type { HostInspector } from '../host-actions.js';
 
 /**
@@ -358,7 +357,7 @@ export function diagnoseFirewallDrops(
   probes: readonly FirewallProbe[],
   verdicts: readonly PacketVerdict[],
   host: Firewall,
-): DiagnosticFinding[] {
+): Problem[] {
   const reported = new Set<string>();
   return probes.flatMap((probe, index) => {
     const { packet, traffic: trafficClass, replyTraffic: replyClass } = probe;
@@ -370,10 +369,7 @@ export function diagnoseFirewallDrops(
     const [by, fix] =
       sysctl === null
         ? explainDrop(refused, refusal, host)
-        : [
-            'IP forwarding is disabled',
-            describeFault('forwarding-off').fix(sysctl, 0, 'connected'),
-          ];
+        : ['IP forwarding is disabled', formatForwardingCommand(sysctl)];
     // Report each combination of traffic and fix only once. The IPv4 and IPv6 probes often lead to
     // the same fix.
     const key = `${refused.what} ${fix}`;
@@ -381,16 +377,18 @@ export function diagnoseFirewallDrops(
     reported.add(key);
     const over = detectFamily(packet.from ?? packet.to) === 6 ? ' over IPv6' : '';
     const intended = refused.mayBeIntended ? ', possibly on purpose' : '';
-    return [
-      {
-        subject: refused.subject,
-        state: refused.mayBeIntended ? 'warning' : 'fault',
-        text: `this host blocks ${refused.what}${over}${intended}: ${by}`,
-        fix,
-      },
-    ];
+    return (refused.mayBeIntended ? createWarning : createFault)(
+      'firewall-blocks',
+      `${refused.subject}/${refused.what}${over}`,
+      `this host blocks ${refused.what}${over}${intended}: ${by}`,
+      fix === null ? null : fixByCommand(fix),
+    );
   });
 }
+
+/** The output of `sysctl -w` has the format of sysctl.d(5), so the setting survives a reboot. */
+export const formatForwardingCommand = (sysctl: string): string =>
+  `sysctl -w ${sysctl}=1 | tee -a /etc/sysctl.d/90-forwarding.conf`;
 
 /**
  * Maps each kind of firewall to a function that builds the command to allow the traffic.

@@ -1,9 +1,10 @@
 /** Asks the router to probe this host's routes, for `weave doctor` and `weave route`. */
+
 import { ExitNodeEndpoints } from '../../api/exit-node.js';
-import { createOkFinding, type DiagnosticFinding } from '../../api/findings.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check.js';
 import { AllowRuleEndpoints } from '../../api/rules.js';
+import { createPassedCheck, type Problem } from '../../core/problem.js';
 import type { CommandContext } from '../command-interface.js';
 
 /**
@@ -12,38 +13,38 @@ import type { CommandContext } from '../command-interface.js';
  */
 const UNUSED_PORT = '1';
 
-/** Returns the findings for the LAN routes and the exit node that this host uses. */
+/** Returns the results for the LAN routes and the exit node that this host uses. */
 export async function checkRoutes(
   router: CommandContext['router'],
   report: RouterStatusReport,
-): Promise<DiagnosticFinding[]> {
+): Promise<Problem[]> {
   const [lans, exitNode] = await Promise.all([
     checkLanRoutes(router, report),
     report.WeaveNet?.ExitNodes?.Summary ? router.call(ExitNodeEndpoints.check, {}) : null,
   ]);
-  return [...lans, ...(exitNode?.findings ?? [])];
+  return [...lans, ...(exitNode?.checks ?? [])];
 }
 
 /**
- * Probes the routes to remote LANs, and returns the diagnostic findings. An unanswered ping is not
+ * Probes the routes to remote LANs, and returns the results. An unanswered ping is not
  * reported as a failure if the access rules block pings to that address.
  */
 async function checkLanRoutes(
   router: CommandContext['router'],
   report: RouterStatusReport,
-): Promise<DiagnosticFinding[]> {
+): Promise<Problem[]> {
   if (report.WeaveNet?.LanRoutes === undefined) return [];
   const isRefused = async (to: string): Promise<boolean> => {
     const query = { from: report.Router.Name, to, port: UNUSED_PORT };
     return (await router.call(AllowRuleEndpoints.explain, query))?.allowed === false;
   };
-  const { findings } = await router.call(ROUTE_CHECK_ENDPOINT, {});
+  const { checks } = await router.call(ROUTE_CHECK_ENDPOINT, {});
   return await Promise.all(
-    findings.map(async ({ unanswered, ...finding }) => {
-      if (unanswered === undefined || report.WeaveNet?.Rules === undefined) return finding;
+    checks.map(async ({ unanswered, ...check }) => {
+      if (unanswered === undefined || report.WeaveNet?.Rules === undefined) return check;
       const refusals = await Promise.all(unanswered.addresses.map(isRefused));
       const text = `${unanswered.route}, but was not probed because access rules block pings`;
-      return refusals.includes(false) ? finding : createOkFinding(finding.subject, text);
+      return refusals.includes(false) ? check : createPassedCheck(check.subject, text);
     }),
   );
 }

@@ -1,30 +1,29 @@
 /** Implements the `weave doctor` checks for access rules. */
-import {
-  createFindingFromFaultCode,
-  createOkFinding,
-  createSkippedFinding,
-  createWarningFinding,
-  type DiagnosticFinding,
-  diagnoseUnmatchedRules,
-} from '../../api/findings.js';
+
 import { joinLabels } from '../../api/host-labels.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { formatDeniedTraffic, type RuleTargetProbeResult } from '../../api/rules.js';
+import {
+  createFault,
+  createPassedCheck,
+  createSkippedCheck,
+  type Problem,
+} from '../../core/problem.js';
 import type { DoctorDataSources } from './sources.js';
 
-/** Maximum number of findings of one kind. `weave allow` prints the full lists. */
+/** Maximum number of entries of one kind. `weave allow` prints the full lists. */
 const MAX_SHOWN = 5;
 
-/** Reports hosts that do not enforce the rules, rules that match nothing, and denied traffic. */
-export function diagnoseRules(report: RouterStatusReport): DiagnosticFinding[] {
-  const { Unenforced: gaps = [], Denied: refused = [] } = report.WeaveNet?.Rules ?? {};
+/** Lists the rules without a source and the denied traffic. Neither is a problem. */
+export function describeRules(report: RouterStatusReport): Problem[] {
+  const { Unmatched: unmatched = [], Denied: denied = [] } = report.WeaveNet?.Rules ?? {};
   return [
-    ...gaps.map((host) => createWarningFinding('rules', `not enforced on ${host}`)),
-    ...diagnoseUnmatchedRules(report),
-    ...refused
+    ...unmatched
+      .filter(({ Side }) => Side === 'source')
       .slice(0, MAX_SHOWN)
-      .map((one) => createOkFinding('rules', `denied ${formatDeniedTraffic(one)}`)),
-  ];
+      .map(({ Rule, Reason }) => `the rule ${Rule} allows nothing, because ${Reason}`),
+    ...denied.slice(0, MAX_SHOWN).map((one) => `denied ${formatDeniedTraffic(one)}`),
+  ].map((text) => createPassedCheck('rules', text));
 }
 
 /**
@@ -35,7 +34,7 @@ export function diagnoseRules(report: RouterStatusReport): DiagnosticFinding[] {
 export async function checkRuleTargets(
   sources: DoctorDataSources,
   report: RouterStatusReport,
-): Promise<DiagnosticFinding[]> {
+): Promise<Problem[]> {
   if (report.WeaveNet?.Rules === undefined) return [];
   const results = await sources.probeRuleTargets();
   const withOutcome = (wanted: RuleTargetProbeResult['outcome']) =>
@@ -43,15 +42,18 @@ export async function checkRuleTargets(
   const [accepted, unknown] = [withOutcome('accepted'), withOutcome('unknown')];
   if (results.length > 0 && accepted.length + unknown.length === 0) {
     const text = `the kernel correctly drops unauthorised test packets sent to ${listTargets(results)}`;
-    return [createOkFinding('rules', text)];
+    return [createPassedCheck('rules', text)];
   }
   const faults = accepted.map(({ target, from, to, port }) =>
-    createFindingFromFaultCode('fault', 'rules', 'rule-not-enforced', {
-      before: `${target} (${to}) accepts tcp/${port} from ${from}, `,
-    }),
+    createFault(
+      'rule-not-enforced',
+      `rules/${target} ${to}`,
+      `${target} (${to}) accepts tcp/${port} from ${from}, although no rule allows it; the cause is unknown`,
+      "look for errors in 'weave status', and for tables of other programs in 'nft list ruleset'",
+    ),
   );
   const text = `not checked: could not determine whether the kernel dropped the test packets sent to ${listTargets(unknown)}`;
-  return [...faults, ...(unknown.length === 0 ? [] : [createSkippedFinding('rules', text)])];
+  return [...faults, ...(unknown.length === 0 ? [] : [createSkippedCheck('rules', text)])];
 }
 
 const listTargets = (results: readonly RuleTargetProbeResult[]): string =>

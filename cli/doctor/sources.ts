@@ -31,8 +31,7 @@ export function createDoctorDataSources({ host, router, note }: CommandContext) 
     }),
     /** Returns the reason why the router is not ready, or null if it is ready. */
     notReadyReason: once(() => router.notReadyReason()),
-    allocator: async () => (await router.call(WorkloadEndpoints.ipamCheck, {})).findings,
-    vmPorts: async () => (await router.call(WorkloadEndpoints.vmCheck, {})).findings,
+    vmPorts: async () => (await router.call(WorkloadEndpoints.vmCheck, {})).checks,
     routes: (report: RouterStatusReport) => checkRoutes(router, report),
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
     exposures: async () => (await router.call(WorkloadEndpoints.exposures, {})).exposures,
@@ -41,7 +40,7 @@ export function createDoctorDataSources({ host, router, note }: CommandContext) 
     probeRuleTargets: async () => (await router.call(AllowRuleEndpoints.probe, {})).results,
     /** Queries the router's DNS server, and throws a `CliCommandError` if it does not respond. */
     askName: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
-    /** Resolves a hostname to an IPv4 address, or null if it has none. */
+    /** Resolves a hostname to an IPv4 address, or null if that fails. */
     resolve: (name: string) => host.resolve(name),
     probePeer: (peer: string) => host.probePeer(peer),
     /**

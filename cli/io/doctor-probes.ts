@@ -2,8 +2,8 @@
 
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
+import type { ConnectionError } from '../../api/connection-problems.js';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
-import type { FaultCode } from '../../api/faults.js';
 import {
   DEFAULT_BRIDGE_NAME as BRIDGE,
   type RouterExitRecord,
@@ -122,7 +122,7 @@ export const hostInspector: HostInspector = {
  * failure.
  * @param peer The remote host, as `HOST[:PORT]`.
  */
-export function probePeer(peer: string): Promise<FaultCode | null> {
+export function probePeer(peer: string): Promise<ConnectionError | null> {
   const { host, port } = parseTargetAddress(peer);
   return new Promise((resolve) => {
     const socket = connect({
@@ -134,7 +134,7 @@ export function probePeer(peer: string): Promise<FaultCode | null> {
       () => end(socket.connecting ? 'tcp-etimedout' : 'other-program'),
       PEER_TIMEOUT_MS,
     );
-    const end = (result: FaultCode | null): void => {
+    const end = (result: ConnectionError | null): void => {
       clearTimeout(timer);
       socket.destroy();
       resolve(result);
@@ -146,7 +146,8 @@ export function probePeer(peer: string): Promise<FaultCode | null> {
     socket.on('error', (error: NodeJS.ErrnoException) => {
       if (error.code === 'ECONNREFUSED') end('tcp-econnrefused');
       else if (error.code === 'ETIMEDOUT') end('tcp-etimedout');
-      else if (error.syscall === 'getaddrinfo') end('unresolvable');
+      else if (error.code === 'ENOTFOUND') end('unresolvable');
+      else if (error.syscall === 'getaddrinfo') end('lookup-failed');
       else end('tcp-ehostunreach');
     });
   });

@@ -6,6 +6,7 @@
 
 import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health.js';
+import { createWarning } from '../problem.js';
 
 /**
  * Minimum delay before a change is written to disk. The actual delay is SAVE_DELAY_FACTOR times the
@@ -138,7 +139,10 @@ export class DebouncedSaver {
 
   #recordResult(fault: string | null): void {
     const text = `${this.#what} cannot be saved and will be lost on restart: ${fault}`;
-    this.#deps.health.set(this.#what, fault === null ? null : text);
+    this.#deps.health.set(
+      this.#what,
+      fault === null ? null : createWarning('save-failed', `storage/${this.#what}`, text),
+    );
     this.#fault = fault;
   }
 

@@ -6,6 +6,7 @@
 
 import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health.js';
+import { createWarning } from '../problem.js';
 import type { Scheduler } from './scheduler.js';
 
 /**
@@ -46,7 +47,12 @@ export async function openOptionalListener(
       end();
       health.set(what, null);
     } catch (error) {
-      const warning = `failed to start the ${what}: ${errorText(error)}; stop the conflicting program, or change --${option}`;
+      const warning = createWarning(
+        'listener-failed',
+        `router/${option}`,
+        `failed to start the ${what}: ${errorText(error)}`,
+        `stop the conflicting program, or change --${option}`,
+      );
       health.set(what, warning);
     }
   };

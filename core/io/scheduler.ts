@@ -2,6 +2,7 @@
 
 import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health.js';
+import { createWarning, type Problem } from '../problem.js';
 import { PeriodicTask } from './shared-ticks.js';
 
 export class Scheduler {
@@ -26,7 +27,7 @@ export class Scheduler {
     const check = async (): Promise<void> => {
       if (isRunning) return;
       isRunning = true;
-      let warning: string | null = null;
+      let warning: Problem | null = null;
       try {
         await run();
         failures = 0;
@@ -34,7 +35,12 @@ export class Scheduler {
         failures += 1;
         // Warn only after two consecutive failures, because a single failure may be caused by a
         // component that is shutting down.
-        if (failures > 1) warning = `periodic check of ${name} failed: ${errorText(error)}`;
+        if (failures > 1)
+          warning = createWarning(
+            'periodic-check-failed',
+            `router/${name}`,
+            `periodic check of ${name} failed: ${errorText(error)}`,
+          );
       }
       isRunning = false;
       if (this.#tasks.has(task)) this.#health.set(`check of ${name}`, warning);

@@ -214,13 +214,14 @@ function showSummary(now: NetworkOverview): void {
   const isAlone = hosts.length === 1;
   document.body.classList.toggle('alone', isAlone);
   if (isAlone) (requireElementById('add') as HTMLDetailsElement).open = true;
-  const items = problems.slice(0, MAX_PROBLEMS).map((problem, at) => {
-    const names = problem.hosts.length > 1 ? formatHostList(now, problem.hosts) : null;
-    const [first = 0] = problem.hosts;
-    return renderProblemItem(problem, [
-      names ?? createHostButton(hosts[first], first, `problem-${at}`),
-    ]);
-  });
+  const items = problems
+    .slice(0, MAX_PROBLEMS)
+    .map((problem, at) =>
+      renderProblemItem(
+        problem,
+        createHostButton(hosts[problem.host], problem.host, `problem-${at}`),
+      ),
+    );
   const isTruncated = problems.length > items.length;
   const rest =
     'Some problems are not shown. The affected hosts are listed at the top of the host table.';

@@ -10,7 +10,7 @@ import type {
   LanRouteSummary,
   MulticastGroupSummary,
   NetworkEvent,
-  NetworkProblemSummary,
+  OverviewProblem,
   TrafficFlowSummary,
   WorkloadSummary,
 } from '../../api/overview.js';
@@ -143,14 +143,13 @@ const uptimeText = (seconds: number): string =>
     .split(' ', 2)
     .join(' ');
 
-/**
- * Creates an item of the problem list. `hosts` holds the names or buttons of the affected hosts.
- */
+/** Creates an item of the problem list. `host` is the button of the affected host. */
 export function renderProblemItem(
-  { level, text, fix }: NetworkProblemSummary,
-  hosts: readonly (Node | string)[],
+  { severity, message: text, fix: advice }: OverviewProblem,
+  host: Node | string,
 ): HTMLElement {
-  const title = createHtmlElement('strong', {}, ...hosts, ':');
+  const title = createHtmlElement('strong', {}, host, ':');
+  const [level, fix] = [severity === 'fault' ? severity : 'warning', advice?.text ?? null] as const;
   // The dashboard turns text in single quotes into a button that copies the command. A suggested
   // fix without any quotes is a bare command, so add quotes to turn it into a button too.
   const quoted = fix === null || QUOTED.test(fix) ? fix : `'${fix}'`;

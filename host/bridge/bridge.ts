@@ -2,8 +2,10 @@
  * Manages this host's bridge and the TAP device that connects it to the data plane. The methods are
  * not reentrant, so `HostNetwork` calls them through its queue.
  */
+
 import { WeaveError } from '../../core/errors.js';
 import { type Mac, parseMac } from '../../core/mac.js';
+import { createWarning, fixByCommand } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP } from '../linux/interface-names.js';
 import type { NetworkConfigChange } from '../linux/ip-change.js';
@@ -248,8 +250,14 @@ export class Bridge {
     const { tapName } = this.#options;
     const port = this.#kernelPort ?? tapName;
     const hairpin = links.some((link) => link.name === port && link.hairpin);
+    const command = `bridge link set dev ${port} hairpin off`;
     // This message must start with the same words as the equivalent Weave Net 2 message.
-    const text = `Hairpin mode enabled on "${port}": frames from other hosts are reflected back and will loop; run "bridge link set dev ${port} hairpin off"`;
-    this.#deps.env.health.set('hairpin mode', hairpin ? text : null);
+    const problem = createWarning(
+      'hairpin-mode',
+      'bridge',
+      `Hairpin mode enabled on "${port}": frames from other hosts are reflected back and will loop`,
+      fixByCommand(command, `run "${command}"`),
+    );
+    this.#deps.env.health.set('hairpin mode', hairpin ? problem : null);
   }
 }

@@ -2,9 +2,11 @@
  * Installs the nftables table that translates Kubernetes cluster IPs to pod addresses, and restores
  * the table if another program modifies it. The rules are built in service-rules.ts.
  */
+
 import { isDeepStrictEqual } from 'node:util';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
+import { createWarning, fixByRunning, type Problem } from '../../core/problem.js';
 import { BridgeNetfilter } from '../bridge/bridge-netfilter.js';
 import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
 import {
@@ -66,7 +68,13 @@ export class ServiceProxy {
     try {
       if (this.#tables.phase === 'enforcing') await this.#tables.settle();
     } catch (error) {
-      warnings.push(`failed to install the rules for Kubernetes Services: ${errorText(error)}`);
+      warnings.push(
+        createWarning(
+          'service-rules-failed',
+          'Services',
+          `failed to install the rules for Kubernetes Services: ${errorText(error)}`,
+        ),
+      );
     }
     this.#deps.env.health.set('Service rules', warnings);
   }
@@ -85,15 +93,24 @@ export class ServiceProxy {
    *
    * Returns warnings if this host has workloads but lacks bridge netfilter or IP forwarding.
    */
-  #prepareForWorkloads(range: Cidr, isForwarding: boolean): string[] {
+  #prepareForWorkloads(range: Cidr, isForwarding: boolean): Problem[] {
     const { ip, netns } = this.#deps;
     this.#netfilter.check();
-    const noForwarding = `IP forwarding is disabled; run 'weave route accept ${formatCidr(range)}'`;
-    const problems = [this.#netfilter.problem ?? [], isForwarding ? [] : noForwarding].flat();
+    const effect = 'workloads on this host cannot reach Kubernetes Services';
+    const { problem } = this.#netfilter;
+    const fix = fixByRunning(`weave route accept ${formatCidr(range)}`);
+    const problems = [
+      problem === null
+        ? []
+        : createWarning('bridge-netfilter-off', 'Services', `${effect}: ${problem}`),
+      isForwarding
+        ? []
+        : createWarning('forwarding-off', 'Services', `${effect}: IP forwarding is disabled`, fix),
+    ].flat();
     const isWorkloadPort = ({ master, name }: LinkState): boolean =>
       master === this.#bridge && !name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX);
     if (problems.length === 0 || !ip.links(netns.host).some(isWorkloadPort)) return [];
-    return problems.map((one) => `workloads on this host cannot reach Kubernetes Services: ${one}`);
+    return problems;
   }
 }
 

@@ -1,8 +1,9 @@
 /** Probes the path through an exit node, for `weave doctor` and `weave route`. */
+
 import { Resolver } from 'node:dns/promises';
-import { createFaultFinding, createOkFinding, type DiagnosticFinding } from '../../api/findings.js';
 import { errorCode } from '../../core/errors.js';
 import { type Ip, parseIp } from '../../core/ip.js';
+import { createFault, createPassedCheck, type Problem } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 
 export const EXIT_SUBJECT = 'exit node';
@@ -19,21 +20,25 @@ const PUBLIC_ADDRESS = parseIp('203.0.113.255');
 export async function diagnoseExitNode(
   { via, bridge, summary }: { readonly via: Ip; readonly bridge: string; readonly summary: string },
   { ip, netns }: HostDeps,
-): Promise<DiagnosticFinding> {
+): Promise<Problem> {
   if (ip.egressDevice(netns.host, PUBLIC_ADDRESS) !== bridge) {
-    return createFaultFinding(
+    return createFault(
+      'exit-node-overruled',
       EXIT_SUBJECT,
-      "Internet traffic is blocked, because another routing rule takes precedence over the exit node; run 'ip rule' to find it",
+      'Internet traffic is blocked, because another routing rule takes precedence over the exit node',
+      "run 'ip rule' to find it",
     );
   }
   const resolver = new Resolver({ timeout: 1000, tries: 2 });
   resolver.setServers([via]);
   const failure = await resolver.resolveNs('.').then(() => null, errorCode);
   if (failure === null || ['ENODATA', 'ENOTFOUND'].includes(failure)) {
-    return createOkFinding(EXIT_SUBJECT, `${summary}, which answers DNS queries`);
+    return createPassedCheck(EXIT_SUBJECT, `${summary}, which answers DNS queries`);
   }
-  return createFaultFinding(
+  return createFault(
+    'exit-node-dns-failed',
     EXIT_SUBJECT,
-    `${summary}, but a DNS query to the exit node failed (${failure}); check that it can resolve names and was not launched with --no-dns`,
+    `${summary}, but a DNS query to the exit node failed (${failure})`,
+    'check that it can resolve names and was not launched with --no-dns',
   );
 }

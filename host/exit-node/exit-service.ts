@@ -4,12 +4,12 @@
  */
 
 import { NO_EXIT_NODE } from '../../api/exit-node.js';
-import { createFaultFinding, type DiagnosticFinding } from '../../api/findings.js';
 import type { ExitNodeReport } from '../../api/report.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { type Cidr, cidrContains, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
+import { createFault, formatProblem, type Problem } from '../../core/problem.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { truncateForErrorMessage } from '../../core/text.js';
@@ -61,6 +61,8 @@ export class ExitNodeService {
    * no exit node.
    */
   #decision: ExitDecision | null = null;
+  /** Why the last update did not lead Internet traffic to the exit node, or null if it did. */
+  #problem: Problem | null = null;
   /**
    * The addresses that the selected exit node last advertised. They are cached here so that they
    * remain available while the exit node restarts.
@@ -129,7 +131,7 @@ export class ExitNodeService {
       this.#decision = null;
       this.#selector = new ExitSelector(null, env.clock.nowMs());
       const [failure] = await Promise.all([this.#apply(), store.flush()]);
-      if (failure !== null) throw new RequestError('exit-node-failed', failure, 500);
+      if (failure !== null) throw new RequestError('exit-node-failed', formatProblem(failure), 500);
       return this.#summarise() ?? "Internet traffic uses this host's own connection";
     });
   }
@@ -142,10 +144,9 @@ export class ExitNodeService {
     return summary === null && offers.length === 0 ? null : { Summary: summary, Offers: offers };
   }
 
-  async diagnose(): Promise<DiagnosticFinding[]> {
-    const { env, hostDeps } = this.#deps;
-    const [warning] = env.health.get(EXIT_SUBJECT);
-    if (warning !== undefined) return [createFaultFinding(EXIT_SUBJECT, warning)];
+  async diagnose(): Promise<Problem[]> {
+    const { hostDeps } = this.#deps;
+    if (this.#problem !== null) return [this.#problem];
     const [via = null, summary] = [this.#decision?.via, this.#summarise()];
     if (via === null || summary === null) return [];
     return [await diagnoseExitNode({ via, summary, bridge: this.#config.bridge }, hostDeps)];
@@ -164,26 +165,35 @@ export class ExitNodeService {
   }
 
   /**
-   * Installs the routes and nftables rules for the selected exit node. Returns an error message on
+   * Installs the routes and nftables rules for the selected exit node. Returns the problem on
    * failure, or null on success.
    */
-  async #apply(): Promise<string | null> {
+  async #apply(): Promise<Problem | null> {
     const { store, env } = this.#deps;
     const { exitNode } = store.state;
     if (exitNode !== null) {
       this.#decision = this.#decide(exitNode, this.#selector);
       this.#exitAddresses = this.#offers.get(parsePeerName(exitNode.peer)) ?? this.#exitAddresses;
     }
-    let failure: string | null = null;
+    let failure: Problem | null = null;
     try {
       if (this.#decision !== null) {
         await this.#installer.install(this.#decision.via, this.#exitAddresses);
       }
     } catch (error) {
-      failure = `failed to install the rules for the exit node, so traffic may bypass it (${errorText(error)}); ${UNBLOCK}`;
+      failure = createFault(
+        'exit-rules-failed',
+        EXIT_SUBJECT,
+        `failed to install the rules for the exit node, so traffic may bypass it (${errorText(error)})`,
+        UNBLOCK,
+      );
     }
-    const blocked = this.#decision?.via === null ? `${this.#summarise()}; ${UNBLOCK}` : null;
-    env.health.set(EXIT_SUBJECT, failure ?? blocked);
+    const blocked =
+      this.#decision?.via === null
+        ? createFault('exit-node-blocked', EXIT_SUBJECT, `${this.#summarise()}`, UNBLOCK)
+        : null;
+    this.#problem = failure ?? blocked;
+    env.health.set(EXIT_SUBJECT, this.#problem);
     return failure;
   }
 

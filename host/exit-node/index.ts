@@ -27,7 +27,7 @@ export async function startExitNodeFeature(
   return {
     routes: [
       createPostRoute(use, useRequest, async ({ host }) => ({ summary: await service.use(host) })),
-      createGetRoute(check, async () => ({ findings: await service.diagnose() }), {
+      createGetRoute(check, async () => ({ checks: await service.diagnose() }), {
         mayBlock: true,
       }),
     ],

@@ -11,9 +11,11 @@
  * through its queue.
  * Source: docs/reference/host-network.md 6, 7; nft(8).
  */
+
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import { errorText } from '../../core/errors.js';
 import type { NftChainInfo, NftRuleInfo } from '../../core/nftables.js';
+import { createWarning, type Fix, fixByCommand, type Problem } from '../../core/problem.js';
 import type { HostDeps, IptablesLegacyFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import {
@@ -108,7 +110,7 @@ export class ThirdPartyFirewallManager {
       if (!chains.some(({ key }) => key === known)) this.#applied.delete(known);
     }
     let isInputClosed = false;
-    const refused: string[] = [];
+    const refused: Problem[] = [];
     for (const chain of chains) {
       try {
         const rules = nft.readRules(netns.host, chain);
@@ -125,15 +127,14 @@ export class ThirdPartyFirewallManager {
           : await this.#removeAcceptRules(chain, listed);
         if (hasChanged) repaired = true;
       } catch (error) {
-        if (!this.#isTrusted(chain, networks)) refused.push(this.#refusalText(chain, error));
+        if (!this.#isTrusted(chain, networks)) refused.push(this.#explainRefusal(chain, error));
       }
     }
     this.#legacy = this.#readLegacy(refused);
     if (this.#legacy?.dropsInput === true) isInputClosed = true;
     this.#wasInputClosed = this.#wasInputClosed === true || isInputClosed;
     const legacy = this.#legacy === null ? [] : this.#legacyWarnings(this.#legacy);
-    // Remove duplicates, because several firewalld chains produce the same warning.
-    this.#deps.env.health.set('other firewalls', [...new Set([...legacy, ...refused])]);
+    this.#deps.env.health.set('other firewalls', [...legacy, ...refused]);
     return repaired;
   }
 
@@ -171,27 +172,43 @@ export class ThirdPartyFirewallManager {
       });
   }
 
-  #refusalText({ key, table, hook }: ThirdPartyNftChain, error: unknown): string {
+  #explainRefusal({ key, table, hook }: ThirdPartyNftChain, error: unknown): Problem {
     const bridge = this.#bridge;
     if (table !== 'firewalld') {
-      return `nftables chain "${key}" drops workload traffic and cannot be modified (${errorText(error)}); allow traffic on "${bridge}" in the firewall that owns the chain`;
+      return createWarning(
+        'firewall-locked',
+        `firewall/${key}`,
+        `nftables chain "${key}" drops workload traffic and cannot be modified (${errorText(error)})`,
+        `allow traffic on "${bridge}" in the firewall that owns the chain`,
+      );
     }
-    return hook === 'prerouting'
-      ? 'firewalld drops workload traffic, and its rules are locked against changes; run "weave expose --closed", or set IPv6_rpfilter=no in firewalld.conf'
-      : `firewalld drops workload traffic, and its rules are locked against changes; run "firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload"`;
+    const text = 'firewalld drops workload traffic, and its rules are locked against changes';
+    if (hook === 'prerouting') {
+      const advice = 'run "weave expose --closed", or set IPv6_rpfilter=no in firewalld.conf';
+      const fix = fixByCommand('weave expose --closed', advice);
+      return createWarning('firewall-locked', 'firewall/firewalld rpfilter', text, fix);
+    }
+    const fix = runAll(
+      `firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload`,
+    );
+    return createWarning('firewall-locked', 'firewall/firewalld', text, fix);
   }
 
   /**
    * Reads the iptables-legacy filter table, which `nft` can neither list nor modify. Docker sets
    * its `FORWARD` policy to drop on hosts that use legacy iptables, such as Ubuntu 20.04.
    */
-  #readLegacy(warnings: string[]): IptablesLegacyFilter | null {
+  #readLegacy(warnings: Problem[]): IptablesLegacyFilter | null {
     const { netns } = this.#deps;
     try {
       return netns.legacyFilter(netns.host);
     } catch (error) {
       warnings.push(
-        `failed to read iptables-legacy rules, which may drop workload traffic: ${errorText(error)}`,
+        createWarning(
+          'iptables-legacy-unreadable',
+          'firewall',
+          `failed to read iptables-legacy rules, which may drop workload traffic: ${errorText(error)}`,
+        ),
       );
       return null;
     }
@@ -206,11 +223,20 @@ export class ThirdPartyFirewallManager {
     acceptedFrom,
     droppedTo,
     ...input
-  }: IptablesLegacyFilter): string[] {
+  }: IptablesLegacyFilter): Problem[] {
     const bridge = this.#bridge;
     if (droppedTo.has(bridge)) {
+      const { text, command } = runAll(
+        `iptables-legacy -D FORWARD -o ${bridge} -j DROP`,
+        'iptables-legacy -F WEAVE-NPC-EGRESS',
+      );
       return [
-        `iptables-legacy rules left by Weave Net 2 drop traffic to new workloads, and the router cannot change them; run "iptables-legacy -D FORWARD -o ${bridge} -j DROP" and "iptables-legacy -F WEAVE-NPC-EGRESS", or reboot this host`,
+        createWarning(
+          'iptables-legacy-drops',
+          'firewall/Weave Net 2',
+          'iptables-legacy rules left by Weave Net 2 drop traffic to new workloads, and the router cannot change them',
+          { text: `${text}, or reboot this host`, command },
+        ),
       ];
     }
     const [forward, toHost] = ['FORWARD', 'INPUT'].map((chain) => `iptables-legacy -I ${chain}`);
@@ -222,12 +248,25 @@ export class ThirdPartyFirewallManager {
     return [
       ...(dropsForwarded && !acceptedFrom.has(bridge)
         ? [
-            `iptables-legacy drops forwarded packets, including workload traffic, and the router cannot change its rules; run "${forward} -i ${bridge} -j ACCEPT" and "${forward} -o ${bridge} -j ACCEPT"`,
+            createWarning(
+              'iptables-legacy-drops',
+              'firewall/FORWARD',
+              'iptables-legacy drops forwarded packets, including workload traffic, and the router cannot change its rules',
+              runAll(`${forward} -i ${bridge} -j ACCEPT`, `${forward} -o ${bridge} -j ACCEPT`),
+            ),
           ]
         : []),
       ...(input.dropsInput && port !== null && !isOpen
         ? [
-            `iptables-legacy drops incoming packets, including DNS queries from workloads, and the router cannot change its rules; run "${toHost} -i ${bridge} -p udp --dport ${port} -j ACCEPT" and "${toHost} -i ${bridge} -p tcp --dport ${port} -j ACCEPT"`,
+            createWarning(
+              'iptables-legacy-drops',
+              'firewall/INPUT',
+              'iptables-legacy drops incoming packets, including DNS queries from workloads, and the router cannot change its rules',
+              runAll(
+                `${toHost} -i ${bridge} -p udp --dport ${port} -j ACCEPT`,
+                `${toHost} -i ${bridge} -p tcp --dport ${port} -j ACCEPT`,
+              ),
+            ),
           ]
         : []),
     ];
@@ -319,3 +358,6 @@ export async function removeAcceptChain(
 
 const managedChains = (chains: readonly NftChainInfo[]): ThirdPartyNftChain[] =>
   selectThirdPartyFilterChains(chains).slice(0, MAX_CHAINS);
+
+const runAll = (...commands: string[]): Fix =>
+  fixByCommand(commands.join('; '), `run "${commands.join('" and "')}"`);

@@ -4,12 +4,14 @@
  * are applied. The state is stored in an nftables table, from which it is read back after a router
  * restart.
  */
+
 import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resources.js';
 import type { PortSecurityReport } from '../../api/report.js';
 import { errorText, isResourceExhaustion } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
 import type { NftSetElementInfo } from '../../core/nftables.js';
+import { createWarning } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
 import type { AttachedWorkload } from '../linux/link-state.js';
@@ -353,17 +355,21 @@ export class PortSecurity {
     if (this.#state === 'failed') {
       const why = errorText(this.#rules.lastError);
       const text = `port security is inactive, so pods can spoof their source addresses; the kernel rejected the nftables rules: ${why}`;
-      health.set('port security', text);
+      health.set('port security', createWarning('port-security-off', 'pods', text));
       return;
     }
     const count = [...this.#closedFor.values()].filter(
       (repairs) => repairs >= CLOSED_WARNING_CHECKS,
     ).length;
-    const text =
-      count === 1
-        ? '1 pod on this node has been isolated for more than a minute, waiting for network policies to be applied; run "weave status npc" for details'
-        : `${count} pods on this node have been isolated for more than a minute, waiting for network policies to be applied; run "weave status npc" for details`;
-    health.set('port security', count === 0 ? null : text);
+    const pods = count === 1 ? '1 pod on this node has' : `${count} pods on this node have`;
+    const text = `${pods} been isolated for more than a minute, waiting for network policies to be applied`;
+    const problem = createWarning(
+      'pods-isolated',
+      'pods',
+      text,
+      'run "weave status npc" for details',
+    );
+    health.set('port security', count === 0 ? null : problem);
   }
 }
 

@@ -2,8 +2,10 @@
  * Installs and maintains the nftables tables that restrict which traffic other hosts may route
  * through this host. The rules are built in transit-rules.ts.
  */
+
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import type { ManagedNftTables, NftTableManager } from './firewall-writer.js';
 import { renderTransitRules, TRANSIT_TABLES, type TransitRulesInput } from './transit-rules.js';
 
@@ -33,11 +35,15 @@ export class TransitFilter {
     const isFirst = this.#input === null;
     this.#input = input;
     if (isFirst) this.#tables.start();
-    let warning: string | null = null;
+    let warning: Problem | null = null;
     try {
       await this.#tables.settle();
     } catch (error) {
-      warning = `failed to install the rules that stop other hosts from routing through this host (${errorText(error)}); the kernel needs nftables bridge support`;
+      warning = createWarning(
+        'transit-rules-failed',
+        'firewall',
+        `failed to install the rules that stop other hosts from routing through this host (${errorText(error)}); the kernel needs nftables bridge support`,
+      );
     }
     this.#env.health.set('transit rules', warning);
   }

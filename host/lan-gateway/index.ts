@@ -53,6 +53,7 @@ export function createLanGateway(config: LanGatewayConfig, deps: LanRouteService
     report: () => {
       const [routes, uses] = [service.list(), service.summarise()];
       return {
+        problems: service.problems(),
         extras: {
           ...(routes.length > 0 && { Routes: routes }),
           ...(uses.length > 0 && { LanRoutes: uses }),

@@ -8,11 +8,13 @@
  * The key ID ties the approval to one host key, so that another host cannot inherit the approval by
  * reusing the peer name.
  */
+
 import type { RouteGatewayInfo } from '../../api/rules.js';
 import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
 import {
@@ -55,7 +57,7 @@ export class RouteApprovals {
         const isVoid = approval === null || authority.members.store.denylist.has(approval.keyId);
         return isVoid ? null : approval.network;
       },
-      formatWarning,
+      describeUnsigned,
     };
     this.#policies = new EnforcedPolicies(store.state.routeApprovals, format, {
       ...authority,
@@ -209,14 +211,19 @@ function parseApproval(text: string): Approval | null {
   return isCanonical ? { network, cidr, gateway, keyId } : null;
 }
 
-function formatWarning({ text, status }: SavedPolicy): string {
+function describeUnsigned({ text, status }: SavedPolicy): Problem {
   const { network, gateway } = parseApproval(text) as Approval;
   const args = `${network} ${formatPeerName(gateway)}`;
   const problem =
     status === 'lost'
       ? `the approval of the route to ${network} was lost when the network password changed`
       : `traffic to ${network} is blocked, because its route is not approved with the current network password`;
-  return `${problem}; restore the route on an admin with 'weave route approve ${args}', or discard it here with 'weave route revoke ${args}'`;
+  return createWarning(
+    'route-unsigned',
+    `routes/${args}`,
+    problem,
+    `restore the route on an admin with 'weave route approve ${args}', or discard it here with 'weave route revoke ${args}'`,
+  );
 }
 
 const refusal = (text: string): RequestError => new RequestError('route-refused', text, 409);

@@ -2,10 +2,17 @@
  * Checks whether a route really works, for `weave doctor` and `weave route`. The check asks the
  * kernel where it would send a packet, and pings the gateway and some machines behind it.
  */
-import { createFaultFinding, createOkFinding, createWarningFinding } from '../../api/findings.js';
-import type { RouteFinding } from '../../api/route-check.js';
+
+import type { RouteCheck } from '../../api/route-check.js';
 import { formatReturnRouteAdvice, type ReturnRoute } from '../../api/rules.js';
 import { type Cidr, cidrContains, getCidrBounds, type Ip, ipFromBytes } from '../../core/ip.js';
+import {
+  createFault,
+  createPassedCheck,
+  createWarning,
+  fixByRunning,
+  type Problem,
+} from '../../core/problem.js';
 import { parseRoutedNetwork } from './parse-network.js';
 
 interface RoutedStatus {
@@ -49,40 +56,53 @@ export interface RouteCheckHost {
   ping(addresses: readonly Ip[]): Promise<readonly Ip[]>;
 }
 
-const SUBJECT = 'routes';
+const subjectOf = (network: string): string => `routes/${network}`;
 
 export const describeLanRouteStatus = (status: LanRouteStatus): string =>
   `${status.network} ${status.kind === 'routed' ? `is routed through ${status.gateway}` : UNROUTED[status.kind]}`;
 
-export async function diagnoseRoute(
-  status: LanRouteStatus,
-  host: RouteCheckHost,
-): Promise<RouteFinding[]> {
-  const { network, otherSites } = status;
-  const text = describeLanRouteStatus(status);
-  const conflicts = otherSites.map((gateway) =>
-    createWarningFinding(
-      SUBJECT,
+/** Returns the problems of a route that are known without sending a probe. */
+export function findRouteProblems(status: LanRouteStatus, isForwarding: boolean): Problem[] {
+  const { network, otherSites, kind } = status;
+  const [subject, text] = [subjectOf(network), describeLanRouteStatus(status)];
+  if (kind === 'no-address')
+    return [
+      createWarning('route-needs-address', subject, text, fixByRunning('weave expose --closed')),
+    ];
+  const problems = otherSites.map((gateway) =>
+    createWarning(
+      'other-site',
+      `${subject} ${gateway}`,
       `${gateway} also offers ${network}, but is not used because it may lead to a different LAN`,
     ),
   );
-  if (status.kind === 'blocked') return [createFaultFinding(SUBJECT, text), ...conflicts];
-  if (status.kind === 'no-address') {
-    return [{ ...createWarningFinding(SUBJECT, text), fix: "run 'weave expose --closed'" }];
-  }
-  if (status.kind !== 'routed') return [createOkFinding(SUBJECT, text), ...conflicts];
-  const problem = `workloads on this host cannot reach ${network}, because IP forwarding is disabled`;
-  const forwarding = host.isForwarding
-    ? []
-    : [{ ...createWarningFinding(SUBJECT, problem), fix: `run 'weave route accept ${network}'` }];
-  return [await probeRoute(status, host), ...forwarding, ...conflicts];
+  if (kind === 'blocked') return [createFault('route-blocked', subject, text), ...problems];
+  if (kind !== 'routed' || isForwarding) return problems;
+  const effect = `workloads on this host cannot reach ${network}, because IP forwarding is disabled`;
+  return [
+    createWarning('forwarding-off', subject, effect, fixByRunning(`weave route accept ${network}`)),
+    ...problems,
+  ];
+}
+
+export async function diagnoseRoute(
+  status: LanRouteStatus,
+  host: RouteCheckHost,
+): Promise<RouteCheck[]> {
+  const problems = findRouteProblems(status, host.isForwarding);
+  if (status.kind === 'routed') return [await probeRoute(status, host), ...problems];
+  if (status.kind === 'blocked' || status.kind === 'no-address') return problems;
+  return [
+    createPassedCheck(subjectOf(status.network), describeLanRouteStatus(status)),
+    ...problems,
+  ];
 }
 
 async function probeRoute(
   { network, gateway, via, probeTargets, returnRoute }: LanRouteStatus & RoutedStatus,
   host: RouteCheckHost,
-): Promise<RouteFinding> {
-  const cidr = parseRoutedNetwork(network);
+): Promise<RouteCheck> {
+  const [cidr, subject] = [parseRoutedNetwork(network), subjectOf(network)];
   // Skip addresses that are covered by one of the host's own routes. Those routes are meant to take
   // precedence over the route through the gateway.
   const isRouted = (address: Ip): boolean =>
@@ -94,10 +114,12 @@ async function probeRoute(
     if (device === host.bridge) continue;
     const actual = device === '' ? 'has no route for it' : `sends it out through ${device}`;
     const text = `traffic to ${network} should go to ${gateway}, but the kernel ${actual}`;
-    return {
-      ...createFaultFinding(SUBJECT, text),
-      fix: "run 'ip rule' and look for a conflicting routing rule",
-    };
+    return createFault(
+      'route-overruled',
+      subject,
+      text,
+      "run 'ip rule' and look for a conflicting routing rule",
+    );
   }
   const addresses = targets.length > 0 ? targets : [via];
   const replied = await host.ping(addresses);
@@ -108,17 +130,24 @@ async function probeRoute(
       targets.length > 0
         ? `${route}, and ${first} replies to a ping`
         : `${route}, which replies to a ping; no host in that network is known, so none was probed`;
-    return createOkFinding(SUBJECT, result);
+    return createPassedCheck(subject, result);
   }
   const silent = targets.length > 0 ? targets.join(', ') : gateway;
   if (returnRoute !== null && targets.length > 0) {
     const text = `${route}, but ${silent} answered the gateway's pings and not this host's; the return route may be missing`;
     const fix = formatReturnRouteAdvice(returnRoute);
-    return { ...createFaultFinding(SUBJECT, text), fix, unanswered: { route, addresses } };
+    return {
+      ...createFault('no-return-route', subject, text, fix),
+      unanswered: { route, addresses },
+    };
   }
   return {
-    ...createFaultFinding(SUBJECT, `${route}, but ${silent} did not reply; the cause is unknown`),
-    fix: `run 'weave doctor' on ${gateway}`,
+    ...createFault(
+      'route-unreachable',
+      subject,
+      `${route}, but ${silent} did not reply; the cause is unknown`,
+      `run 'weave doctor' on ${gateway}`,
+    ),
     unanswered: { route, addresses },
   };
 }

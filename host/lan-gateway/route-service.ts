@@ -10,7 +10,8 @@
  * The Service ranges of a Kubernetes cluster share the routing table, but need no gateway (see
  * ../cluster-services/).
  */
-import type { RouteFinding } from '../../api/route-check.js';
+
+import type { RouteCheck } from '../../api/route-check.js';
 import {
   type AdvertisedRouteInfo,
   EXIT_ROUTE,
@@ -35,6 +36,7 @@ import {
   parseCidr,
 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
@@ -61,7 +63,12 @@ import {
 import { LanSurvey } from './lan-survey.js';
 import { parseRoutedNetwork } from './parse-network.js';
 import { RouteApprovals } from './route-approvals.js';
-import { describeLanRouteStatus, diagnoseRoute, type LanRouteStatus } from './route-checks.js';
+import {
+  describeLanRouteStatus,
+  diagnoseRoute,
+  findRouteProblems,
+  type LanRouteStatus,
+} from './route-checks.js';
 import { chooseRoute, decideRoute } from './route-consent.js';
 import {
   decodeRouteRecord,
@@ -380,8 +387,12 @@ export class LanRouteService {
     return [...this.#routeStatuses.map(describeLanRouteStatus), ...services, ...exit];
   }
 
+  problems(): Problem[] {
+    return this.#routeStatuses.flatMap((status) => findRouteProblems(status, this.#isForwarding()));
+  }
+
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
-  async diagnose(): Promise<RouteFinding[]> {
+  async diagnose(): Promise<RouteCheck[]> {
     const { ip, netns } = this.#deps.hostDeps;
     const host = {
       bridge: this.#options.bridge,
@@ -515,7 +526,12 @@ export class LanRouteService {
     const isWaiting = this.#serviceTable?.ports === null && isSynced();
     for (const range of isWaiting ? this.#serviceRanges().map(formatCidr) : []) {
       warnings.push(
-        `the Kubernetes Services in ${range} may be unreachable, because no node has sent the list of Services since this router started; if the cluster no longer exists, run 'weave route decline ${range}'`,
+        createWarning(
+          'services-unknown',
+          `Services/${range}`,
+          `the Kubernetes Services in ${range} may be unreachable, because no node has sent the list of Services since this router started`,
+          `if the cluster no longer exists, run 'weave route decline ${range}'`,
+        ),
       );
     }
     env.health.set('Service ranges', warnings);
@@ -635,12 +651,18 @@ export class LanRouteService {
    */
   #offers(): Offer[] {
     const { store, env } = this.#deps;
-    const warnings: string[] = [];
+    const warnings: Problem[] = [];
     const offers = store.state.routes.map((saved): Offer => {
       const network = parseRoutedNetwork(saved.network);
       const problem = this.#offerProblem(network) ?? (this.#isForwarding() ? null : NO_FORWARDING);
       if (problem !== null)
-        warnings.push(`not advertising a route to ${saved.network}: ${problem}`);
+        warnings.push(
+          createWarning(
+            'route-not-advertised',
+            `routes/${saved.network}`,
+            `not advertising a route to ${saved.network}: ${problem}`,
+          ),
+        );
       const link = problem === null ? this.#linkTo(network) : null;
       const addresses = link?.addresses.map((one) => one.address).filter((one) => !isIpv6(one));
       const address = addresses?.find((one) => cidrContains(network, one)) ?? addresses?.[0];

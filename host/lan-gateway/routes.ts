@@ -18,7 +18,7 @@ export const createLanGatewayApiRoutes = (
   service: Pick<LanRouteService, 'change' | 'list' | 'diagnose'>,
 ): Route[] => [
   createGetRoute(LanRouteEndpoints.list, () => service.list()),
-  createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ findings: await service.diagnose() }), {
+  createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ checks: await service.diagnose() }), {
     mayBlock: true,
   }),
   createPostRoute(LanRouteEndpoints.change, routeRequest, (request) => service.change(request)),

@@ -2,8 +2,10 @@
  * Decides whether a host outside a Kubernetes cluster installs a route to each of the cluster's
  * Service ranges (the ranges from which cluster IPs are allocated).
  */
+
 import { errorText } from '../../core/errors.js';
 import { type Cidr, cidrsOverlap, formatCidr } from '../../core/ip.js';
+import { createWarning, type Fix, fixByRunning, type Problem } from '../../core/problem.js';
 import { parseRoutedNetwork } from './parse-network.js';
 import { decideRoute } from './route-consent.js';
 import type { LanGatewayState } from './state.js';
@@ -14,7 +16,7 @@ export interface ServiceRangeStatus {
   /** A description of the Service range's state, shown by `weave status`. */
   readonly text: string;
   /** A health warning, or null if the range is in use or was declined. */
-  readonly warning: string | null;
+  readonly warning: Problem | null;
 }
 
 export interface ServiceRangeHost {
@@ -25,10 +27,15 @@ export interface ServiceRangeHost {
 }
 
 export function planServiceRange(range: string, host: ServiceRangeHost): ServiceRangeStatus {
-  const refuse = (reason: string): ServiceRangeStatus => ({
+  const refuse = (reason: string, fix?: Fix | string): ServiceRangeStatus => ({
     installed: null,
     text: `${range} (Kubernetes Services) is not installed`,
-    warning: `the Kubernetes Services in ${range} are unreachable from this host: ${reason}`,
+    warning: createWarning(
+      'services-unreachable',
+      `Services/${range}`,
+      `the Kubernetes Services in ${range} are unreachable from this host: ${reason}`,
+      fix,
+    ),
   });
   let network: Cidr;
   try {
@@ -45,14 +52,15 @@ export function planServiceRange(range: string, host: ServiceRangeHost): Service
   const conflict = host.networks.find((one) => one.prefixLength > 1 && cidrsOverlap(one, network));
   if (conflict !== undefined) {
     return refuse(
-      `the range overlaps ${formatCidr(conflict)}, which this host already uses; to silence this warning, run 'weave route decline ${range}'`,
+      `the range overlaps ${formatCidr(conflict)}, which this host already uses`,
+      `to silence this warning, run 'weave route decline ${range}'`,
     );
   }
   if (consent === 'public') {
-    return refuse(`the range is public; to use it, run 'weave route accept ${range}'`);
+    return refuse('the range is public', `to use it, run 'weave route accept ${range}'`);
   }
   if (!host.hasOverlayAddress)
-    return refuse("this host has no overlay address; run 'weave expose --closed'");
+    return refuse('this host has no overlay address', fixByRunning('weave expose --closed'));
   const text = `${range} (Kubernetes Services) is translated to pod addresses`;
   return { installed: network, text, warning: null };
 }

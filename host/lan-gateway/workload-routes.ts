@@ -7,9 +7,11 @@
  * routes are in a separate routing table (see ../linux/lan-routes.ts), so they do not affect the
  * workload's own routes or its replies on published ports.
  */
+
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, cidrContains, cidrsOverlap, networkOf, parseCidr } from '../../core/ip.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import type { HostNetwork } from '../host-network.js';
 import { readCarrierChanges } from '../linux/carrier-changes.js';
 import type { HostDeps, LanRoutingPlan } from '../linux/host-deps.js';
@@ -55,7 +57,7 @@ export class WorkloadLanRoutes {
     const inputs = JSON.stringify([networks, exposed, portStates]);
     if (inputs === this.#lastInputs && ++this.#idleSyncs < MAX_IDLE_SYNCS) return;
     const workloads = (await host.attachments()).filter(({ isUp }) => isUp);
-    const errors = new Map<string, string>();
+    const errors = new Map<string, Problem>();
     for (const path of new Set(workloads.map(({ netnsPath }) => netnsPath))) {
       const interfaces = workloads.filter(({ netnsPath }) => netnsPath === path);
       try {
@@ -67,14 +69,21 @@ export class WorkloadLanRoutes {
         }
       } catch (error) {
         for (const { portName, target } of interfaces) {
-          errors.set(portName, `failed to install LAN routes in ${target}: ${errorText(error)}`);
+          errors.set(
+            portName,
+            createWarning(
+              'workload-routes-failed',
+              `workloads/${target}`,
+              `failed to install LAN routes in ${target}: ${errorText(error)}`,
+            ),
+          );
         }
       }
     }
     // Warn only after a second failure, because the first may just mean that the workload is
     // exiting.
-    const lasting = [...errors].flatMap(([port, text]) =>
-      this.#failedPorts.has(port) ? text : [],
+    const lasting = [...errors].flatMap(([port, problem]) =>
+      this.#failedPorts.has(port) ? problem : [],
     );
     env.health.set('workload LAN routes', lasting);
     this.#failedPorts = new Set(errors.keys());

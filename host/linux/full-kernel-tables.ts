@@ -3,6 +3,7 @@
  * entries keep working but new ones fail, which causes intermittent failures that are hard to
  * diagnose.
  */
+import { createWarning, type Problem } from '../../core/problem.js';
 
 /**
  * Usage of the neighbour and conntrack tables. A field is null if the kernel does not report it.
@@ -30,11 +31,11 @@ export class KernelTableMonitor {
    */
   readonly #warnings = new Map<
     'neighbours' | 'connections',
-    { text: string; checksLeft: number }
+    { problem: Problem; checksLeft: number }
   >();
 
   /** Returns a warning for each table that was recently full. Call this every five seconds. */
-  check(readings: KernelTableUsage): readonly string[] {
+  check(readings: KernelTableUsage): readonly Problem[] {
     const { neighbourOverflows: overflows, maxNeighbours } = readings;
     const { connections, maxConnections } = readings;
     for (const [table, warning] of this.#warnings) {
@@ -46,21 +47,24 @@ export class KernelTableMonitor {
     if (hasOverflowed) {
       this.#warn(
         'neighbours',
-        `the kernel's neighbour table is full, so some workloads cannot reach each other or this host; raise net.ipv4.neigh.default.gc_thresh3${currentLimit(maxNeighbours)} and gc_thresh2`,
+        "the kernel's neighbour table is full, so some workloads cannot reach each other or this host",
+        `raise net.ipv4.neigh.default.gc_thresh3${currentLimit(maxNeighbours)} and gc_thresh2`,
       );
     }
     // Skip the check if `nf_conntrack_max` is 0, which means that the table size is unlimited.
     if (connections !== null && maxConnections && connections >= FULL_RATIO * maxConnections) {
       this.#warn(
         'connections',
-        `the kernel's conntrack table is full, so new connections fail; raise net.netfilter.nf_conntrack_max${currentLimit(maxConnections)}`,
+        "the kernel's conntrack table is full, so new connections fail",
+        `raise net.netfilter.nf_conntrack_max${currentLimit(maxConnections)}`,
       );
     }
-    return [...this.#warnings.values()].map(({ text }) => text);
+    return [...this.#warnings.values()].map(({ problem }) => problem);
   }
 
-  #warn(table: 'neighbours' | 'connections', text: string): void {
-    this.#warnings.set(table, { text, checksLeft: WARNING_CHECKS });
+  #warn(table: 'neighbours' | 'connections', text: string, fix: string): void {
+    const problem = createWarning('kernel-table-full', `kernel/${table}`, text, fix);
+    this.#warnings.set(table, { problem, checksLeft: WARNING_CHECKS });
   }
 }
 

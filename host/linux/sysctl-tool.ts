@@ -2,9 +2,11 @@
  * Reads and writes `net.*` sysctls. They apply to the calling thread's network namespace,
  * regardless of which procfs mount is used. Source: proc(5).
  */
+
 import { readFileSync, writeFileSync } from 'node:fs';
 import { errorCode } from '../../core/errors.js';
 import type { HealthTracker } from '../../core/health.js';
+import { createWarning } from '../../core/problem.js';
 import type { SysctlTool } from './host-deps.js';
 import { runInsideNetns } from './inside-netns.js';
 
@@ -33,7 +35,14 @@ export function createSysctlTool(procPath: string, health: HealthTracker): Sysct
       if (code === 'ENOENT') return;
       failures.set(settingOf(key), code);
       const codes = [...new Set(failures.values())].join(', ');
-      health.set('sysctls', `failed to set sysctls (${codes}): ${[...failures.keys()].join(', ')}`);
+      health.set(
+        'sysctls',
+        createWarning(
+          'sysctl-failed',
+          'kernel',
+          `failed to set sysctls (${codes}): ${[...failures.keys()].join(', ')}`,
+        ),
+      );
     }
   };
   return {

@@ -23,6 +23,7 @@ import {
   parseCidr,
 } from '../../core/ip.js';
 import { IPV6_MIN_MTU } from '../../core/limits.js';
+import { createWarning } from '../../core/problem.js';
 import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
 import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
@@ -416,11 +417,20 @@ export class ExposedAddressManager {
 
   #updateHealth(): void {
     const { health } = this.#deps.env;
-    const withheld = [...this.#withheld.values()].map(
-      (why) => `cannot restore an exposed address on this host: ${why}`,
+    const withheld = [...this.#withheld].map(([cidr, why]) =>
+      createWarning(
+        'exposure-withheld',
+        `addresses/${cidr}`,
+        `cannot restore an exposed address on this host: ${why}`,
+      ),
     );
     health.set('exposed addresses', withheld);
-    const names = `workloads cannot resolve DNS names because the kernel rejected the rule that redirects port 53 (${this.#dnsRedirectError}); set dns-listen-address to an address with port 53`;
+    const names = createWarning(
+      'dns-redirect-failed',
+      'names',
+      `workloads cannot resolve DNS names because the kernel rejected the rule that redirects port 53 (${this.#dnsRedirectError})`,
+      'set dns-listen-address to an address with port 53',
+    );
     health.set('DNS redirect', this.#dnsRedirectError === null ? null : names);
   }
 

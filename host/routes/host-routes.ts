@@ -14,6 +14,7 @@ import {
   parseCidr,
 } from '../../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { RouteState } from '../linux/link-state.js';
 import type { AddressConflictChecker, ExposedAddressRecord } from './exposures.js';
@@ -158,11 +159,15 @@ export class HostRouteManager {
       ...ports,
       peerEndpoints: this.peerEndpoints,
     };
-    let warning: string | null = null;
+    let warning: Problem | null = null;
     try {
       ip.syncUnderlayRoutes(netns.host, plan);
     } catch (error) {
-      warning = `failed to install routing rules (${errorText(error)}); a route over the overlay may disconnect this host from its peers`;
+      warning = createWarning(
+        'underlay-rules-failed',
+        'routes',
+        `failed to install routing rules (${errorText(error)}); a route over the overlay may disconnect this host from its peers`,
+      );
     }
     health.set('underlay routes', warning);
   }
@@ -182,7 +187,7 @@ export class HostRouteManager {
     // Reply routes are only needed for IPv4, because external clients never have addresses in the
     // overlay's IPv6 prefix.
     const local = isWanted ? all.find(({ cidr }) => !isIpv6(parseCidr(cidr).address)) : undefined;
-    let warning: string | null = null;
+    let warning: Problem | null = null;
     try {
       ip.syncReplyRoutes(
         netns.host,
@@ -190,7 +195,11 @@ export class HostRouteManager {
         routesChanged,
       );
     } catch (error) {
-      warning = `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`;
+      warning = createWarning(
+        'reply-rules-failed',
+        'routes',
+        `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`,
+      );
     }
     // Only warn if the rules should be installed. A failure to remove unneeded rules is harmless.
     health.set('reply routes', local === undefined ? null : warning);

@@ -1,6 +1,8 @@
 /** Finds conflicts between overlay addresses and the host's other routes. */
+
 import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, networkOf } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../core/ipv4.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import { formatRouteDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
 
 /** Maximum number of conflicting routes to report for each network. */
@@ -133,7 +135,7 @@ export function findConflictWithSupernetRoute(
 export function describeRoutesShadowingOverlay(
   exposed: readonly Cidr[],
   otherRoutes: readonly RouteState[],
-): string[] {
+): Problem[] {
   const networks = [...new Map(exposed.map((cidr) => [formatCidr(networkOf(cidr)), cidr]))];
   return networks.flatMap(([shown, cidr]) =>
     otherRoutes
@@ -145,9 +147,9 @@ export function describeRoutesShadowingOverlay(
       .slice(0, MAX_SHOWN)
       .map(({ destination, device }) => {
         const range = formatRouteDestination(destination);
-        return device === ''
-          ? `${range} is part of the overlay network ${shown} but is marked as unreachable, so this host cannot reach workloads in it`
-          : `${range} is part of the overlay network ${shown} but is routed over "${device}", so this host cannot reach workloads in it`;
+        const how = device === '' ? 'marked as unreachable' : `routed over "${device}"`;
+        const text = `${range} is part of the overlay network ${shown} but is ${how}, so this host cannot reach workloads in it`;
+        return createWarning('overlay-shadowed', `routes/${range}`, text);
       }),
   );
 }
@@ -161,7 +163,7 @@ export function describeIpRulesShadowingOverlay(
   exposed: readonly Cidr[],
   bridge: string,
   deviceTo: (address: Ip) => string,
-): string[] {
+): Problem[] {
   return exposed.flatMap((cidr) => {
     // The check below looks up the route to another IPv4 address in the same subnet. Skip IPv6
     // subnets, and skip subnets smaller than /29 because they may have no suitable address.
@@ -170,8 +172,8 @@ export function describeIpRulesShadowingOverlay(
     const device = deviceTo(neighbour);
     // Local addresses are routed to the loopback interface, which is not a conflict.
     if (device === bridge || device === 'lo' || device === '') return [];
-    return [
-      `a policy routing rule (see "ip rule") sends the overlay network ${formatCidr(networkOf(cidr))} over "${device}", so this host cannot reach workloads in it`,
-    ];
+    const range = formatCidr(networkOf(cidr));
+    const text = `a policy routing rule (see "ip rule") sends the overlay network ${range} over "${device}", so this host cannot reach workloads in it`;
+    return createWarning('overlay-shadowed', `routes/${range}`, text);
   });
 }

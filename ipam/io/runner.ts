@@ -6,6 +6,7 @@
  *    input ─> state machine ─> actions ─┬─ persist ─> store ──┐
  *                                       └─ other actions ─────┴─> replies, gossip
  */
+
 import { strict as assert } from 'node:assert';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { Clock } from '../../core/clock.js';
@@ -16,6 +17,7 @@ import { formatIpv4, fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../core/
 import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Logger } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
+import { createFault, type Problem } from '../../core/problem.js';
 import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type {
   AddressInPeerRangeStatus,
@@ -23,7 +25,6 @@ import type {
   ClaimAddressRequest,
   ExistingAllocation,
   IpamAction,
-  IpamFinding,
   IpamRequestId,
   IpamResult,
   IpamSnapshot,
@@ -493,11 +494,14 @@ export class IpamRunner {
     return { saves: this.#saves, failures: this.#failures, error: this.#saveError };
   }
 
-  /** Returns the findings for `weave ipam check`, including any disk write error. */
-  explain(): readonly IpamFinding[] {
-    const findings = this.#machine.explain(this.#deps.clock.nowMs());
-    if (this.#saveError === null) return findings;
-    return [{ code: null, text: formatIpamStoreError(this.#saveError), subject: '' }, ...findings];
+  /** Returns the allocator's problems, including any disk write error. */
+  explain(): readonly Problem[] {
+    const problems = this.#machine.explain(this.#deps.clock.nowMs());
+    if (this.#saveError === null) return problems;
+    return [
+      createFault('save-failed', 'addresses', formatIpamStoreError(this.#saveError)),
+      ...problems,
+    ];
   }
 
   /** Resolves when all changes so far are on disk. */

@@ -11,8 +11,10 @@
  * For each deleted node, one of the other nodes sends five additional requests. Failed requests are
  * retried with a backoff that grows from one second to one minute.
  */
+
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
+import { createWarning } from '../../core/problem.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { AddressRangeReclaimer, type AddressReclaimAction } from './address-reclaim.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
@@ -227,7 +229,10 @@ export class ClusterMembershipController {
     const warn = (reason: string | null): void => {
       const nodes = formatNodeNames(due.map(({ node }) => node));
       const text = `deleted nodes still have access to the network (${nodes}): ${reason}`;
-      health.set('deleted nodes', reason === null ? null : text);
+      health.set(
+        'deleted nodes',
+        reason === null ? null : createWarning('deleted-nodes-admitted', 'membership', text),
+      );
     };
     if (due.length === 0) return warn(null);
     const uncertified = listUncertifiedNodes(view);

@@ -23,6 +23,7 @@ import type { Scheduler } from '../../core/io/scheduler.js';
 import { FAMILIES, type Family, ipFamily, parseIpOrNull } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { createWarning } from '../../core/problem.js';
 import { StateLock } from '../../host/state-lock.js';
 import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
 import { KubernetesClient } from '../client/client.js';
@@ -580,8 +581,10 @@ export class KubernetesNode {
         sleep: pause,
       });
       const host = await this.#components.host;
-      const install = async (): Promise<void> =>
-        health.set('Multus', await host.installForMultus());
+      const install = async (): Promise<void> => {
+        const text = await host.installForMultus();
+        health.set('Multus', text === null ? null : createWarning('multus-disabled', 'pods', text));
+      };
       scheduler.every(MAINTENANCE_INTERVAL_MS, 'CNI plugin for Multus', install, true);
       second.begin(pods, router.names, scheduler);
     }

@@ -18,6 +18,7 @@
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
+import { createWarning } from '../../core/problem.js';
 import type { NodeState } from './node-list.js';
 
 export interface NodeMaintenanceDeps {
@@ -107,12 +108,21 @@ export class NodeMaintenance {
     } catch (error) {
       problem = `failed to restore the missing CNI files: ${errorText(error)}`;
     }
-    env.health.set('network of new pods', problem && `new pods will not use Weave Net: ${problem}`);
+    env.health.set(
+      'network of new pods',
+      problem === null
+        ? null
+        : createWarning('cni-not-in-use', 'pods', `new pods will not use Weave Net: ${problem}`),
+    );
   }
 
   async #checkConflist(): Promise<void> {
     const { host, env } = this.#deps;
-    env.health.set('CNI configuration', await host.conflistProblems());
+    const text = await host.conflistProblems();
+    env.health.set(
+      'CNI configuration',
+      text === null ? null : createWarning('cni-config-edited', 'pods', text),
+    );
   }
 
   async #checkRuntime(): Promise<void> {
@@ -127,11 +137,12 @@ export class NodeMaintenance {
       return;
     }
     const invalid = await host.invalidConfig();
-    const warning =
+    const text = `pods cannot start because the container runtime has not loaded this node's network configuration (${reason})`;
+    const fix =
       invalid === null
-        ? `pods cannot start because the container runtime has not loaded this node's network configuration (${reason}); restart the runtime, for example with "systemctl restart containerd"`
-        : `pods cannot start because the container runtime has not loaded this node's network configuration (${reason}); remove the invalid file ${invalid} from the directory that contains 10-weave.conflist`;
-    env.health.set('container runtime', warning);
+        ? 'restart the runtime, for example with "systemctl restart containerd"'
+        : `remove the invalid file ${invalid} from the directory that contains 10-weave.conflist`;
+    env.health.set('container runtime', createWarning('cni-not-loaded', 'pods', text, fix));
   }
 
   async #checkObject(): Promise<void> {

@@ -16,8 +16,10 @@
  *   an unknown password    It waits for the snapshot. See `#handleUnknownPassword`.
  *   another network's      It warns, because the pre-shared key cannot change without a restart.
  */
+
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
+import { createWarning, formatProblem, type Problem } from '../../core/problem.js';
 import type { RotationNote, StoredPassword } from './network-password.js';
 import type { RouterMembershipOperations } from './router-interface.js';
 
@@ -195,7 +197,7 @@ export class PasswordSecretSync {
   #findRotationObstacle(state: SecretState, isForced: boolean): string | null {
     const { members, secretName, env } = this.#deps;
     if (state === 'unknown') return 'another rotation is in progress; try again in a minute';
-    if (state === 'other-network') return this.#otherNetworkWarning;
+    if (state === 'other-network') return formatProblem(this.#otherNetworkWarning);
     if (state === 'unused') {
       return `the Secret ${secretName} is missing or does not supply this node's password; store the password in it`;
     }
@@ -256,7 +258,7 @@ export class PasswordSecretSync {
     } else if ((state === 'retired' || state === 'empty') && current !== null) {
       const isStored = await write(current, null).catch((error: unknown) => {
         const text = `the Secret ${secretName} lacks the current network password, so new nodes cannot join, and updating it failed: ${errorText(error)}`;
-        env.health.set(HEALTH_KEY, text);
+        env.health.set(HEALTH_KEY, createWarning('secret-update-failed', 'membership', text));
         return false;
       });
       if (isStored) env.log.info('restored the network password in its Secret', { before: state });
@@ -306,15 +308,25 @@ export class PasswordSecretSync {
     await cache(password);
   }
 
-  #warningFor(state: SecretState): string | null {
+  #warningFor(state: SecretState): Problem | null {
     const { members, secretName } = this.#deps;
     if (state === 'other-network') return this.#otherNetworkWarning;
     if (members.isAdmin || state === 'current' || state === 'unknown') return null;
-    return `neither this node nor the Secret ${secretName} has the current network password, so new nodes cannot join; copy it into the Secret from the host that changed it, or run 'weave password rotate --force' on one node`;
+    return createWarning(
+      'secret-outdated',
+      'membership',
+      `neither this node nor the Secret ${secretName} has the current network password, so new nodes cannot join`,
+      "copy it into the Secret from the host that changed it, or run 'weave password rotate --force' on one node",
+    );
   }
 
-  get #otherNetworkWarning(): string {
-    return `the Secret ${this.#deps.secretName} contains the password of another network; restore the previous password, or restart all Weave Net pods at the same time to use the new one`;
+  get #otherNetworkWarning(): Problem {
+    return createWarning(
+      'secret-other-network',
+      'membership',
+      `the Secret ${this.#deps.secretName} contains the password of another network`,
+      'restore the previous password, or restart all Weave Net pods at the same time to use the new one',
+    );
   }
 
   /**

@@ -10,8 +10,10 @@
  *   room for one pod     test the successor in an ephemeral container, then retire this pod
  *   no room even then    keep running, and warn
  */
+
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
+import { createWarning } from '../../core/problem.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { TRIAL_PASSED_EXIT_CODE } from '../options.js';
 import { POD_LABEL } from './cluster-api.js';
@@ -99,7 +101,16 @@ export class RolloutCoordinator {
     const obstacle = await this.#step().catch(errorText);
     if (obstacle !== null) this.#nextPollMs = clock.nowMs() + BLOCKED_RETRY_MS;
     const isBlocked = obstacle !== null && this.#pending.size > 0;
-    health.set(HEALTH_KEY, isBlocked ? `the update of this node is blocked: ${obstacle}` : null);
+    health.set(
+      HEALTH_KEY,
+      isBlocked
+        ? createWarning(
+            'update-blocked',
+            'router',
+            `the update of this node is blocked: ${obstacle}`,
+          )
+        : null,
+    );
   }
 
   /**

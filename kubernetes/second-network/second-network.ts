@@ -17,6 +17,7 @@ import type { AttachedPodInterface } from '../../cni/pod-network.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
+import { createWarning } from '../../core/problem.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { DnsNameOperations } from '../../workloads/names/names-control.js';
 import type { KubernetesClient } from '../client/client.js';
@@ -103,7 +104,10 @@ export class SecondaryNetworkController implements NriListener {
       changed: () => this.#scheduleReconcile(),
       failing: (reason) => {
         const text = `the list of this node's pods may be stale: ${reason}`;
-        deps.env.health.set('local pods', reason && text);
+        deps.env.health.set(
+          'local pods',
+          reason === null ? null : createWarning('watch-failed', 'pods', text),
+        );
       },
     });
     this.#slices = new EndpointSliceWriter(deps.client, nodeName);
@@ -111,7 +115,10 @@ export class SecondaryNetworkController implements NriListener {
       () => this.#scheduleReconcile(),
       (reason) => {
         const text = `pod names in cluster DNS may be stale: ${reason}`;
-        deps.env.health.set('services', reason && text);
+        deps.env.health.set(
+          'services',
+          reason === null ? null : createWarning('watch-failed', 'Services', text),
+        );
       },
     );
     const fieldSelector = `spec.nodeName=${nodeName}`;
@@ -217,7 +224,9 @@ export class SecondaryNetworkController implements NriListener {
     const text = 'failed to update pod interfaces or names on the second network';
     health.set(
       'second network',
-      errors.map((problem) => `${text}: ${errorText(problem)}`),
+      errors.map((error, index) =>
+        createWarning('second-network-failed', `pods/${index}`, `${text}: ${errorText(error)}`),
+      ),
     );
     if (errors.length > 0) this.#reconcileAtMs = nowMs + IDLE_INTERVAL_MS;
   }
@@ -289,7 +298,10 @@ export class SecondaryNetworkController implements NriListener {
     const runtime = findContainerRuntime(this.#options.procPath);
     const problem =
       "cannot attach pods to the second network: this node's container runtime was not found";
-    this.#deps.env.health.set('pod runtime', runtime === null ? problem : null);
+    this.#deps.env.health.set(
+      'pod runtime',
+      runtime === null ? createWarning('runtime-not-found', 'pods', problem) : null,
+    );
     if (runtime === null) throw new Error(problem);
     return new CriClient(runtime.socketPath);
   }

@@ -3,11 +3,13 @@
  * two nodes watch and publish the Services, and only while the overlay has such a host. A cluster
  * without external hosts therefore has no extra load.
  */
+
 import { Resolver } from 'node:dns/promises';
 import { encodeUtf8 } from '../../core/bytes.js';
 import type { Env } from '../../core/env.js';
 import type { Ip } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { createWarning } from '../../core/problem.js';
 import { encodeServiceRecords } from '../../host/cluster-services/service-record.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
@@ -74,7 +76,13 @@ export class ServicePublisher {
     const failure = cache.failure;
     env.health.set(
       HEALTH_KEY,
-      failure && `cannot update the Services for hosts outside the cluster: ${failure}`,
+      failure === null
+        ? null
+        : createWarning(
+            'services-not-published',
+            'Services',
+            `cannot update the Services for hosts outside the cluster: ${failure}`,
+          ),
     );
     if (!watcher.synced) return;
     this.#update(cache);
@@ -122,7 +130,11 @@ export class ServicePublisher {
     const { texts, omitted: overflowed } = encodeServiceRecords(table);
     const omitted = skipped + overflowed;
     this.#publish(texts);
-    const warning = `${omitted} Service ports are unreachable from hosts outside the cluster, because the cluster has too many Services and endpoints`;
+    const warning = createWarning(
+      'too-many-services',
+      'Services',
+      `${omitted} Service ports are unreachable from hosts outside the cluster, because the cluster has too many Services and endpoints`,
+    );
     this.#deps.env.health.set(`${HEALTH_KEY} limit`, omitted === 0 ? null : warning);
   }
 

@@ -1,7 +1,7 @@
 /** Resolves a user-supplied `host[:port]` target to IP addresses for the dialer. */
 import { lookup, Resolver } from 'node:dns/promises';
 import { setTimeout } from 'node:timers/promises';
-import { errorText, RequestError } from '../../core/errors.js';
+import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import {
   HOSTS_FILE,
   listManagedHostsLines,
@@ -22,12 +22,16 @@ const RESOLVER_FILE = '/etc/resolv.conf';
 /** Maximum number of search domains to try. */
 const MAX_DOMAINS = 6;
 
+/** The errors of getaddrinfo and c-ares that do not say whether the name exists. */
+const LOOKUP_FAILURES = new Set(['EAI_AGAIN', 'ETIMEOUT', 'ECONNREFUSED', 'ESERVFAIL', 'EREFUSED']);
+
 /** Maximum number of addresses to use per name. */
 const MAX_ADDRESSES = 16;
 
 /**
  * Parses and resolves a target.
- * @throws {RequestError} With code `target-invalid`, `target-unresolved` or `target-port-unknown`.
+ * @throws {RequestError} With code `target-invalid`, `target-port-unknown`, `target-unresolved` (the
+ *   name has no usable address) or `target-lookup-failed` (no name server gave an answer).
  */
 export async function resolveTarget(text: string): Promise<ResolvedTarget> {
   const target = parseTargetAddress(text);
@@ -39,7 +43,10 @@ export async function resolveTarget(text: string): Promise<ResolvedTarget> {
 async function resolveHost(host: string): Promise<readonly Ip[]> {
   const addresses = await lookUp(host).catch((error: unknown) => {
     const [first = error] = error instanceof AggregateError ? error.errors : [];
-    throw new RequestError('target-unresolved', `lookup ${host}: ${lookupText(first)}`);
+    const code = LOOKUP_FAILURES.has(errorCode(first))
+      ? 'target-lookup-failed'
+      : 'target-unresolved';
+    throw new RequestError(code, `lookup ${host}: ${lookupText(first)}`);
   });
   const found = sortAddressesForDialling(addresses);
   if (found.length > 0) return found;

@@ -19,9 +19,11 @@
  * An entry leaves these three states when an admin host signs or removes it, or when the local
  * operator discards it. An entry that was omitted from a password rotation is dropped immediately.
  */
+
 import * as z from 'zod';
 import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import type { NetworkMembership } from './members.js';
 import type { PolicyEntry } from './trust-record.js';
 
@@ -90,7 +92,7 @@ export interface PolicyFormat {
    */
   readonly subjectOf: (text: string) => string | null;
   /** Returns the health warning for a policy entry that is not signed with the current CA key. */
-  readonly formatWarning: (entry: SavedPolicy) => string;
+  readonly describeUnsigned: (entry: SavedPolicy) => Problem;
 }
 
 export interface EnforcedPoliciesDeps extends Pick<PolicyAuthority, 'members' | 'isSynced'> {
@@ -136,14 +138,19 @@ export class EnforcedPolicies {
   }
 
   /** The health warnings for policy entries that are not signed with the current CA key. */
-  get warnings(): string[] {
+  get warnings(): Problem[] {
     const unsigned = this.entries.filter(({ status }) => status !== 'signed');
-    const warnings = unsigned.slice(0, MAX_WARNINGS).map(this.#format.formatWarning);
+    const warnings = unsigned.slice(0, MAX_WARNINGS).map(this.#format.describeUnsigned);
     const more = unsigned.length - warnings.length;
     if (more === 0) return warnings;
     return [
       ...warnings,
-      `${more} more ${this.#format.type}s are affected; see the log for the full list`,
+      createWarning(
+        'more-unsigned',
+        `${this.#format.type}s`,
+        `${more} more ${this.#format.type}s are affected`,
+        'see the log for the full list',
+      ),
     ];
   }
 

@@ -15,6 +15,7 @@
  * This module only reports a conflict and how it was authenticated. identity-decision.ts decides
  * whether this host takes a new name. If it does not, it warns and stops allocating addresses.
  */
+
 import {
   ByteReader,
   ByteWriter,
@@ -27,6 +28,7 @@ import type { TimerDeadline } from '../../core/clock.js';
 import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import { toSafeNickname } from '../../core/untrusted-text.js';
 import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/surrogate-channel.js';
@@ -405,7 +407,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /** Returns a warning if another host uses this router's peer name and neither gives it up. */
-  warnings(nowMs: number): string[] {
+  warnings(nowMs: number): Problem[] {
     const name = formatPeerName(this.#options.name);
     const rejoin =
       "run 'weave join-token' on an admin, then run 'weave stop' and the printed command";
@@ -413,13 +415,28 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     if (this.#hasConflict(nowMs)) {
       return [
         this.#conflict?.sharesKey
-          ? `another host has this host's peer name and host key, so this host allocates no addresses; ${rejoin} on the copy ${onNode}. If you did not copy this host's disk, run 'weave remove ${name}' on an admin`
-          : `another member has this host's peer name (${name}), so this host allocates no addresses; ${rejoin} on this host ${onNode}`,
+          ? createWarning(
+              'host-cloned',
+              'membership',
+              "another host has this host's peer name and host key, so this host allocates no addresses",
+              `${rejoin} on the copy ${onNode}. If you did not copy this host's disk, run 'weave remove ${name}' on an admin`,
+            )
+          : createWarning(
+              'peer-name-taken',
+              'membership',
+              `another member has this host's peer name (${name}), so this host allocates no addresses`,
+              `${rejoin} on this host ${onNode}`,
+            ),
       ];
     }
     if (this.#disputeMs(nowMs) < 3 * SILENT_MS) return [];
     return [
-      `another host has the same peer name as this host (${name}), so both hosts lose connections; if the other host runs Weave Net 2, restart it with another --name`,
+      createWarning(
+        'peer-name-shared',
+        'membership',
+        `another host has the same peer name as this host (${name}), so both hosts lose connections`,
+        'if the other host runs Weave Net 2, restart it with another --name',
+      ),
     ];
   }
 

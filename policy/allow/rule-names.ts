@@ -17,6 +17,12 @@ import type { HealthTracker } from '../../core/health.js';
 import { type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { PeerName } from '../../core/peer-name.js';
+import {
+  createWarning,
+  formatProblem,
+  type Problem,
+  removeDuplicateProblems,
+} from '../../core/problem.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { DnsNameTable } from '../../dns/name-table.js';
@@ -93,7 +99,7 @@ export class RuleNames {
   /** The saved DNS records, deletions and warnings published by each remote host, by peer name. */
   readonly #notices = new Map<PeerName, readonly RuleNameNotice[]>();
   #publishedRecords: readonly string[] = [];
-  #warnings: readonly string[] = [];
+  #warnings: readonly Problem[] = [];
 
   constructor(deps: RuleNamesDeps) {
     this.#deps = deps;
@@ -155,11 +161,21 @@ export class RuleNames {
     const records = this.#state.records.list();
     const missing = records.filter((record) => this.#findLive(record).length === 0);
     this.#setWarnings([
-      ...local.warnings.map((warning) => formatRuleNameWarning(warning, names.domain)),
+      ...local.warnings.map((warning) =>
+        createWarning(
+          `rule-name-${warning.code}`,
+          `rules/${warning.name} ${warning.address ?? ''}`.trim(),
+          formatRuleNameWarning(warning, names.domain),
+        ),
+      ),
       ...sources.warnings,
-      ...missing.map(
-        (record) =>
-          `the access rules for ${record.name} still apply to ${record.data}, although ${nicknameOf(record.origin)} no longer publishes that name; to stop applying them, run '${formatDnsCommand('remove', record, names.domain)}' on an admin host`,
+      ...missing.map((record) =>
+        createWarning(
+          'rule-name-unpublished',
+          `rules/${record.name} ${record.data}`,
+          `the access rules for ${record.name} still apply to ${record.data}, although ${nicknameOf(record.origin)} no longer publishes that name`,
+          `to stop applying them, run '${formatDnsCommand('remove', record, names.domain)}' on an admin host`,
+        ),
       ),
     ]);
     // A relayed record is not relayed again, because the next host could not tell when it ends.
@@ -226,7 +242,7 @@ export class RuleNames {
             `on ${this.#network?.nicknameOf(host)}, ${formatRuleNameWarning(warning, this.#names.domain)}`,
         ),
     );
-    return [...this.#warnings, ...remote];
+    return [...this.#warnings.map(formatProblem), ...remote];
   }
 
   /** Returns a warning for each saved name that ends or stays if the given hosts are removed. */
@@ -450,8 +466,8 @@ export class RuleNames {
     state.deletions = state.deletions.filter(isUsed);
   }
 
-  #setWarnings(warnings: readonly string[]): void {
-    this.#warnings = [...new Set(warnings)].slice(0, MAX_WARNINGS);
+  #setWarnings(warnings: readonly Problem[]): void {
+    this.#warnings = removeDuplicateProblems(warnings).slice(0, MAX_WARNINGS);
     this.#deps.health.set('rule names', this.#warnings);
   }
 

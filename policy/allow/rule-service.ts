@@ -28,6 +28,7 @@ import {
   parseIpOrNull,
 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { createWarning } from '../../core/problem.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { truncateText } from '../../core/text.js';
@@ -268,7 +269,12 @@ export class RuleService {
     const localResult = this.#enforcer?.fault ?? this.#versionProblem;
     this.#deps.env.health.set(
       'rules',
-      localResult && `allow rules are not fully enforced on this host: ${localResult.text}`,
+      localResult &&
+        createWarning(
+          'rules-not-enforced',
+          'rules',
+          `allow rules are not fully enforced on this host: ${localResult.text}`,
+        ),
     );
     const fault = this.#hasRules ? (this.#options.exemption ?? localResult) : null;
     const isPublished = fault?.code === this.#publishedProblem?.code;

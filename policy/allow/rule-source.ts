@@ -4,10 +4,12 @@
  * any host may change them. When a password is set or removed, the saved rules are converted to the
  * other form, so that they keep being enforced.
  */
+
 import type { NetworkEvent } from '../../api/overview.js';
 import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { createWarning } from '../../core/problem.js';
 import type { StoredState } from '../../core/stored-state.js';
 import {
   EnforcedPolicies,
@@ -198,14 +200,19 @@ const diffRules = (
 const RULE_FORMAT: PolicyFormat = {
   type: 'rule',
   subjectOf: (text) => parseCanonicalRule(text)?.to ?? null,
-  formatWarning: ({ text, status }) => {
+  describeUnsigned: ({ text, status }) => {
     const rule = parseCanonicalRule(text) as AllowRule;
     const [shown, args] = [formatAllowRule(rule), formatRuleArguments(rule)];
     const problem =
       status === 'lost'
         ? `the rule ${shown} was lost when the network password changed, and is no longer enforced`
         : `the rule ${shown} is not signed with the current network password, but this host still enforces it`;
-    return `${problem}; restore it on an admin with 'weave allow ${args}', or discard it here with 'weave allow --remove ${args}'`;
+    return createWarning(
+      'rule-unsigned',
+      `rules/${shown}`,
+      problem,
+      `restore it on an admin with 'weave allow ${args}', or discard it here with 'weave allow --remove ${args}'`,
+    );
   },
 };
 

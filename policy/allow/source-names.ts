@@ -8,9 +8,11 @@
  * A certified host name always belongs to its host. The recorded owner then only keeps workloads
  * from inheriting the access of a host that was renamed or removed.
  */
+
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
 import { nameSuffixOf } from '../../core/domain-name.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
 import { isNamedEndpoint } from './rule.js';
@@ -31,7 +33,7 @@ const holdersOf = (name: string, { table, domain }: DnsNameLookup): DnsNameEntry
   );
 
 export class SourceNames {
-  warnings: string[] = [];
+  warnings: Problem[] = [];
   #owners: ReadonlyMap<string, PeerName | null>;
 
   constructor(saved: RuleNamesState['sourceOwners']) {
@@ -76,9 +78,13 @@ export class SourceNames {
       const previous = owner === null ? 'a workload' : `the host ${formatPeerName(owner)}`;
       return holdersOf(name, names)
         .filter(({ type, data }) => type === 'A' && !entitled.has(data))
-        .map(
-          ({ data }) =>
-            `${data} has taken the name ${name} from ${previous}, so it does not get the access that rules grant to ${name}; to grant it, run 'weave dns-add ${data} -h ${name}.${names.domain.slice(0, -1)}'`,
+        .map(({ data }) =>
+          createWarning(
+            'rule-name-taken',
+            `rules/${name} ${data}`,
+            `${data} has taken the name ${name} from ${previous}, so it does not get the access that rules grant to ${name}`,
+            `to grant it, run 'weave dns-add ${data} -h ${name}.${names.domain.slice(0, -1)}'`,
+          ),
         );
     });
   }

@@ -3,8 +3,10 @@
  * logged once and ignored, and its previous version is removed from the cluster state. Other
  * objects are not affected.
  */
+
 import type { Env } from '../../core/env.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import { createWarning } from '../../core/problem.js';
 import { truncateText } from '../../core/text.js';
 import type { ReflectorSink } from '../../kubernetes/client/reflector.js';
 import type { ClusterObjectKind, ClusterObjectTypes, ClusterState } from '../compiler/cluster.js';
@@ -195,11 +197,14 @@ export class ClusterObjectLoader {
       this.#deps.counters.apiFailures += 1;
       this.#failing.set(kind, reason);
     }
-    const messages = this.failing().map(
-      (one) =>
+    const problems = this.failing().map((one) =>
+      createWarning(
+        'watch-failed',
+        `policies/${one.kind}`,
         `network policies are not being updated: failed to watch ${one.kind} on the API server: ${one.reason}`,
+      ),
     );
-    this.#deps.env.health.set('API server', messages);
+    this.#deps.env.health.set('API server', problems);
   }
 }
 

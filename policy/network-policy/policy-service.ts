@@ -16,6 +16,7 @@ import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { type Cidr, type Ip, ipFromBytes } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import { createWarning } from '../../core/problem.js';
 import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
 import { deriveLinkLocalAddress, type PodBridgePort } from '../../host/firewall/port-elements.js';
 import type { HostNetwork } from '../../host/host-network.js';
@@ -355,7 +356,10 @@ export class PolicyService {
   #setLastError(error: string | null): void {
     this.#lastError = error;
     const text = `network policies are out of date because their nftables rules failed to apply: ${error}`;
-    this.#env.health.set('network policy rules', error === null ? null : text);
+    this.#env.health.set(
+      'network policy rules',
+      error === null ? null : createWarning('policy-rules-failed', 'policies', text),
+    );
   }
 
   #state(): Pick<NetworkPolicyReport, 'phase' | 'settled' | 'error'> {

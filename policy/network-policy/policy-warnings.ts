@@ -4,9 +4,11 @@
  * Every node finds the same problems. The name of an event is therefore a hash of the problem, so
  * the first node creates the event and the API server rejects the duplicates from the other nodes.
  */
+
 import { createHash } from 'node:crypto';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
+import { createWarning } from '../../core/problem.js';
 import { KubernetesApiError, type KubernetesClient } from '../../kubernetes/client/client.js';
 import { createEvent, type ObjectReference } from '../../kubernetes/client/events.js';
 
@@ -46,9 +48,20 @@ export class PolicyWarningReporter {
     client: Pick<KubernetesClient, 'json'>,
   ): Promise<void> {
     const { health, clock, log } = this.#env;
-    const shown = warnings.slice(0, MAX_HEALTH_WARNINGS).map(({ message }) => message);
+    const shown = warnings
+      .slice(0, MAX_HEALTH_WARNINGS)
+      .map(({ message }, index) =>
+        createWarning('policy-not-enforced', `policies/${index}`, message),
+      );
     const hidden = warnings.length - shown.length;
-    if (hidden > 0) shown.push(`${hidden} more network policies are not enforced as written`);
+    if (hidden > 0)
+      shown.push(
+        createWarning(
+          'policy-not-enforced',
+          'policies',
+          `${hidden} more network policies are not enforced as written`,
+        ),
+      );
     health.set('network policy objects', shown);
 
     const nowMs = clock.nowMs();

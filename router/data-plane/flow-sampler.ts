@@ -2,8 +2,10 @@
  * Samples the frames between this host and its peers to find the busiest flows. The sampling rate
  * adapts to keep the cost low: every frame under light load, and one in thousands at full speed.
  */
+
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import { FrameSamplingSocket, type FrameSamplingSocketOptions } from '../../sys/frame-samples.js';
 import { type Flow, FlowTable } from './flow-table.js';
 
@@ -32,7 +34,7 @@ interface Source {
    */
   idle: number;
   /** The reason why the device cannot be sampled, or null if sampling works. */
-  fault: string | null;
+  fault: Problem | null;
 }
 
 export class FlowSampler {
@@ -107,7 +109,11 @@ export class FlowSampler {
       source.fault = null;
     } catch (error) {
       const { interfaceName } = source.options;
-      source.fault = `cannot sample flows on ${interfaceName}: ${errorText(error)}`;
+      source.fault = createWarning(
+        'flow-sampling-failed',
+        `flows/${interfaceName}`,
+        `cannot sample flows on ${interfaceName}: ${errorText(error)}`,
+      );
     }
     this.#env.health.set(
       'flows',

@@ -9,6 +9,7 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { singleFlight } from '../../core/io/single-flight.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { createWarning } from '../../core/problem.js';
 import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { ExtraThreadTransport } from '../../fastdp/io/lanes/lane.js';
@@ -186,8 +187,13 @@ function startThreads(
   };
   shutdown.add('data plane', () => (linger.isEnabled ? linger.postpone(close) : close()));
   const onError = (running: number, reason: string): void => {
-    const text = `only ${running} of ${count} additional data plane threads are running, so throughput may be lower: ${reason}; fix the cause and restart the router, or reduce --lanes`;
-    health.set('lanes', text);
+    const problem = createWarning(
+      'lanes-failed',
+      'lanes',
+      `only ${running} of ${count} additional data plane threads are running, so throughput may be lower: ${reason}`,
+      'fix the cause and restart the router, or reduce --lanes',
+    );
+    health.set('lanes', problem);
   };
   const lanes =
     steering &&

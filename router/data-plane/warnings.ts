@@ -1,7 +1,9 @@
 /** Derives health warnings from the status of the data plane. */
+
 import type { HealthTracker } from '../../core/health.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { createWarning } from '../../core/problem.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { MeshStatus } from '../../mesh/status.js';
@@ -14,7 +16,12 @@ export function updateDataPlaneWarnings(
     | null,
   { peers }: Pick<MeshStatus, 'peers'>,
 ): void {
-  const notResponding = 'the data plane is not responding; see the router log';
+  const notResponding = createWarning(
+    'data-plane-stalled',
+    'data plane',
+    'the data plane is not responding',
+    'see the router log',
+  );
   health.set('data plane', dataPlane === null ? notResponding : null);
   if (dataPlane === null) return;
   // Warn only about offloads that failed. An offload that the user disabled is not marked as
@@ -22,7 +29,13 @@ export function updateDataPlaneWarnings(
   const failed = dataPlane.offloads.filter(({ failed }) => failed);
   health.set(
     'offloads',
-    failed.map(({ name, reason }) => `the data plane is running without ${name}: ${reason}`),
+    failed.map(({ name, reason }) =>
+      createWarning(
+        'offload-failed',
+        `data plane/${name}`,
+        `the data plane is running without ${name}: ${reason}`,
+      ),
+    ),
   );
   const who = (name: PeerName): string =>
     `${formatPeerName(name)}(${peers.find((peer) => peer.name === name)?.nickname ?? ''})`;
@@ -30,9 +43,13 @@ export function updateDataPlaneWarnings(
   // delivered to either host.
   health.set(
     'hardware addresses',
-    dataPlane.contestedMacs.map(
-      ({ mac, peers: [first, second] }) =>
-        `duplicate MAC address ${formatMac(mac)} on ${who(first)} and ${who(second)}: either two workloads use it, or another network also connects the bridges of these hosts; change one workload's MAC address, or detach that network from one of the bridges`,
+    dataPlane.contestedMacs.map(({ mac, peers: [first, second] }) =>
+      createWarning(
+        'duplicate-mac',
+        `workloads/${formatMac(mac)}`,
+        `duplicate MAC address ${formatMac(mac)} on ${who(first)} and ${who(second)}: either two workloads use it, or another network also connects the bridges of these hosts`,
+        "change one workload's MAC address, or detach that network from one of the bridges",
+      ),
     ),
   );
 }

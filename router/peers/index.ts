@@ -18,7 +18,7 @@ import { readMemberDirectory } from './member-directory.js';
 import { MembershipMonitor } from './member-monitor.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
 import { peerMetrics } from './metrics.js';
-import { formatPeerNameChangeWarning } from './name-taken.js';
+import { findPeerNameChangeWarning } from './name-taken.js';
 import { collectNetworkOptions } from './network-options.js';
 import { createNodeMembership } from './node-membership.js';
 import { loadOrCreateHostKey } from './own-host-key.js';
@@ -109,7 +109,7 @@ export function createPeerManagementFeature(
     checkMesh: () => {
       const { clock, health } = env;
       const status = runner.status();
-      health.set('name of this host', formatPeerNameChangeWarning(store.state, clock.wallMs()));
+      health.set('name of this host', findPeerNameChangeWarning(store.state, clock.wallMs()));
       health.set('routes to hosts', findUnderlayOverlapWarning(status, host));
       health.set('mesh', status.warnings);
       health.set('other CA key', findForkWarning(status));

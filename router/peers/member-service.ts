@@ -5,7 +5,9 @@
  * The CLI first asks for a preview, and then confirms that preview by its ID. A rotation keeps only
  * what the preview listed, so a stolen admin gains nothing by adding entries in between.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises';
+import { explainLocalMemberStatus } from '../../api/connection-problems.js';
 import { joinLabels } from '../../api/host-labels.js';
 import type {
   ChangeMembersReply,
@@ -17,6 +19,7 @@ import { toHex } from '../../core/bytes.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
+import { formatProblem } from '../../core/problem.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import {
   type ChangePlan,
@@ -29,7 +32,6 @@ import {
 import { readMemberDirectory } from './member-directory.js';
 import type { MembersStore } from './members-store.js';
 import { type RemovePeerDeps, removePeer } from './remove-peer.js';
-import { describeLocalMemberProblem } from './warnings.js';
 
 const POLL_MS = 50;
 /** How long to wait for the neighbours to confirm a change. They normally need one RTT. */
@@ -164,9 +166,9 @@ export class MemberService {
       const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
       throw new RequestError('member-is-node', text, 409);
     }
-    const problem = force ? null : describeLocalMemberProblem(members.status);
+    const problem = force ? null : explainLocalMemberStatus(members.status);
     if (problem === null) return;
-    const text = `${problem}. To make the change on this host anyway, add --force`;
+    const text = `${formatProblem(problem)}. To make the change on this host anyway, add --force`;
     throw new RequestError('not-member', text, 409);
   }
 

@@ -3,6 +3,7 @@
  * member needs, so a worker runs without a password. On an admin, the store also keeps the password
  * file up to date.
  */
+
 import { existsSync, realpathSync, renameSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import * as z from 'zod';
@@ -26,6 +27,7 @@ import { DebouncedSaver } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { replaceFileSync, syncDirectory } from '../../core/io/replace-file.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
+import { createWarning } from '../../core/problem.js';
 import { NetworkMembership } from '../../mesh/members/members.js';
 import type {
   MembershipOptions,
@@ -379,7 +381,12 @@ export class MembersStore {
     } catch (error) {
       health.set(
         'password file',
-        `${file} does not contain the current network password and cannot be updated (${errorText(error)}); make it writable, then reload or restart the router`,
+        createWarning(
+          'password-file-outdated',
+          'membership',
+          `${file} does not contain the current network password and cannot be updated (${errorText(error)})`,
+          'make it writable, then reload or restart the router',
+        ),
       );
     }
   }
@@ -394,7 +401,12 @@ export class MembersStore {
       ? 'remove it from the configuration'
       : "this host is a worker. To make it an admin, run 'weave join-token --admin' on an admin and run the printed command here. To keep it a worker, " +
         (file === null ? 'remove the password from the configuration' : 'empty that file');
-    const text = `${source} is not the current network password and is ignored; ${advice}`;
-    this.#env.health.set('configured password', isIgnored && !isReported ? text : null);
+    const problem = createWarning(
+      'password-ignored',
+      'membership',
+      `${source} is not the current network password and is ignored`,
+      advice,
+    );
+    this.#env.health.set('configured password', isIgnored && !isReported ? problem : null);
   }
 }

@@ -1,6 +1,6 @@
 /** The Prometheus metrics of the mesh. Source: docs/reference/metrics.md 2, 4. */
-import { isConnectionOverTcp } from '../../api/faults.js';
-import { assessHostHealth, HOST_STATES } from '../../api/host-health.js';
+import { isConnectionOverTcp } from '../../api/connection-problems.js';
+import { assessHostHealth, HOST_STATES, levelOf } from '../../api/host-health.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
   buildLabelledSamples,
@@ -45,7 +45,7 @@ export const peerMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   gauge(
     'weave_unreachable_hosts',
     'Number of hosts that are unexpectedly unreachable, as reported by weave doctor.',
-    (report) => assessHostHealth(report).filter(({ level }) => level === 'fault').length,
+    (report) => assessHostHealth(report).filter((host) => levelOf(host) === 'fault').length,
   ),
   gauge(
     'weave_peer_round_trip_seconds',

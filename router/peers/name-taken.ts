@@ -2,8 +2,10 @@
  * Builds the errors and warnings for a host that had to give up its peer name because another host
  * has the same name. The conflict is detected in mesh/peer/duplicate-peer-name.ts.
  */
+
 import { WeaveError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import { parseTargetHost } from '../../core/target-address.js';
 import { truncateForErrorMessage } from '../../core/text.js';
 import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
@@ -46,11 +48,15 @@ export function assertNoPeerNameConflict(
 }
 
 /** Returns the status warning about a recent peer name change, or null if there was none. */
-export function formatPeerNameChangeWarning(
+export function findPeerNameChangeWarning(
   { nameConflict, peerName }: Pick<PeersState, 'nameConflict' | 'peerName'>,
   wallMs: number,
-): string | null {
+): Problem | null {
   if (nameConflict === null || wallMs - nameConflict.atMs > SHOWN_MS) return null;
   const { name, ownerDescription, atMs } = nameConflict;
-  return `this host had the same peer name (${name}) as ${ownerDescription}, probably because its disk was cloned or reinstalled. It switched to the peer name ${peerName} and to new IP addresses at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC`;
+  return createWarning(
+    'peer-name-changed',
+    'membership',
+    `this host had the same peer name (${name}) as ${ownerDescription}, probably because its disk was cloned or reinstalled. It switched to the peer name ${peerName} and to new IP addresses at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC`,
+  );
 }

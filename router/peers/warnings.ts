@@ -2,22 +2,23 @@
  * Derives health warnings from the status of the mesh and from the trust store. Each warning gives
  * the cause and the fix.
  */
+
 import {
-  describeFault,
+  adviseMergingSides,
   explainLocalMemberStatus,
   explainNetworkRejection,
-} from '../../api/faults.js';
+} from '../../api/connection-problems.js';
 import { joinLabels } from '../../api/host-labels.js';
 import type { HealthTracker } from '../../core/health.js';
 import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../core/ip.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import { parseTargetHost } from '../../core/target-address.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { HostNetwork } from '../../host/index.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
-import type { LocalMemberStatus } from '../../mesh/members/membership-types.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import type { MemberDirectory } from './member-directory.js';
 import type { RouterInfo } from './router-info.js';
@@ -43,8 +44,13 @@ export function updateIpv6RangeWarning(
       : `${escapeUnprintable(peer.nickname)} has ${ipv6Range}`,
   );
   const more = others.length > MAX_NAMED ? ` and ${others.length - MAX_NAMED} others differ` : '';
-  const text = `IPv6 range mismatch: this host uses ${range}, but ${others.slice(0, MAX_NAMED).join(', ')}${more}, so their workloads cannot reach each other over IPv6. Use the same --ipalloc-range and --ipalloc-range6 on all hosts`;
-  health.set('IPv6 range', range === null || others.length === 0 ? null : text);
+  const problem = createWarning(
+    'ipv6-ranges-differ',
+    'addresses',
+    `IPv6 range mismatch: this host uses ${range}, but ${others.slice(0, MAX_NAMED).join(', ')}${more}, so their workloads cannot reach each other over IPv6`,
+    'use the same --ipalloc-range and --ipalloc-range6 on all hosts',
+  );
+  health.set('IPv6 range', range === null || others.length === 0 ? null : problem);
 }
 
 /**
@@ -65,8 +71,13 @@ export function updateForwardingLoopWarning(
     ...localPorts.map((port) => `${port} on this host`),
     ...others.slice(0, MAX_NAMED),
   ];
-  const text = `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${BRIDGE_LOOP_MAX_FRAMES_PER_SECOND} frames per second. Unless you are logged in through that port, detach it with 'ip link set ${localPorts[0]} nomaster'`;
-  health.set('loop', localPorts.length === 0 ? null : text);
+  const problem = createWarning(
+    'forwarding-loop',
+    'bridge',
+    `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${BRIDGE_LOOP_MAX_FRAMES_PER_SECOND} frames per second`,
+    `unless you are logged in through that port, detach it with 'ip link set ${localPorts[0]} nomaster'`,
+  );
+  health.set('loop', localPorts.length === 0 ? null : problem);
 }
 
 /**
@@ -76,7 +87,7 @@ export function updateForwardingLoopWarning(
 export function findUnderlayOverlapWarning(
   { connections }: MeshStatus,
   host: Pick<HostNetwork, 'routes'>,
-): string | null {
+): Problem | null {
   const failing = connections.filter(({ outbound, state }) => outbound && state !== 'established');
   const addresses = new Set(failing.map(({ address }) => parseEndpointIp(address)));
   for (const address of addresses) {
@@ -84,7 +95,12 @@ export function findUnderlayOverlapWarning(
     const network = host.routes.overlayNetworkOf(address);
     if (network === null) continue;
     const shown = formatCidr(network);
-    return `cannot connect to ${address} because that address is routed to the overlay network ${shown}; connect to the peer's underlay address instead, or set an --ipalloc-range on all hosts that does not overlap their underlay addresses`;
+    return createWarning(
+      'underlay-overlap',
+      'addresses',
+      `cannot connect to ${address} because that address is routed to the overlay network ${shown}`,
+      "connect to the peer's underlay address instead, or set an --ipalloc-range on all hosts that does not overlap their underlay addresses",
+    );
   }
   return null;
 }
@@ -103,53 +119,71 @@ export const findNetworkRejectionReason = ({ connections }: Pick<MeshStatus, 'co
  * Warns about peers that trust another CA key, as after concurrent rotations. Any host that has the
  * pre-shared key can cause this warning, so it names addresses, and its advice is conditional.
  */
-export function findForkWarning({ connections }: Pick<MeshStatus, 'connections'>): string | null {
+export function findForkWarning({ connections }: Pick<MeshStatus, 'connections'>): Problem | null {
   const addresses = connections
     .filter(({ state, lastError }) => state !== 'established' && lastError?.code === 'other-ca')
     .map(({ address }) => parseTargetHost(address));
   if (addresses.length === 0) return null;
   const hosts = joinLabels(addresses.sort(), MAX_NAMED);
-  const fix = describeFault('other-ca').fix(hosts, 0, 'connected');
-  return `another network password is in use at ${hosts}, for example because two admins changed it at the same time; ${fix}`;
-}
-
-/** Returns why this host is not a member and how to fix that, or null if it is a member. */
-export function describeLocalMemberProblem(status: LocalMemberStatus): string | null {
-  const problem = explainLocalMemberStatus(status);
-  return problem && `${problem.fault}; ${problem.fix}`;
+  return createWarning(
+    'password-forked',
+    'membership',
+    `another network password is in use at ${hosts}, for example because two admins changed it at the same time`,
+    adviseMergingSides(hosts),
+  );
 }
 
 /** Returns the warnings that follow from the signed records. A peer cannot forge these. */
 export function listMembershipWarnings(
   members: Pick<NetworkMembership, 'status' | 'isPasswordExposed'>,
   { keys, labelOf }: Pick<MemberDirectory, 'keys' | 'labelOf'>,
-): string[] {
-  const localProblem = describeLocalMemberProblem(members.status);
+): Problem[] {
+  const localProblem = explainLocalMemberStatus(members.status);
   if (localProblem !== null) return [localProblem];
-  const warnings: string[] = [];
+  const warnings: Problem[] = [];
   const denied = keys.filter(({ status }) => status === 'denied').map(({ name }) => name);
   if (denied.length > 0) {
     const hosts = joinLabels(denied.map(labelOf), MAX_NAMED);
     const peers = denied.slice(0, MAX_NAMED).map(formatPeerName).join(' ');
     warnings.push(
-      `the admin that last changed the password had missed the removal of ${hosts}, so other hosts may still accept that key; run 'weave remove ${peers}' on an admin`,
+      createWarning(
+        'removal-missed',
+        'membership',
+        `the admin that last changed the password had missed the removal of ${hosts}, so other hosts may still accept that key`,
+        `run 'weave remove ${peers}' on an admin`,
+      ),
     );
   }
   const unsupported = keys.filter(({ status }) => status === 'unsupported');
   if (unsupported.length > 0) {
     const labels = unsupported.map(({ name }) => labelOf(name));
     warnings.push(
-      `refusing ${joinLabels(labels, MAX_NAMED)} because of a certificate restriction that this version cannot enforce; upgrade Weave Net on this host`,
+      createWarning(
+        'certificate-unsupported',
+        'membership',
+        `refusing ${joinLabels(labels, MAX_NAMED)} because of a certificate restriction that this version cannot enforce`,
+        'upgrade Weave Net on this host',
+      ),
     );
   }
   if (members.isPasswordExposed) {
     warnings.push(
-      "a host that was removed as a worker knows the network password and can rejoin; run 'weave password rotate' on an admin",
+      createWarning(
+        'password-exposed',
+        'membership',
+        'a host that was removed as a worker knows the network password and can rejoin',
+        "run 'weave password rotate' on an admin",
+      ),
     );
   }
   if (keys.length > MANY_MEMBERS) {
     warnings.push(
-      `the network has over ${MANY_MEMBERS} members, and the limit is ${MAX_PEERS}; on an admin, remove hosts that no longer exist with 'weave remove HOST...'`,
+      createWarning(
+        'many-members',
+        'membership',
+        `the network has over ${MANY_MEMBERS} members, and the limit is ${MAX_PEERS}`,
+        "on an admin, remove hosts that no longer exist with 'weave remove HOST...'",
+      ),
     );
   }
   return warnings;

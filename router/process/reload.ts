@@ -5,10 +5,12 @@
  * takes over. Without systemd, the user must restart the router, and `weave status` lists the
  * settings that are waiting for the restart.
  */
+
 import { isDeepStrictEqual } from 'node:util';
 import { errorText } from '../../core/errors.js';
 import type { HealthTracker } from '../../core/health.js';
 import type { Logger } from '../../core/log.js';
+import { createWarning } from '../../core/problem.js';
 import type { LoadedConfig, StartupAction } from '../options/router-config.js';
 
 /** The options that can be applied without a restart. */
@@ -98,7 +100,13 @@ export class ConfigReloader {
       const errors = request.kind === 'exit' ? request.stderr.trimEnd().split('\n') : [];
       health.set(
         'reload',
-        errors.map((fault) => `configuration not reloaded: ${fault}`),
+        errors.map((fault, index) =>
+          createWarning(
+            'reload-failed',
+            `configuration/${index}`,
+            `configuration not reloaded: ${fault}`,
+          ),
+        ),
       );
       return;
     }
@@ -112,7 +120,14 @@ export class ConfigReloader {
     if (!router.reloadPassword(loaded)) waiting.push('password');
     health.set(
       'reload',
-      waiting.map((option) => `${option} was changed; restart the router to apply it`),
+      waiting.map((option) =>
+        createWarning(
+          'restart-needed',
+          `configuration/${option}`,
+          `${option} was changed`,
+          'restart the router to apply it',
+        ),
+      ),
     );
     const options = waiting.join(' ');
     const canHandOver = !waiting.some((option) => NOT_HANDED_OVER.has(option));
@@ -123,7 +138,12 @@ export class ConfigReloader {
   }
 
   #warnAboutOverrides({ overrideWarnings }: LoadedConfig): void {
-    this.#deps.health.set('configuration', overrideWarnings);
+    this.#deps.health.set(
+      'configuration',
+      overrideWarnings.map((text, index) =>
+        createWarning('setting-overridden', `configuration/${index}`, text),
+      ),
+    );
   }
 
   /** Returns the names of the changed options that require a restart, except for the password. */

@@ -11,6 +11,7 @@ import {
   counter,
   gauge,
   type MetricFamily,
+  type MetricSample,
   renderMetrics,
 } from '../../core/metrics.js';
 
@@ -88,9 +89,10 @@ const DAEMON: readonly MetricFamily<Scrape>[] = [
     ({ report }) => report.Ready,
   ),
   gauge(
-    'weave_warnings',
-    'Number of active warnings shown by weave status.',
-    ({ extras }) => extras.Warnings?.length ?? 0,
+    'weave_problems',
+    'Number of problems shown by weave status, by code and severity.',
+    ({ extras }) =>
+      (extras.Problems ?? []).map(({ code, severity }): MetricSample => [{ code, severity }, 1]),
   ),
   counter(
     'weave_api_rejections_total',

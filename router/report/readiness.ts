@@ -4,7 +4,11 @@
  * `established` state only as long as heartbeats pass over the data path. A host without peers
  * sends a test frame through its TAP device instead.
  */
-import { describeFault, type FaultCode, toFaultCode } from '../../api/faults.js';
+import {
+  CONNECTION_ERRORS,
+  type ConnectionError,
+  toConnectionError,
+} from '../../api/connection-problems.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import { findNetworkRejectionReason } from '../peers/warnings.js';
 
@@ -12,6 +16,8 @@ export interface HealthProbeResult {
   readonly ok: boolean;
   /** A one-line explanation of the result. */
   readonly text: string;
+  /** Whether the cause of the failure is normally in the list of problems in its own right. */
+  readonly isSymptom?: boolean;
 }
 
 export interface HealthProbeHandlerDeps {
@@ -48,7 +54,7 @@ export const DATA_PLANE_STALL_TIMEOUT_MS = 10_000;
  * The error codes for connections that failed because the two hosts have different network
  * passwords. If this is why a host has no connections, the host is reported as not ready.
  */
-const PASSWORD_MISMATCH: ReadonlySet<FaultCode> = new Set([
+const PASSWORD_MISMATCH: ReadonlySet<ConnectionError> = new Set([
   ...(['wrong-password', 'password-only-local', 'password-only-remote'] as const),
 ]);
 const IN_PROGRESS = new Set(['pending', 'connecting', 'waiting']);
@@ -60,6 +66,7 @@ export class HealthProbeHandler {
    * readiness requests share one test.
    */
   #probe: Promise<boolean> | null = null;
+  #wasProbeLost = false;
 
   constructor(deps: HealthProbeHandlerDeps) {
     this.#deps = deps;
@@ -90,11 +97,20 @@ export class HealthProbeHandler {
     return { ok: true, text: 'ok' };
   }
 
-  async ready(): Promise<HealthProbeResult> {
+  ready(): Promise<HealthProbeResult> {
+    return this.#check(true);
+  }
+
+  /** Like `ready`, but sends a test frame only if the last one was lost. Reports are frequent. */
+  readyWithoutProbe(): Promise<HealthProbeResult> {
+    return this.#check(this.#wasProbeLost);
+  }
+
+  async #check(shouldProbe: boolean): Promise<HealthProbeResult> {
     const local = this.checkLocal();
     if (!local.ok) return local;
     const conflict = this.#deps.addressError();
-    if (conflict !== null) return { ok: false, text: conflict };
+    if (conflict !== null) return { ok: false, text: conflict, isSymptom: true };
     const { name, peers, connections } = this.#deps.mesh();
     const establishedCount = connections.filter(({ state }) => state === 'established').length;
     if (establishedCount > 0) {
@@ -105,19 +121,29 @@ export class HealthProbeHandler {
     const others = peers.filter((peer) => peer.name !== name).length;
     const pendingCount = connections.filter(({ state }) => IN_PROGRESS.has(state)).length;
     if (others + pendingCount > 0) {
-      return { ok: false, text: 'no heartbeat has been received over the data path from any peer' };
+      return {
+        ok: false,
+        text: 'no heartbeat has been received over the data path from any peer',
+        isSymptom: true,
+      };
     }
     const refusal = findNetworkRejectionReason({ connections });
-    if (refusal !== null) return { ok: false, text: refusal.fault };
+    if (refusal !== null) return { ok: false, text: refusal.message, isSymptom: true };
     for (const { outbound, lastError, address } of connections) {
-      const code = toFaultCode(lastError?.code);
+      const code = toConnectionError(lastError?.code);
       if (!outbound || code === null || !PASSWORD_MISMATCH.has(code)) continue;
-      return { ok: false, text: `cannot connect to ${address}: ${describeFault(code).text}` };
+      return {
+        ok: false,
+        text: `cannot connect to ${address}: ${CONNECTION_ERRORS[code].message}`,
+        isSymptom: true,
+      };
     }
+    if (!shouldProbe) return { ok: true, text: 'ok: no peers' };
     this.#probe ??= this.#deps.probeDevice().finally(() => {
       this.#probe = null;
     });
-    if (await this.#probe)
+    this.#wasProbeLost = !(await this.#probe);
+    if (!this.#wasProbeLost)
       return { ok: true, text: 'ok: no peers; the TAP device probe succeeded' };
     return { ok: false, text: 'there are no peers, and the TAP device probe failed' };
   }

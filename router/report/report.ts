@@ -5,7 +5,9 @@
  * `escapeUnprintable`, because the report is shown in terminals.
  * Source: docs/reference/http-api.md 7 (connection states), 8.
  */
+
 import type { ReportSection } from '../../api/feature.js';
+import { assembleProblems, explainNotReady } from '../../api/problem-list.js';
 import type {
   ConnectionStatusReport,
   ExtendedStatusReport,
@@ -18,6 +20,7 @@ import type {
 import { preserveEmptyJsonArrays, toSortedDictionary } from '../../core/exact-json.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
+import type { Problem } from '../../core/problem.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { HolePunchFailure } from '../../mesh/pair/direct-links-through-nat.js';
@@ -28,6 +31,7 @@ import {
   type DataPlaneReportInput,
   explainFastdpUnavailable,
 } from '../data-plane/report.js';
+import type { HealthProbeResult } from './readiness.js';
 
 export interface ReportInput extends DataPlaneReportInput {
   /**
@@ -35,20 +39,24 @@ export interface ReportInput extends DataPlaneReportInput {
    */
   readonly sections?: readonly ReportSection[];
   readonly ready: boolean;
+  /** The result of the readiness probe. If omitted, it has passed. */
+  readonly readiness?: HealthProbeResult;
   readonly version: string;
   readonly port: number;
   readonly pid: number;
   readonly wallMs: number;
   readonly mesh: MeshStatus;
   readonly apiRejections: Readonly<Record<string, number>>;
-  readonly health: readonly string[];
+  /** The problems that are not in `sections`. */
+  readonly problems: readonly Problem[];
 }
 
 /** The zero value of Go's `time.Time`, which Weave Net 2 used in its report to mean "never". */
 const NEVER = '0001-01-01T00:00:00Z';
 
 export function buildReport(input: ReportInput): RouterStatusReport {
-  return {
+  const extras = { ...buildExtras(input), ...merged(input, 'extras') };
+  const report = {
     Ready: input.ready,
     Version: input.version,
     VersionCheck: { Enabled: false, Success: false, NewVersion: '', NextCheckAt: NEVER },
@@ -58,9 +66,35 @@ export function buildReport(input: ReportInput): RouterStatusReport {
     Proxy: undefined,
     Plugin: undefined,
     ...merged(input, 'legacy'),
-    WeaveNet: preserveEmptyJsonArrays({ ...buildExtras(input), ...merged(input, 'extras') }),
+    WeaveNet: extras,
   };
+  const reported = [
+    ...input.problems,
+    ...(input.sections ?? []).flatMap(({ problems = [] }) => problems),
+  ];
+  const problems = addReadiness(assembleProblems(report, reported), input.readiness).map(
+    escapeProblem,
+  );
+  return { ...report, WeaveNet: preserveEmptyJsonArrays({ ...extras, Problems: problems }) };
 }
+
+/** Adds the reason why the router is not ready, unless a listed fault explains it. */
+function addReadiness(problems: Problem[], readiness: HealthProbeResult | undefined): Problem[] {
+  if (readiness === undefined || readiness.ok) return problems;
+  if (readiness.isSymptom && problems[0]?.severity === 'fault') return problems;
+  return [explainNotReady(readiness.text), ...problems];
+}
+
+const escapeProblem = ({ subject, message, fix, code, severity }: Problem): Problem => ({
+  code,
+  severity,
+  subject: escapeUnprintable(subject),
+  message: escapeUnprintable(message),
+  fix: fix && {
+    text: escapeUnprintable(fix.text),
+    command: fix.command && escapeUnprintable(fix.command),
+  },
+});
 
 /**
  * Each feature contributes a `ReportSection` to the status report. This function takes one field,
@@ -284,7 +318,7 @@ function buildExtras(input: ReportInput): ExtendedStatusReport {
   const { mesh, dataPlane } = input;
   const names = nicknames(mesh);
   return {
-    Warnings: input.health.map(escapeUnprintable),
+    Problems: [],
     Connections: mesh.connections.map((connection) => ({
       Address: connection.address,
       Overlay: connection.overlay,

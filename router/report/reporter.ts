@@ -94,9 +94,10 @@ export class Reporter {
     const { features, dataPlane, api } = this.#sources;
     // Both calls below ask the forwarding threads for their status. Start them together, so that
     // the two requests are merged into one.
-    const [{ status, mesh }, sections] = await Promise.all([
+    const [{ status, mesh }, sections, readiness] = await Promise.all([
       this.#review(),
       mapInTimeSlices(features, (feature) => feature.report?.() ?? {}),
+      this.health.readyWithoutProbe(),
     ]);
     return buildReport({
       ...dataPlane.reportInput(status),
@@ -108,7 +109,8 @@ export class Reporter {
       pid: process.pid,
       wallMs: env.clock.wallMs(),
       apiRejections: api.counters.rejections(),
-      health: env.health.all,
+      readiness,
+      problems: env.health.all,
     });
   }
 
@@ -122,7 +124,8 @@ export class Reporter {
   }
 
   async #makeMetrics(): Promise<string> {
-    const [report, { ok }] = await Promise.all([this.report(), this.health.ready()]);
+    const { ok } = await this.health.ready();
+    const report = await this.report();
     const families = this.#sources.features.flatMap(({ metrics = [] }) => metrics);
     return renderRouterMetrics({ ...report, Ready: ok }, this.#measureProcess(), families);
   }

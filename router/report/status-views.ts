@@ -9,9 +9,11 @@
  *
  * Source: docs/reference/http-api.md 7, docs/reference/cli.md 5 and 10.
  */
-import { listReportProblems } from '../../api/findings.js';
+
+import { HOST_AREA } from '../../api/host-health.js';
 import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../api/host-labels.js';
 import { formatLocalTime } from '../../api/overview-format.js';
+import { labelProblem } from '../../api/problem-list.js';
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
@@ -22,6 +24,7 @@ import type {
   RoundTripTimeReport,
   RouterStatusReport,
 } from '../../api/report.js';
+import { areaOf, formatProblem, type Problem } from '../../core/problem.js';
 import { buildMulticastStatusRows } from '../../multicast/index.js';
 
 /**
@@ -73,10 +76,14 @@ export function renderStatus(report: RouterStatusReport): string {
   const exitNode = report.WeaveNet?.ExitNodes?.Summary ?? null;
   if (exitNode !== null) blocks.push([row('Route', exitNode)]);
   // Print the warnings last, where they are most visible in a terminal.
-  const warnings = report.WeaveNet == null ? [] : listReportProblems(report);
+  const warnings = (report.WeaveNet?.Problems ?? []).map(formatWarning);
   if (warnings.length > 0) blocks.push(warnings.map((warning) => row('Warning', warning)));
   return blocks.map(lines).join('\n');
 }
+
+/** Formats a problem as one line. Only a message about another host does not name its subject. */
+const formatWarning = (problem: Problem): string =>
+  `${areaOf(problem) === HOST_AREA ? `${labelProblem(problem)}: ` : ''}${formatProblem(problem)}`;
 
 function podsBlock({
   Role: role,

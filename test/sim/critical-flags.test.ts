@@ -1,8 +1,10 @@
 /** Tests how routers treat certificates with flags and extensions that a later version defines. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
 import { SigningKey } from '../../core/crypto/host-key.js';
+import { formatProblem } from '../../core/problem.js';
 import { signTrustRecord } from '../../mesh/members/trust-record.js';
 import { listMembershipWarnings } from '../../router/peers/warnings.js';
 import { networkPassword } from '../support/members.js';
@@ -23,7 +25,9 @@ function setUp(flags: number) {
 }
 
 const warningsOf = ({ members }: MemberNode): string =>
-  listMembershipWarnings(members, { keys: members.list(), labelOf: String }).join();
+  listMembershipWarnings(members, { keys: members.list(), labelOf: String })
+    .map(formatProblem)
+    .join();
 
 test('a host with an unknown critical flag is refused, even with its older certificate', () => {
   const { world, admin, other, worker, record } = setUp(0x10);

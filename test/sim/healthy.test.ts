@@ -2,10 +2,11 @@
  * Checks that no host reports problems in a healthy network, including large meshes, hosts behind
  * NAT and legacy peers. test/e2e/router/healthy.test.ts covers smaller networks with real routers.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { listReportProblems } from '../../api/findings.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { formatProblem } from '../../core/problem.js';
 import { buildReport } from '../../router/report/report.js';
 import { sampleReportInput } from '../unit/router/report/report-rig.js';
 import { isConverged } from './world/expect.js';
@@ -33,9 +34,10 @@ const SHAPES: Readonly<Record<string, NetworkShape>> = {
 };
 
 const problemsOf = (node: SimNode): string[] =>
-  listReportProblems(
-    buildReport(sampleReportInput({ mesh: node.status(), health: node.status().warnings })),
-  );
+  (
+    buildReport(sampleReportInput({ mesh: node.status(), problems: node.status().warnings }))
+      .WeaveNet?.Problems ?? []
+  ).map(formatProblem);
 
 for (const [name, { count, isClosed = () => false, optionsOf = () => ({}) }] of Object.entries(
   SHAPES,

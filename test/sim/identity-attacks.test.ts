@@ -1,7 +1,9 @@
 /** Tests that neither a worker nor a copy of a disk can make a host discard its identity. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
+import { formatProblem } from '../../core/problem.js';
 import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
 import {
   encodePeerNameInUseMessage,
@@ -72,7 +74,10 @@ scenario(
     const gossip = { channel: 'peer-names', source: worker.name, payload };
     peer.sendTagged(CONTROL_TAG.gossip, encodeGossip(gossip));
     assert.equal(victim.lostTo, null);
-    assert.match(victim.status().warnings.join(), /peer name and host key.*weave remove/);
+    assert.match(
+      victim.status().warnings.map(formatProblem).join(),
+      /peer name and host key.*weave remove/,
+    );
   },
 );
 

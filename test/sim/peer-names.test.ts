@@ -2,10 +2,12 @@
  * Tests peer name collisions caused by cloned disks, restored backups, restarts and partitions. One
  * host must keep the name, and the existing owner must not be disrupted.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { formatProblem } from '../../core/problem.js';
 import { NetworkMembership } from '../../mesh/members/members.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { converge, isConverged, isFullMesh } from './world/expect.js';
@@ -399,7 +401,7 @@ test('two connected hosts with one key and no local evidence both keep it, warn 
       network.run(1_000);
       for (const host of [owner, copy]) {
         assert.ok(host.lostTo === null && host.mesh.mayHaveNameConflict(network.nowMs));
-        assert.match(host.status().warnings.join(), /peer name and host key/);
+        assert.match(host.status().warnings.map(formatProblem).join(), /peer name and host key/);
       }
     }
     copy.kill();

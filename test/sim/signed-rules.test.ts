@@ -4,6 +4,7 @@
  *
  * @suite short
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
@@ -20,6 +21,7 @@ import { encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { allowRulesStateSchema } from '../../policy/allow/state.js';
 import { testEnv } from '../support/env.js';
 import { authorityOf, MemoryState, POLICY_PASSWORD } from '../support/policy-authority.js';
+import { problemLines } from '../support/problems.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
@@ -57,7 +59,7 @@ class Host {
   }
 
   get warnings(): string {
-    return this.env.health.all.join('\n');
+    return problemLines(this.env.health).join('\n');
   }
 
   start(password: Uint8Array | null, peers: readonly Host[] = []): void {

@@ -1,8 +1,8 @@
-/** Formats a simulated allocator's findings as `weave ipam check` would print them. */
-import { convertIpamProblemsToFindings, formatFinding } from '../../api/findings.js';
+/** Formats a simulated allocator's problems as `weave ipam check` would print them. */
+import { formatProblem } from '../../core/problem.js';
 import type { IpamStateMachine } from '../../ipam/interfaces.js';
 
 export const ipamCheckLines = (
   allocator: Pick<IpamStateMachine, 'explain'> | null | undefined,
   nowMs: number,
-): string[] => convertIpamProblemsToFindings(allocator?.explain(nowMs) ?? []).map(formatFinding);
+): string[] => (allocator?.explain(nowMs) ?? []).map(formatProblem);

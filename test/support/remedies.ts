@@ -7,10 +7,11 @@
  *   host2 192.0.2.2 ──┼── switch
  *   hostn 192.0.2.n ──┘
  */
+
 import type { TestContext } from 'node:test';
-import { describeFault, type FaultCode, type IpamFaultCode } from '../../api/faults.js';
-import type { DiagnosticFinding } from '../../api/findings.js';
+import { CONNECTION_ERRORS, type ConnectionError } from '../../api/connection-problems.js';
 import type { FirewallKind } from '../../cli/doctor/firewall-checks.js';
+import type { Fix, Problem } from '../../core/problem.js';
 import { e2e } from './e2e.js';
 import type { Host } from './lab/host.js';
 import { switchedHosts } from './lab/topologies.js';
@@ -35,7 +36,7 @@ interface HostPair {
 interface Scenario {
   /** Causes the fault. Beforehand, both hosts are healthy and `here` is connected to `there`. */
   readonly inject: (hostPair: HostPair) => Promise<unknown>;
-  /** The expected `weave doctor` finding, if it differs from the text in the fault table. */
+  /** The expected `weave doctor` finding, if the scenario is not named after its code or error. */
   readonly expectedFinding?: RegExp;
   /**
    * Whether the finding only appears when `weave doctor` is given the other host as an argument.
@@ -117,13 +118,14 @@ const ownUplink = `sysctl -w net.ipv4.ip_forward=1
 const noUplink = 'ip rule delete priority 50; ip link delete uplink; ip route delete default';
 const toService = /blocks connections from the overlay to TCP port 8000/;
 
-export type Remedy = FaultCode | IpamFaultCode | FirewallKind | 'ip6tables' | 'no-such-host';
+type Remedies = Readonly<Record<string, Scenario | string>> &
+  Readonly<Record<ConnectionError | FirewallKind, Scenario | string>>;
 
 /**
  * The scenario for each fix, or a string that explains why there is none. The type requires an
- * entry for every fix.
+ * entry for every connection error and every kind of firewall.
  */
-const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
+const REMEDIES: Remedies = {
   'no-tun': 'the tun module is shared with the machine that runs the tests',
   'no-router': { inject: ({ here }) => here.ok('weave stop'), isCheap: true },
   'port-taken': {
@@ -132,6 +134,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   },
   'not-root': 'the fix is just to use `sudo`',
   'forwarding-off': {
+    expectedFinding: /IP forwarding is disabled, so workloads cannot reach other networks/,
     inject: ({ here, target }) =>
       here.ok(`ip route add default via ${target}; sysctl -w net.ipv4.ip_forward=0`),
     cleanUp: ({ here }) => here.ok('ip route del default'),
@@ -160,6 +163,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     isCheap: true,
   },
   unresolvable: { inject: relaunch(`${PASSWORD} no-such-host.invalid:7000`, PASSWORD) },
+  'lookup-failed': 'it is what `unresolvable` shows on a host that reaches no name server',
   'no-such-host': {
     inject: ({ here, target }) =>
       here.ok(`echo ${target} gone >> /etc/hosts; weave connect gone:7000`),
@@ -183,6 +187,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     rest: ({ there }, output) => there.ok(`${stopNamed(output)}; weave launch ${PASSWORD}`),
   },
   'not-connected': {
+    expectedFinding: /a Weave router responds, but this host is not connected to it/,
     inject: async (hostPair) => {
       await reset(hostPair);
       // Without --no-expose, both hosts would get the same address and warn about the resulting
@@ -265,7 +270,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     expectedFinding: /unable to synchronise IPAM state with/,
   },
   'used-twice': 'it needs a network partition; e2e/ipam/mesh covers the fault',
-  stranger: 'the fix requires an operator who knows the workloads',
+  'unmanaged-address': 'the fix requires an operator who knows the workloads',
   'strict-routes': {
     inject: ({ here }) => here.ok(`${ownUplink} sysctl -w net.ipv4.conf.all.rp_filter=1`),
     expectedFinding: /blocks .*strict reverse-path filter/,
@@ -304,17 +309,18 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   },
 };
 
-async function findingsOn(host: WholeHost, about = ''): Promise<readonly DiagnosticFinding[]> {
+async function findingsOn(host: WholeHost, about = ''): Promise<readonly Problem[]> {
   const { output } = await host.type(`weave doctor --output=json ${about} 2>/dev/null`);
-  return (JSON.parse(output) as { findings: DiagnosticFinding[] }).findings;
+  const { problems, passed } = JSON.parse(output) as Record<'problems' | 'passed', Problem[]>;
+  return [...problems, ...passed];
 }
 
 /** Returns true if both hosts are healthy and connected, and otherwise throws with the findings. */
 async function isHealthy({ here, there }: HostPair): Promise<boolean> {
   for (const host of [here, there]) {
     const findings = await findingsOn(host);
-    const isConnected = findings.some(({ text }) => text.startsWith('1 of 1 other hosts'));
-    const problems = findings.filter(({ state }) => state !== 'ok');
+    const isConnected = findings.some(({ message }) => message.startsWith('1 of 1 other hosts'));
+    const problems = findings.filter(({ severity }) => severity !== 'ok');
     if (problems.length > 0 || !isConnected) {
       throw new Error(JSON.stringify(problems.length > 0 ? problems : findings));
     }
@@ -323,7 +329,12 @@ async function isHealthy({ here, there }: HostPair): Promise<boolean> {
 }
 
 /** Runs the commands in a suggested fix and returns their output. */
-async function applyFix(fix: string, hostPair: HostPair, scenario: Scenario): Promise<string> {
+async function applyFix(
+  suggested: Fix | null,
+  hostPair: HostPair,
+  scenario: Scenario,
+): Promise<string> {
+  const { text: fix = '', command: pasted = null } = suggested ?? {};
   const { here, there } = hostPair;
   const { on = 'here', isOtherCase = false } = scenario;
   const join = /'(weave [^']+)' and the printed command on (th(?:is|e other)\b)?/.exec(fix);
@@ -335,9 +346,8 @@ async function applyFix(fix: string, hostPair: HostPair, scenario: Scenario): Pr
   }
   const advice = fix.split('; if that host no longer exists')[isOtherCase ? 1 : 0] ?? '';
   const quoted = [...advice.matchAll(/(?<=^|[ (])'([^']+)'/g)].map(([, one]) => one as string);
-  const isCommand = /^(weave|ip|ufw|nft|sysctl|ip6?tables) /.test(fix);
   // Skip commands that contain a placeholder such as HOST.
-  const commands = isCommand ? [fix] : quoted.filter((one) => !/[A-Z]{4}/.test(one));
+  const commands = pasted !== null ? [pasted] : quoted.filter((one) => !/[A-Z]{4}/.test(one));
   let output = '';
   for (const host of on === 'both' ? [here, there] : [hostPair[on]]) {
     for (const command of commands) output += (await host.type(command)).output;
@@ -348,26 +358,32 @@ async function applyFix(fix: string, hostPair: HostPair, scenario: Scenario): Pr
 async function runScenario(name: string, scenario: Scenario, hostPair: HostPair): Promise<void> {
   const { inject, expectedFinding, needsTarget = false, rest, cleanUp } = scenario;
   await inject(hostPair);
-  const text = expectedFinding ?? describeFault(name as FaultCode).text;
-  const isExpected = (one: DiagnosticFinding): boolean =>
-    typeof text === 'string' ? one.text.includes(text) : text.test(one.text);
+  const explanation = CONNECTION_ERRORS[name as ConnectionError] as { message: string } | undefined;
+  const isExpected = ({ code, message }: Problem): boolean =>
+    expectedFinding?.test(message) ??
+    (explanation ? message.includes(explanation.message) : code === name);
   const poll = () => findingsOn(hostPair.here, needsTarget ? hostPair.target : '');
-  const find = async (): Promise<DiagnosticFinding> => {
+  const find = async (): Promise<Problem> => {
     const findings = await poll();
     const found = findings.find(isExpected);
     if (found === undefined) throw new Error(JSON.stringify(findings));
     return found;
   };
-  const { state, fix } = await waitFor(`finding for ${name}`, DEADLINE_MS, find, POLL_INTERVAL_MS);
-  const output = await applyFix(fix ?? '', hostPair, scenario);
+  const { severity, fix } = await waitFor(
+    `finding for ${name}`,
+    DEADLINE_MS,
+    find,
+    POLL_INTERVAL_MS,
+  );
+  const output = await applyFix(fix, hostPair, scenario);
   const isRepaired = async (): Promise<boolean> => {
     // `isHealthy` ignores informational findings, so check separately that this one has gone.
-    if (state === 'ok' && (await poll()).some(isExpected))
+    if (severity === 'ok' && (await poll()).some(isExpected))
       throw new Error('weave doctor still reports the finding');
     return await isHealthy(hostPair);
   };
   await rest?.(hostPair, output);
-  await waitFor(`repair by ${fix}: ${output}`, DEADLINE_MS, isRepaired, POLL_INTERVAL_MS);
+  await waitFor(`repair by ${fix?.text}: ${output}`, DEADLINE_MS, isRepaired, POLL_INTERVAL_MS);
   await cleanUp?.(hostPair);
 }
 

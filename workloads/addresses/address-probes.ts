@@ -10,6 +10,7 @@ import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
+import { createWarning } from '../../core/problem.js';
 import type { HostRouteManager } from '../../host/routes/host-routes.js';
 import { ArpProbeSocket, type ArpReply } from '../../sys/ethernet/arp-probe.js';
 
@@ -258,7 +259,10 @@ export class ArpAddressProber {
         if (attempt === 1) continue;
         const text =
           'cannot send ARP probes, so addresses are allocated without checking for conflicts';
-        health.set(WARNING_KEY, `${text}: ${errorText(error)}`);
+        health.set(
+          WARNING_KEY,
+          createWarning('arp-probes-failed', 'addresses', `${text}: ${errorText(error)}`),
+        );
         return null;
       }
     }

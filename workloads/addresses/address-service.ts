@@ -231,7 +231,7 @@ export class AddressService implements IpamOperations {
       ipv6Range: range && formatCidr(range),
       renumbered: (this.#renumbering?.recent ?? []).map(formatRenumberedWorkload),
       status: this.runner.status(),
-      findings: this.runner.explain(),
+      problems: this.runner.explain(),
       store: this.runner.storeStatus(),
       counters: this.runner.counters(),
     };

@@ -9,6 +9,7 @@ import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { fromNumericIpv4Cidr } from '../../core/ipv4.js';
+import { createWarning } from '../../core/problem.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposures.js';
 import type { IpamStatus } from '../../ipam/interfaces.js';
 import { cidrSize } from '../../ipam/space/range.js';
@@ -78,6 +79,7 @@ export class HostAddressAssigner {
   readonly #end = new AbortController();
   #step: HostAddressAssignmentStep = { kind: 'wait' };
   #idleChecks = 0;
+  #warning: string | null = null;
 
   constructor(deps: HostAddressDeps) {
     this.#deps = deps;
@@ -89,7 +91,7 @@ export class HostAddressAssigner {
    * has occurred since the router started.
    */
   get warning(): string | null {
-    return this.#deps.env.health.get(WARNING_KEY)[0] ?? null;
+    return this.#warning;
   }
 
   /** Whether an address is about to be assigned, or will be once other hosts are reachable. */
@@ -143,7 +145,8 @@ export class HostAddressAssigner {
   #giveUp(why: string): void {
     const { disable } = this.#deps;
     const { health } = this.#deps.env;
-    health.set(WARNING_KEY, `not assigning an overlay address to this host: ${why}`);
+    this.#warning = `not assigning an overlay address to this host: ${why}`;
+    health.set(WARNING_KEY, createWarning('no-host-address', 'addresses', this.#warning));
     disable();
     this.#step = { kind: 'rest' };
   }

@@ -2,17 +2,19 @@
  * Builds the IPAM sections of the status report. They contain the fields that Weave Net 2 defined
  * and the fields added in version 3.
  */
+
 import type { ExtendedIpamReport, IpamStatusReport } from '../../api/report.js';
 import { toSortedDictionary } from '../../core/exact-json.js';
 import { formatIpv4, formatIpv4Cidr } from '../../core/ipv4.js';
 import { formatPeerName } from '../../core/peer-name.js';
+import type { Problem } from '../../core/problem.js';
 import { escapeUnprintable } from '../../core/text.js';
-import type { IpamFinding, IpamStatus } from '../../ipam/interfaces.js';
+import type { IpamStatus } from '../../ipam/interfaces.js';
 import type { IpamStoreStatus } from '../../ipam/io/runner.js';
 
 export interface IpamReportInput {
   readonly status: IpamStatus;
-  readonly findings: readonly IpamFinding[];
+  readonly problems: readonly Problem[];
   readonly store: IpamStoreStatus;
   readonly counters: Readonly<Record<string, number>>;
   /** Recent renumberings in the form `NAME: OLD -> NEW`. See renumber.ts. */

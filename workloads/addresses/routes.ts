@@ -6,7 +6,6 @@
  */
 
 import { parseCniAttachmentId } from '../../api/cni.js';
-import { convertIpamProblemsToFindings } from '../../api/findings.js';
 import { ApiPath } from '../../api/http-paths.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { errorText, RequestError } from '../../core/errors.js';
@@ -55,7 +54,7 @@ export function createIpamApiRoutes(ipam: IpamOperations): Route[] {
         sendText(reply, 200, ipam.keepsSources ? 'no-masq-local\n' : '\n'),
     },
     createGetRoute(WorkloadEndpoints.ipamCheck, () => ({
-      findings: convertIpamProblemsToFindings(ipam.runner.explain()),
+      problems: ipam.runner.explain(),
     })),
   ];
 }

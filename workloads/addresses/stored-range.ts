@@ -3,9 +3,11 @@
  * network, for two reasons: all hosts must use the same range, and existing pods and Docker
  * networks cannot be moved to a new range.
  */
+
 import { isDeepStrictEqual } from 'node:util';
 import { formatCidr, parseCidr } from '../../core/ip.js';
 import { deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import type { IpamConfig } from './options.js';
 
 /** The allocation range in effect, as stored on disk. */
@@ -33,7 +35,7 @@ export const toStoredAllocationRange = (
 export function resolveEffectiveIpamConfig(
   configured: IpamConfig | null,
   stored: StoredAllocationRange | null,
-): { readonly ipam: IpamConfig | null; readonly fault: string | null } {
+): { readonly ipam: IpamConfig | null; readonly fault: Problem | null } {
   if (configured === null || stored?.isUsed !== true) return { ipam: configured, fault: null };
   const wanted = toStoredAllocationRange(configured, true);
   if (isDeepStrictEqual(wanted, stored)) return { ipam: configured, fault: null };
@@ -45,7 +47,12 @@ export function resolveEffectiveIpamConfig(
   const ipv6Range = isAuto ? deriveDefaultIpv6Range(universe) : configured.ipv6Range;
   const option = wanted.cidr === stored.cidr ? 'defaultSubnet' : 'cidr';
   const name = { cidr: 'ipalloc-range', defaultSubnet: 'ipalloc-default-subnet' }[option];
-  const fault = `ignoring ${name} ${wanted[option]} because workloads still use addresses in ${stored[option]}. To change it, run 'weave reset' on all hosts, launch them again and reattach the workloads`;
+  const fault = createWarning(
+    'range-ignored',
+    'addresses',
+    `ignoring ${name} ${wanted[option]} because workloads still use addresses in ${stored[option]}`,
+    "to change it, run 'weave reset' on all hosts, launch them again and reattach the workloads",
+  );
   const defaultSubnet = parseCidr(stored.defaultSubnet);
   return { ipam: { ...configured, universe, defaultSubnet, ipv6Range }, fault };
 }

@@ -1,30 +1,24 @@
-/** Derives the warnings of `weave status` from the status of the allocator. */
-import { convertIpamProblemsToFindings, formatFinding } from '../../api/findings.js';
+/** Passes the allocator's lasting problems to the health tracker, which logs them. */
+
 import type { HealthTracker } from '../../core/health.js';
+import { createWarning } from '../../core/problem.js';
 import { escapeUnprintable } from '../../core/text.js';
-import { formatIpamStoreError } from '../../ipam/io/runner.js';
 import type { IpamReportInput } from './report.js';
+
+const LOGGED_CODES = new Set(['save-failed', 'range-disputed', 'used-twice']);
 
 export function updateIpamWarnings(
   health: HealthTracker,
-  { status, store, findings, renumbered }: IpamReportInput,
+  { problems, renumbered }: IpamReportInput,
 ): void {
-  health.set('IPAM storage', store.error && formatIpamStoreError(store.error));
+  health.set(
+    'IPAM',
+    problems.filter(({ code }) => LOGGED_CODES.has(code)),
+  );
   const list = renumbered.map(escapeUnprintable).join(', ');
+  const text = `local workloads were renumbered because their addresses conflicted with other hosts: ${list}`;
   health.set(
     'renumbered workloads',
-    list === ''
-      ? null
-      : `local workloads were renumbered because their addresses conflicted with other hosts: ${list}`,
-  );
-  health.set(
-    'ring',
-    status.conflicts.map(({ reason }) => reason),
-  );
-  health.set(
-    'duplicate addresses',
-    convertIpamProblemsToFindings(findings.filter(({ code }) => code === 'used-twice')).map(
-      formatFinding,
-    ),
+    list === '' ? null : createWarning('renumbered', 'addresses', text),
   );
 }

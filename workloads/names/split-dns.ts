@@ -6,12 +6,14 @@
  * would let a workload take over a short name on the LAN. The settings belong to the bridge, so
  * they disappear with it. Source: resolvectl(1), systemd-resolved.service(8).
  */
+
 import { execFile } from 'node:child_process';
 import { Resolver } from 'node:dns/promises';
 import { readFileSync, readlinkSync } from 'node:fs';
 import { promisify } from 'node:util';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
+import { createWarning } from '../../core/problem.js';
 
 /**
  * A symbolic link that exists while systemd-resolved is running. Its target changes whenever the
@@ -100,7 +102,11 @@ export class SplitDns {
         const reason = errorText(error).trim().replaceAll('\n', ': ');
         health.set(
           HEALTH_KEY,
-          `workload names do not resolve on this host because systemd-resolved could not be configured: ${reason}`,
+          createWarning(
+            'split-dns-failed',
+            'names',
+            `workload names do not resolve on this host because systemd-resolved could not be configured: ${reason}`,
+          ),
         );
       },
     );
@@ -125,7 +131,12 @@ export class SplitDns {
     if (await this.#isServedElsewhere()) {
       health.set(
         HEALTH_KEY,
-        `workload names do not resolve on this host because its name servers already serve ${domain}, and workloads cannot resolve the names in that zone; set dns-domain to an unused domain, such as weave.${domain}, on all hosts`,
+        createWarning(
+          'domain-taken',
+          'names',
+          `workload names do not resolve on this host because its name servers already serve ${domain}, and workloads cannot resolve the names in that zone`,
+          `set dns-domain to an unused domain, such as weave.${domain}, on all hosts`,
+        ),
       );
       return;
     }

@@ -1,8 +1,10 @@
 /** Derives the warnings of `weave status` from the status of the name service. */
+
 import { joinLabels } from '../../api/host-labels.js';
 import { canonicalizeDomainName, isWithinDomain } from '../../core/domain-name.js';
 import type { HealthTracker } from '../../core/health.js';
 import { formatPeerName } from '../../core/peer-name.js';
+import { createWarning } from '../../core/problem.js';
 import { isLiveNameEntry } from '../../dns/name-entry.js';
 import type { DnsReportInput } from './report.js';
 
@@ -17,22 +19,46 @@ export function updateDnsWarnings(
   health.set('name server', [
     ...(addresses.length > 0
       ? []
-      : ['the DNS server is not listening on any address; see the log']),
-    ...failures.map((failure) => `the DNS server cannot listen on ${failure}`),
+      : [
+          createWarning(
+            'dns-not-listening',
+            'names',
+            'the DNS server is not listening on any address',
+            'see the log',
+          ),
+        ]),
+    ...failures.map((failure) =>
+      createWarning(
+        'dns-listen-failed',
+        `names/${failure}`,
+        `the DNS server cannot listen on ${failure}`,
+      ),
+    ),
   ]);
   health.set(
     'resolv.conf',
-    emptyResolvConf &&
-      `${emptyResolvConf} lists no usable upstream resolver, so workloads cannot resolve names outside ${domain}`,
+    !emptyResolvConf
+      ? null
+      : createWarning(
+          'no-resolver',
+          'names',
+          `${emptyResolvConf} lists no usable upstream resolver, so workloads cannot resolve names outside ${domain}`,
+        ),
   );
   health.set('resolvers', [
-    ...loops.map(
-      (server) =>
+    ...loops.map((server) =>
+      createWarning(
+        'resolver-loop',
+        `names/${server}`,
         `the upstream DNS resolver ${server} forwards queries back to this DNS server; ignoring it`,
+      ),
     ),
-    ...silent.map(
-      (server) =>
+    ...silent.map((server) =>
+      createWarning(
+        'resolver-unreachable',
+        `names/${server}`,
         `the upstream DNS resolver ${server} is not responding; lookups of external names will be slow or fail`,
+      ),
     ),
   ]);
   const hidden = joinLabels(
@@ -43,7 +69,12 @@ export function updateDnsWarnings(
     'names of hosts',
     hidden === ''
       ? null
-      : `this host's DNS records for ${hidden} are ignored because a host has that name; rename the workload, or run 'weave rename' on an admin`,
+      : createWarning(
+          'name-hidden',
+          'names',
+          `this host's DNS records for ${hidden} are ignored because a host has that name`,
+          "rename the workload, or run 'weave rename' on an admin",
+        ),
   );
   const skewS = clockSkewS ?? 0;
   const minutes = Math.round(Math.abs(skewS) / 60);
@@ -51,7 +82,12 @@ export function updateDnsWarnings(
     'clock',
     clockSkewS === null
       ? null
-      : `this host's clock is ${minutes} minutes ${skewS > 0 ? 'behind' : 'ahead of'} a peer's, so names from other hosts may not resolve here. Check 'date' on each host, and run 'timedatectl set-ntp true' where it is wrong`,
+      : createWarning(
+          'clock-skew',
+          'clock',
+          `this host's clock is ${minutes} minutes ${skewS > 0 ? 'behind' : 'ahead of'} a peer's, so names from other hosts may not resolve here`,
+          "check 'date' on each host, and run 'timedatectl set-ntp true' where it is wrong",
+        ),
   );
   const elsewhere = entries.find(
     (entry) =>
@@ -59,7 +95,12 @@ export function updateDnsWarnings(
   );
   health.set(
     'domain',
-    elsewhere &&
-      `host ${formatPeerName(elsewhere.origin)} uses a --dns-domain other than ${domain}, so its names, such as ${elsewhere.hostname}, do not resolve here`,
+    elsewhere === undefined
+      ? null
+      : createWarning(
+          'domains-differ',
+          'names',
+          `host ${formatPeerName(elsewhere.origin)} uses a --dns-domain other than ${domain}, so its names, such as ${elsewhere.hostname}, do not resolve here`,
+        ),
   );
 }

@@ -3,12 +3,14 @@
  * any tool that manages the resolver, such as systemd-resolved or NetworkManager. Lookups of other
  * names are not affected.
  */
+
 import { statSync } from 'node:fs';
 import { errorText } from '../../core/errors.js';
 import { HOSTS_FILE, replaceManagedHostsLines } from '../../core/etc-hosts-of-host.js';
 import type { HealthTracker } from '../../core/health.js';
 import { editFile } from '../../core/io/edit-file.js';
 import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.js';
+import { createWarning } from '../../core/problem.js';
 
 const findOwnHostRoot = (): string | null =>
   findHostRootForNetns(statSync('/proc/self/ns/net').ino);
@@ -62,7 +64,11 @@ export class HostsFile {
       this.#health.set(HOSTS_FILE, null);
     } catch (error) {
       const isGone = lines.length === 0 && (error as NodeJS.ErrnoException).code === 'ENOENT';
-      const warning = `overlay host names do not resolve on this host because ${HOSTS_FILE} cannot be written: ${errorText(error)}`;
+      const warning = createWarning(
+        'etc-hosts-failed',
+        'names',
+        `overlay host names do not resolve on this host because ${HOSTS_FILE} cannot be written: ${errorText(error)}`,
+      );
       this.#health.set(HOSTS_FILE, isGone ? null : warning);
     }
   }

@@ -13,6 +13,7 @@ import { errorText } from '../../core/errors.js';
 import type { ResolverConfig } from '../../core/io/netns-resolver.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import { createWarning, fixByCommand, type Problem } from '../../core/problem.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { readCarrierChanges } from '../../host/linux/carrier-changes.js';
@@ -91,10 +92,11 @@ export class WorkloadReconciler {
 
   /**
    * Updates the routes, DNS settings and IPv6 addresses of all workloads. Call this every few
-   * seconds, and after a workload's or the host's addresses change.
+   * seconds, and after a workload's or the host's addresses change. Returns the problem of the
+   * workloads that are left without a gateway, or null if there are none.
    */
-  async check(): Promise<void> {
-    await this.#queue.run('', () => this.#check());
+  async check(): Promise<Problem | null> {
+    return await this.#queue.run('', () => this.#check());
   }
 
   /**
@@ -122,7 +124,7 @@ export class WorkloadReconciler {
     return wanted;
   }
 
-  async #check(): Promise<void> {
+  async #check(): Promise<Problem | null> {
     const { workloads, host } = this.#deps;
     const { health } = this.#deps.env;
     const state = this.#state();
@@ -132,7 +134,7 @@ export class WorkloadReconciler {
       all.filter((one) => !due.includes(one)).map(({ entry, key }) => [entry.id, key]),
     );
     await this.#promoteGateways(all);
-    const errors = new Map<string, string>();
+    const errors = new Map<string, Problem>();
     let attachments: readonly AttachedWorkload[] | null = null;
     for (const one of due) {
       const { entry, wanted, key } = one;
@@ -144,16 +146,24 @@ export class WorkloadReconciler {
       } catch (error) {
         errors.set(
           entry.id,
-          `${displayName(entry)}: failed to set the gateway and DNS server: ${errorText(error)}`,
+          createWarning(
+            'workload-setup-failed',
+            `workloads/${displayName(entry)}`,
+            `${displayName(entry)}: failed to set the gateway and DNS server: ${errorText(error)}`,
+          ),
         );
       }
     }
     // Only report a workload that fails twice in a row. A single failure may just mean that the
     // workload is exiting.
-    const lasting = [...errors].filter(([id]) => this.#failed.has(id)).map(([, text]) => text);
+    const lasting = [...errors]
+      .filter(([id]) => this.#failed.has(id))
+      .map(([, problem]) => problem);
     this.#failed = new Set(errors.keys());
     health.set('workload configuration', lasting);
-    health.set('workload gateway', this.#missingText(all));
+    const missing = this.#findMissingGateway(all);
+    health.set('workload gateway', missing);
+    return missing;
   }
 
   #desiredState(entry: StoredWorkload, state: HostGatewayState): DesiredState {
@@ -222,7 +232,7 @@ export class WorkloadReconciler {
     if (failure !== null) throw new Error(failure);
   }
 
-  #missingText(all: readonly DesiredState[]): string | null {
+  #findMissingGateway(all: readonly DesiredState[]): Problem | null {
     const { range } = this.#deps;
     const isInRange = ({ spec }: StoredWorkload): boolean =>
       (spec?.cidrs ?? []).some((cidr) => range && cidrContains(range, parseCidr(cidr).address));
@@ -234,7 +244,7 @@ export class WorkloadReconciler {
     if (first === undefined) return null;
     const workloadName =
       others.length === 0 ? displayName(first) : `${displayName(first)} and ${others.length} more`;
-    return formatMissingGatewayWarning(workloadName, first.spec?.cidrs ?? []);
+    return describeMissingGateway(workloadName, first.spec?.cidrs ?? []);
   }
 }
 
@@ -242,12 +252,14 @@ export class WorkloadReconciler {
  * Returns the warning for a workload that has no gateway. The warning names the subnet of the
  * workload's first address.
  */
-export function formatMissingGatewayWarning(
-  workloadName: string,
-  [first]: readonly string[],
-): string {
+export function describeMissingGateway(workloadName: string, [first]: readonly string[]): Problem {
   const network = first === undefined ? 'its subnet' : formatCidr(networkOf(parseCidr(first)));
-  return `${workloadName}: no default route or DNS server, because this host has no address in ${network}. To add one, run 'weave expose --closed'`;
+  return createWarning(
+    'no-gateway',
+    'workloads',
+    `${workloadName}: no default route or DNS server, because this host has no address in ${network}`,
+    fixByCommand('weave expose --closed', "to add one, run 'weave expose --closed'"),
+  );
 }
 
 const displayName = ({ id }: StoredWorkload): string => id.slice(0, 64);

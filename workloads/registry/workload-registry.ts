@@ -10,9 +10,11 @@
  * machine (docs/state-machines.md), driven by `WorkloadRegistryRunner`.
  * Source: docs/reference/ipam.md 13.
  */
+
 import type { EtcHostsSpec } from '../../api/workloads.js';
 import { type ContainerState, isContainerId } from '../../core/containers.js';
 import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 import type { ContainerEvent } from './engine-api.js';
 
 /**
@@ -242,12 +244,15 @@ export class WorkloadRegistry {
   }
 
   /** Returns a warning for each container that is running without its addresses. */
-  warnings(): readonly string[] {
+  warnings(): readonly Problem[] {
     return [...this.#entries.values()]
       .filter(({ fault }) => fault !== null)
-      .map(
-        ({ id, fault }) =>
+      .map(({ id, fault }) =>
+        createWarning(
+          'reattach-failed',
+          `workloads/${id}`,
           `failed to reattach restarted container ${id.slice(0, 12)} (will retry): ${fault}`,
+        ),
       );
   }
 

@@ -8,6 +8,7 @@
  * bridge delivers the replies of other DHCP servers, and the requests of VMs that have moved to
  * another host.
  */
+
 import { setTimeout as delay } from 'node:timers/promises';
 import { DHCP_NFLOG_GROUP } from '../../api/host-resources.js';
 import { toDnsLabel } from '../../core/domain-name.js';
@@ -17,6 +18,7 @@ import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac, parseMac } from '../../core/mac.js';
+import { createWarning } from '../../core/problem.js';
 import { randomIntBelow } from '../../core/random.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
@@ -208,7 +210,12 @@ export class DhcpService {
     env.health.set(
       'other DHCP server',
       this.#other &&
-        `another DHCP server answers at ${this.#other.address}, so VMs may get their settings from either server; stop that server, or set 'no-dhcp: true' on this host`,
+        createWarning(
+          'other-dhcp-server',
+          'DHCP',
+          `another DHCP server answers at ${this.#other.address}, so VMs may get their settings from either server`,
+          "stop that server, or set 'no-dhcp: true' on this host",
+        ),
     );
     const { atMs, number, ports } = this.#search;
     if (!vms.isNeeded || nowMs - atMs < PROBE_TIMEOUT_MS) return;

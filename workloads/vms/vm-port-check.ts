@@ -2,16 +2,18 @@
  * The `weave doctor` check for VM ports. It reads the state of each port from the kernel, sends ARP
  * probes to the VM's addresses, and injects a DHCP request into the port.
  */
-import {
-  createFaultFinding,
-  createFindingFromFaultCode,
-  createOkFinding,
-  createSkippedFinding,
-  createWarningFinding,
-  type DiagnosticFinding,
-} from '../../api/findings.js';
+
 import { errorText } from '../../core/errors.js';
 import { formatMac } from '../../core/mac.js';
+import {
+  createFault,
+  createPassedCheck,
+  createSkippedCheck,
+  createWarning,
+  type Fix,
+  fixByCommand,
+  type Problem,
+} from '../../core/problem.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import type { ArpAddressProber } from '../addresses/address-probes.js';
@@ -32,51 +34,67 @@ export interface VmPortCheckDeps {
  */
 const MAX_PROBED_ADDRESSES = 4;
 
-/** Checks the ports of all running VMs. Returns no findings if there are none. */
-export async function checkVmPorts(
-  bridge: string,
-  deps: VmPortCheckDeps,
-): Promise<DiagnosticFinding[]> {
-  const { vms, dhcp, hostDeps } = deps;
+/** Reads the ports of the running VMs, and checks the DHCP server if there are any. */
+function inspectPorts(bridge: string, { vms, dhcp, hostDeps }: VmPortCheckDeps) {
   const ports = vms.refreshPorts();
-  const links = hostDeps.ip.links(hostDeps.netns.host);
+  const links = ports.size === 0 ? [] : hostDeps.ip.links(hostDeps.netns.host);
   const bridgeMtu = links.find(({ name }) => name === bridge)?.mtu ?? 0;
   // A port that is up but has no carrier belongs to a VM that is shut down.
   const active = links.filter(({ name, up, carrier }) => ports.get(name)?.isVm && (carrier || !up));
-  if (active.length === 0) return [];
-  const server = dhcp === null ? null : checkDhcpServer(dhcp);
-  const portDeps = { ...deps, dhcp: server === null ? dhcp : null };
-  const findings = await Promise.all(active.map((link) => checkPort(link, bridgeMtu, portDeps)));
-  return [...(server === null ? [] : [server]), ...findings];
+  const server = dhcp === null || active.length === 0 ? null : checkDhcpServer(dhcp);
+  return { active, bridgeMtu, server };
 }
 
+/** Returns the problems of running VMs that are known without sending a probe. */
+export function findVmPortProblems(bridge: string, deps: VmPortCheckDeps): Problem[] {
+  const { active, bridgeMtu, server } = inspectPorts(bridge, deps);
+  return [
+    ...(server?.severity === 'fault' ? [server] : []),
+    ...active.flatMap((link) => checkPortSettings(link, bridgeMtu) ?? []),
+  ];
+}
+
+/** Checks and probes the ports of all running VMs. Returns no results if there are none. */
+export async function checkVmPorts(bridge: string, deps: VmPortCheckDeps): Promise<Problem[]> {
+  const { active, bridgeMtu, server } = inspectPorts(bridge, deps);
+  const portDeps = { ...deps, dhcp: server === null ? deps.dhcp : null };
+  const results = await Promise.all(active.map((link) => checkPort(link, bridgeMtu, portDeps)));
+  return [...(server === null ? [] : [server]), ...results];
+}
+
+const subjectOfPort = (name: string): string => `VM port ${name}`;
+
 /**
- * Checks for conditions that stop the DHCP server from serving any VM. Returns a finding that
+ * Checks for conditions that stop the DHCP server from serving any VM. Returns a record that
  * describes the condition, or null if there is none.
  */
-function checkDhcpServer(dhcp: DhcpService): DiagnosticFinding | null {
+function checkDhcpServer(dhcp: DhcpService): Problem | null {
   if (dhcp.receiveError !== null) {
-    return createFaultFinding('DHCP', `cannot receive requests from VMs: ${dhcp.receiveError}`);
+    return createFault(
+      'dhcp-receive-failed',
+      'DHCP',
+      `cannot receive requests from VMs: ${dhcp.receiveError}`,
+    );
   }
   // The DHCP server needs an overlay address on this host. A missing address is a fault only once a
   // VM has sent a request (`dhcp.state` is not null), because VMs may use static addresses.
   if (dhcp.hasAddress) return null;
-  return createFindingFromFaultCode(
-    dhcp.state === null ? 'ok' : 'fault',
-    'DHCP',
-    'dhcp-no-address',
-  );
+  const text = 'VMs get no addresses by DHCP, because this host has no overlay address';
+  const fix = fixByCommand('weave expose --closed');
+  return dhcp.state === null
+    ? createPassedCheck('DHCP', text, fix)
+    : createFault('dhcp-no-address', 'DHCP', text, fix);
 }
 
 async function checkPort(
   link: LinkState,
   bridgeMtu: number,
   deps: VmPortCheckDeps,
-): Promise<DiagnosticFinding> {
+): Promise<Problem> {
   const { name, index } = link;
   const { vms, dhcp, probes } = deps;
-  const subject = `VM port ${name}`;
-  const misconfigured = checkPortSettings(subject, link, bridgeMtu);
+  const subject = subjectOfPort(name);
+  const misconfigured = checkPortSettings(link, bridgeMtu);
   if (misconfigured !== null) return misconfigured;
   const macs = vms.runningOn(index);
   const addresses = macs.flatMap((mac) => vms.addressesOf(mac)).slice(-MAX_PROBED_ADDRESSES);
@@ -89,43 +107,57 @@ async function checkPort(
     const other = replies.find((reply) => reply !== null);
     const cause = other ? `${formatMac(other.mac)} answers instead` : 'the cause is unknown';
     const text = `the VM does not answer ARP requests for ${addresses.join(', ')}; ${cause}`;
-    return createFaultFinding(subject, text);
+    return createFault('vm-unreachable', subject, text);
   }
   if (delivery === false) {
     const text = 'a test DHCP request on this port did not reach the router; the cause is unknown';
-    return createFaultFinding(subject, text);
+    return createFault('dhcp-request-lost', subject, text);
   }
   const rejected = dhcp?.rejectedMacOn(index) ?? null;
   if (rejected !== null && macs.length === 0) {
-    const text = `the VM cannot get an address, because its MAC address ${formatMac(rejected)} belongs to another VM; give it a different MAC address`;
-    return createFaultFinding(subject, text);
+    const text = `the VM cannot get an address, because its MAC address ${formatMac(rejected)} belongs to another VM`;
+    return createFault('duplicate-vm-mac', subject, text, 'give it a different MAC address');
   }
   const isWaiting = macs.some((mac) => vms.releasedAddressOf(mac) === null);
   if (addresses.length === 0 && isWaiting) {
-    return createWarningFinding(subject, 'the VM has sent a DHCP request, but has no address yet');
+    return createWarning(
+      'vm-without-address',
+      subject,
+      'the VM has sent a DHCP request, but has no address yet',
+    );
   }
   const result =
     addresses.length === 0
       ? 'no VM on this port is using an overlay address'
       : `the VM answers ARP requests for ${answered.join(', ')}`;
   if (typeof delivery === 'string') {
-    return createSkippedFinding(subject, `${result}; DHCP was not checked: ${delivery}`);
+    return createSkippedCheck(subject, `${result}; DHCP was not checked: ${delivery}`);
   }
-  return createOkFinding(subject, delivery ? `${result}; DHCP requests reach the router` : result);
+  return createPassedCheck(
+    subject,
+    delivery ? `${result}; DHCP requests reach the router` : result,
+  );
 }
 
-/** Returns a finding for the first kernel setting that stops the port from working, or null. */
+/** Returns the problem with the first kernel setting that stops the port from working, or null. */
 function checkPortSettings(
-  subject: string,
   { name, up, mtu, isIsolated }: LinkState,
   bridgeMtu: number,
-): DiagnosticFinding | null {
-  const details = { host: name, number: bridgeMtu };
-  if (!up) return createFindingFromFaultCode('fault', subject, 'vm-port-down', details);
+): Problem | null {
+  const subject = subjectOfPort(name);
+  const setLink = (setting: string): Fix => fixByCommand(`ip link set dev ${name} ${setting}`);
+  if (!up) return createFault('vm-port-down', subject, 'the port is down', setLink('up'));
   if (isIsolated) {
-    return createFindingFromFaultCode('warning', subject, 'vm-port-isolated', details);
+    const text = 'the port is isolated, so the VM cannot reach other isolated ports on this host';
+    return createWarning(
+      'vm-port-isolated',
+      subject,
+      text,
+      setLink('type bridge_slave isolated off'),
+    );
   }
-  return mtu < bridgeMtu
-    ? createFindingFromFaultCode('fault', subject, 'vm-port-mtu', details)
-    : null;
+  if (mtu >= bridgeMtu) return null;
+  const text =
+    "the port's MTU is smaller than the bridge's, so large packets to the VM are dropped";
+  return createFault('vm-port-mtu', subject, text, setLink(`mtu ${bridgeMtu}`));
 }

@@ -12,6 +12,7 @@ import { readKernelBootId } from '../../core/io/boot-id.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
+import { createWarning } from '../../core/problem.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
@@ -300,8 +301,13 @@ export class VmService {
   #reportRefused(ports: ReadonlyMap<string, ExternalBridgePort>): void {
     const refused = [...ports].filter(([, { index, isOn }]) => isOn && this.#refused.has(index));
     this.#refused = new Set(refused.map(([, { index }]) => index));
-    const text = `the VM on port ${refused.map(([name]) => name).join(', ')} exceeds the limit of ${MAX_ADDRESSES_PER_PORT} addresses per port or ${MAX_VMS} NICs per host, so further addresses are neither reserved nor offered by DHCP. Use addresses outside --ipalloc-range, or detach the unused NICs listed by 'weave ps'`;
-    this.#deps.env.health.set('VM address limit', refused.length === 0 ? null : text);
+    const problem = createWarning(
+      'vm-address-limit',
+      'VMs',
+      `the VM on port ${refused.map(([name]) => name).join(', ')} exceeds the limit of ${MAX_ADDRESSES_PER_PORT} addresses per port or ${MAX_VMS} NICs per host, so further addresses are neither reserved nor offered by DHCP`,
+      "use addresses outside --ipalloc-range, or detach the unused NICs listed by 'weave ps'",
+    );
+    this.#deps.env.health.set('VM address limit', refused.length === 0 ? null : problem);
   }
 
   #ports(): ReadonlyMap<string, ExternalBridgePort> {
@@ -393,9 +399,13 @@ export class VmService {
     this.#duplicateMacs = duplicateMacs;
     health.set(
       'duplicate VM MAC addresses',
-      lasting.map(
-        (mac) =>
-          `a VM on this host and a VM on another host share the MAC address ${formatMac(mac)}, and therefore the same IP address; change the MAC address of one of them`,
+      lasting.map((mac) =>
+        createWarning(
+          'duplicate-vm-mac',
+          `VMs/${formatMac(mac)}`,
+          `a VM on this host and a VM on another host share the MAC address ${formatMac(mac)}, and therefore the same IP address`,
+          'change the MAC address of one of them',
+        ),
       ),
     );
     for (const { ident, cidr } of duplicates.filter((one) => this.#registry.isOn(one.ident))) {

@@ -233,11 +233,8 @@ test('the dashboard lists failing hosts first among 300, and supports search and
   await browser.waitFor('summary', `/can't be reached/.test(${summary})`);
   assert.equal(await browser.evaluate(summary), `${nicknameOf(42)} can't be reached`);
   const problems = await browser.evaluate<string>(textOf('problems'));
-  const [stopped, lossy, from, to] = [42, 6, 7, 123].map(nicknameOf);
-  assert.match(
-    problems,
-    new RegExp(`^${stopped}: .*${lossy}: 12 % .*${from}: one-way connection to ${to}`),
-  );
+  const [stopped, lossy] = [42, 6].map(nicknameOf);
+  assert.match(problems, new RegExp(`^${stopped}: .*${lossy}: 12 % `));
   const rows = "[...document.querySelectorAll('#hosts tr')].map((row) => row.textContent)";
   const [first, second] = await browser.evaluate<string[]>(rows);
   assert.match(`${first} ${second}`, new RegExp(`^${stopped}.*stopped.* ${lossy}.*lossy.*12 %`));

@@ -3,12 +3,14 @@
  *
  *   lan ── eth0 [host] weave ── pod
  */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../core/ip.js';
 import { ServiceProxy } from '../../../host/cluster-services/service-proxy.js';
 import type { ServicePort } from '../../../host/cluster-services/service-record.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
+import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
 import { HostFixture, run } from './rig.js';
@@ -60,7 +62,7 @@ async function createFixture(t: TestContext) {
       const overlay = [parseCidr(`${HOST}/16`)];
       const input = { overlay, clients: overlay, bridges: ['weave'], ports };
       await proxy.apply({ ...input, ranges: ranges.map(parseCidr) }, true);
-      assert.doesNotMatch(rig.health.all.join(), /failed/);
+      assert.doesNotMatch(problemLines(rig.health).join(), /failed/);
     };
   };
   /** Sends a datagram to the Service, and returns how many datagrams the pod has received. */

@@ -3,10 +3,12 @@
  *
  * @tools iptables
  */
+
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../core/ip.js';
+import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
 import { HostFixture, hasErrorCode, memoryExposureStore, run } from './rig.js';
@@ -334,13 +336,13 @@ test('an exposed host address is not restored if another interface is using its 
   const network = await rig.up({ exposureStore });
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), []);
   assert.match(
-    rig.health.all.join(),
+    problemLines(rig.health).join(),
     /cannot restore an exposed address on this host: .* this host reaches 10\.2\.1\.0\/24 over "site"/,
   );
   await rig.ip('link', 'del', 'site');
   assert.equal(await network.reconcile(), true);
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), [EXPOSED]);
-  assert.doesNotMatch(rig.health.all.join(), /cannot restore an exposed address/);
+  assert.doesNotMatch(problemLines(rig.health).join(), /cannot restore an exposed address/);
 });
 
 test('the router does not manage an address that another program added to the bridge', async (t) => {
@@ -417,17 +419,22 @@ test('a route that shadows part of the overlay raises a warning until it is remo
   await rig.ip('route', 'add', '10.40.0.0/16', 'via', '192.0.2.2');
   await rig.ip('route', 'add', '10.0.0.0/8', 'via', '192.0.2.2');
   network.routes.check();
-  const [warning = '', ...rest] = rig.health.all.filter((text) => !/forwarding/.test(text));
+  const [warning = '', ...rest] = problemLines(rig.health).filter(
+    (text) => !/forwarding/.test(text),
+  );
   assert.match(warning, /^10\.40\.0\.0\/16 is part of .* 10\.32\.0\.0\/12 but .* over "up0"/);
   assert.deepEqual(rest, []);
   await rig.ip('route', 'del', '10.40.0.0/16');
   network.routes.check();
-  assert.doesNotMatch(rig.health.all.join(), /is part of|ip rule/);
+  assert.doesNotMatch(problemLines(rig.health).join(), /is part of|ip rule/);
   // Tailscale uses its own routing table, which is consulted before the main table.
   await rig.ip('route', 'add', '10.0.0.0/8', 'via', '192.0.2.2', 'table', '52');
   await rig.ip('rule', 'add', 'priority', '5270', 'lookup', '52');
   network.routes.check();
-  assert.match(rig.health.all.join(), /\(see "ip rule"\) sends .* 10\.32\.0\.0\/12 over "up0"/);
+  assert.match(
+    problemLines(rig.health).join(),
+    /\(see "ip rule"\) sends .* 10\.32\.0\.0\/12 over "up0"/,
+  );
 });
 
 test('the host is not automatically given an overlay address that overlaps a VPN route', async (t) => {
@@ -530,6 +537,6 @@ test('on a kernel without NAT, setup succeeds with a warning that workloads cann
   await network.setNameServer(server);
   await network.setUpRules();
   await network.expose('10.32.0.1/12', { masquerade: false });
-  assert.match(rig.health.all.join(), /workloads cannot resolve DNS names .*no NAT/);
+  assert.match(problemLines(rig.health).join(), /workloads cannot resolve DNS names .*no NAT/);
   assert.equal(await network.reconcile(), false);
 });

@@ -6,11 +6,13 @@
  *
  * @tools conntrack iptables socat
  */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { parseIp } from '../../../core/ip.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
+import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import {
   EtherType,
@@ -535,7 +537,7 @@ for (const [version, dispatch] of [
     await network.setUp();
     await network.expose(EXPOSED, { masquerade: true });
     await network.expose('fd00:5::1/64', { masquerade: false });
-    const health = () => rig.health.all.join();
+    const health = () => problemLines(rig.health).join();
     const command = 'firewall-cmd --permanent --zone=trusted --change-interface=weave';
     // It is not enough that another interface is trusted and may send to the bridge.
     await nft('add chain inet firewalld filter_FWD_trusted { accept; }');
@@ -574,19 +576,19 @@ test('an iptables-legacy DROP policy causes a warning and is not modified', asyn
   assert.equal(await legacy('-S'), before);
   // The warning clears when the user runs the suggested commands, or when the policy becomes
   // ACCEPT.
-  const [warning = ''] = rig.health.all;
+  const [warning = ''] = problemLines(rig.health);
   for (const [, command = ''] of warning.matchAll(/"iptables-legacy (.*?)"/g)) {
     await legacy(...command.split(' '));
   }
   assert.notEqual(await legacy('-S'), before);
   assert.equal(await network.reconcile(), false);
-  assert.deepEqual(rig.health.all, []);
+  assert.deepEqual(problemLines(rig.health), []);
   await legacy('-F', 'FORWARD');
   await network.reconcile();
-  assert.deepEqual(rig.health.all, [warning]);
+  assert.deepEqual(problemLines(rig.health), [warning]);
   await legacy('-P', 'FORWARD', 'ACCEPT');
   await network.reconcile();
-  assert.deepEqual(rig.health.all, []);
+  assert.deepEqual(problemLines(rig.health), []);
 });
 
 test('when iptables-legacy drops DNS queries from workloads, the warning includes commands that fix it', async (t) => {
@@ -612,14 +614,14 @@ test('when iptables-legacy drops DNS queries from workloads, the warning include
     return verdict?.refusal === null;
   };
   assert.equal(await passes(), false);
-  const warning = rig.health.all.find((text) => text.includes('iptables-legacy')) ?? '';
+  const warning = problemLines(rig.health).find((text) => text.includes('iptables-legacy')) ?? '';
   assert.match(warning, /DNS queries from workloads/);
   for (const [, command = ''] of warning.matchAll(/"iptables-legacy (.*?)"/g)) {
     await legacy(...command.split(' '));
   }
   assert.equal(await passes(), true);
   await network.reconcile();
-  assert.doesNotMatch(rig.health.all.join(), /iptables-legacy/);
+  assert.doesNotMatch(problemLines(rig.health).join(), /iptables-legacy/);
 });
 
 test('a host with a default-deny firewall accepts DNS queries from newly created Docker networks', async (t) => {
@@ -701,12 +703,12 @@ test('the warning about leftover Weave Net 2 rules in iptables-legacy includes c
     return;
   }
   const network = await rig.up();
-  const [warning = '', ...more] = rig.health.all;
+  const [warning = '', ...more] = problemLines(rig.health);
   assert.match(warning, /iptables-legacy rules left by Weave Net 2/);
   assert.deepEqual(more, []);
   for (const [, command = ''] of warning.matchAll(/"iptables-legacy (.*?)"/g)) {
     await legacy(...command.split(' '));
   }
   await network.reconcile();
-  assert.deepEqual(rig.health.all, []);
+  assert.deepEqual(problemLines(rig.health), []);
 });

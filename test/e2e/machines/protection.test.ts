@@ -4,8 +4,9 @@
  *
  *   db, vm, container ── [h1] ── [h2] ── vm, container
  */
+
 import assert from 'node:assert/strict';
-import type { DiagnosticFinding } from '../../../api/findings.js';
+import type { Problem } from '../../../core/problem.js';
 import { DhcpSocket } from '../../../sys/ethernet/dhcp-socket.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
@@ -165,10 +166,10 @@ e2e('weave doctor finds broken VM ports, and its fixes work', [], async (lab) =>
     if (program === 'weave') await h1.weaveOk(...args);
     else assert.equal((await lab.exec(h1.netns, ['sh', '-c', command])).code, 0, command);
   };
-  const diagnose = async (): Promise<DiagnosticFinding[]> => {
+  const diagnose = async (): Promise<Problem[]> => {
     const { stdout } = await h1.weave('doctor', '--output=json');
-    const { findings } = JSON.parse(stdout) as { findings: DiagnosticFinding[] };
-    return findings.filter(({ subject }) => /^(VM port|DHCP)/.test(subject));
+    const { problems, passed } = JSON.parse(stdout) as Record<'problems' | 'passed', Problem[]>;
+    return [...problems, ...passed].filter(({ subject }) => /^(VM port|DHCP)/.test(subject));
   };
   const drop = (hook: string, match: string): string =>
     `nft 'table bridge other { chain c { type filter hook ${hook} priority -300; ${match} drop; }; }'`;
@@ -182,20 +183,22 @@ e2e('weave doctor finds broken VM ports, and its fixes work', [], async (lab) =>
     ['ip link set tap1 down', /the port is down/],
   ];
   assert.match(
-    (await diagnose())[0]?.text ?? '',
+    (await diagnose())[0]?.message ?? '',
     new RegExp(`the VM answers ARP requests for ${address};`),
   );
   for (const [command, expected] of faults) {
     await shell(command);
     const findings = await diagnose();
-    const found = findings.find(({ text }) => expected.test(text));
-    assert.ok(found && found.state !== 'ok', `${command}: ${JSON.stringify(findings)}`);
-    await shell(found.fix ?? 'nft delete table bridge other');
+    const found = findings.find(({ message }) => expected.test(message));
+    assert.ok(found && found.severity !== 'ok', `${command}: ${JSON.stringify(findings)}`);
+    // A problem with a known fix needs no probe, so `weave status` must list it too.
+    if (found.fix !== null) assert.match(await h1.weaveOk('status'), expected);
+    await shell(found.fix?.command ?? 'nft delete table bridge other');
   }
   await vm.exec('ping', '-c', '1', '-W', '1', '10.36.0.99');
   await waitFor('a working port', 10_000, async () => {
     const findings = await diagnose();
-    return findings.length === 1 && findings[0]?.text.startsWith('the VM answers');
+    return findings.length === 1 && findings[0]?.message.startsWith('the VM answers');
   });
 });
 

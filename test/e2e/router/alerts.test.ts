@@ -162,10 +162,10 @@ e2e(
         void startAllocation(h3, 'early');
         await fires('WeaveNoNewAddresses', at(h3));
       },
-      WeaveWarning: async () => {
+      WeaveProblem: async () => {
         // Hairpin mode would reflect frames back to other hosts, so the router warns about it.
         lab.ip(h1.netns, ['link set vethwe-tap type bridge_slave hairpin on']);
-        await fires('WeaveWarning', at(h1));
+        await fires('WeaveProblem', at(h1), ',code="hairpin-mode"');
       },
       WeaveAddressInUseTwice: async () => {
         // The hosts were started separately, and allocated the same address.

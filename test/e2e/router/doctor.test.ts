@@ -5,10 +5,11 @@
  *
  * @tools dig iptables ufw
  */
+
 import assert from 'node:assert/strict';
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
-import type { DiagnosticFinding } from '../../../api/findings.js';
+import type { Problem } from '../../../core/problem.js';
 import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterOptions, WEAVE } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -24,9 +25,9 @@ const POLL_INTERVAL_MS = 1_000;
 async function expectFault(host: Host, text: RegExp, fix: RegExp): Promise<void> {
   const isNamed = async (): Promise<boolean> => {
     const { stdout } = await host.weave('doctor', '--output=json');
-    const { findings } = JSON.parse(stdout) as { findings: DiagnosticFinding[] };
-    const problems = findings.filter(({ state }) => state !== 'ok');
-    if (problems.some((one) => text.test(one.text) && fix.test(one.fix ?? one.text))) return true;
+    const { problems } = JSON.parse(stdout) as { problems: Problem[] };
+    if (problems.some((one) => text.test(one.message) && fix.test(one.fix?.text ?? one.message)))
+      return true;
     throw new Error(JSON.stringify(problems));
   };
   await waitFor(`doctor finding ${text}`, DEADLINE_MS, isNamed, POLL_INTERVAL_MS);

@@ -160,7 +160,7 @@ async function reportedProblems(host: Host): Promise<string> {
     overview.summary.level === 'ok' ? '' : overview.summary.text,
     JSON.stringify(overview.problems).slice(1, -1),
     // The metrics that the shipped Prometheus alerts use.
-    metrics.match(/^weave_(warnings|unreachable_hosts) [^0].*$/gm)?.join('\n'),
+    metrics.match(/^weave_(problems\{|unreachable_hosts [^0]).*$/gm)?.join('\n'),
     /^weave_ready 1$/m.test(metrics) ? '' : 'not ready',
   ]
     .filter((text) => text)

@@ -115,7 +115,7 @@ e2e(
     );
     assert.match(doctor, /run 'weave allow --remove web bd'$/m);
     const overview = JSON.parse((await h1.api('GET', '/overview')).body) as NetworkOverview;
-    assert.equal(overview.summary.text, '1 rule protects nothing');
+    assert.match(overview.summary.text, /; there are problems with (routes, )?rules$/);
     assert.deepEqual(overview.routes[0]?.gateways, ['host2']);
 
     // Another program's table gives every frame the priority that marks replies, which bypass

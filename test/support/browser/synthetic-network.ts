@@ -1,4 +1,5 @@
 /** Generates a synthetic router report and history for a fully meshed network of any size. */
+
 import type { HealthLevel } from '../../../api/host-health.js';
 import {
   type HostConnectionHistory,
@@ -10,6 +11,7 @@ import { ByteWriter } from '../../../core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { DashboardHistorySource } from '../../../dashboard/routes.js';
 import { emptyReport } from '../fakes/reporter.js';
+import { withProblems } from '../problems.js';
 
 /** Faults to simulate. Each value is a host index. */
 export interface SimulatedFaults {
@@ -169,7 +171,7 @@ export function syntheticReport(
     UnreachableSeconds: index === stopped ? 340 : 0,
   }));
   const entry = { Tombstone: 0, Version: 1 };
-  return {
+  return withProblems({
     ...base,
     Router: {
       ...base.Router,
@@ -214,7 +216,6 @@ export function syntheticReport(
       ]),
     },
     WeaveNet: {
-      Warnings: [],
       Connections: extras,
       Ipam: { Owners: owners },
       Routers: present.map((index) => ({
@@ -229,5 +230,5 @@ export function syntheticReport(
       })),
       DataPlane: { Drops: { 'no-route': 17, 'mac-reflected': 4211, forged: 3 }, Traffic: traffic },
     } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
-  };
+  });
 }

@@ -3,7 +3,8 @@
 import { RequestError } from '../../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../core/ipv4.js';
-import type { IpamFinding, PeerRemovalOptions } from '../../../ipam/interfaces.js';
+import type { Problem } from '../../../core/problem.js';
+import type { PeerRemovalOptions } from '../../../ipam/interfaces.js';
 import type {
   AddressAllocationRequest,
   AddressClaim,
@@ -19,7 +20,7 @@ export class FakeIpam implements IpamOperations {
   readonly keepsSources = false;
   readonly runner = this;
   owned = new Map<string, Cidr[]>();
-  findings: IpamFinding[] = [];
+  problems: Problem[] = [];
   calls: string[] = [];
   /** Whether requests block until the client cancels them. */
   waits = false;
@@ -89,9 +90,9 @@ export class FakeIpam implements IpamOperations {
     this.calls.push('leave');
   }
 
-  explain(): readonly IpamFinding[] {
+  explain(): readonly Problem[] {
     this.calls.push('check');
-    return this.findings;
+    return this.problems;
   }
 
   async #admit(call: string, { signal }: IpamRequestOptions): Promise<void> {

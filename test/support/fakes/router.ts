@@ -49,7 +49,7 @@ export class FakeRouter {
     const { calls, reporter, policies } = this;
     const sources = {
       report: () => reporter.report(),
-      readiness: () => reporter.health.ready(),
+      probeReadiness: () => reporter.health.ready(),
       attachments: () => this.attachments.list(),
       podAddresses: (pod: string) => policies?.podAddresses(pod) ?? [],
     };

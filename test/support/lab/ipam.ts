@@ -1,7 +1,8 @@
 /** IPAM helpers for lab tests, mostly using the HTTP endpoints that Weave Net 2 also provides. */
+
 import assert from 'node:assert/strict';
-import { type DiagnosticFinding, formatFinding } from '../../../api/findings.js';
 import { errorCode } from '../../../core/errors.js';
+import { formatProblem, type Problem } from '../../../core/problem.js';
 import { FINE_INTERVAL_MS, waitFor } from '../wait.js';
 import type { Host } from './host.js';
 
@@ -167,5 +168,5 @@ export async function ipamSummary(host: Host): Promise<string> {
 
 export async function findings(host: Host): Promise<readonly string[]> {
   const { body } = await host.api('GET', '/ipam/check');
-  return (JSON.parse(body) as { findings: DiagnosticFinding[] }).findings.map(formatFinding);
+  return (JSON.parse(body) as { problems: Problem[] }).problems.map(formatProblem);
 }

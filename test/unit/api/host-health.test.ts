@@ -2,12 +2,14 @@
  * Tests the host health evaluation shared by `weave doctor`, `weave top`, the dashboard and the
  * metrics.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
   assessHostHealth,
   type HostHealth,
   isUnencryptedConnection,
+  levelOf,
 } from '../../../api/host-health.js';
 import type { RouterStatusReport } from '../../../api/report.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
@@ -120,8 +122,8 @@ test('the host health report derives a state, a severity and a reason from each 
   ];
   for (const [neighbour, state, level, fault] of cases) {
     const host = evaluateNeighbour(neighbour);
-    assert.deepEqual([host.state, host.level], [state, level], JSON.stringify(neighbour));
-    assert.match(host.problem, fault);
+    assert.deepEqual([host.state, levelOf(host)], [state, level], JSON.stringify(neighbour));
+    assert.match(host.problem?.message ?? '', fault);
   }
 });
 
@@ -147,7 +149,10 @@ test('the host health report ignores a peer address that points to the local hos
     hosts.map(({ state }) => state),
     ['self'],
   );
-  assert.equal(evaluateNeighbour(own).problem, 'the peer address is a local address of this host');
+  assert.equal(
+    evaluateNeighbour(own).problem?.message,
+    'the peer address is a local address of this host',
+  );
 });
 
 test('the host health report shows the nickname of an offline member that this router has never connected to', () => {
@@ -213,12 +218,12 @@ test('the health report suggests weave rmpeer for an unreachable host whose nick
     reportOf([former, { nickname: 'two', ...established }]),
   );
   assert.match(
-    `${first?.problem} -> ${first?.fix}`,
+    `${first?.problem?.message} -> ${first?.problem?.fix?.text}`,
     /^unreachable for 1 min; another host has the same nickname -> .*'weave rmpeer 82:00:/,
   );
-  assert.deepEqual([second?.level, second?.fix], ['ok', null]);
+  assert.equal(second?.problem, null);
   assert.equal(
-    assessHostHealth(reportOf([former, { nickname: 'x', ...established }]))[1]?.fix,
+    assessHostHealth(reportOf([former, { nickname: 'x', ...established }]))[1]?.problem?.fix,
     null,
   );
 });
@@ -226,10 +231,13 @@ test('the health report suggests weave rmpeer for an unreachable host whose nick
 test('the health report suggests weave forget for a configured peer that has never responded', () => {
   const peer = { nickname: 'two', ...refused, address: '192.0.2.7:6783' };
   const [, unknown] = assessHostHealth(reportOf([{ ...peer, isUnknown: true }]));
-  assert.match(`${unknown?.fix}`, /weave launch.* 'weave forget 192\.0\.2\.7' here$/);
+  assert.match(
+    `${unknown?.problem?.fix?.text}`,
+    /weave launch.* 'weave forget 192\.0\.2\.7' here$/,
+  );
   const [, known] = assessHostHealth(reportOf([peer]));
   assert.match(
-    `${known?.fix}`,
+    `${known?.problem?.fix?.text}`,
     /weave launch.* 'weave join-token' here and the printed command there$/,
   );
 });
@@ -238,13 +246,16 @@ test('on a password mismatch, the health report advises the new host to join the
   const stranger = { nickname: 'new', state: 'failed', isUnknown: true, address: '192.0.2.7:6783' };
   for (const code of ['wrong-password', 'password-only-remote']) {
     const alone = assessHostHealth(reportOf([{ ...stranger, code }]));
-    assert.match(`${alone[1]?.fix}`, /join-token' on 192\.0\.2\.7; .* command on this host\./);
+    assert.match(
+      `${alone[1]?.problem?.fix?.text}`,
+      /join-token' on 192\.0\.2\.7; .* command on this host\./,
+    );
     const left = { nickname: 'two', absent: 9 };
     const cutOff = assessHostHealth(
       reportOf([left, { ...left, nickname: 'x' }, { ...stranger, code }]),
     );
     assert.match(
-      `${cutOff[3]?.fix}`,
+      `${cutOff[3]?.problem?.fix?.text}`,
       /whose network you want to keep \(this host or 192\.0\.2\.7\); /,
     );
     const both = assessHostHealth(
@@ -253,7 +264,10 @@ test('on a password mismatch, the health report advises the new host to join the
         { ...stranger, code },
       ]),
     );
-    assert.match(`${both[2]?.fix}`, /join-token' on an admin; .* command on 192\.0\.2\.7\./);
+    assert.match(
+      `${both[2]?.problem?.fix?.text}`,
+      /join-token' on an admin; .* command on 192\.0\.2\.7\./,
+    );
   }
 });
 
@@ -273,18 +287,18 @@ test('the health report shows a fault when a stopped host comes back with a diff
     Router: { ...Router, Connections: [...(Router.Connections ?? []), call] },
     WeaveNet: { ...WeaveNet, Connections: [...(WeaveNet?.Connections ?? []), extra] },
   } as RouterStatusReport);
-  assert.equal(host?.problem, 'unreachable for 5 s: the peer has a different password');
+  assert.equal(host?.problem?.message, 'unreachable for 5 s: the peer has a different password');
 });
 
 test("a worker's failed connection to Weave Net 2 is a fault only if no admin relays the traffic", () => {
   const failed = { nickname: 'old', state: 'failed', code: 'legacy-needs-admin' };
-  assert.equal(evaluateNeighbour({ ...failed, isRelayed: true }).level, 'ok');
+  assert.equal(evaluateNeighbour({ ...failed, isRelayed: true }).problem, null);
   const faultsOf = (isReachable: boolean): (string | null)[] => {
     const report = reportOf([{ ...failed, isUnknown: true }]);
     const Members = { Hosts: [], LegacyPeers: [{ Reachable: isReachable }] };
     const WeaveNet = { ...report.WeaveNet, Members };
     const hosts = assessHostHealth({ ...report, WeaveNet } as unknown as RouterStatusReport);
-    return hosts.filter(({ level }) => level !== 'ok').map(({ fix }) => fix);
+    return hosts.flatMap(({ problem }) => (problem === null ? [] : [problem.fix?.text ?? null]));
   };
   assert.deepEqual(faultsOf(true), []);
   assert.deepEqual(faultsOf(false), [

@@ -9,7 +9,7 @@ test('weave allow lists hosts whose version cannot enforce access rules, instead
   const { control, weave } = await fixture(t);
   assert.match((await weave(['allow'])).stdout, /^There are no rules/);
   const Rules = { Rules: [], Unenforced: ['host1 (needs an update)'], Refused: [] };
-  const WeaveNet = preserveEmptyJsonArrays({ Warnings: [], Connections: [], Rules });
+  const WeaveNet = preserveEmptyJsonArrays({ Connections: [], Rules });
   control.reporter.base = { ...control.reporter.base, WeaveNet } as unknown as RouterStatusReport;
   assert.equal((await weave(['allow'])).stdout, 'Not enforced on: host1 (needs an update)\n');
 });

@@ -134,7 +134,6 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
         Connections: all.map((index) => connection(index, index === 9 ? 'failed' : 'established')),
       },
       WeaveNet: {
-        Warnings: [],
         Connections,
         DataPlane: { Drops: { forged: bytes }, Traffic },
       } as unknown as NonNullable<typeof control.reporter.base.WeaveNet>,

@@ -1,13 +1,16 @@
 /** Tests that `weave doctor` reports each fault together with its fix. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { describeFault, FAULT_CODES } from '../../../api/faults.js';
-import { createFaultFinding, type DiagnosticFinding } from '../../../api/findings.js';
+import { CONNECTION_ERRORS, type ConnectionError } from '../../../api/connection-problems.js';
 import type { RouterStatusReport } from '../../../api/report.js';
 import { runDoctorChecks } from '../../../cli/doctor/checks.js';
 import type { DoctorDataSources } from '../../../cli/doctor/sources.js';
 import { CliCommandError } from '../../../cli/exit.js';
+import { createFault, identifyProblem, type Problem } from '../../../core/problem.js';
+import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
+import { withProblems } from '../../support/problems.js';
 import { runOk } from '../../support/shell.js';
 import { fixture } from './fixture.js';
 
@@ -25,7 +28,6 @@ const HEALTHY: DoctorDataSources = {
   hasUfw: () => false,
   report: async () => ({ ...emptyReport(), ...ROUTER }) as unknown as RouterStatusReport,
   notReadyReason: async () => null,
-  allocator: async () => [],
   vmPorts: async () => [],
   routes: async () => [],
   attachments: async () => [],
@@ -40,7 +42,7 @@ const HEALTHY: DoctorDataSources = {
 
 const WITH_RULES = {
   ...emptyReport(),
-  WeaveNet: { Warnings: [], Connections: [], Rules: { Rules: ['web -> db'] } },
+  WeaveNet: { Connections: [], Rules: { Rules: ['web -> db'] } },
 } as unknown as RouterStatusReport;
 
 /** Returns a report with a single connection in the given state. */
@@ -62,39 +64,67 @@ function withConnection(
   return {
     ...base,
     Router: { ...base.Router, Connections: [connection] },
-    WeaveNet: { Warnings: [], Connections: [extra] } as unknown as NonNullable<
-      RouterStatusReport['WeaveNet']
-    >,
+    WeaveNet: { Connections: [extra] } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
   };
 }
 
 async function problemsIn(sources: Partial<DoctorDataSources>, peer: string | null = null) {
   const findings = await runDoctorChecks({ ...HEALTHY, ...sources }, peer, true);
-  return findings.filter(({ state }) => state !== 'ok');
+  return findings.filter(({ severity }) => severity !== 'ok');
 }
 
 /** Returns the only finding that is not OK, and fails unless there is exactly one. */
 async function problemIn(
   sources: Partial<DoctorDataSources>,
   peer: string | null = null,
-): Promise<DiagnosticFinding> {
+): Promise<Problem> {
   const problems = await problemsIn(sources, peer);
   assert.equal(problems.length, 1, JSON.stringify(problems));
-  return problems[0] as DiagnosticFinding;
+  return problems[0] as Problem;
 }
 
-test('weave doctor reports a duplicate address once, with a fix', async () => {
-  const text = '10.32.0.1 is in use twice: here by c1, and at host2 by d1';
-  const fix = 'detach one of the two';
-  const conflict = 'addresses conflict with host2: 10.32.0.1 in use twice';
-  const WeaveNet = { Warnings: [`${text}; ${fix}`], Ipam: { Summary: `${conflict} - see` } };
-  const report = { ...emptyReport(), ...ROUTER, WeaveNet } as unknown as RouterStatusReport;
-  const problem = await problemIn({
+test("weave doctor shows each of the router's problems once, even if a probe finds it too", async () => {
+  const blocked = createFault('route-blocked', 'routes/10.9.0.0/16', 'blocked for 5 s');
+  const twice = createFault('used-twice', 'addresses/10.32.0.1', 'in use twice', 'detach one');
+  const report = withProblems(WITH_RULES, [blocked, twice]);
+  const problems = await problemsIn({
     report: async () => report,
-    notReadyReason: async () => `${conflict}\n`,
-    allocator: async () => [{ ...createFaultFinding('addresses', text), fix }],
+    notReadyReason: async () => 'addresses conflict with host2\n',
+    routes: async () => [{ ...blocked, message: 'blocked for 6 s' }],
   });
-  assert.deepEqual([problem.subject, problem.fix], ['addresses', fix]);
+  assert.deepEqual(problems.map(identifyProblem), report.WeaveNet?.Problems.map(identifyProblem));
+});
+
+test('weave doctor HOST distinguishes unreachable, nonexistent and not checked', async () => {
+  const resultFor = async (error: ConnectionError) => {
+    const { code, severity } = await problemIn({ probePeer: async () => error }, 'host9');
+    return [code, severity];
+  };
+  assert.deepEqual(await resultFor('tcp-etimedout'), ['host-unreachable', 'fault']);
+  assert.deepEqual(await resultFor('unresolvable'), ['host-not-found', 'fault']);
+  assert.deepEqual(await resultFor('lookup-failed'), ['not-checked', 'unknown']);
+});
+
+test('weave doctor HOST reports a member that is down as such, and never as OK or unknown', async () => {
+  const report = syntheticReport(3, { stopped: 2 });
+  const sources = {
+    ...HEALTHY,
+    report: async () => report,
+    probePeer: async () => 'unresolvable' as const,
+  };
+  const results = await runDoctorChecks(sources, nicknameOf(2), true);
+  assert.deepEqual(
+    results.filter(({ subject }) => subject.includes(nicknameOf(2))).map(({ code }) => code),
+    ['router-stopped'],
+  );
+});
+
+test('a configured peer whose lookup fails is not reported as nonexistent', async () => {
+  const codeFor = async (error: string) =>
+    (await problemIn({ report: async () => withConnection(error) })).code;
+  assert.equal(await codeFor('target-unresolved'), 'host-not-found');
+  assert.equal(await codeFor('target-lookup-failed'), 'lookup-failed');
+  assert.equal(await codeFor('tcp-ehostunreach'), 'host-unreachable');
 });
 
 test('weave doctor finds no faults on a healthy host', async () => {
@@ -111,7 +141,7 @@ test('weave doctor marks a check as unknown when its data source fails', async (
       report: async () =>
         ({
           ...emptyReport(),
-          WeaveNet: { Warnings: [], Connections: [], ExternalPorts: ['tap1'] },
+          WeaveNet: { Connections: [], ExternalPorts: ['tap1'] },
         }) as unknown as RouterStatusReport,
     },
     {
@@ -139,14 +169,14 @@ test('weave doctor marks a check as unknown when its data source fails', async (
         runDoctorChecks({ ...HEALTHY, ...scenario, [name]: fail }, 'host9', true),
       ),
     );
-    const unknownFindings = found.flat().filter(({ state }) => state === 'unknown');
-    assert.match(unknownFindings[0]?.text ?? name, /^not checked: \w+ is not permitted$/);
+    const unknownFindings = found.flat().filter(({ severity }) => severity === 'unknown');
+    assert.match(unknownFindings[0]?.message ?? name, /^not checked: \w+ is not permitted$/);
   }
 });
 
 test('weave doctor does not call a rule target closed if its probe cannot be traced', async () => {
   const probe = { target: 'db', from: '10.32.0.9', to: '10.32.0.2', port: 9 };
-  const { state, text } = await problemIn({
+  const { severity: state, message: text } = await problemIn({
     report: async () => WITH_RULES,
     probeRuleTargets: async () => [{ ...probe, outcome: 'unknown' }],
   });
@@ -155,20 +185,23 @@ test('weave doctor does not call a rule target closed if its probe cannot be tra
 });
 
 test('weave doctor reports local faults such as a missing TUN device or a stopped router', async () => {
-  assert.equal((await problemIn({ hasTun: () => false })).fix, 'modprobe tun');
+  assert.equal((await problemIn({ hasTun: () => false })).fix?.command, 'modprobe tun');
   const down = { exists: true, isUp: false, mtu: 1376 };
-  assert.match((await problemIn({ bridge: () => down })).text, /down; the router will repair it/);
+  assert.match(
+    (await problemIn({ bridge: () => down })).message,
+    /down; the router will repair it/,
+  );
   const none = { report: async () => null };
   const stopped = await problemIn({ ...none, lastExitReason: () => 'no space left' });
-  assert.match(stopped.text, /no router is running on this host; .* no space left/);
-  assert.equal(stopped.fix, 'weave launch');
+  assert.match(stopped.message, /no router is running on this host; .* no space left/);
+  assert.equal(stopped.fix?.command, 'weave launch');
   const taken = await problemIn({ ...none, isMeshPortInUse: () => true });
   assert.match(
-    `${taken.text} -> ${taken.fix}`,
+    `${taken.message} -> ${taken.fix?.text}`,
     /another program is using port 6783 -> find the process with 'ss -lntup/,
   );
   const silent = new CliCommandError(7, 'no answer from the DNS server');
-  assert.match((await problemIn({ askName: () => Promise.reject(silent) })).text, /: no answer/);
+  assert.match((await problemIn({ askName: () => Promise.reject(silent) })).message, /: no answer/);
 });
 
 test('weave doctor explains how to enable IP forwarding, but does not report disabled forwarding as a fault', async () => {
@@ -178,7 +211,7 @@ test('weave doctor explains how to enable IP forwarding, but does not report dis
   );
   const [finding] = findings.filter(({ subject }) => subject === 'forwarding');
   assert.deepEqual(
-    [finding?.state, finding?.fix],
+    [finding?.severity, finding?.fix?.command],
     ['ok', 'sysctl -w net.ipv4.ip_forward=1 | tee -a /etc/sysctl.d/90-forwarding.conf'],
   );
 });
@@ -191,18 +224,24 @@ test('weave doctor reports packet loss and a path MTU below the bridge MTU', asy
       ({
         ...base,
         Router: { ...base.Router, Connections: [{ ...connection, Attrs: { mtu } }] },
-        WeaveNet: { Warnings: [], Connections: [{ RoundTrip: { LossPercent, Probes: 30 } }] },
+        WeaveNet: { BridgeMtu: 1376, Connections: [{ RoundTrip: { LossPercent, Probes: 30 } }] },
       }) as unknown as RouterStatusReport,
   });
   assert.deepEqual(await problemsIn(withPath(1412, 1)), []);
   const lossy = await problemIn(withPath(1412, 12));
   assert.match(
-    `${lossy.text} -> ${lossy.fix}`,
+    `${lossy.message} -> ${lossy.fix?.text}`,
     /12 % packet loss.*weave ping 192\.0\.2\.7 --sweep/,
   );
-  assert.equal((await problemIn(withPath(1312, 0))).fix, 'weave launch --take-over --mtu=1312');
+  assert.equal(
+    (await problemIn(withPath(1312, 0))).fix?.command,
+    'weave launch --take-over --mtu=1312',
+  );
   // A lower MTU would disable IPv6 on the bridge.
-  assert.equal((await problemIn(withPath(1192, 0))).fix, 'weave launch --take-over --mtu=1280');
+  assert.equal(
+    (await problemIn(withPath(1192, 0))).fix?.command,
+    'weave launch --take-over --mtu=1280',
+  );
 });
 
 test('weave doctor reports only the root cause when the host cannot reach any peer', async () => {
@@ -211,29 +250,37 @@ test('weave doctor reports only the root cause when the host cannot reach any pe
     ['removed', 'a peer says that this host was removed from the network'],
   ] as const) {
     const problem = await problemIn({
-      report: async () => withConnection(code),
+      report: async () =>
+        withProblems(withConnection(code), [
+          createFault('cut-off', 'addresses', 'no host is in reach'),
+        ]),
       notReadyReason: async () => 'the passwords differ',
-      allocator: async () => [createFaultFinding('addresses', 'no host is in reach')],
     });
-    assert.equal(problem.text, text);
-    assert.match(problem.fix ?? '', /^run 'weave join-token' on/);
+    assert.equal(problem.message, text);
+    assert.match(problem.fix?.text ?? '', /^run 'weave join-token' on/);
   }
 });
 
 test('weave doctor explains connection errors for both known peers and a host given as an argument', async () => {
   assert.equal(
-    (await problemIn({ report: async () => withConnection('something-new') })).text,
+    (await problemIn({ report: async () => withConnection('something-new') })).message,
     'as in the status',
   );
   const silent = await problemIn({ report: async () => withConnection('', 'pending', 'no echo') });
-  assert.match(`${silent.text} ${silent.fix}`, /get through \(no echo\) open UDP port 6783/);
+  assert.match(
+    `${silent.message} ${silent.fix?.text}`,
+    /get through \(no echo\) open UDP port 6783/,
+  );
   const named = await problemIn({ probePeer: async () => 'tcp-etimedout' }, '192.0.2.9:7000');
-  assert.match(`${named.text} ${named.fix}`, /^connection timed out .*'ufw allow 7000\/tcp'/);
+  assert.match(
+    `${named.message} ${named.fix?.text}`,
+    /^connection timed out .*'ufw allow 7000\/tcp'/,
+  );
 });
 
 test('weave doctor HOST tests the router port of that host and uses the resolved IP address in its advice', async () => {
   const base = emptyReport();
-  const WeaveNet = { Warnings: [], Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
+  const WeaveNet = { Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
   const report = {
     ...base,
     Router: { ...base.Router, Port: 7000 },
@@ -249,7 +296,7 @@ test('weave doctor HOST tests the router port of that host and uses the resolved
     },
   };
   assert.deepEqual(await problemsIn(sources, 'member'), []);
-  assert.match((await problemIn(sources, 'other')).fix ?? '', /'ip route get 192\.0\.2\.9'/);
+  assert.match((await problemIn(sources, 'other')).fix?.text ?? '', /'ip route get 192\.0\.2\.9'/);
   assert.deepEqual(dialled, ['other:7000']);
 });
 
@@ -257,21 +304,21 @@ test('weave doctor suggests restarting a stopped router with weave launch, which
   const sources = { ...HEALTHY, report: async () => null, leftovers: () => ['interfaces: weave'] };
   const findings = await runDoctorChecks(sources, null, true);
   assert.deepEqual(
-    findings.flatMap(({ fix }) => fix ?? []),
+    findings.flatMap(({ fix }) => fix?.command ?? []),
     ['weave launch'],
   );
 });
 
-test('every command that weave doctor suggests is valid shell syntax', async () => {
-  const commands = FAULT_CODES.flatMap((code) =>
-    (['new', 'cut off', 'connected'] as const).flatMap((standing) => {
-      const fix = describeFault(code).fix('192.0.2.7', 7000, standing);
+test('every command that is suggested for a failed connection is valid shell syntax', async () => {
+  const commands = Object.values(CONNECTION_ERRORS).flatMap((explanation) =>
+    (['new', 'cut off', 'connected'] as const).flatMap((membership) => {
+      const fix = explanation.fix({ host: '192.0.2.7', port: 7000, membership });
       assert.doesNotMatch(fix, /(?<!RIGHT_)HOST\b/);
       return [...fix.matchAll(/'([a-z]+ [^']*)'/g)].map(([, command = '']) => command);
     }),
   );
   const programs = new Set(commands.map((command) => command.split(' ')[0]));
-  assert.deepEqual([...programs].sort(), ['ip', 'nft', 'ss', 'ufw', 'weave']);
+  assert.deepEqual([...programs].sort(), ['ip', 'ss', 'ufw', 'weave']);
   await runOk(['sh', '-n', '-c', commands.join('\n')]);
 });
 
@@ -285,7 +332,7 @@ test('weave doctor prints its findings and exits with 1 if there is a fault', as
   assert.equal(faulty.code, 1);
   assert.match(faulty.stdout, /FAULT {4}host 192\.0\.2\.9: connection timed out\n +-> .*ufw allow/);
   const json = JSON.parse((await weave(['doctor', '--output=json'])).stdout);
-  assert.equal(json.findings[0].state, 'ok');
+  assert.deepEqual([json.problems, json.passed[0].severity], [[], 'ok']);
   host.answer = null;
   host.inspector = {
     ...host.inspector,
@@ -297,6 +344,6 @@ test('weave doctor prints its findings and exits with 1 if there is a fault', as
   assert.equal(blind.code, 1);
   assert.match(
     blind.stdout,
-    /UNKNOWN {2}bridge, packet sizes: not checked: \/sys .*\n\n1 check could not be run\.\n$/,
+    /UNKNOWN {2}bridge: not checked: \/sys .*\n\n1 check could not be run\.\n$/,
   );
 });

@@ -65,7 +65,7 @@ function fixFor(index: number, refusal: FirewallDrop, hasUfw = false): string {
   };
   const [finding, ...others] = diagnoseFirewallDrops(trials, verdicts, host);
   assert.equal(others.length, 0);
-  return finding?.fix ?? '';
+  return finding?.fix?.command ?? '';
 }
 
 test('weave doctor checks whether the firewall blocks peers, local services, external networks or workloads', () => {
@@ -148,5 +148,5 @@ test('a packet that disappears outside nftables is reported with an unknown caus
   };
   const probes = buildFirewallProbes(FACTS).slice(-1);
   const [finding] = diagnoseFirewallDrops(probes, [{ source: null, refusal }], host);
-  assert.match(finding?.text ?? '', /the cause is unknown/);
+  assert.match(finding?.message ?? '', /the cause is unknown/);
 });

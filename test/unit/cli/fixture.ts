@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import type { FaultCode } from '../../../api/faults.js';
+import type { ConnectionError } from '../../../api/connection-problems.js';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
 import type {
   AcceptedJoin,
@@ -184,7 +184,7 @@ export class FakeHost implements HostActions {
     hasUfw: () => false,
   };
 
-  answer: FaultCode | null = null;
+  answer: ConnectionError | null = null;
 
   async probePeer() {
     return this.answer;
@@ -301,7 +301,6 @@ export function setRouterPid<T extends { reporter: { base: object } }>(
   control.reporter.base = {
     ...control.reporter.base,
     WeaveNet: {
-      Warnings: [],
       Connections: [],
       Counters: {},
       ApiRejections: {},

@@ -68,7 +68,6 @@ function meshReport(): RouterStatusReport {
       Entries: [{ ...entry, Hostname: 'web.weave.local.', Address: '10.32.0.9' }],
     },
     WeaveNet: {
-      Warnings: [],
       Connections: [own],
       Members: { Hosts: NAMES.map((Peer) => ({ Peer })) },
     } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,

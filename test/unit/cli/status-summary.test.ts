@@ -4,13 +4,15 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { ApiPath } from '../../../api/http-paths.js';
 import { OverviewEndpoints } from '../../../api/overview.js';
+import { explainNotReady } from '../../../api/problem-list.js';
 import type { RouterStatusReport } from '../../../api/report.js';
 import { type ApiResponse, RouterUnreachableError } from '../../../api/transport.js';
-import { WorkloadEndpoints } from '../../../api/workloads.js';
 import { runCli } from '../../../cli/run.js';
+import { createFault, createWarning, fixByCommand } from '../../../core/problem.js';
 import { buildDashboardOverview } from '../../../dashboard/build-overview.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
+import { withProblems } from '../../support/problems.js';
 import { FakeHost, fixture } from './fixture.js';
 
 async function onTerminal(t: TestContext, report: RouterStatusReport) {
@@ -30,8 +32,7 @@ const json = (value: unknown): ApiResponse => ({
 const answersFor = (report: RouterStatusReport): Answers => ({
   [ApiPath.status]: { status: 200, body: 'Version: 2.8.1\n' },
   [ApiPath.report]: json({ ...report, IPAM: { Range: '10.32.0.0/12' } }),
-  [OverviewEndpoints.overview.path]: json(buildDashboardOverview(report, [], null)),
-  [WorkloadEndpoints.ipamCheck.path]: json({ findings: [] }),
+  [OverviewEndpoints.overview.path]: json(buildDashboardOverview(report, [])),
 });
 
 /**
@@ -56,7 +57,10 @@ async function screenOf(answers: Answers, words = ['status']): Promise<string> {
 }
 
 function withExtras(report: RouterStatusReport, extras: object): RouterStatusReport {
-  return { ...report, WeaveNet: { ...report.WeaveNet, ...extras } } as RouterStatusReport;
+  return withProblems({
+    ...report,
+    WeaveNet: { ...report.WeaveNet, ...extras },
+  } as RouterStatusReport);
 }
 
 test('weave status starts with the overall health and a table of hosts', async () => {
@@ -75,22 +79,29 @@ test('weave status shows the same headline and severity as the dashboard', async
     [syntheticReport(1), 'OK'],
     [syntheticReport(5, { relayed: 2 }), 'OK'],
     [syntheticReport(5, { lossy: 2 }), 'WARNING'],
-    [syntheticReport(5, { oneWay: [2, 3] }), 'WARNING'],
-    [withExtras(syntheticReport(5), { Warnings: ['the disk is full'] }), 'WARNING'],
+    [
+      withProblems(syntheticReport(5), [createWarning('x', 'storage', 'the disk is full')]),
+      'WARNING',
+    ],
     [syntheticReport(5, { stopped: 2 }), 'FAULT'],
   ] as const) {
-    const { summary, problems } = buildDashboardOverview(report, [], null);
+    const { summary, problems } = buildDashboardOverview(report, []);
     const screen = await screenOf(answersFor(report));
     assert.equal(screen.split('\n')[0], `${label}: ${summary.text}`);
-    for (const { text, fix } of problems) {
-      assert.ok(screen.includes(fix === null ? `: ${text}\n` : `: ${text}\n  -> ${fix}\n`), screen);
+    for (const { message: text, fix } of problems) {
+      assert.ok(
+        screen.includes(fix === null ? `: ${text}\n` : `: ${text}\n  -> ${fix.text}\n`),
+        screen,
+      );
     }
   }
 });
 
 test('weave status reports an unhealthy router as a fault, and exits with 1 while the router is starting', async (t) => {
-  const { control, weave } = await onTerminal(t, emptyReport());
-  control.reporter.healthy = { ok: false, text: 'the data plane does not respond' };
+  const report = withProblems(syntheticReport(1), [
+    explainNotReady('the data plane does not respond'),
+  ]);
+  const { control, weave } = await onTerminal(t, report);
   assert.match(
     (await weave(['status'])).stdout,
     /^FAULT: \S+ isn't ready\n.*: the data plane does not respond\n/s,
@@ -101,27 +112,21 @@ test('weave status reports an unhealthy router as a fault, and exits with 1 whil
 });
 
 test('weave status reports address and rule problems in its headline', async () => {
-  const finding = {
-    subject: 'addresses',
-    state: 'fault',
-    text: 'the range is full',
-    fix: 'free some',
-  };
-  const answers = answersFor(syntheticReport(2));
-  const full = await screenOf({
-    ...answers,
-    [WorkloadEndpoints.ipamCheck.path]: json({ findings: [finding] }),
-  });
+  const problem = createFault('none-free', 'addresses', 'the range is full', 'free some');
+  const full = await screenOf(answersFor(withProblems(syntheticReport(2), [problem])));
   assert.match(full, /^FAULT: Both hosts are connected; there are problems with addresses\n/);
   assert.match(full, /^addresses: the range is full\n {2}-> free some$/m);
   const Rules = { Rules: [], Unenforced: ['old-host'], Refused: [] };
   const unenforced = await screenOf(answersFor(withExtras(syntheticReport(2), { Rules })));
-  assert.match(unenforced, /^WARNING: .* problems with rules\n.*rules: not enforced on old-host/s);
+  assert.match(
+    unenforced,
+    /^WARNING: .* problems with rules\n.*rules: rules are not enforced on old-host/s,
+  );
 });
 
 test('weave status stays short with 1,000 hosts and lists unhealthy hosts first', async () => {
   const small = syntheticReport(2);
-  const overview = buildDashboardOverview(small, [], null);
+  const overview = buildDashboardOverview(small, []);
   const network = (broken: number): Answers => {
     const hosts = Array.from({ length: 1000 }, (_, index) => ({
       ...overview.hosts[Math.min(index, 1)],
@@ -130,7 +135,7 @@ test('weave status stays short with 1,000 hosts and lists unhealthy hosts first'
       ...(index >= 1000 - broken && { state: 'unreachable', level: 'fault', path: null }),
     }));
     const problems = Array.from({ length: Math.min(broken, 20) }, (_, index) => {
-      return { level: 'fault', hosts: [999 - index], text: `error ${index}`, fix: 'repair it' };
+      return { ...createFault('x', 'host', `error ${index}`, 'repair it'), host: 999 - index };
     });
     return {
       ...answersFor(small),
@@ -151,7 +156,10 @@ test('weave status stays short with 1,000 hosts and lists unhealthy hosts first'
 test('weave status escapes control characters from peers and truncates long nicknames', async () => {
   const hostile = '\u001b[2J\u009b\r\u202e\nOK: forged';
   const report = syntheticReport(3, { stopped: 2 });
-  const { hosts, problems, ...rest } = buildDashboardOverview(report, [], hostile);
+  const { hosts, problems, ...rest } = buildDashboardOverview(
+    withProblems(report, [explainNotReady(hostile)]),
+    [],
+  );
   const overview = {
     ...rest,
     hosts: hosts.map((host) => ({
@@ -159,7 +167,12 @@ test('weave status escapes control characters from peers and truncates long nick
       nickname: hostile + 'x'.repeat(200),
       address: hostile,
     })),
-    problems: problems.map((problem) => ({ ...problem, text: hostile, fix: hostile })),
+    problems: problems.map((problem) => ({
+      ...problem,
+      subject: hostile,
+      message: hostile,
+      fix: fixByCommand(hostile),
+    })),
   };
   const screen = await screenOf({
     ...answersFor(report),
@@ -172,11 +185,7 @@ test('weave status escapes control characters from peers and truncates long nick
 });
 
 test('weave status prints UNKNOWN and the full status if any health data is unavailable', async () => {
-  for (const path of [
-    OverviewEndpoints.overview.path,
-    ApiPath.report,
-    WorkloadEndpoints.ipamCheck.path,
-  ]) {
+  for (const path of [OverviewEndpoints.overview.path, ApiPath.report]) {
     for (const failure of [
       // This is how a Weave Net 2 router answers a request for the overview.
       { status: 404, body: '404 page not found\n' },

@@ -2,11 +2,13 @@
  * Tests the output of each command on success, on a usage error, and when the router rejects the
  * request or is not running.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../api/report.js';
 import { COMMAND_GROUPS } from '../../../cli/command-list.js';
 import { RequestError } from '../../../core/errors.js';
+import { createFault } from '../../../core/problem.js';
 import { FakeIpam } from '../../support/fakes/ipam.js';
 import { loadVectors } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
@@ -77,7 +79,7 @@ test('commands print JSON with --output json', async (t) => {
       Connections: [{ Address: 'a:1', Outbound: true, State: 'failed', Info: 'x', Attrs: null }],
     },
     WeaveNet: {
-      Warnings: [],
+      Problems: [],
       Connections: [
         {
           Address: 'a:1',
@@ -243,7 +245,7 @@ test('attach, expose and hide validate their address arguments', async (t) => {
 test('weave attach shows why it is waiting when address allocation is slow', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   const ipam = new FakeIpam();
-  ipam.findings = [{ code: null, text: '2 of 3 peers have to agree first', subject: '' }];
+  ipam.problems = [createFault('no-owners', 'addresses', '2 of 3 peers have to agree first')];
   control.ipam = ipam;
   await startRouter();
   let grant = (): void => {};
@@ -285,14 +287,14 @@ test('weave prime, weave rmpeer and weave ipam check print the results from the 
   const refused = await weave(['rmpeer', 'host9']);
   assert.deepEqual([refused.code, refused.stderr], [1, 'host9 is alive\n']);
   assert.deepEqual(await weave(['ipam', 'check']), ok('No pending requests, no problems found.\n'));
-  ipam.findings = [
-    { code: null, text: 'it waits', subject: '' },
-    { code: 'owner-gone', text: 'host9 is gone', subject: 'host9' },
-  ];
   const advice = "if the host is permanently gone, run 'weave rmpeer host9' on an admin";
+  ipam.problems = [
+    createFault('allocation-delayed', 'addresses', 'it waits'),
+    createFault('owner-gone', 'addresses/host9', 'host9 is gone', advice),
+  ];
   assert.deepEqual(await weave(['ipam', 'check']), ok(`it waits\nhost9 is gone; ${advice}\n`));
   const json = await weave(['ipam', 'check', '--output', 'json']);
-  assert.equal(JSON.parse(json.stdout).findings[1].fix, advice);
+  assert.equal(JSON.parse(json.stdout).problems[1].fix.text, advice);
   assert.equal((await weave(['ipam'])).code, 1);
 });
 

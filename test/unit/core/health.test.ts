@@ -1,10 +1,13 @@
 /** Tests of the warning tracker, and of the periodic checks that raise warnings. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import { Scheduler } from '../../../core/io/scheduler.js';
 import { silentLogger } from '../../../core/log.js';
+import { createWarning } from '../../../core/problem.js';
 import { newHealth } from '../../support/env.js';
+import { problemLines } from '../../support/problems.js';
 
 function boardWithLog() {
   const lines: string[] = [];
@@ -12,27 +15,32 @@ function boardWithLog() {
   return { lines, board: newHealth({ ...silentLogger, warn: note, info: note }) };
 }
 
+const wrong = (name: string) => createWarning('wrong', `routes/${name}`, `${name} is wrong`);
+
 test('a repeated warning is logged only when it is first raised and when it is cleared', () => {
   const { lines, board } = boardWithLog();
   board.set('disk', null);
-  board.set('disk', 'the disk is full');
-  board.set('disk', 'the disk is full');
-  board.set('routes', ['one is wrong', 'two is wrong']);
-  assert.deepEqual(board.all, ['the disk is full', 'one is wrong', 'two is wrong']);
-  board.set('routes', ['two is wrong', 'three is wrong']);
+  board.set('disk', createWarning('full', 'disk', 'the disk is full'));
+  board.set('disk', createWarning('full', 'disk', 'the disk is full'));
+  board.set('routes', [wrong('one'), wrong('two')]);
+  assert.deepEqual(problemLines(board), ['the disk is full', 'one is wrong', 'two is wrong']);
+  board.set('routes', [wrong('two'), wrong('three')]);
   board.set('disk', null);
-  assert.deepEqual(board.all, ['two is wrong', 'three is wrong']);
+  assert.deepEqual(problemLines(board), ['two is wrong', 'three is wrong']);
   assert.deepEqual(lines, [
     ...['the disk is full', 'one is wrong', 'two is wrong', 'three is wrong'],
     'warning cleared',
   ]);
 });
 
-test('a warning whose text keeps changing cannot flood the log', () => {
+test('a warning whose text or subject keeps changing cannot flood the log', () => {
   const { lines, board } = boardWithLog();
-  for (let i = 0; i < 1000; i++) board.set('names', `the name ${i} is wrong`);
+  for (let i = 0; i < 1000; i++)
+    board.set('names', createWarning('wrong', 'names', `the name ${i} is wrong`));
+  assert.equal(lines.length, 1);
+  assert.deepEqual(problemLines(board), ['the name 999 is wrong']);
+  for (let i = 0; i < 1000; i++) board.set('names', wrong(`${i}`));
   assert.equal(lines.length, 10);
-  assert.deepEqual(board.all, ['the name 999 is wrong']);
 });
 
 test('runs of a periodic health check never overlap, and two consecutive failures raise a warning', async (t) => {
@@ -47,7 +55,7 @@ test('runs of a periodic health check never overlap, and two consecutive failure
     t.mock.timers.tick(1000);
     runs.at(-1)?.(fault);
     await turn();
-    return board.all;
+    return problemLines(board);
   };
   t.mock.timers.tick(5000);
   assert.equal(runs.length, 1, 'the first is still running');

@@ -1,19 +1,28 @@
 /** Tests the dashboard overview: the headline, the problem list and the per-host details. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { HostHealth } from '../../../api/host-health.js';
 import { MAX_HEALTHY_LINKS_IN_OVERVIEW, OverviewLinkState } from '../../../api/overview.js';
+import { explainNotReady } from '../../../api/problem-list.js';
+import {
+  compareSeverities,
+  createFault,
+  createWarning,
+  type Problem,
+} from '../../../core/problem.js';
 import { buildDashboardOverview } from '../../../dashboard/build-overview.js';
-import { findNetworkProblems, summarizeHealth } from '../../../dashboard/find-problems.js';
+import { summarizeHealth } from '../../../dashboard/headline.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
+import { withProblems } from '../../support/problems.js';
 
 const HOSTS: Readonly<Record<string, Partial<HostHealth>>> = {
   self: { state: 'self' },
   good: { state: 'connected' },
   off: { state: 'stopped' },
-  new: { state: 'connecting', level: 'warning', problem: 'not connected yet' },
-  poor: { state: 'lossy', level: 'warning', problem: '7 % packet loss' },
-  dead: { state: 'unreachable', level: 'fault', problem: 'no answer' },
+  new: { state: 'connecting', problem: createWarning('x', 'host/x', 'not connected yet') },
+  poor: { state: 'lossy', problem: createWarning('x', 'host/x', '7 % packet loss') },
+  dead: { state: 'unreachable', problem: createFault('x', 'host/x', 'no answer') },
 };
 
 const hostsOf = (kinds: string): HostHealth[] =>
@@ -22,11 +31,18 @@ const hostsOf = (kinds: string): HostHealth[] =>
     nickname: `host${index}`,
     connection: null,
     state: 'connected',
-    level: 'ok',
-    problem: '',
-    fix: null,
+    problem: null,
     ...HOSTS[kind],
   }));
+
+function headlineOf(kinds: string, ...local: Problem[]) {
+  const hosts = hostsOf(kinds);
+  const problems = [...hosts.flatMap(({ problem }) => problem ?? []), ...local];
+  return summarizeHealth(
+    hosts,
+    problems.sort((a, b) => compareSeverities(a.severity, b.severity)),
+  );
+}
 
 test('the dashboard headline shows only the most severe problem', () => {
   const cases: readonly (readonly [hosts: string, text: string, level: string])[] = [
@@ -42,37 +58,36 @@ test('the dashboard headline shows only the most severe problem', () => {
     ['self dead dead', "host0 can't reach any of the 2 other hosts", 'fault'],
   ];
   for (const [hosts, text, level] of cases) {
-    assert.deepEqual(summarizeHealth(hostsOf(hosts), [], null, 0), { text, level });
+    assert.deepEqual(headlineOf(hosts), { text, level });
   }
-  const notReadyReason = summarizeHealth(hostsOf('self good'), [], 'the router is starting', 1);
+  const notReadyReason = headlineOf('self good', explainNotReady('the router is starting'));
   assert.deepEqual(notReadyReason, {
     level: 'fault',
     text: "host0 isn't ready",
   });
-  const betweenOthers = (state: number) =>
-    summarizeHealth(hostsOf('self good good'), [1, 2, state], null, 0).level;
-  assert.equal(betweenOthers(OverviewLinkState.oneWay), 'warning');
-  assert.equal(betweenOthers(OverviewLinkState.pending), 'ok', 'this host relays');
-  assert.deepEqual(summarizeHealth(hostsOf('self good'), [], null, 2), {
+  const local = ['rules/a', 'rules/b', 'names'].map((subject) => createWarning('x', subject, ''));
+  assert.deepEqual(headlineOf('self good', ...local), {
     level: 'warning',
-    text: 'Both hosts are connected; host0 has 2 warnings',
+    text: 'Both hosts are connected; there are problems with rules, names',
   });
 });
 
-test('the dashboard lists rules and routes, and its headline names their most urgent problem', () => {
+test('the dashboard lists rules and routes, and its headline mentions their problems', () => {
   const base = syntheticReport(2);
   const overviewWith = (extras: object) =>
     buildDashboardOverview(
-      { ...base, WeaveNet: { ...base.WeaveNet, ...extras } } as typeof base,
+      withProblems({ ...base, WeaveNet: { ...base.WeaveNet, ...extras } } as typeof base),
       [],
-      null,
     );
   const Reason = 'no workload or host is called bd';
   const Unmatched = [{ Rule: 'web -> bd', Side: 'target', Reason }];
   const Rules = { Rules: ['web -> bd'], Unmatched, Unenforced: [], Denied: [] };
   const { summary, problems, rules } = overviewWith({ Rules });
-  assert.deepEqual(summary, { level: 'warning', text: '1 rule protects nothing' });
-  assert.equal(problems[0]?.text, `the rule web -> bd protects nothing, because ${Reason}`);
+  assert.deepEqual(summary, {
+    level: 'warning',
+    text: 'Both hosts are connected; there are problems with rules',
+  });
+  assert.equal(problems[0]?.message, `the rule web -> bd protects nothing, because ${Reason}`);
   assert.deepEqual(rules, [{ rule: 'web -> bd', origin: '', unmatchedReason: Reason }]);
 
   const approvals = [
@@ -92,38 +107,39 @@ test('the dashboard lists rules and routes, and its headline names their most ur
     },
   ];
   const blocked = overviewWith({ Rules, Routes });
-  assert.equal(blocked.summary.text, "192.168.1.0/24 can't be reached through gw1");
   assert.deepEqual(blocked.routes, [{ ...route, notes: ['gw2 is waiting for approval'] }]);
   const unenforced = overviewWith({ Rules: { ...Rules, Unenforced: ['old (Weave Net 2)'] } });
-  assert.equal(unenforced.summary.text, "Rules aren't fully enforced on old");
+  assert.equal(unenforced.problems[0]?.message, 'rules are not enforced on old (Weave Net 2)');
 });
 
-test('the dashboard groups hosts that have the same fault and lists the most severe problems first', () => {
-  const problems = findNetworkProblems(
-    hostsOf('self poor dead good dead'),
-    [],
-    ['the disk is full'],
+test("the dashboard shows the router's problems with their hosts, most severe first", () => {
+  const full = createWarning('save-failed', 'storage', 'the disk is full');
+  const report = withProblems(syntheticReport(5, { lossy: 1, stopped: 4 }), [full]);
+  const { problems, hosts } = buildDashboardOverview(report, []);
+  assert.deepEqual(
+    problems.map(({ host: _, ...problem }) => problem),
+    report.WeaveNet?.Problems,
   );
   assert.deepEqual(
-    problems.map(({ hosts, text }) => [hosts, text]),
+    problems.map(({ host, code }) => [hosts[host]?.nickname, code]),
     [
-      [[2, 4], 'no answer'],
-      [[1], '7 % packet loss'],
-      [[0], 'the disk is full'],
+      [nicknameOf(4), 'router-stopped'],
+      [nicknameOf(1), 'lossy'],
+      [nicknameOf(0), 'save-failed'],
     ],
   );
 });
 
-test('the dashboard limits the number of problems that it lists for a partitioned network', () => {
-  const links = Array.from({ length: 3000 }, (_, at) => [(at % 50) + 1, 51 + (at % 49), 2]).flat();
-  const hosts = hostsOf(['self', ...Array(100).fill('good')].join(' '));
-  assert.equal(findNetworkProblems(hosts, links, []).length, 20);
+test('the dashboard limits the number of problems that it lists', () => {
+  const many = Array.from({ length: 100 }, (_, at) => createWarning('x', `routes/${at}`, ''));
+  const { problems } = buildDashboardOverview(withProblems(syntheticReport(2), many), []);
+  assert.equal(problems.length, 20);
 });
 
 test('the dashboard of a large network omits healthy links but shows the address usage of every host', () => {
-  const small = buildDashboardOverview(syntheticReport(20, { oneWay: [3, 5] }), [], null);
+  const small = buildDashboardOverview(syntheticReport(20, { oneWay: [3, 5] }), []);
   assert.equal(small.links.length / 3, (20 * 19) / 2);
-  const large = buildDashboardOverview(syntheticReport(60, { oneWay: [3, 5] }), [], null);
+  const large = buildDashboardOverview(syntheticReport(60, { oneWay: [3, 5] }), []);
   assert.ok((60 * 59) / 2 > MAX_HEALTHY_LINKS_IN_OVERVIEW);
   const [from, to, state] = large.links;
   assert.deepEqual([large.links.length, state], [3, OverviewLinkState.oneWay]);

@@ -10,6 +10,7 @@ import { type Ip, parseCidr } from '../../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../core/ipv4.js';
 import { Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
 import { silentLogger } from '../../../core/log.js';
+import { createFault } from '../../../core/problem.js';
 import { type DockerAddressAllocator, IpamDriver } from '../../../docker/ipam-driver.js';
 import { DockerLeases } from '../../../docker/leases.js';
 import { type DockerNetworkSettings, NetworkDriver } from '../../../docker/network-driver.js';
@@ -51,7 +52,7 @@ class FakeAddresses implements DockerAddressAllocator {
       if (this.held.get(address) === ident) this.held.delete(address);
     },
     findOwner: (address) => this.held.get(address) ?? null,
-    explain: () => [{ code: null, text: 'all addresses are in use', subject: '' }],
+    explain: () => [createFault('none-free', 'addresses', 'all addresses are in use')],
   };
 }
 

@@ -1,6 +1,7 @@
 /**
  * Tests recovery when the engine fails while a container is being reconnected to get a new address.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -8,6 +9,7 @@ import {
   type PendingContainerReconnect,
 } from '../../../docker/reconnections.js';
 import { testEnv } from '../../support/env.js';
+import { problemLines } from '../../support/problems.js';
 
 const SOCKET = '/run/docker.sock';
 const WEB: PendingContainerReconnect = {
@@ -65,14 +67,14 @@ test('a failed attempt to reconnect a container is retried, and a warning is sho
   assert.deepEqual(state.calls, ['disconnect', 'released', 'connect as www']);
   assert.deepEqual(state.saved, [1], 'the state was saved before the disconnect');
   assert.match(
-    health.all.join(),
+    problemLines(health).join(),
     /^failed to reconnect container web .*: no address is free; retrying$/,
   );
   await reconnections.retry();
-  assert.equal(health.all.length, 1);
+  assert.equal(problemLines(health).length, 1);
   state.fault = null;
   await reconnections.retry();
-  assert.deepEqual([state.isConnected, health.all, state.saved], [true, [], [1, 0]]);
+  assert.deepEqual([state.isConnected, problemLines(health), state.saved], [true, [], [1, 0]]);
   await reconnections.retry();
   assert.equal(state.calls.length, 5);
 });

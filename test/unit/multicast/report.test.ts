@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { diagnoseMulticastDrops } from '../../../api/findings.js';
 import type { PortSecurityReport, RouterStatusReport } from '../../../api/report.js';
 import { stringifyReportJson } from '../../../core/exact-json.js';
 import { parseMac } from '../../../core/mac.js';
@@ -84,7 +83,7 @@ test('status, dashboard and metrics show the senders and listeners of each multi
     'every group      to    host2: it runs Weave Net 2',
     '',
   ]);
-  assert.deepEqual(buildDashboardOverview(report, [], null).groups[0], {
+  assert.deepEqual(buildDashboardOverview(report, []).groups[0], {
     group: GROUP,
     from: ['camera, 25000 frames/s'],
     to: ['host1 (02:00:00:00:00:02)', 'host2'],
@@ -103,10 +102,12 @@ test('weave doctor names the workload, group and rate when multicast frames are 
   ) => {
     const slower = stream({ group: '239.255.0.1', framesPerSecond: 2 });
     const report = buildReport(sampleReportInput(reportInput([stream(changed), slower], dropped)));
-    const findings = diagnoseMulticastDrops(report);
-    return findings.filter(({ subject }) => subject === 'camera').map(({ text }) => text);
+    const findings = report.WeaveNet?.Problems ?? [];
+    return findings
+      .filter(({ subject }) => subject === 'multicast/camera')
+      .map(({ message }) => message);
   };
-  const sends = 'sends 25000 frames per second to 239.1.2.3';
+  const sends = 'camera sends 25000 frames per second to 239.1.2.3';
   const tooMany = [{ Port: 'vethwepl1', Reason: 'multicast-limit', Frames: 7 }] as const;
   assert.deepEqual(lossesIn({}), []);
   assert.deepEqual(lossesIn({}, tooMany), [

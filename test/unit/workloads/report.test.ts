@@ -1,10 +1,12 @@
 /** Tests how IPAM and DNS appear in the status report, warnings and metrics. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { DnsStatusReport, RouterStatusReport } from '../../../api/report.js';
 import { parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
 import { renderMetrics } from '../../../core/metrics.js';
 import { parsePeerName } from '../../../core/peer-name.js';
+import { createFault } from '../../../core/problem.js';
 import { DnsCounters } from '../../../dns/dns-counters.js';
 import type { IpamStatus } from '../../../ipam/interfaces.js';
 import { buildReport } from '../../../router/report/report.js';
@@ -19,6 +21,7 @@ import {
   type WorkloadsStatus,
 } from '../../../workloads/report.js';
 import { newHealth } from '../../support/env.js';
+import { problemLines } from '../../support/problems.js';
 import { loadVectors } from '../../support/vectors.js';
 import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.js';
 
@@ -164,7 +167,10 @@ test('allocator status appears in the report, warnings and metrics', async () =>
   const store = { saves: 7, failures: 2, error: 'disk full' };
   const ipam = {
     status: ipamStatus,
-    findings: [{ code: 'used-twice', text: '10.32.0.200 is in use twice', subject: '' }] as const,
+    problems: [
+      createFault('allocation-delayed', 'addresses', 'a claim is pending'),
+      createFault('used-twice', 'addresses', '10.32.0.200 is in use twice', 'detach one'),
+    ],
     store,
     renumbered: [],
     ipv6Range: 'fd00::/96',
@@ -194,9 +200,10 @@ test('allocator status appears in the report, warnings and metrics', async () =>
   assert.equal(WeaveNet?.Ipam?.Conflicts[0]?.Size, 32);
   const health = newHealth();
   updateIpamWarnings(health, ipam);
-  assert.match(
-    health.all.join('\n'),
-    /disk full.*\ntwo peers own it\n10\.32\.0\.200 is in use twice; detach one/,
+  assert.deepEqual(problemLines(health), ['10.32.0.200 is in use twice; detach one']);
+  assert.deepEqual(
+    WeaveNet?.Problems.filter(({ subject }) => subject === 'addresses'),
+    ipam.problems,
   );
   const lines = (await metrics({ ipam })).split('\n');
   for (const expected of [
@@ -220,7 +227,7 @@ test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnin
   const health = newHealth();
   const warningsOf = (names: DnsReportInput): readonly string[] => {
     updateDnsWarnings(health, names);
-    return health.all;
+    return problemLines(health);
   };
   assert.deepEqual(warningsOf(dns), []);
   const origin = parsePeerName('7a:00:00:00:00:02');

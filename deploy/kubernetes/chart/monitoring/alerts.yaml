@@ -61,13 +61,13 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the address range belongs to peers that cannot be reached."
           description: "Run 'weave ipam check' to list the peers and to see how to reclaim their addresses if they are permanently gone."
-      - alert: WeaveWarning
-        expr: weave_warnings > 0
+      - alert: WeaveProblem
+        expr: sum without (severity) (weave_problems) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} reports {{ $value }} warnings."
-          description: "Run 'weave status' to see the warnings and their fixes."
+          summary: "{{ $labels.instance }} reports the problem {{ $labels.code }}."
+          description: "Run 'weave status' to see the problem and its fix."
       - alert: WeavePoliciesNotEnforced
         expr: weavenpc_enforcing == 0
         for: 1m

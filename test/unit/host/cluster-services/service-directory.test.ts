@@ -1,9 +1,11 @@
 /** Tests which published Service table a host uses, and which Service ranges it installs. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../../core/bytes.js';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
+import { formatProblem } from '../../../../core/problem.js';
 import { ServiceDirectory } from '../../../../host/cluster-services/service-directory.js';
 import {
   decodeServiceRecord,
@@ -197,7 +199,7 @@ for (const [condition, [range, host, expected]] of Object.entries(REFUSALS)) {
   test(`a host warns about, and does not route, a Service range that ${condition}`, () => {
     const { installed, warning } = planServiceRange(range, { ...HOST, ...host });
     assert.equal(installed, null);
-    assert.match(warning ?? '', expected);
+    assert.match(warning ? formatProblem(warning) : '', expected);
   });
 }
 

@@ -2,6 +2,7 @@
  * Tests port security for pods against the real kernel: which ports are isolated, and what state
  * survives a restart.
  */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { BRIDGE_PORT_NFT_TABLE } from '../../../../api/host-resources.js';
@@ -17,6 +18,7 @@ import type { NftTool } from '../../../../host/linux/host-deps.js';
 import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { Lab } from '../../../support/lab/lab.js';
+import { problemLines } from '../../../support/problems.js';
 import { requireNetns } from '../../../support/requirements.js';
 
 const pod = (number: number) => ({
@@ -114,15 +116,18 @@ test('a pod that stays isolated for too long raises a warning that suggests weav
   await security.add(FIRST);
   await security.add(SECOND);
   for (let i = 0; i < 11; i++) await security.reconcile(BOTH);
-  assert.deepEqual(fixture.health.all, [], 'policies may take a moment');
+  assert.deepEqual(problemLines(fixture.health), [], 'policies may take a moment');
   await security.reconcile(BOTH);
-  assert.match(fixture.health.all.join(), /^2 pods .* isolated .*"weave status npc" for details/);
+  assert.match(
+    problemLines(fixture.health).join(),
+    /^2 pods .* isolated .*"weave status npc" for details/,
+  );
   security.open((security.ports() ?? []).slice(0, 1));
   await security.reconcile(BOTH);
-  assert.match(fixture.health.all.join(), /^1 pod on this node has been isolated/);
+  assert.match(problemLines(fixture.health).join(), /^1 pod on this node has been isolated/);
   security.open(security.ports() ?? []);
   await security.reconcile(BOTH);
-  assert.deepEqual(fixture.health.all, []);
+  assert.deepEqual(problemLines(fixture.health), []);
 });
 
 test('the firewall rules of existing pods are left unchanged if startup fails with EMFILE', async (t) => {
@@ -153,7 +158,7 @@ for (const [version, error] of [
     if (fixture === null) return;
     const security = await fixture.start(new Set(), refusing(/typeof|@th|vlan id/, error));
     assert.equal(security.report().State, 'on');
-    assert.deepEqual(fixture.health.all, []);
+    assert.deepEqual(problemLines(fixture.health), []);
   });
 }
 
@@ -189,6 +194,6 @@ test('an unexpected nftables error is reported instead of causing a fallback to 
   if (fixture === null) return;
   const security = await fixture.start(new Set(), refusing(/./, error));
   assert.equal(security.report().State, 'failed');
-  assert.equal(fixture.health.all.length, 1);
+  assert.equal(problemLines(fixture.health).length, 1);
   assert.equal(security.ports(), null);
 });

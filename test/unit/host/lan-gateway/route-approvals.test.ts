@@ -1,4 +1,5 @@
 /** Tests which gateways are approved for a route. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../../core/bytes.js';
@@ -15,6 +16,7 @@ import {
   MemoryState,
   shareRecords,
 } from '../../../support/policy-authority.js';
+import { problemLines } from '../../../support/problems.js';
 
 const LAN = '192.168.1.0/24';
 const GATEWAY = 2 as PeerName;
@@ -63,7 +65,7 @@ test("a new host that reuses a removed gateway's peer name does not inherit its 
   admit(7);
   approvals.update();
   assert.deepEqual(
-    [approvals.has(LAN, GATEWAY), approvals.networks(), health.all],
+    [approvals.has(LAN, GATEWAY), approvals.networks(), problemLines(health)],
     [false, [], []],
   );
 });
@@ -89,10 +91,13 @@ test('after the network password is replaced, traffic to a routed subnet is bloc
   shareRecords(admin, gateway);
   const { approvals, health } = open(authorityOf(admin), before.store);
   assert.deepEqual([approvals.has(LAN, GATEWAY), approvals.networks()], [false, [LAN]]);
-  assert.match(health.all.join(), /'weave route approve 192.168.1.0\/24 00:00:00:00:00:02'/);
+  assert.match(
+    problemLines(health).join(),
+    /'weave route approve 192.168.1.0\/24 00:00:00:00:00:02'/,
+  );
   approvals.approve(LAN, '00:00:00:00:00:02');
   approvals.update();
-  assert.deepEqual([approvals.has(LAN, GATEWAY), health.all], [true, []]);
+  assert.deepEqual([approvals.has(LAN, GATEWAY), problemLines(health)], [true, []]);
 });
 
 test('a gateway is listed by its certified name, whatever nickname it announces', () => {

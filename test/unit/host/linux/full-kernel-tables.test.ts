@@ -1,6 +1,8 @@
 /** Tests detection of full neighbour and conntrack tables in the kernel. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { formatProblem } from '../../../../core/problem.js';
 import {
   KernelTableMonitor,
   type KernelTableUsage,
@@ -27,9 +29,11 @@ test('a recent overflow of a kernel table raises a warning that names the sysctl
   // Overflows from before the router started are ignored, because they may be old.
   assert.deepEqual(tables.check(EMPTY), []);
   assert.deepEqual(tables.check(EMPTY), []);
-  const [neighbours] = tables.check({ ...EMPTY, neighbourOverflows: 8 });
+  const [neighbours] = tables.check({ ...EMPTY, neighbourOverflows: 8 }).map(formatProblem);
   assert.match(neighbours ?? '', /neighbour table is full.*gc_thresh3 \(now 1024\)/);
-  const [, connections] = tables.check({ ...EMPTY, neighbourOverflows: 8, connections: 990 });
+  const [, connections] = tables
+    .check({ ...EMPTY, neighbourOverflows: 8, connections: 990 })
+    .map(formatProblem);
   assert.match(connections ?? '', /conntrack table is full.*nf_conntrack_max \(now 1000\)/);
   const later = Array.from({ length: 60 }, () => tables.check({ ...EMPTY, neighbourOverflows: 8 }));
   assert.deepEqual([later[57]?.length, later[59]], [2, []]);

@@ -150,7 +150,7 @@ test('allocations wait while the disk is full and resume when a write succeeds',
   });
   await waitFor('two failures', 5_000, () => runner.storeStatus().failures === 2);
   assert.match(
-    runner.explain()[0]?.text ?? '',
+    runner.explain()[0]?.message ?? '',
     /cannot save address data \(ENOSPC.*free disk space/,
   );
   assert.deepEqual([granted, errors.length], [false, 1]);

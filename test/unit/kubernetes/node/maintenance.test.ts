@@ -1,4 +1,5 @@
 /** Tests the periodic checks that repair a node after other software has changed it. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
@@ -8,6 +9,7 @@ import {
 } from '../../../../kubernetes/node/maintenance.js';
 import type { NodeState } from '../../../../kubernetes/node/node-list.js';
 import { newHealth } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 
 const FORMER = '10.40.0.0/12';
 const NOW = '10.50.0.1/16';
@@ -76,7 +78,7 @@ class FakeNode {
   /** Runs every periodic check once and returns the current warnings. */
   async look(): Promise<string> {
     for (const check of Object.values(this.maintenance.checks)) await check().catch(() => {});
-    return this.board.all.join();
+    return problemLines(this.board).join();
   }
 }
 

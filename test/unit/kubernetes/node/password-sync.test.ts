@@ -2,6 +2,7 @@
  * Tests how nodes follow and rotate the password in their Secret. The nodes have real trust stores,
  * and share a fake clock, a fake Secret and a network that delivers all records once a second.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../../core/bytes.js';
@@ -18,6 +19,7 @@ import type { NetworkMembership } from '../../../../mesh/members/members.js';
 import { createNodeMembership } from '../../../../router/peers/node-membership.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { membersOf } from '../../../support/members.js';
+import { problemLines } from '../../../support/problems.js';
 
 const FIRST_PASSWORD = generateNetworkPassword(new SeededRandom(1000));
 const DELETED = '00:00:00:00:00:63';
@@ -135,7 +137,7 @@ class TestCluster {
     for (const { members, cached, health } of this.nodes) {
       assert.equal(members.password(), this.secret?.password);
       assert.equal(cached, this.secret?.password);
-      assert.deepEqual(health.all, []);
+      assert.deepEqual(problemLines(health), []);
     }
   }
 
@@ -291,7 +293,7 @@ test("if the Secret contains another network's password, nodes warn and neither 
   assert.equal(cluster.secret.password, password);
   for (const { members, health } of cluster.nodes) {
     assert.equal(members.password(), FIRST_PASSWORD);
-    assert.match(health.all.join(), /restart all Weave Net pods/);
+    assert.match(problemLines(health).join(), /restart all Weave Net pods/);
   }
 });
 
@@ -300,7 +302,7 @@ test('a node can force a password rotation once the cluster has been without the
   const [first] = cluster.nodes;
   cluster.outside.prepareRotation().apply();
   await cluster.run(5);
-  assert.match(first.health.all.join(), /neither this node nor the Secret/);
+  assert.match(problemLines(first.health).join(), /neither this node nor the Secret/);
   await assert.rejects(first.sync.rotate([DELETED]), /waiting for another node/);
   await cluster.run(60);
   await first.sync.rotate([DELETED]);

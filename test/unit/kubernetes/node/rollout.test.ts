@@ -1,6 +1,7 @@
 /**
  * Tests which API writes a router makes for its successor. cluster/full-nodes tests their effect.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
@@ -9,6 +10,7 @@ import { RolloutCoordinator } from '../../../../kubernetes/node/rollout.js';
 import { ANTI_AFFINITY_LABEL, RolloutApi } from '../../../../kubernetes/node/rollout-api.js';
 import { TRIAL_PASSED_EXIT_CODE } from '../../../../kubernetes/options.js';
 import { testEnv } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 
 const NAMESPACE = 'kube-system';
 const READY = [{ type: 'Ready', status: 'True' }];
@@ -74,7 +76,7 @@ function setUp(maxPods: number, pods: readonly ReturnType<typeof router>[], dead
   const options = { nodeName: 'node-1', namespace: NAMESPACE, podName: 'old' };
   const rollout = new RolloutCoordinator(options, new RolloutApi({ json }, NAMESPACE), env);
   rollout.kind.sink.replaceAll(pods.filter(({ spec }) => spec.nodeName === ''));
-  return { rollout, writes, warning: () => env.health.get('rolling update').join() };
+  return { rollout, writes, warning: () => problemLines(env.health).join() };
 }
 
 async function pollOnce(...args: Parameters<typeof setUp>) {

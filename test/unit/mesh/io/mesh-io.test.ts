@@ -1,8 +1,10 @@
 /**
  * Tests the mesh on real loopback sockets: connection setup, errors, invalid input and shutdown.
  */
+
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
+import { lookup } from 'node:dns/promises';
 import { once } from 'node:events';
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { type TestContext, test } from 'node:test';
@@ -376,7 +378,10 @@ test('peer addresses are resolved from IP addresses, hostnames and ports, and in
   const withPort = '[2001:db8::1]:7000';
   assert.deepEqual(await resolveTarget(withPort), { text: withPort, ips: [ipv6], port: 7000 });
   assert.ok((await resolveTarget('localhost:80')).ips.includes(LOCAL));
-  await assert.rejects(resolveTarget('no-such-host.invalid'), { code: 'target-unresolved' });
+  // Whether the name is known not to exist depends on whether this machine has a name server.
+  const answer = await lookup('no-such-host.invalid').then(String, errorCode);
+  const code = answer === 'EAI_AGAIN' ? 'target-lookup-failed' : 'target-unresolved';
+  await assert.rejects(resolveTarget('no-such-host.invalid'), { code });
   await assert.rejects(
     resolveTarget('a:b:c'),
     /invalid peer name "a:b:c", should be host\[:port\]/,

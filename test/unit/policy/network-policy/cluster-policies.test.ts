@@ -2,6 +2,7 @@
  * Tests the policy service against a fake API server: watching ClusterNetworkPolicy as its CRD
  * comes and goes, and reporting the policies that are not enforced.
  */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
@@ -15,6 +16,7 @@ import {
 } from '../../../../policy/network-policy/policy-service.js';
 import { testEnv } from '../../../support/env.js';
 import { type CustomKind, KubernetesApi } from '../../../support/fakes/kubernetes-api.js';
+import { problemLines } from '../../../support/problems.js';
 import { waitFor } from '../../../support/wait.js';
 
 const LIMIT_MS = 30_000;
@@ -85,7 +87,7 @@ async function startNode(t: TestContext, api: KubernetesApi, isSecond = false) {
     async warnings(): Promise<readonly string[]> {
       await service.scan();
       await service.reportWarnings();
-      return env.health.all;
+      return problemLines(env.health);
     },
   };
 }

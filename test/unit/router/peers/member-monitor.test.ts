@@ -1,9 +1,12 @@
 /** Tests the events and health warnings that follow from changes of the trust store. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { formatProblem, type Problem } from '../../../../core/problem.js';
 import { MembershipMonitor } from '../../../../router/peers/member-monitor.js';
 import { findForkWarning, listMembershipWarnings } from '../../../../router/peers/warnings.js';
 import { removeHosts } from '../../../support/members.js';
+import { problemLines } from '../../../support/problems.js';
 import { connection } from '../report/report-rig.js';
 import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
 
@@ -16,7 +19,7 @@ function pollEvents(monitor: MembershipMonitor): string[] {
 
 function pollWarnings(rig: MemberRig): string {
   rig.monitor.poll();
-  return rig.env.health.all.join('\n');
+  return problemLines(rig.env.health).join('\n');
 }
 
 test('each change to members, rules or routes emits an event that names the host that made it', () => {
@@ -162,7 +165,9 @@ test('a host warns if it has no certificate, its peer name is taken, or the netw
     listMembershipWarnings(
       { status, isPasswordExposed: false },
       { keys: Array(count).fill(key), labelOf: String },
-    ).join();
+    )
+      .map(formatProblem)
+      .join();
   assert.match(warn('uncertified', 1), /^this host has no certificate .* 'weave join-token'/);
   assert.match(
     warn('shadowed', 1),
@@ -176,7 +181,7 @@ test('if a peer trusts a different CA key, a warning explains how to merge the s
   const failed = (code: string) => connection({ state: 'failed', lastError: { code, text: '' } });
   assert.equal(findForkWarning({ connections: [failed('peer-removed'), connection({})] }), null);
   assert.match(
-    findForkWarning({ connections: [failed('other-ca')] }) ?? '',
+    formatProblem(findForkWarning({ connections: [failed('other-ca')] }) as Problem),
     /in use at 198\.51\.100\.12, .* 'weave join-token --admin'/,
   );
 });

@@ -2,6 +2,7 @@
  * Runs the membership services of one host on a real trust store. The mesh, IPAM and the disk are
  * fakes. Host N has the peer name 82:00:00:00:00:0N and the nickname `hostN`.
  */
+
 import { encodeUtf8 } from '../../../../core/bytes.js';
 import { formatNetworkPassword } from '../../../../core/crypto/network-password.js';
 import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
@@ -103,8 +104,8 @@ export class MemberRig {
 
   report() {
     const Members = buildMembersReport(this.deps, this.passwordFile);
-    const health = this.env.health.all;
-    return buildReport(sampleReportInput({ sections: [{ extras: { Members } }], health }));
+    const problems = this.env.health.all;
+    return buildReport(sampleReportInput({ sections: [{ extras: { Members } }], problems }));
   }
 
   #connect(host: number): void {

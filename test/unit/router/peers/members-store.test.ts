@@ -1,4 +1,5 @@
 /** Tests persisting the host key, the membership state, pending joins and the password file. */
+
 import assert from 'node:assert/strict';
 import {
   existsSync,
@@ -28,6 +29,7 @@ import { MembersStore } from '../../../../router/peers/members-store.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { membersOf } from '../../../support/members.js';
+import { problemLines } from '../../../support/problems.js';
 
 const NAME = 1 as PeerName;
 const PASSWORD = generateNetworkPassword(systemRandom);
@@ -90,7 +92,10 @@ test('a worker stays a member across restarts, and discards the password of its 
       [members.status, members.isAdmin, members.caKey],
       ['member', false, issuer.caKey],
     );
-    assert.deepEqual([host.readPassword(), store.passwordFile, host.health.all], ['', null, []]);
+    assert.deepEqual(
+      [host.readPassword(), store.passwordFile, problemLines(host.health)],
+      ['', null, []],
+    );
     assert.equal(store.reusableToken?.token, 'weave-T');
     await store.flush();
     assert.equal(readPendingJoin(host.dbPrefix), null);
@@ -154,10 +159,10 @@ test('an admin keeps the new password and warns if its password file cannot be u
   mkdirSync(`${host.passwordFile}.new`);
   store.commitRotation(members.prepareRotation());
   assert.equal(store.passwordFile, null);
-  assert.match(host.health.all.join(), /does not contain the current network password/);
+  assert.match(problemLines(host.health).join(), /does not contain the current network password/);
   rmSync(`${host.passwordFile}.new`, { recursive: true });
   await host.start();
-  assert.deepEqual([host.readPassword(), host.health.all], [members.password(), []]);
+  assert.deepEqual([host.readPassword(), problemLines(host.health)], [members.password(), []]);
 });
 
 test('a retired password is ignored with a warning, and a reload with the current one promotes the host', async (t) => {
@@ -170,7 +175,7 @@ test('a retired password is ignored with a warning, and a reload with the curren
   first.store.update();
   const { store, members } = await host.start();
   assert.deepEqual([members.status, members.isAdmin], ['member', false]);
-  assert.match(host.health.all.join(), /not the current network password and is ignored/);
+  assert.match(problemLines(host.health).join(), /not the current network password and is ignored/);
   assert.equal(store.reloadPassword(host.configured()), true);
 
   writeFileSync(host.passwordFile, issuer.generatePassword());
@@ -181,7 +186,7 @@ test('a retired password is ignored with a warning, and a reload with the curren
   );
   writeFileSync(host.passwordFile, issuer.password() ?? '');
   assert.equal(store.reloadPassword(host.configured()), true);
-  assert.deepEqual([members.isAdmin, host.health.all], [true, []]);
+  assert.deepEqual([members.isAdmin, problemLines(host.health)], [true, []]);
 });
 
 test('a join at an issuer that missed a rotation is refused and changes nothing', async (t) => {

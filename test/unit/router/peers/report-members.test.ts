@@ -1,4 +1,5 @@
 /** Tests how `weave status` and the dashboard show network membership. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
@@ -7,6 +8,7 @@ import { updateIpv6RangeWarning } from '../../../../router/peers/warnings.js';
 import { buildReport } from '../../../../router/report/report.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { newHealth } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 import { connection, mesh, sampleReportInput } from '../report/report-rig.js';
 import { identityOf, MemberRig, nameOf, replicate, START_MS } from './member-rig.js';
 
@@ -43,7 +45,7 @@ test('weave status members shows each key with its role and author, and the revo
     'host5 KEY revoked former key, replaced by host1',
   ]);
   assert.match(renderStatus(rig.report()), /^ +Role: admin\n +Fingerprint: \S{23}$/m);
-  assert.deepEqual(buildDashboardOverview(rig.report(), [], null).removed, ['host4 by host1']);
+  assert.deepEqual(buildDashboardOverview(rig.report(), []).removed, ['host4 by host1']);
   assert.equal(statusViewRenderers.get('members')?.(buildReport(sampleReportInput())), null);
 });
 
@@ -109,9 +111,9 @@ test('warns about peers that use a different IPv6 range', () => {
   );
   updateIpv6RangeWarning(health, range, mesh({ connections }));
   assert.match(
-    health.all.join(),
+    problemLines(health).join(),
     /^IPv6 range mismatch: this host uses fd00:1::\/96, but host2 has fd00:2::\/96, /,
   );
   updateIpv6RangeWarning(health, null, mesh({ connections }));
-  assert.deepEqual(health.all, []);
+  assert.deepEqual(problemLines(health), []);
 });

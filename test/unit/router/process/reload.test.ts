@@ -1,4 +1,5 @@
 /** Tests reloading the configuration. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../../core/bytes.js';
@@ -6,6 +7,7 @@ import { silentLogger } from '../../../../core/log.js';
 import type { LoadedConfig, StartupAction } from '../../../../router/options/router-config.js';
 import { ConfigReloader } from '../../../../router/process/reload.js';
 import { newHealth } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 
 const STARTED: LoadedConfig = {
   config: { peers: [] } as unknown as LoadedConfig['config'],
@@ -49,5 +51,5 @@ test('a configuration reload starts a new router process if a changed setting ne
     await reload.run();
     assert.equal(replaced, expected, JSON.stringify(changed));
   }
-  assert.match(tracker.all.join(), /^password was changed; restart the router/);
+  assert.match(problemLines(tracker).join(), /^password was changed; restart the router/);
 });

@@ -78,7 +78,7 @@ test('the router is not ready if addresses conflict or its API socket was delete
   assert.deepEqual(await hidden.subject.ready(), { ok: false, text: socketFault });
   const addressFault = 'addresses conflict with host2: 10.32.0.1 in use twice';
   const { subject } = readiness({ states: ['established'], addressFault });
-  assert.deepEqual(await subject.ready(), { ok: false, text: addressFault });
+  assert.deepEqual(await subject.ready(), { ok: false, text: addressFault, isSymptom: true });
   assert.deepEqual(subject.checkLocal(), { ok: true, text: 'ok' }, 'the fault may not be local');
 });
 

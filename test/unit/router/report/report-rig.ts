@@ -3,6 +3,7 @@
 import type { RouterStatusReport } from '../../../../api/report.js';
 import { parseMac } from '../../../../core/mac.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
+import { createWarning } from '../../../../core/problem.js';
 import type { DataPlaneStatus } from '../../../../fastdp/status.js';
 import type { ConnectionStatus, MeshStatus } from '../../../../mesh/status.js';
 import { dataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
@@ -74,7 +75,7 @@ export function mesh(changed: Partial<MeshStatus> = {}): MeshStatus {
     targets: ['198.51.100.12'],
     trustedSubnets: [],
     counters: { 'handshake-accepted': 2, 'gossip-sent': 7 },
-    warnings: ['two hosts share a name'],
+    warnings: [createWarning('peer-name-shared', 'membership', 'two hosts share a name')],
     ...changed,
   };
 }
@@ -119,7 +120,7 @@ export function sampleReportInput(changed: Partial<ReportInput> = {}): ReportInp
     dataPlane,
     diagnostics: {},
     apiRejections: { 'foreign-origin': 1 },
-    health: [],
+    problems: [],
     ...changed,
   };
 }

@@ -1,16 +1,19 @@
 /** Tests the router report, its JSON encoding and the metrics derived from it. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../../api/report.js';
 import { stringifyReportJson } from '../../../../core/exact-json.js';
 import { parseMac } from '../../../../core/mac.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
+import { createWarning, fixByCommand } from '../../../../core/problem.js';
 import type { ConnectionStatus } from '../../../../mesh/status.js';
 import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
 import { startProcessStatsMonitor } from '../../../../router/report/process-stats.js';
 import { buildReport } from '../../../../router/report/report.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { newHealth } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 import { loadVectors } from '../../../support/vectors.js';
 import {
   connection,
@@ -74,7 +77,7 @@ test('warns about a duplicate MAC address and names both hosts', () => {
   const tracker = newHealth();
   updateDataPlaneWarnings(tracker, { contestedMacs, offloads: [] }, mesh());
   assert.match(
-    tracker.all.join(),
+    problemLines(tracker).join(),
     /^duplicate MAC address 02:00:00:00:00:07 on 82:\S+ and 82:\S+\(host2\): either two /,
   );
 });
@@ -243,10 +246,14 @@ test('control characters in peer nicknames are escaped in weave status and weave
       connection({ peer: { name: HOST2_PEER, nickname: evil } }),
       connection({ state: 'failed', lastError: { code: 'c', text: evil }, overlayReason: evil }),
     ],
-    warnings: [evil],
     targets: [evil],
   });
-  const report = buildReport(sampleReportInput({ mesh: status, health: [evil] }));
+  const report = buildReport(
+    sampleReportInput({
+      mesh: status,
+      problems: [createWarning('evil', evil, evil, fixByCommand(evil))],
+    }),
+  );
   const pages = [...statusViewRenderers.values()].map((render) => render(report) ?? '');
   const texts = [renderStatus(report), ...pages, stringifyReportJson(report, 4)].join('');
   assert.ok(texts.includes('\\u001b[2J'));

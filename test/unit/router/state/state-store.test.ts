@@ -1,4 +1,5 @@
 /** Tests the state file: saving and loading, corrupt files and permissions. */
+
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -7,6 +8,7 @@ import { type TestContext, test } from 'node:test';
 import { type Logger, silentLogger } from '../../../../core/log.js';
 import { StateStore } from '../../../../router/state/state-store.js';
 import { newHealth } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 
 function makeStore(
   t: TestContext,
@@ -117,8 +119,11 @@ test('retries a failed state write and shows a warning until it succeeds', async
   writeFileSync(folder, 'in the place of the folder');
   store.update({ targets: ['192.0.2.1'] });
   await store.flush();
-  assert.match(tracker.all.join(), /cannot be saved and will be lost on restart: .*ENOTDIR|EEXIST/);
+  assert.match(
+    problemLines(tracker).join(),
+    /cannot be saved and will be lost on restart: .*ENOTDIR|EEXIST/,
+  );
   rmSync(folder);
   await store.flush();
-  assert.deepEqual([reopen(store).load().targets, tracker.all], [['192.0.2.1'], []]);
+  assert.deepEqual([reopen(store).load().targets, problemLines(tracker)], [['192.0.2.1'], []]);
 });

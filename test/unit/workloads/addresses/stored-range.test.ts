@@ -2,10 +2,12 @@
  * Tests that a changed allocation range is ignored while workloads still have addresses in the
  * current one.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, parseCidr } from '../../../../core/ip.js';
 import { deriveDefaultIpv6Range } from '../../../../core/ipv6-mapping.js';
+import { formatProblem } from '../../../../core/problem.js';
 import type { IpamConfig } from '../../../../workloads/addresses/options.js';
 import { resolveEffectiveIpamConfig } from '../../../../workloads/addresses/stored-range.js';
 
@@ -20,7 +22,10 @@ test('a new ipalloc-range setting is not applied while the current IPv4 and IPv6
     Array(2).fill('10.36.0.0/16'),
   );
   assert.deepEqual(ipam.ipv6Range, deriveDefaultIpv6Range(ipam.universe));
-  assert.match(fault ?? '', /^ignoring ipalloc-range 10\.50\.0\.0\/16 .* 'weave reset' on all/);
+  assert.match(
+    fault ? formatProblem(fault) : '',
+    /^ignoring ipalloc-range 10\.50\.0\.0\/16 .* 'weave reset' on all/,
+  );
   assert.equal(
     resolveEffectiveIpamConfig(given as IpamConfig, { ...kept, isUsed: false }).ipam,
     given,

@@ -1,10 +1,12 @@
 /** Tests when the router configures systemd-resolved. boot/reboot.test.ts uses the real service. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import { HealthTracker } from '../../../../core/health.js';
 import { silentLogger as log } from '../../../../core/log.js';
 import { SplitDns } from '../../../../workloads/names/split-dns.js';
+import { problemLines } from '../../../support/problems.js';
 
 const SERVER = '127.0.0.1:6787';
 
@@ -46,18 +48,18 @@ test('a failed resolvectl command raises a warning and is retried after a delay'
   const { state, health, check } = createFixture();
   state.isBroken = true;
   await check();
-  assert.match(health.all.join(), /could not be configured: Access denied/);
+  assert.match(problemLines(health).join(), /could not be configured: Access denied/);
   state.isBroken = false;
   assert.deepEqual(await check(), []);
   state.nowMs += 10_000;
   assert.notDeepEqual(await check(), []);
-  assert.deepEqual(health.all, []);
+  assert.deepEqual(problemLines(health), []);
 });
 
 test("split DNS is not configured for a domain that the host's name servers already serve", async () => {
   const taken = createFixture('example.com.');
   assert.deepEqual(await taken.check(), ['revert weave']);
-  assert.match(taken.health.all.join(), /already serve example\.com/);
+  assert.match(problemLines(taken.health).join(), /already serve example\.com/);
   assert.equal((await createFixture('weave.example.com.').check()).at(-1), `dns weave ${SERVER}`);
 });
 

@@ -2,6 +2,7 @@
  * Tests that the workload registry's actions are executed and its subscribers notified, even if a
  * subscriber fails.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -10,6 +11,7 @@ import {
 } from '../../../../workloads/registry/registry-runner.js';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
 import { newHealth, testEnv } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
 
 const ID = 'ab'.repeat(32);
 
@@ -95,7 +97,7 @@ test('code that restarts a container can wait until the container is reattached'
   const calls: string[] = [];
   workloads.addSpec(ID, { ...EMPTY_ATTACH_SPEC, cidrs: ['10.36.0.1/16'] });
   await workloads.restarted(ID);
-  assert.deepEqual(health.all, [], 'the router is still starting');
+  assert.deepEqual(problemLines(health), [], 'the router is still starting');
   workloads.use({
     attach: async (_id, addresses) => {
       calls.push(addresses.join(' '));

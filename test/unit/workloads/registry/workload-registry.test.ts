@@ -1,9 +1,11 @@
 /**
  * Tests the workload registry when workloads start, stop, restart or disappear without an event.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ContainerState } from '../../../../core/containers.js';
+import { formatProblem } from '../../../../core/problem.js';
 import {
   type AttachSpec,
   EMPTY_ATTACH_SPEC,
@@ -230,7 +232,10 @@ test('a failure to reattach a container is reported and retried', () => {
   registry.addSpec(ID, attachSpec({ hasStaticAddresses: true }));
   happens('started');
   refuse('ipam-not-free');
-  assert.match(registry.warnings().join(), /^failed to reattach .* abababababab .*: no way$/);
+  assert.match(
+    registry.warnings().map(formatProblem).join(),
+    /^failed to reattach .* abababababab .*: no way$/,
+  );
   assert.deepEqual(pass(15 * SECOND), ['attach abab 10.36.0.1/16']);
   refuse('ipam-not-free');
   pass(15 * SECOND);

@@ -1,0 +1,21 @@
+/** Helpers for tests of the list of problems. */
+
+import { assembleProblems } from '../../api/problem-list.js';
+import type { RouterStatusReport } from '../../api/report.js';
+import type { HealthTracker } from '../../core/health.js';
+import { formatProblem, type Problem } from '../../core/problem.js';
+
+/** Returns a tracker's problems as `weave status --full` prints them. */
+export const problemLines = (health: HealthTracker): string[] => health.all.map(formatProblem);
+
+/** Completes a handwritten report with the list of problems that a router would assemble. */
+export function withProblems(
+  report: RouterStatusReport,
+  reported: readonly Problem[] = [],
+): RouterStatusReport {
+  if (report.WeaveNet === undefined) return report;
+  return {
+    ...report,
+    WeaveNet: { ...report.WeaveNet, Problems: assembleProblems(report, reported) },
+  };
+}
