@@ -1,5 +1,6 @@
 /** Waits for the router's first connection after `weave launch` or `weave join`. */
 
+import { isConnectionOverTcp } from '../api/connection-problems.js';
 import { HOST_AREA, isUnencryptedConnection } from '../api/host-health.js';
 import { formatProblemLines, problemsOf } from '../api/problem-list.js';
 import { RouterUnreachableError } from '../api/transport.js';
@@ -27,9 +28,12 @@ export async function waitForFirstPeerConnection(
     });
     const established = report?.Router.Connections?.find(({ State }) => State === 'established');
     if (report !== null && established !== undefined) {
-      const name = /\((.*)\)/.exec(established.Info)?.[1] ?? established.Address;
+      const index = report.Router.Connections?.indexOf(established) ?? -1;
+      const extra = report.WeaveNet?.Connections[index];
+      const name = extra?.NickName || established.Address;
+      const how = isConnectionOverTcp(extra) ? ', over TCP because UDP is blocked' : '';
       const plain = isUnencryptedConnection(established.Attrs, report.Router.Encryption);
-      note(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}.`);
+      note(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}${how}.`);
       const renumbered = report.WeaveNet?.Ipam?.Renumbered ?? [];
       if (renumbered.length > 0) {
         note(

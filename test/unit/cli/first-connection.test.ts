@@ -22,9 +22,21 @@ function hostWhere(report: (nowMs: number) => RouterStatusReport) {
   return { notes, context };
 }
 
+const connectedReport = (Info: string, ErrorCode: string | null) =>
+  ({
+    Router: { Connections: [{ State: 'established', Info, Attrs: {} }], Encryption: true },
+    WeaveNet: { Connections: [{ NickName: 'host7', ErrorCode }] },
+  }) as unknown as RouterStatusReport;
+
+test('a first connection over TCP is described in one plain sentence', async () => {
+  const report = connectedReport('sleeve ::1(host7) (over TCP: no UDP datagrams)', 'over-tcp');
+  const { notes, context } = hostWhere(() => report);
+  await waitForFirstPeerConnection(context, 5000);
+  assert.deepEqual(notes, ['Connected to host7, encrypted, over TCP because UDP is blocked.']);
+});
+
 test('the wait for the first peer connection survives a router restart, but fails if the router stays down', async () => {
-  const Connections = [{ State: 'established', Info: 'sleeve ::1(host7)', Attrs: {} }];
-  const report = { Router: { Connections, Encryption: true } } as unknown as RouterStatusReport;
+  const report = connectedReport('sleeve ::1(host7)', null);
   const away = new RouterUnreachableError('refused', ['/run/weave/weave.sock']);
   const { notes, context } = hostWhere((nowMs) => {
     if (nowMs < 1000) throw away;
