@@ -436,6 +436,8 @@ export interface ExtendedStatusReport {
     readonly Peer: string;
     readonly Version: string;
     readonly UptimeSeconds: number;
+    /** A word that changes whenever the host boots. */
+    readonly BootId?: string | null;
   }[];
   /** Control plane event counters, keyed by a stable name. */
   readonly Counters: Readonly<Record<string, number>>;

@@ -89,6 +89,14 @@ export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'host
   readonly relayedPeers: ReadonlySet<string | null>;
   /** Peer names of the hosts that were removed from the network. */
   readonly removedPeers: ReadonlySet<string>;
+  /** The current run of each host in the topology, by peer name. */
+  readonly runs: ReadonlyMap<string | null, HostRun>;
+}
+
+export interface HostRun {
+  /** The router's UID, which changes whenever the router starts. */
+  readonly uid: string;
+  readonly bootId: string | null;
 }
 
 export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapshot {
@@ -97,9 +105,16 @@ export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapsho
     ({ state, connection }) => state === 'relayed' && connection !== null,
   );
   const behindNat = (report.WeaveNet?.RelayedPeers ?? []).map(({ Peer }) => Peer);
+  const bootIds = new Map(report.WeaveNet?.Routers?.map(({ Peer, BootId }) => [Peer, BootId]));
   return {
     version: report.Version,
     hosts: hostsOf(report, classified, [], [], new Map()),
+    runs: new Map(
+      report.Router.Peers?.map(({ Name, UID }) => [
+        Name,
+        { uid: `${UID}`, bootId: bootIds.get(Name) ?? null },
+      ]),
+    ),
     removedPeers: new Set(listRemovals(report).map(({ Peer }) => Peer)),
     problems: problemsOf(report).filter((problem) => areaOf(problem) !== HOST_AREA),
     relayedPeers: new Set([...failed.map(({ name }) => name), ...behindNat]),

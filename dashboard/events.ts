@@ -1,8 +1,9 @@
 /**
  * Maintains the event log shown by `weave events` and the dashboard. It records when hosts join,
- * leave, fail, recover or change address, and when this host raises a warning. Host states come
- * from the same code as in the dashboard, so the two always agree. Changes of members, rules and
- * routes come from the features that manage them (see `RouterFeature.takeEvents`).
+ * leave, fail, recover, restart or change their name or address, and when this host raises a
+ * warning. Host states come from the same code as in the dashboard, so the two always agree.
+ * Changes of members, rules and routes come from the features that manage them (see
+ * `RouterFeature.takeEvents`).
  *
  * The log is short and may be read days later, so a flapping host must not fill it. A state change
  * is logged only after two consecutive polls have seen it.
@@ -10,10 +11,11 @@
 
 import { type HostState, levelOf } from '../api/host-health.js';
 import type { HostStatusSummary, NetworkEvent } from '../api/overview.js';
+import { parseIpOrNull } from '../core/ip.js';
 import { MAX_PEERS } from '../core/limits.js';
 import { formatProblem, identifyProblem, type Problem } from '../core/problem.js';
 import { parseTargetHost } from '../core/target-address.js';
-import type { NetworkSnapshot } from './build-overview.js';
+import type { HostRun, NetworkSnapshot } from './build-overview.js';
 
 const MAX_EVENTS = 50;
 /** If one poll finds more new hosts than this, they are reported in a single summary event. */
@@ -27,6 +29,7 @@ const GONE_AFTER_MS = 2 * 60_000;
 const PROBLEM_DEDUP_MS = 10 * 60_000;
 /** The problems that every start of a router causes briefly. They are not logged. */
 const TRANSIENT_CODES = new Set(['not-ready', 'allocation-delayed', 'no-owners', 'route-blocked']);
+const RESTARTED = 'had its router restarted';
 const STOPPED = 'was stopped';
 const RELAYED = 'is relayed through other hosts';
 /** The states in which a remote host cannot exchange traffic with this host. */
@@ -43,10 +46,18 @@ export interface StoredEventLog {
    * used to log upgrades.
    */
   readonly routerVersion: string;
+  /** This host as it was at the last poll. It is used to log renames and reboots. */
+  readonly localHost?: HostIdentity | undefined;
 }
 
-interface KnownHost {
+interface HostIdentity {
   readonly nickname: string;
+  readonly bootId: string | null;
+}
+
+interface KnownHost extends HostIdentity {
+  /** The router's last known UID, or null if it is unknown. */
+  readonly uid: string | null;
   readonly seenMs: number;
   /** The host's last known underlay `ip:port`. */
   readonly underlay: string | null;
@@ -73,15 +84,17 @@ export class NetworkEventLog {
    */
   readonly #departed = new Set<string>();
   #previousVersion: string;
+  #localHost: HostIdentity | undefined;
   /** The time at which each problem was last seen. Entries expire after PROBLEM_DEDUP_MS. */
   readonly #problemSeenMs = new Map<string, number>();
 
-  constructor({ events, hostNicknames, routerVersion }: StoredEventLog, nowMs: number) {
+  constructor({ events, hostNicknames, routerVersion, localHost }: StoredEventLog, nowMs: number) {
+    this.#localHost = localHost;
     this.#list = events;
     this.#previousVersion = routerVersion;
     const fresh = { seenMs: nowMs, underlay: null, state: '', loggedState: null, version: null };
     for (const [name, nickname] of Object.entries(hostNicknames)) {
-      this.#hosts.set(name, { ...fresh, nickname });
+      this.#hosts.set(name, { ...fresh, nickname, uid: null, bootId: null });
     }
   }
 
@@ -96,6 +109,7 @@ export class NetworkEventLog {
       events: this.#list,
       hostNicknames: Object.fromEntries(hosts),
       routerVersion: this.#previousVersion,
+      ...(this.#localHost && { localHost: this.#localHost }),
     };
   }
 
@@ -121,6 +135,11 @@ export class NetworkEventLog {
       if (this.#previousVersion !== '') add('ok', localNickname, `was updated to ${now.version}`);
       this.#previousVersion = now.version;
     }
+    if (self !== undefined) {
+      const bootId = now.runs.get(self.name)?.bootId ?? null;
+      compareIdentity(this.#localHost, self, bootId, add);
+      this.#localHost = { nickname: localNickname, bootId };
+    }
     const newcomers: string[] = [];
     for (const host of others) {
       const { name, state } = host;
@@ -128,7 +147,8 @@ export class NetworkEventLog {
       const hasJoined = !ABSENT.includes(state) || this.#departed.has(name);
       if (!hasJoined && !this.#hosts.has(name)) continue;
       if (!this.#hosts.has(name)) newcomers.push(host.nickname);
-      this.#hosts.set(name, this.#compare(host, now.relayedPeers.has(name), nowMs, add));
+      const nickname = (!hasNickname(host) && this.#hosts.get(name)?.nickname) || host.nickname;
+      this.#hosts.set(name, this.#compare({ ...host, nickname }, now, nowMs, add));
     }
     if (newcomers.length > MAX_JOIN_EVENTS) {
       add('ok', localNickname, `discovered ${newcomers.length} hosts`);
@@ -142,16 +162,40 @@ export class NetworkEventLog {
     for (const problem of this.#findNewProblems(now, nowMs))
       add(levelOf({ problem }), localNickname, formatProblem(problem));
     this.append(found);
+    // A change can arrive before its author's nickname does.
+    this.#useNicknames(new Map(now.hosts.filter(hasNickname).map((one) => [one.name, one])));
     return found;
   }
 
   /** Adds events, which must be ordered oldest first. */
   append(events: readonly NetworkEvent[]): void {
     this.#list = [...events.toReversed(), ...this.#list].slice(0, MAX_EVENTS);
+    this.#useNicknames(this.#hosts);
   }
 
-  #compare(host: HostStatusSummary, hasDirectFailed: boolean, nowMs: number, add: Add): KnownHost {
+  /** Gives a nickname to the events that identify their host only by its peer name. */
+  #useNicknames(hosts: ReadonlyMap<string | null, { readonly nickname: string }>): void {
+    this.#list = this.#list.map((event) => {
+      const nickname = hosts.get(event.host)?.nickname;
+      return nickname === undefined ? event : { ...event, host: nickname };
+    });
+  }
+
+  /** Logs a rename, a reboot or a restart of a remote host's router. */
+  #compareRun(known: KnownHost, host: HostStatusSummary, run: HostRun, add: Add): void {
+    const hasRebooted = compareIdentity(known, host, run.bootId, add);
+    const hasRestarted = known.uid !== null && run.uid !== known.uid;
+    // An upgrade and an outage have their own events, and a crash loop is logged once.
+    const isExplained = hasRebooted || host.version !== known.version || Boolean(known.loggedState);
+    const isRepeated = this.#list.find((one) => one.host === host.nickname)?.text === RESTARTED;
+    if (hasRestarted && !isExplained && !isRepeated) add('ok', host.nickname, RESTARTED);
+  }
+
+  #compare(host: HostStatusSummary, snapshot: NetworkSnapshot, nowMs: number, add: Add): KnownHost {
     const known = this.#hosts.get(host.name ?? '');
+    const hasDirectFailed = snapshot.relayedPeers.has(host.name);
+    const run = snapshot.runs.get(host.name);
+    if (known !== undefined && run !== undefined) this.#compareRun(known, host, run, add);
     const { nickname, level, problem: fault, path } = host;
     const underlay = path?.underlay ?? null;
     const before = known?.underlay ?? null;
@@ -181,7 +225,16 @@ export class NetworkEventLog {
       }
       loggedState = state;
     }
-    return { nickname, seenMs: nowMs, underlay: underlay ?? before, state, loggedState, version };
+    return {
+      nickname,
+      seenMs: nowMs,
+      underlay: underlay ?? before,
+      state,
+      loggedState,
+      version,
+      uid: run?.uid ?? known?.uid ?? null,
+      bootId: run?.bootId ?? known?.bootId ?? null,
+    };
   }
 
   /**
@@ -205,4 +258,25 @@ export class NetworkEventLog {
     }
     return fresh;
   }
+}
+
+/** Returns false if the host's nickname is unknown, so that it is shown by peer name or address. */
+const hasNickname = ({ name, nickname }: HostStatusSummary): boolean =>
+  nickname !== name && parseIpOrNull(nickname) === null;
+
+/** Logs that a host was renamed or rebooted. Returns whether it was rebooted. */
+function compareIdentity(
+  before: HostIdentity | undefined,
+  { name, nickname, fingerprint }: HostStatusSummary,
+  bootId: string | null,
+  add: Add,
+): boolean {
+  if (before === undefined) return false;
+  // A member's name is in its certificate, whose changes have their own events.
+  if (fingerprint === null && nickname !== before.nickname && before.nickname !== name) {
+    add('ok', nickname, `was renamed from ${before.nickname}`);
+  }
+  const hasRebooted = bootId !== null && before.bootId !== null && bootId !== before.bootId;
+  if (hasRebooted) add('ok', nickname, 'was rebooted');
+  return hasRebooted;
 }

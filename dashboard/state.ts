@@ -19,6 +19,7 @@ export const dashboardStateSchema = z.object({
       events: z.array(networkEvent).readonly(),
       hostNicknames: z.record(z.string(), z.string()),
       routerVersion: z.string(),
+      localHost: z.object({ nickname: z.string(), bootId: z.string().nullable() }).optional(),
     })
     .default({ events: [], hostNicknames: {}, routerVersion: '' }),
 });

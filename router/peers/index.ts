@@ -7,6 +7,7 @@
 import type { RouterFeature } from '../../api/feature.js';
 import { LIVENESS_ENDPOINT } from '../../api/liveness.js';
 import { toDnsLabel } from '../../core/domain-name.js';
+import { readKernelBootId } from '../../core/io/boot-id.js';
 import { createGetRoute } from '../../core/io/route-helpers.js';
 import type { RouterMembershipOperations } from '../../kubernetes/index.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
@@ -38,6 +39,7 @@ import {
   updateIpv6RangeWarning,
 } from './warnings.js';
 
+const BOOT_ID_CHARS = 8;
 const MEMBER_POLL_INTERVAL_MS = 1_000;
 /** The number of polls for which a new admin receives names before it confirms its own. */
 const NAME_SYNC_POLLS = 2;
@@ -71,7 +73,8 @@ export function createPeerManagementFeature(
   const members = context.members.open(name);
   const peering = new PeerConnectionService(context, deps);
   const { mesh, runner, unresolved } = peering;
-  const routerInfo = new RouterInfoExchange(name, version, mesh.records, env.clock);
+  const bootId = readKernelBootId().slice(0, BOOT_ID_CHARS);
+  const routerInfo = new RouterInfoExchange(name, version, mesh.records, env.clock, bootId);
   const liveness = new LivenessChecker({ mesh, overlay: deps.dataPlane.overlay, clock: env.clock });
 
   const { dbPrefix } = config;

@@ -9,7 +9,7 @@
 import { joinLabels } from '../../api/host-labels.js';
 import type { NetworkEvent } from '../../api/overview.js';
 import type { Env } from '../../core/env.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { MemberSummary } from '../../mesh/members/membership-types.js';
 import type { KeyRevocation, PolicyEntry } from '../../mesh/members/trust-record.js';
@@ -213,6 +213,8 @@ function findRenames({ before, now, members, rotatedBy }: Comparison): Change[] 
 function findRemovals({ before, now, rotatedBy, labelOf }: Comparison): Change[] {
   const revoked = [...now.revocations.values()]
     .filter(({ keyId }) => !before.revocations.has(keyId))
+    // A host that has just joined receives all earlier removals, but not the names of those hosts.
+    .filter(({ name }) => before.keys.size > 1 || labelOf(name) !== formatPeerName(name))
     .map(({ name, reason, author }) => {
       const action = reason === 'removed' ? 'was removed' : 'had its old key revoked';
       return { subject: name, text: `${action} by ${labelOf(author)}`, author };

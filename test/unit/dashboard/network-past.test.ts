@@ -176,3 +176,50 @@ test('a large network keeps history only for hosts with a direct link or a probl
   history.addSample({ ...snapshot, hosts }, 0);
   assert.deepEqual(Object.keys(history.hosts), [hosts[1]?.name, hosts[2]?.name]);
 });
+
+/** Returns the fields of a two-host snapshot in which one host has the given identity. */
+function withIdentity(index: number, nickname: string, uid: string, bootId: string) {
+  const { hosts, runs } = buildNetworkSnapshot(syntheticReport(2));
+  return {
+    hosts: hosts.map((host, at) =>
+      at === index ? { ...host, nickname, fingerprint: null } : host,
+    ),
+    runs: new Map([...runs, [hosts[index]?.name ?? null, { uid, bootId }]]),
+  };
+}
+
+test('the event log records renames, reboots and router restarts that cause no visible outage', () => {
+  const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
+  const seeRun = (...identity: [string, string, string]) =>
+    see(2, {}, 2, withIdentity(1, ...identity));
+  seeRun('old', '1', 'a');
+  assert.deepEqual(seeRun('new', '1', 'a'), ['new was renamed from old']);
+  assert.deepEqual(seeRun('new', '2', 'b'), ['new was rebooted']);
+  assert.deepEqual(seeRun('new', '3', 'b'), ['new had its router restarted']);
+  assert.deepEqual(seeRun('new', '4', 'b'), [], 'a crash loop is logged once');
+});
+
+test('the event log records a rename and a reboot of the local host after its router starts', () => {
+  const before = new NetworkEventLog(EMPTY_RECORD, 0);
+  watcher(before)(2, {}, 2, withIdentity(0, 'old', '1', 'a'));
+  const see = watcher(new NetworkEventLog(before.snapshot, 0));
+  assert.deepEqual(see(2, {}, 2, withIdentity(0, 'new', '2', 'b')), [
+    'new was renamed from old',
+    'new was rebooted',
+  ]);
+});
+
+test('an event names its host by nickname, even if the nickname is learnt later or forgotten', () => {
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
+  const see = watcher(events);
+  const peer = buildNetworkSnapshot(syntheticReport(2)).hosts[1]?.name ?? '';
+  const change = { atSeconds: 0, level: 'ok', host: peer, text: 'added rule a -> b' } as const;
+  events.append([change]);
+  see(2);
+  assert.deepEqual(
+    see(2, {}, 2, withIdentity(1, peer, '1', 'a')).filter((text) => text.includes(peer)),
+    [],
+  );
+  events.append([change]);
+  assert.deepEqual([...new Set(events.list.map(({ host }) => host))], [one]);
+});
