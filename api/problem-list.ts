@@ -95,6 +95,10 @@ function findNetworkRejection({
  */
 export const formatSetMtuCommand = (mtu: number): string => `weave launch --take-over --mtu=${mtu}`;
 
+/** Returns the workload MTU to advise for a path. The advice never disables IPv6. */
+export const suggestWorkloadMtu = (pathMtu: number, bridgeMtu: number): number =>
+  Math.max(pathMtu, bridgeMtu >= IPV6_MIN_MTU ? IPV6_MIN_MTU : 0);
+
 /**
  * Returns a warning for each connection that would benefit from a lower bridge MTU. All warnings
  * suggest the same MTU, which is based on the smallest path MTU.
@@ -108,7 +112,7 @@ function findPathMtuProblems(
   hosts: readonly HostHealth[],
 ): Problem[] {
   const bridgeMtu = extras?.BridgeMtu ?? 0;
-  const lowestMtu = bridgeMtu >= IPV6_MIN_MTU ? IPV6_MIN_MTU : 0;
+  const lowestMtu = suggestWorkloadMtu(0, bridgeMtu);
   const narrow = hosts.flatMap(({ nickname, connection }) => {
     const { State, Attrs } = router.Connections?.[connection ?? -1] ?? {};
     const mtu = State === 'established' ? Number(Attrs?.['mtu'] ?? 0) : 0;

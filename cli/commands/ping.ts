@@ -11,7 +11,9 @@ import {
   PING_ENDPOINT,
   type PingTarget,
 } from '../../api/ping.js';
+import { formatSetMtuCommand, suggestWorkloadMtu } from '../../api/problem-list.js';
 import type { RouterStatusReport } from '../../api/report.js';
+import { DEFAULT_MTU } from '../../core/limits.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
@@ -21,11 +23,14 @@ const DEFAULT_COUNT = 4;
 const MAX_COUNT = 10_000;
 const DEFAULT_BYTES = 64;
 const SWEEP_COUNT = 5;
-/**
- * Packet sizes for `--sweep`. 1280 is the IPv6 minimum MTU, and 1376 is the default workload MTU.
- */
-const SWEEP_BYTES = [64, 512, 1024, 1280, 1376];
+/** Packet sizes for `--sweep`, besides the two MTUs. 1280 is the IPv6 minimum MTU. */
+const SWEEP_BYTES = [64, 512, 1024, 1280];
 const SWEEP_INTERVAL_MS = 20;
+/**
+ * Number of sizes that each step of the search for the largest packet tries. They are tried
+ * concurrently, because a lost probe takes seconds to time out.
+ */
+const SEARCH_WIDTH = 16;
 
 export const ping: Command = {
   name: 'ping',
@@ -143,7 +148,7 @@ class PingSession {
     return answered.length > 0 ? EXIT_CODES.ok : EXIT_CODES.failed;
   }
 
-  /** Sends probes of increasing size to the next hop, to detect path MTU problems. */
+  /** Sends probes of several sizes to the next hop, to detect path MTU problems. */
   async sweep(): Promise<number> {
     const { host, router, json, stdout } = this.#context;
     const { address } = this.#target;
@@ -156,29 +161,61 @@ class PingSession {
     }
     const neighbour = this.#nextHop(peer);
     const mtu = getLinkDetails(neighbour, this.#report)?.mtu ?? 0;
-    const sizes = [...new Set([...SWEEP_BYTES, ...(mtu > 0 && mtu < 65_000 ? [mtu] : [])])];
-    const results: SweepResult[] = [];
+    const workloadMtu = host.inspector.bridge().mtu || DEFAULT_MTU;
+    const sizes = new Set([
+      ...SWEEP_BYTES,
+      ...[mtu, workloadMtu].filter((one) => one > 0 && one < MAX_PING_BYTES),
+    ]);
     if (!json) stdout(`${this.#describeLocation(peer)}\n`);
-    for (const bytes of sizes.sort((a, b) => a - b)) {
-      let answers = 0;
-      for (let index = 0; index < SWEEP_COUNT; index++) {
-        const { milliseconds } = await router.call(
-          PING_ENDPOINT,
-          buildPingQuery({ peer: neighbour, packetBytes: bytes }),
-        );
-        if (milliseconds !== null) answers += 1;
-        // If the first two probes of this size were both lost, give up and move on to the next
-        // size.
-        else if (index === 1 && answers === 0) break;
-        await host.sleep(SWEEP_INTERVAL_MS);
-      }
-      results.push({ bytes, answers });
-      if (!json) stdout(`${String(bytes).padStart(6)} bytes: ${formatSweepResult(answers)}\n`);
+    const results = await Promise.all([...sizes].map((bytes) => this.#probeSize(neighbour, bytes)));
+    const largest = await this.#findLargest(neighbour, results, mtu);
+    if (largest !== null) results.push(largest);
+    results.sort((a, b) => a.bytes - b.bytes);
+    for (const { bytes, answers } of json ? [] : results) {
+      stdout(`${String(bytes).padStart(6)} bytes: ${formatSweepResult(answers)}\n`);
     }
-    const verdict = summariseSweep(results, mtu);
+    const isPodNetwork = this.#report.WeaveNet?.PodNetwork != null;
+    const verdict = summariseSweep(results, mtu, workloadMtu, isPodNetwork);
     if (json) stdout(`${JSON.stringify({ peer, mtu, sizes: results, verdict })}\n`);
     else stdout(`${verdict}\n`);
     return results.some(({ answers }) => answers > 0) ? EXIT_CODES.ok : EXIT_CODES.failed;
+  }
+
+  /** Sends a series of probes of one size. Gives up if the first two are both lost. */
+  async #probeSize(peer: string, bytes: number): Promise<SweepResult> {
+    const { host, router } = this.#context;
+    let answers = 0;
+    for (let index = 0; index < SWEEP_COUNT && (index < 2 || answers > 0); index++) {
+      const query = buildPingQuery({ peer, packetBytes: bytes });
+      if ((await router.call(PING_ENDPOINT, query)).milliseconds !== null) answers += 1;
+      await host.sleep(SWEEP_INTERVAL_MS);
+    }
+    return { bytes, answers };
+  }
+
+  /**
+   * Searches between the largest size that got through and the next size that was lost. Returns
+   * null if nothing in between gets through, or if the router already knows the limit.
+   */
+  async #findLargest(
+    peer: string,
+    known: readonly SweepResult[],
+    mtu: number,
+  ): Promise<SweepResult | null> {
+    const results = [...known];
+    for (;;) {
+      const low = largestPassed(results);
+      const high = Math.min(...results.map(({ bytes }) => bytes).filter((bytes) => bytes > low));
+      if (low === 0 || low === mtu || high === Infinity || high - low === 1) {
+        return results.slice(known.length).find(({ bytes }) => bytes === low) ?? null;
+      }
+      const step = Math.ceil((high - low) / SEARCH_WIDTH);
+      const probes: Promise<SweepResult>[] = [];
+      for (let bytes = low + step; bytes < high; bytes += step) {
+        probes.push(this.#probeSize(peer, bytes));
+      }
+      results.push(...(await Promise.all(probes)));
+    }
   }
 
   /**
@@ -274,19 +311,31 @@ const formatSweepResult = (answers: number): string =>
       ? 'lost'
       : `${SWEEP_COUNT - answers} of ${SWEEP_COUNT} lost`;
 
-function summariseSweep(results: readonly SweepResult[], mtu: number): string {
-  const passed = results.filter(({ answers }) => answers > 0).map(({ bytes }) => bytes);
-  const most = Math.max(0, ...passed);
+const largestPassed = (results: readonly SweepResult[]): number =>
+  Math.max(0, ...results.filter(({ answers }) => answers > 0).map(({ bytes }) => bytes));
+
+/** @param mtu The path MTU that the router has measured, or 0 if it is unknown. */
+function summariseSweep(
+  results: readonly SweepResult[],
+  mtu: number,
+  workloadMtu: number,
+  isPodNetwork: boolean,
+): string {
+  const most = largestPassed(results);
   if (most === 0) return "No packets get through. Run 'weave doctor'.";
   const fitting = results.filter(({ bytes }) => mtu === 0 || bytes <= mtu);
-  if (fitting.every(({ answers }) => answers === SWEEP_COUNT)) {
-    return mtu === 0 || mtu >= 1376
-      ? 'All packet sizes up to the workload MTU get through.'
-      : `Packets of up to ${mtu} bytes get through. Larger packets are fragmented, which reduces throughput.`;
+  if (fitting.some(({ bytes, answers }) => bytes <= most && answers < SWEEP_COUNT)) {
+    return 'Some packets of every size are lost: the network between the hosts is overloaded or faulty.';
   }
-  const lost = fitting.filter(({ bytes, answers }) => answers === 0 && bytes > most);
-  return lost.length > 0
-    ? `Packets above ${most} bytes are lost: the path MTU between the hosts has dropped. ` +
-        `The router should adapt within seconds. If it does not, set 'mtu: ${most}' in /etc/weave/weave.yaml.`
-    : 'Some packets of every size are lost: the network between the hosts is overloaded or faulty.';
+  if (most >= workloadMtu) return 'All packet sizes up to the workload MTU get through.';
+  const finding = fitting.some(({ bytes }) => bytes > most)
+    ? `Packets above ${most} bytes are lost: the path MTU between the hosts has dropped. The router adapts within seconds once workloads send larger packets, and fragments them.`
+    : `Packets of up to ${most} bytes get through. Larger packets are fragmented, which reduces throughput.`;
+  const suggested = suggestWorkloadMtu(most, workloadMtu);
+  if (suggested >= workloadMtu) return finding;
+  const action = isPodNetwork
+    ? `set WEAVE_MTU=${suggested} in the weave-net DaemonSet`
+    : `run '${formatSetMtuCommand(suggested)}'`;
+  const limit = suggested > most ? ` IPv6 needs an MTU of at least ${suggested}.` : '';
+  return `${finding} To lower the workload MTU, ${action}.${limit}`;
 }

@@ -61,7 +61,10 @@ e2e('weave ping and weave report detect an MTU black hole and packet loss', [], 
   );
   // The switch silently drops larger packets.
   lab.ip(switchNetns, ['link set h2 mtu 1300']);
-  assert.match(await h1.weaveOk('ping', 'host2', '--sweep'), /Packets above 1024 bytes are lost/);
+  const sweep = await h1.weaveOk('ping', 'host2', '--sweep');
+  // Depending on the kernel, a bridge port accepts four extra bytes, to allow for a VLAN tag.
+  const limit = `(${sealedMtu(1300)}|${sealedMtu(1304)})`;
+  assert.match(sweep, new RegExp(`above ${limit} bytes are lost.*--mtu=1280'`));
   lab.ip(switchNetns, ['link set h2 mtu 1500']);
   // Block the path before any traffic flows, or the connection would be dropped before the command
   // starts.

@@ -131,17 +131,17 @@ test("weave ping reports whether the relay to an unresponsive workload's host is
 
 test('weave ping --sweep finds the size above which packets are lost', async (t) => {
   const { control, weave } = await mesh(t);
-  for (const bytes of [64, 512, 1024]) control.peers.pings.set(`${H2} ${bytes}`, answer(0.3, H2));
-  const { code, stdout } = await weave(['ping', 'host2', '--sweep']);
-  assert.equal(code, 0);
-  assert.match(stdout, / {2}1024 bytes: ok\n {2}1280 bytes: lost\n/);
-  assert.match(stdout, /Packets above 1024 bytes are lost: .*mtu: 1024/);
-  for (const bytes of [1280, 1376, 1412])
-    control.peers.pings.set(`${H2} ${bytes}`, answer(0.3, H2));
-  assert.match(
-    (await weave(['ping', 'host2', '--sweep'])).stdout,
-    /All packet sizes up to the workload MTU/,
-  );
+  const sweepUpTo = async (limit: number): Promise<string> => {
+    for (let bytes = 64; bytes <= limit; bytes++)
+      control.peers.pings.set(`${H2} ${bytes}`, answer(0.3, H2));
+    return (await weave(['ping', 'host2', '--sweep'])).stdout;
+  };
+  const narrow = await sweepUpTo(1216);
+  assert.match(narrow, / {2}1024 bytes: ok\n {2}1216 bytes: ok\n {2}1280 bytes: lost\n/);
+  assert.match(narrow, /above 1216 bytes are lost: .*'weave launch --take-over --mtu=1280'\. IPv6/);
+  assert.match(await sweepUpTo(1333), /above 1333 bytes are lost: .*--mtu=1333'\.\n/);
+  for (const limit of [1400, 1412])
+    assert.match(await sweepUpTo(limit), /All packet sizes up to the workload MTU/);
 });
 
 test('weave ping rejects unknown, local and unroutable targets with a reason', async (t) => {
