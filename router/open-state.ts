@@ -4,7 +4,10 @@ import { adoptJoinedPeerName } from './peers/change-identity.js';
 import { assertNoPeerNameConflict } from './peers/name-taken.js';
 import type { RouterHandover } from './process/take-over.js';
 import type { RouterInstanceContext } from './run-context.js';
-import { importLegacyDatabase } from './state/legacy/import-database.js';
+import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
+import { checkLegacyDatabase } from './state/legacy/newer-database.js';
+
+const LEGACY_DATABASE_POLL_MS = 5_000;
 
 /**
  * Locks and loads the stored state, and arranges for it to be saved on shutdown. On the first
@@ -41,6 +44,13 @@ export async function lockAndLoadState(
     { store, random: env.random, log: env.log },
   );
   store.load();
+  const newer = await checkLegacyDatabase(dbPrefix, store, !takeOver.isPending);
+  if (newer !== null) {
+    env.health.set('migration', newer);
+    env.scheduler.every(LEGACY_DATABASE_POLL_MS, 'the Weave Net 2 database', () => {
+      if (findLegacyDatabase(dbPrefix) === undefined) env.health.set('migration', null);
+    });
+  }
   if (!takeOver.isPending) await adoptJoinedPeerName(dbPrefix, store);
   assertNoPeerNameConflict(name, store.state.nameConflict);
 }

@@ -28,6 +28,8 @@ const stateSchema = z.object({
   ...storedIpamRangeSchema.shape,
   ...dataPlaneStateSchema.shape,
   ...dashboardStateSchema.shape,
+  /** The SHA-256 of the Weave Net 2 database that this state is based on. */
+  legacyDatabaseDigest: z.string().nullable().default(null),
 });
 
 export type RouterState = Readonly<z.infer<typeof stateSchema>>;

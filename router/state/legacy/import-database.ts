@@ -36,6 +36,9 @@ export interface LegacyImportOptions {
   readonly universe: Cidr | null;
 }
 
+export const findLegacyDatabase = (dbPrefix: string): string | undefined =>
+  LEGACY_DATABASE_FILES.map((suffix) => dbPrefix + suffix).find((file) => existsSync(file));
+
 /**
  * Imports the Weave Net 2 database. Does nothing if there is no such database, or if this router
  * already has a state file.
@@ -49,9 +52,7 @@ export async function importLegacyDatabase(
   const { store, random, log } = deps;
   const { dbPrefix, name, universe } = options;
   if (existsSync(store.path)) return;
-  const path = LEGACY_DATABASE_FILES.map((suffix) => dbPrefix + suffix).find((file) =>
-    existsSync(file),
-  );
+  const path = findLegacyDatabase(dbPrefix);
   const state = path === undefined ? null : readState(path);
   if (state === null) return;
   const peer = formatPeerName(state.peer);

@@ -1,8 +1,8 @@
 /** Tests importing the Weave Net 2 database on first start. */
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
+import { execSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdtempSync, readFileSync, rmSync, utimesSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
@@ -10,6 +10,7 @@ import { type Cidr, parseCidr } from '../../../../../core/ip.js';
 import { type Logger, silentLogger } from '../../../../../core/log.js';
 import { type PeerName, parsePeerName } from '../../../../../core/peer-name.js';
 import { importLegacyDatabase } from '../../../../../router/state/legacy/import-database.js';
+import { checkLegacyDatabase } from '../../../../../router/state/legacy/newer-database.js';
 import { StateStore } from '../../../../../router/state/state-store.js';
 import { IpamFileStore } from '../../../../../workloads/addresses/ipam-store.js';
 import { SeededRandom } from '../../../../sim/world/seeded-random.js';
@@ -41,6 +42,17 @@ class Rig {
 
   addresses(): IpamFileStore {
     return new IpamFileStore({ dbPrefix: this.prefix }, { log: this.#log });
+  }
+
+  /** Starts like the router, and returns the fix for a newer database, if there is one. */
+  async start(): Promise<string | null> {
+    await this.import();
+    const store = this.store();
+    store.load();
+    const problem = await checkLegacyDatabase(this.prefix, store, true);
+    store.update({ targets: [] });
+    await store.flush();
+    return problem?.fix?.text ?? null;
   }
 
   async import(name: PeerName | null = null, universe: Cidr | null = RANGE): Promise<void> {
@@ -130,4 +142,28 @@ test('refuses to import a database that is locked by a running router', async (t
   await once(holder, 'exit');
   await rig.import();
   assert.equal(rig.addresses().load()?.owned.length, 5);
+});
+
+test('every start warns if Weave Net 2 has changed its database since the import', async (t) => {
+  const rig = new Rig(t);
+  const file = `${rig.prefix}data.db`;
+  writeFileSync(file, legacyDatabase('small'));
+  assert.equal(await rig.start(), null);
+  writeFileSync(file, legacyDatabase('small'));
+  assert.equal(await rig.start(), null, 'a restored copy is not a change');
+  writeFileSync(file, legacyDatabase('grown'));
+  assert.ok(await rig.start());
+  execSync(/rm -f [^&]+/.exec((await rig.start()) ?? '')?.[0] ?? 'false');
+  assert.equal(await rig.start(), null);
+  assert.equal(rig.addresses().load()?.owned.length, 65);
+});
+
+test('every start warns about a Weave Net 2 database that was created after the state', async (t) => {
+  const rig = new Rig(t);
+  await rig.start();
+  utimesSync(rig.store().path, 1, 1);
+  writeFileSync(`${rig.prefix}data.db`, legacyDatabase('small'));
+  assert.ok(await rig.start());
+  execSync(/mv [^']+/.exec((await rig.start()) ?? '')?.[0] ?? 'false');
+  assert.equal(await rig.start(), null);
 });
