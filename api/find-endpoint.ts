@@ -3,10 +3,12 @@
  * container or other workload, or a DNS name. All commands and routes share this lookup.
  * Source: docs/reference/cli.md 5.
  */
+import { EXTERNAL_ADDRESS_ID } from '../core/containers.js';
 import { RequestError } from '../core/errors.js';
 import { parseIpOrNull } from '../core/ip.js';
 import { defineGetEndpoint } from '../core/json-endpoint.js';
 import { parseTargetHost } from '../core/target-address.js';
+import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './absent-hosts.js';
 import type { RouterStatusReport } from './report.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from './workloads.js';
 
@@ -87,6 +89,7 @@ export interface EndpointLookupState {
 /**
  * Resolves a name, trying hosts, overlay addresses, pods and other workloads in that order.
  * @throws {RequestError} `endpoint-unknown` if nothing matches, or if several hosts match.
+ *   `endpoint-unchecked` if nothing matches, but an absent host may have the name.
  */
 export function findEndpoint(nameOrId: string, state: EndpointLookupState): ResolvedEndpoint {
   const { report, attachments } = state;
@@ -96,6 +99,17 @@ export function findEndpoint(nameOrId: string, state: EndpointLookupState): Reso
     findPod(nameOrId, state) ??
     findWorkload(nameOrId, report, attachments);
   if (found !== null) return found;
+  const absent = listAbsentHosts(report);
+  const host = absent.find(({ peer, nickname }) => [peer, nickname].includes(nameOrId));
+  if (host !== undefined) return { label: host.nickname, address: null, peer: host.peer };
+  const last = findOnAbsentHost(nameOrId, absent, report);
+  if (last !== null) {
+    return { label: `${nameOrId} (${last.address})`, address: last.address, peer: last.host.peer };
+  }
+  if (absent.length > 0) {
+    const text = `cannot check whether "${nameOrId.slice(0, 300)}" exists: no reachable host has that name, and ${describeAbsentHosts(absent)}; see 'weave status'`;
+    throw new RequestError('endpoint-unchecked', text, 409);
+  }
   throw new RequestError(
     'endpoint-unknown',
     `no host, workload, pod or DNS name matches "${nameOrId.slice(0, 300)}"; list them with 'weave status peers', 'weave ps' and 'weave status dns'. ` +
@@ -103,10 +117,8 @@ export function findEndpoint(nameOrId: string, state: EndpointLookupState): Reso
   );
 }
 
-function findHost(
-  nameOrId: string,
-  { Router: router, WeaveNet: extras }: RouterStatusReport,
-): ResolvedEndpoint | null {
+function findHost(nameOrId: string, report: RouterStatusReport): ResolvedEndpoint | null {
+  const { Router: router, WeaveNet: extras } = report;
   const peers = router.Peers ?? [];
   const identified = peers.filter(({ Name }) => Name === nameOrId.toLowerCase());
   const named =
@@ -122,17 +134,16 @@ function findHost(
     ({ Address }) => parseTargetHost(Address) === parseTargetHost(nameOrId),
   );
   const peer = named[0]?.Name ?? connectionAtAddress?.Peer ?? null;
-  return peer === null
-    ? null
-    : { label: formatHostLabel(peer, { Router: router }), address: null, peer };
+  return peer === null ? null : { label: formatHostLabel(peer, report), address: null, peer };
 }
 
 /** Resolves an IPv4 overlay address, and labels it with its DNS name if it has one. */
 function findByAddress(
   address: string,
-  { Router: router, DNS: dns }: RouterStatusReport,
+  report: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
 ): ResolvedEndpoint | null {
+  const { Router: router, DNS: dns } = report;
   if (!IPV4.test(address) || parseIpOrNull(address) === null) return null;
   const here = attachments.find(({ cidrs }) =>
     cidrs.some((cidr) => cidr.startsWith(`${address}/`)),
@@ -142,11 +153,17 @@ function findByAddress(
   }
   const entry = dns?.Entries?.find((item) => item.Address === address && item.Tombstone === 0);
   const name = entry?.Hostname.replace(/\.$/, '');
-  return {
-    label: name === undefined ? address : `${name} (${address})`,
-    address,
-    peer: here === undefined ? null : router.Name,
-  };
+  const label = name === undefined ? address : `${name} (${address})`;
+  if (here !== undefined) return { label, address, peer: router.Name };
+  // The caller finds a reachable owner with a probe, which an absent owner cannot answer.
+  const absent = listAbsentHosts(report);
+  const owner =
+    entry === undefined
+      ? findOnAbsentHost(address, absent, report)?.host
+      : absent.find(
+          ({ peer }) => peer === entry.Origin && entry.ContainerID !== EXTERNAL_ADDRESS_ID,
+        );
+  return { label, address, peer: owner?.peer ?? null };
 }
 
 /**
@@ -185,11 +202,16 @@ function findWorkload(
 }
 
 /** Returns a host's nickname, followed by its peer name if the nickname is ambiguous. */
-export function formatHostLabel(
-  peer: string,
-  { Router: router }: Pick<RouterStatusReport, 'Router'>,
-): string {
-  const peers = router.Peers ?? [];
+export function formatHostLabel(peer: string, report: RouterStatusReport): string {
+  const present = report.Router.Peers ?? [];
+  const peers = present.some(({ Name }) => Name === peer)
+    ? present
+    : [
+        ...present,
+        ...listAbsentHosts(report).flatMap((host) =>
+          host.peer === peer ? { Name: peer, NickName: host.nickname } : [],
+        ),
+      ];
   const nickname = peers.find(({ Name }) => Name === peer)?.NickName ?? '';
   const isUnique = peers.filter(({ NickName }) => NickName === nickname).length === 1;
   if (nickname === '') return peer;

@@ -219,7 +219,7 @@ class Connections {
     // `WeaveNet.Connections` has the same order as `Router.Connections`.
     this.#extras = weaveNet?.Connections ?? [];
     this.#membership = getMembershipState(report);
-    this.#reachesLegacyPeer = weaveNet?.Members?.LegacyPeers.some((one) => one.Reachable) ?? false;
+    this.#reachesLegacyPeer = weaveNet?.Members?.LegacyPeers?.some((one) => one.Reachable) ?? false;
     for (const [index, { Peer }] of this.#extras.entries()) {
       if (Peer === null || Peer === undefined) continue;
       // Prefer the established connection. A peer may also have failed attempts at other addresses.

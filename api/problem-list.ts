@@ -136,10 +136,11 @@ const MAX_UNMATCHED_RULES = 5;
 /**
  * Reports the hosts that do not enforce the access rules, and the rules whose target is missing,
  * because the intended workload may be open. A missing source opens nothing, so it is no problem.
+ * A rule whose target may be on an absent host is still needed, so its removal is never advised.
  */
 function findRuleProblems({ WeaveNet: extras }: RouterStatusReport): Problem[] {
   const { Unenforced: gaps = [], Unmatched = [] } = extras?.Rules ?? {};
-  const unmatched = Unmatched.filter(({ Side }) => Side === 'target');
+  const unmatched = Unmatched.filter(({ Side, Cause }) => Side === 'target' && Cause === 'missing');
   const total = `${unmatched.length} rules in total match nothing`;
   return [
     ...gaps.map((host) =>

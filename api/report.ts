@@ -127,6 +127,12 @@ export interface ExtendedDnsReport {
   readonly Addresses: readonly string[];
   readonly LiveEntries: number;
   readonly Tombstones: number;
+  /** The names that hosts had when they disappeared. They do not resolve. */
+  readonly LastSeen?: readonly {
+    readonly Hostname: string;
+    readonly Address: string;
+    readonly Origin: string;
+  }[];
   readonly Queries: readonly {
     readonly Type: string;
     readonly Rcode: string;

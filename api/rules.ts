@@ -88,6 +88,10 @@ export interface UnmatchedRule {
    * source, the rule allows nothing.
    */
   readonly Side: 'source' | 'target';
+  /** The name or network on that side. */
+  readonly Endpoint: string;
+  /** `untrusted` marks a source name that exists. For the others, see absent-hosts.ts. */
+  readonly Cause: 'missing' | 'unreachable' | 'unchecked' | 'untrusted';
   readonly Reason: string;
 }
 

@@ -179,6 +179,8 @@ export interface HostInspector {
    */
   disabledForwardingSysctl(): string | null;
   hasDefaultRoute(): boolean;
+  /** Returns the address that `weave join-token` prints, in CIDR notation, or null if none. */
+  underlayCidr(): string | null;
   /**
    * Reports whether strict reverse-path filtering (`rp_filter`) is enabled on the Weave bridge or
    * on the interface of the default route.

@@ -42,6 +42,9 @@ export const TOMBSTONE_LIFETIME_SECONDS = 1800;
  */
 const TOMBSTONES_PER_EVICTION = 1000;
 
+/** Maximum number of address records to remember for hosts that have disappeared. */
+const MAX_LAST_SEEN_ENTRIES = 5_000;
+
 type Entries = Map<string, DnsNameEntry>;
 
 export interface NameMergeResult {
@@ -89,6 +92,8 @@ export class DnsNameTable {
    * Number of deleted entries (tombstones) stored for each peer. Peers that have none are omitted.
    */
   readonly #tombstones = new Map<PeerName, number>();
+  /** The last A records of the peers that were dropped, oldest first. They are never served. */
+  #lastSeen: readonly DnsNameEntry[] = [];
   #size = 0;
   #revision = 0;
 
@@ -220,7 +225,16 @@ export class DnsNameTable {
   dropPeer(origin: PeerName): void {
     const entries = this.#byOrigin.get(origin);
     if (entries === undefined) return;
+    this.#lastSeen = [
+      ...this.#lastSeen.filter((entry) => entry.origin !== origin),
+      ...[...entries.values()].filter((entry) => entry.type === 'A' && isLiveNameEntry(entry)),
+    ].slice(-MAX_LAST_SEEN_ENTRIES);
     for (const [identity, entry] of entries) this.#drop(identity, entry);
+  }
+
+  /** The A records that peers had when they were dropped, unless they have published since. */
+  get lastSeen(): readonly DnsNameEntry[] {
+    return this.#lastSeen.filter(({ origin }) => !this.hasEntriesOf(origin));
   }
 
   hasEntriesOf(origin: PeerName): boolean {

@@ -1,5 +1,10 @@
 /** `weave allow` adds, removes and lists access rules, and synchronises them with a file. */
 
+import {
+  explainMissingName,
+  explainUnmatchedRules,
+  listAbsentHosts,
+} from '../../api/absent-hosts.js';
 import { assessHostHealth } from '../../api/host-health.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import {
@@ -10,6 +15,7 @@ import {
   type UnmatchedRule,
 } from '../../api/rules.js';
 import { errorText } from '../../core/errors.js';
+import { checkLiveness } from '../check-liveness.js';
 import { type Command, type CommandContext, joinLines, printResult } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
@@ -92,14 +98,17 @@ export const allow: Command = {
     const { target, rules, unknown, deniedConnections } = reply;
     const report = await waitForGossipAndFetchReport(context);
     if (reply.isSigned) await warnIfUnconfirmed(report, context);
-    const heading = reply.isExternal
-      ? `${target} is outside the overlay and its routes, so these rules do not protect it:`
-      : `${target} now accepts only:`;
+    const { isExternal } = reply;
+    const outside =
+      listAbsentHosts(report).length === 0
+        ? `${target} is outside the overlay and its routes, so these rules do not protect it:`
+        : `No reachable host has ${target}, so these rules protect it only if it is on an unreachable host:`;
+    const heading = isExternal ? outside : `${target} now accepts only:`;
     const lines = [
       rules.length === 0 ? `${target} has no rules now.` : heading,
       ...indented(rules),
-      ...(reply.isExternal && rules.length > 0 ? [NO_EGRESS_RULES] : []),
-      ...listed('Names that do not match any workload or host yet', isNew ? unknown : []),
+      ...(isExternal && rules.length > 0 ? [NO_EGRESS_RULES] : []),
+      ...formatUnknownNames(isNew ? unknown : [], report),
       ...listed('Existing connections that are now denied', deniedConnections),
       ...enforcementGaps(report),
     ];
@@ -128,10 +137,34 @@ const formatDifference = ({ added, removed, opened }: RuleFileReply): string[] =
   ...listed('Targets that lose their last rule', opened),
 ];
 
-const formatUnmatched = (unmatched: readonly UnmatchedRule[]): string[] => [
-  ...(unmatched.length === 0 ? [] : ['Rules that currently match nothing:']),
-  ...indented(unmatched.map(({ Rule, Reason }) => `${Rule} (${Reason})`)),
-];
+const MATCH_NOTHING = 'Rules that currently match nothing:';
+const UNMATCHED_HEADINGS: Readonly<Record<UnmatchedRule['Cause'], string>> = {
+  missing: MATCH_NOTHING,
+  untrusted: MATCH_NOTHING,
+  unreachable: 'Rules that refer to an unreachable host:',
+  unchecked: 'Rules that could not be checked:',
+};
+
+const formatUnmatched = (unmatched: readonly UnmatchedRule[]): string[] =>
+  [...new Set(Object.values(UNMATCHED_HEADINGS))].flatMap((heading) => {
+    const rules = unmatched.filter(({ Cause }) => UNMATCHED_HEADINGS[Cause] === heading);
+    const lines = rules.map(({ Rule, Reason }) => `${Rule} (${Reason})`);
+    return lines.length === 0 ? [] : [heading, ...indented(lines)];
+  });
+
+/** Lists the names in a new rule that match nothing, grouped by the cause. */
+function formatUnknownNames(names: readonly string[], report: RouterStatusReport): string[] {
+  const absent = listAbsentHosts(report);
+  const having = (cause: UnmatchedRule['Cause']): string[] =>
+    names.filter(
+      (name) => (explainMissingName(name, absent, report)?.Cause ?? 'missing') === cause,
+    );
+  return [
+    ...listed('Names that do not match any workload or host yet', having('missing')),
+    ...listed('Names on unreachable hosts', having('unreachable')),
+    ...listed('Names that could not be checked', having('unchecked')),
+  ];
+}
 
 async function checkRuleFile(text: string, context: CommandContext): Promise<number> {
   const reply = await context.router.call(AllowRuleEndpoints.applyFile, { text, mode: 'check' });
@@ -139,8 +172,9 @@ async function checkRuleFile(text: string, context: CommandContext): Promise<num
   const isEqual = difference.length === 0;
   const lines = isEqual ? [`The rules match the file (${countRules(reply.count)}).`] : difference;
   printResult(context, joinLines(lines), reply);
-  const gaps = enforcementGaps(await context.router.report());
-  for (const line of [...formatUnmatched(reply.unmatched), ...gaps]) context.note(line);
+  const report = await context.router.report();
+  const unmatched = formatUnmatched(explainUnmatchedRules(reply.unmatched, report));
+  for (const line of [...unmatched, ...enforcementGaps(report)]) context.note(line);
   return isEqual ? EXIT_CODES.ok : EXIT_CODES.failed;
 }
 
@@ -166,7 +200,7 @@ async function applyRuleFile(
   const lines = [
     ...difference,
     `The rules ${isChanged ? 'now' : 'already'} match the file (${countRules(reply.count)}).`,
-    ...formatUnmatched(reply.unmatched),
+    ...formatUnmatched(explainUnmatchedRules(reply.unmatched, report)),
     ...listed('Existing connections that are now denied', reply.deniedConnections),
     ...enforcementGaps(report),
   ];
@@ -239,6 +273,7 @@ async function requireConsent(question: string, { host }: CommandContext): Promi
 }
 
 async function listRules(context: CommandContext): Promise<number> {
+  await checkLiveness(context);
   const report = await context.router.report();
   const {
     Rules: rules = [],

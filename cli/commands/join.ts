@@ -27,6 +27,7 @@ import { waitForFirstPeerConnection } from '../first-connection.js';
 import type { AcceptedJoin } from '../host-actions.js';
 import { formatJoinCommand, type JoinInvitation, requestJoinInvitation } from '../issue-token.js';
 import { findOptionValue, parseCommandArgs, removeOptionFromArgs } from '../parse-args.js';
+import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
 import { checkHostRequirements, launchRouter, parseLaunchRequest } from './launch.js';
 import { findHost } from './members.js';
 
@@ -81,6 +82,7 @@ export const joinToken: Command = {
         `Run this command as root on the other host. The token is valid for ${ttl} and can be used by ${hosts}. ${describeTokenRights(issued)}`,
       );
     }
+    await warnIfUnjoinable((await context.router.report()).Router.Port, context);
     if (replaces !== undefined && !context.json) {
       context.note(
         `The host that uses the token takes over the name, the address ranges and the access of ${replaces}, whose key is then revoked.`,

@@ -8,11 +8,13 @@ import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';
+import { isAwaitingFirstPeer } from '../doctor/firewall-checks.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
 import { waitForFirstPeerConnection } from '../first-connection.js';
 import { formatCommandHelp } from '../help.js';
 import type { LaunchRequest } from '../host-actions.js';
 import { formatJoinCommand, requestJoinInvitation } from '../issue-token.js';
+import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
 
 const START_TIMEOUT_MS = 30_000;
 const POLL_MS = 100;
@@ -87,9 +89,17 @@ export const launch: Command = {
   ],
   async run(args, context) {
     const exitCode = await launchRouter(args, context);
-    const isInteractive = context.host.isTerminal && !context.json && !args.includes('--help');
-    if (exitCode !== EXIT_CODES.ok || !isInteractive) return exitCode;
-    const { Targets: targets } = (await context.router.report()).Router;
+    const isQuery = args.includes('--help') || args.includes('--check-config');
+    if (exitCode !== EXIT_CODES.ok || isQuery) return exitCode;
+    const report = await context.router.report().catch((error: unknown) => {
+      // The router of a cloned VM restarts itself to take a new peer name.
+      if (error instanceof RouterUnreachableError) return null;
+      throw error;
+    });
+    if (report === null) return exitCode;
+    if (isAwaitingFirstPeer(report)) await warnIfUnjoinable(report.Router.Port, context);
+    if (!context.host.isTerminal || context.json) return exitCode;
+    const { Targets: targets } = report.Router;
     const hasPeers = targets !== null && targets.length > 0;
     const fault = hasPeers ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS) : null;
     if (fault === null) await showJoinLine(context);

@@ -1,4 +1,5 @@
 /** `weave ping` measures latency and packet loss to a host or workload over the overlay. */
+import { describeAbsentHosts, listAbsentHosts } from '../../api/absent-hosts.js';
 import {
   formatHostLabel,
   NAME_LOOKUP_API_ENDPOINT,
@@ -14,6 +15,7 @@ import {
 import { formatSetMtuCommand, suggestWorkloadMtu } from '../../api/problem-list.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
+import { checkLiveness } from '../check-liveness.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
@@ -61,10 +63,13 @@ export const ping: Command = {
     const intervalMs = 1000 * number('interval', 1, 0.01, 3600);
     const bytes = Math.round(number('size', DEFAULT_BYTES, MIN_PING_BYTES, MAX_PING_BYTES));
     const { router } = context;
-    const [report, target] = await Promise.all([
-      router.report(),
-      router.call(NAME_LOOKUP_API_ENDPOINT, { name: targetName }),
-    ]);
+    const target = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: targetName });
+    let report = await router.report();
+    // Only the first hop to a relayed host is pinged, which says nothing about the host itself.
+    if (target.address === null && getLinkDetails(target.peer ?? '', report) === null) {
+      await checkLiveness(context);
+      report = await router.report();
+    }
     const run = new PingSession(context, report, target);
     if (switches.has('sweep')) return await run.sweep();
     return await run.series(count, intervalMs, bytes);
@@ -244,7 +249,7 @@ class PingSession {
     const { Router, WeaveNet } = this.#report;
     const index = WeaveNet?.Connections.findIndex(({ Peer }) => Peer === peer) ?? -1;
     const info = Router.Connections?.[index]?.Info.trim() ?? '';
-    const reason = info === '' ? 'no working connection' : info;
+    const reason = info === '' ? 'the host is unreachable' : `the host is unreachable (${info})`;
     return `${reason}; run 'weave doctor' for a suggested fix`;
   }
 
@@ -276,15 +281,20 @@ class PingSession {
       ({ Address, Tombstone }) => Address === address && Tombstone === 0,
     );
     const ownerPeer = peer ?? registered?.Origin ?? null;
-    if (ownerPeer === null)
-      return `${address} is not in use, or its host is unreachable; see 'weave status'`;
+    if (ownerPeer === null) {
+      await checkLiveness(this.#context);
+      const absent = listAbsentHosts(await this.#context.router.report());
+      return absent.length === 0
+        ? `all hosts are reachable, so no running workload has ${address}`
+        : `cannot check whether ${address} is in use, because ${describeAbsentHosts(absent)}; see 'weave status'`;
+    }
     const name = formatHostLabel(ownerPeer, this.#report);
     if (ownerPeer === this.#report.Router.Name) {
       return `${address} is assigned on this host; run 'weave ps' to check that the workload is still running`;
     }
     const next = findMeshRoute(this.#report.Router.Name, ownerPeer, this.#report)?.[1];
     if (next === undefined)
-      return `${address} is on ${name}, which is unreachable: ${this.#unreachableReason(ownerPeer)}`;
+      return `${address} is on ${name}, but ${this.#unreachableReason(ownerPeer)}`;
     const { milliseconds } = await this.#context.router.call(
       PING_ENDPOINT,
       buildPingQuery({ peer: next, packetBytes: 64 }),

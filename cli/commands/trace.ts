@@ -1,6 +1,11 @@
 /** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
 import {
+  describeAbsentHost,
+  describeAbsentHosts,
+  listAbsentHosts,
+} from '../../api/absent-hosts.js';
+import {
   formatHostLabel,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
@@ -60,7 +65,13 @@ export const trace: Command = {
     const legs = hops === null ? [] : buildPathHops(hops, report);
     const relays = hops === null ? null : describeRelays(hops, report);
     const hasRules = report.WeaveNet?.Rules !== undefined && report.WeaveNet.PodNetwork == null;
-    const policies = await explainPolicies(source, destination, port, hasRules, context);
+    const absent = listAbsentHosts(report);
+    const lost = absent.find(({ peer }) => peer === source.peer || peer === destination.peer);
+    // The names of an absent host no longer resolve, so no rule would seem to apply to them.
+    const policies =
+      lost === undefined
+        ? await explainPolicies(source, destination, port, hasRules, context)
+        : { allowed: null, lines: [`not checked, because ${describeAbsentHosts([lost])}`] };
     const refusals = await probeFirewall(
       { source, destination, port: wanted, report, attachments },
       context,
@@ -68,19 +79,22 @@ export const trace: Command = {
     const name = (peer: string | null): string =>
       peer === null ? 'an unknown host' : formatHostLabel(peer, report);
     const missing = [source, destination].filter(({ peer }) => peer === null);
+    const hint = absent.length === 0 ? '' : `; ${describeAbsentHosts(absent)}`;
     const fault =
-      missing.length > 0
-        ? `no reply from ${missing.map(({ label }) => label).join(' and ')}`
-        : hops === null
-          ? `no route from ${name(source.peer)} to ${name(destination.peer)}; run 'weave status peers' to list connections, and 'weave doctor' to diagnose missing ones`
-          : null;
+      lost !== undefined
+        ? `no route to ${describeAbsentHost(lost)}; run 'weave doctor'`
+        : missing.length > 0
+          ? `no reply from ${missing.map(({ label }) => label).join(' and ')}${hint}`
+          : hops === null
+            ? `no route from ${name(source.peer)} to ${name(destination.peer)}; run 'weave status peers' to list connections, and 'weave doctor' to diagnose missing ones`
+            : null;
     const line = ({ label, address, peer }: ResolvedEndpoint): string =>
       address === null ? `${label}\n` : `${label} on ${name(peer)}\n`;
     const text = [
       line(source),
       ...legs.map(({ to: next, details }) => {
-        const hint = details === null ? ` (run 'weave trace' on ${name(next)})` : '';
-        return `  -> ${name(next)}: ${describeLink(details)}${hint}\n`;
+        const more = details === null ? ` (run 'weave trace' on ${name(next)})` : '';
+        return `  -> ${name(next)}: ${describeLink(details)}${more}\n`;
       }),
       ...(relays === null ? [] : [`  ${relays}\n`]),
       ...(hops?.length === 1 ? ['  via the local bridge, not encrypted\n'] : []),

@@ -185,6 +185,7 @@ async function probeFirewall(
     attachments,
     listeningPorts: sources.listeningPorts,
     isGateway,
+    underlayCidr: sources.underlayCidr(),
   });
   const verdicts = await sources.probeFirewall(probes.map(({ packet }) => packet));
   // A blocked connection is no problem if other hosts relay the traffic.

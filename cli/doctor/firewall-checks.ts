@@ -11,6 +11,7 @@ import {
   isPeerUnresponsive,
 } from '../../api/connection-problems.js';
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
+import { assessHostHealth } from '../../api/host-health.js';
 import { ALLOW_RULES_NFT_TABLE, NFT_TABLE, NPC_NFT_TABLE } from '../../api/host-resources.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
@@ -66,6 +67,8 @@ export interface FirewallProbeInputs {
   readonly listeningPorts: HostInspector['listeningPorts'];
   /** Whether this host forwards packets and has a default route. */
   readonly isGateway: boolean;
+  /** The address at which other hosts reach this host, in CIDR notation. */
+  readonly underlayCidr?: string | null;
 }
 
 const MAX_HOSTS = 4;
@@ -85,10 +88,34 @@ const HTTPS = 443;
 const TRUST_OVERLAY = '--zone=trusted --change-interface=weave';
 
 export function buildFirewallProbes(inputs: FirewallProbeInputs): FirewallProbe[] {
+  const { report, underlayCidr = null } = inputs;
   return [
-    ...underlayProbes(inputs.report),
+    // A host that has peers may connect to them without accepting connections itself.
+    ...(isAwaitingFirstPeer(report) ? buildJoinProbes(report.Router.Port, underlayCidr) : []),
+    ...underlayProbes(report),
     ...FAMILIES.flatMap((one) => overlayProbes(inputs, one)),
   ];
+}
+
+/** Returns whether this host knows no other host, so that the next one has to connect to it. */
+export const isAwaitingFirstPeer = (report: RouterStatusReport): boolean =>
+  assessHostHealth(report).length <= 1;
+
+/**
+ * Builds the probes for the traffic of a new host. They come from this host's own subnet, because
+ * firewalls often open a port only to the LAN.
+ */
+export function buildJoinProbes(toPort: number, underlayCidr: string | null): FirewallProbe[] {
+  if (underlayCidr === null) return [];
+  const to = stripPrefixLength(underlayCidr);
+  const from = findUnusedAddress(underlayCidr, [to]) ?? EXTERNAL_ADDRESS[detectFamily(to)];
+  return (['tcp', 'udp'] as const).map((protocol) => {
+    const probe = inboundProbe({ protocol, from, fromPort: CLIENT_PORT, to, toPort });
+    const purpose = protocol === 'tcp' ? 'need to join' : 'need for full speed';
+    const what = `incoming ${protocol.toUpperCase()} to port ${toPort}, which other hosts ${purpose}`;
+    const mayBeIntended = protocol === 'udp';
+    return { ...probe, traffic: { ...probe.traffic, subject: 'firewall', what, mayBeIntended } };
+  });
 }
 
 /**

@@ -14,16 +14,32 @@ import type { DoctorDataSources } from './sources.js';
 /** Maximum number of entries of one kind. `weave allow` prints the full lists. */
 const MAX_SHOWN = 5;
 
-/** Lists the rules without a source and the denied traffic. Neither is a problem. */
+/** Lists the rules that are idle or could not be checked, and the denied traffic. */
 export function describeRules(report: RouterStatusReport): Problem[] {
   const { Unmatched: unmatched = [], Denied: denied = [] } = report.WeaveNet?.Rules ?? {};
-  return [
+  const unchecked = unmatched
+    .filter(({ Side, Cause }) => Side === 'target' && Cause === 'unchecked')
+    .slice(0, MAX_SHOWN)
+    .map(({ Rule, Reason }) =>
+      createSkippedCheck(
+        `rules/${Rule}`,
+        `the rule ${Rule} could not be checked, because ${Reason}`,
+      ),
+    );
+  const notes = [
     ...unmatched
-      .filter(({ Side }) => Side === 'source')
+      .filter(({ Cause }) => Cause === 'unreachable')
+      .slice(0, MAX_SHOWN)
+      .map(({ Rule, Reason }) => `the rule ${Rule} is idle: ${Reason}`),
+    ...unmatched
+      .filter(
+        ({ Side, Cause }) => Side === 'source' && Cause !== 'unreachable' && Cause !== 'unchecked',
+      )
       .slice(0, MAX_SHOWN)
       .map(({ Rule, Reason }) => `the rule ${Rule} allows nothing, because ${Reason}`),
     ...denied.slice(0, MAX_SHOWN).map((one) => `denied ${formatDeniedTraffic(one)}`),
-  ].map((text) => createPassedCheck('rules', text));
+  ];
+  return [...unchecked, ...notes.map((text) => createPassedCheck('rules', text))];
 }
 
 /**

@@ -15,6 +15,7 @@ import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import type { HostInspector } from '../host-actions.js';
 import { findIpv4DefaultRouteDevice } from './default-route.js';
+import { detectUnderlayCidr } from './own-address.js';
 
 const MAX_FAULT_CHARS = 300;
 const PEER_TIMEOUT_MS = 5000;
@@ -99,6 +100,8 @@ export const hostInspector: HostInspector = {
     const all = readRpFilter('all');
     return [BRIDGE, uplink].some((name) => Math.max(all, readRpFilter(name)) === 1);
   },
+
+  underlayCidr: detectUnderlayCidr,
 
   /** Returns the ports of TCP sockets that listen on the wildcard address. */
   listeningPorts(family) {

@@ -32,6 +32,15 @@ export function detectUnderlayAddress(): Ip | null {
   return chooseUnderlayAddress(networkInterfaces(), { route, ipv6_route, if_inet6 });
 }
 
+/** Returns the result of `detectUnderlayAddress` with its prefix length. */
+export function detectUnderlayCidr(): string | null {
+  const ip = detectUnderlayAddress();
+  const addresses = Object.values(networkInterfaces()).flatMap((list = []) => list);
+  return (
+    addresses.find(({ address }) => ip !== null && parseIpOrNull(address) === ip)?.cidr ?? null
+  );
+}
+
 /**
  * Returns the address at which other hosts are most likely to reach this host. The interface of the
  * default route is preferred, to avoid storage and management networks. IPv4 is preferred to IPv6,

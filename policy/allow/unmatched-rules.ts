@@ -44,11 +44,12 @@ export function findUnmatchedRules(evaluator: RuleEvaluator, known: KnownTargets
       const Reason = isNamedEndpoint(to)
         ? `no workload or host is called ${to}`
         : `${to} is outside the overlay and its routes`;
-      return [{ ...names, Side: 'target', Reason }];
+      return [{ ...names, Side: 'target', Endpoint: to, Cause: 'missing', Reason }];
     }
     if (!isNamedEndpoint(from) || evaluator.trustedAddresses(from).size > 0) return [];
     const Reason = explainUnmatchedSource(from, evaluator);
-    return [{ ...names, Side: 'source', Reason }];
+    const Cause = evaluator.entriesOf(from).length === 0 ? 'missing' : 'untrusted';
+    return [{ ...names, Side: 'source', Endpoint: from, Cause, Reason }];
   });
 }
 

@@ -6,6 +6,7 @@
  * Source: docs/reference/http-api.md 7 (connection states), 8.
  */
 
+import { explainUnmatchedRules } from '../../api/absent-hosts.js';
 import type { ReportSection } from '../../api/feature.js';
 import { assembleProblems, explainNotReady } from '../../api/problem-list.js';
 import type {
@@ -68,6 +69,11 @@ export function buildReport(input: ReportInput): RouterStatusReport {
     ...merged(input, 'legacy'),
     WeaveNet: extras,
   };
+  // The rules and the absent hosts come from different sections, so they are combined here.
+  if (extras.Rules !== undefined) {
+    const Unmatched = explainUnmatchedRules(extras.Rules.Unmatched, report);
+    extras.Rules = { ...extras.Rules, Unmatched };
+  }
   const reported = [
     ...input.problems,
     ...(input.sections ?? []).flatMap(({ problems = [] }) => problems),

@@ -354,6 +354,7 @@ export class NameService implements DnsNameOperations {
         )
         .map(({ hostname }) => hostname),
       tombstones: table.tombstoneCount,
+      lastSeen: table.lastSeen,
       counters,
       clockSkewS: this.#names.clockSkewS(this.#deps.env.clock.nowMs()),
       server: this.#server.status(),

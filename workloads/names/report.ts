@@ -3,6 +3,7 @@
  * and the fields added in version 3.
  */
 import type { DnsStatusReport, ExtendedDnsReport } from '../../api/report.js';
+import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
 import { toSortedDictionary } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
@@ -33,6 +34,8 @@ export interface DnsReportInput {
   readonly address: string;
   readonly entries: readonly DnsNameEntry[];
   readonly tombstones: number;
+  /** The last A records of the hosts that have disappeared. */
+  readonly lastSeen?: readonly DnsNameEntry[];
   readonly counters: Readonly<Record<string, number>>;
   /**
    * The difference in seconds between a peer's clock and this host's clock. It is only set while
@@ -71,10 +74,19 @@ function dataText({ type, data }: DnsNameEntry): string {
 
 export function buildExtendedDnsReport(input: DnsReportInput): ExtendedDnsReport {
   const { counts, addresses } = input.server;
+  // A name from `weave dns-add` does not say which host has its address.
+  const lastSeen = (input.lastSeen ?? [])
+    .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
+    .map(({ hostname, data, origin }) => ({
+      Hostname: escapeUnprintable(hostname),
+      Address: data,
+      Origin: formatPeerName(origin),
+    }));
   return {
     Addresses: [...addresses],
     LiveEntries: input.entries.filter(isLiveNameEntry).length,
     Tombstones: input.tombstones,
+    ...(lastSeen.length > 0 && { LastSeen: lastSeen }),
     Queries: counts.queries.map(({ type, rcode, count }) => ({
       Type: type,
       Rcode: rcode,

@@ -207,6 +207,7 @@ e2e(
     const workload = lab.addNetns('w');
     await h1.weaveOk('attach', '10.2.1.1/24', workload);
     assert.doesNotMatch(await weave('doctor'), /blocks/);
+    await run('ufw', 'allow', '6783');
     await run('ufw', '--force', 'enable');
     const closed = /blocks connections from the overlay to TCP port 8000 .*\n +-> (ufw [\w ]+)/;
     const [, command = ''] = closed.exec(await weave('doctor')) ?? [];

@@ -1,4 +1,4 @@
-/** Tests how `weave launch` saves and reuses its options and peers. */
+/** Tests how `weave launch` saves and reuses its options and peers, and what it warns about. */
 import assert from 'node:assert/strict';
 import { e2e } from '../../support/e2e.js';
 import { WEAVE } from '../../support/lab/host.js';
@@ -65,5 +65,40 @@ e2e(
     done`;
     const { stdout, stderr } = await run([...HOST, 'sh', '-ec', script], { timeoutMs: 120_000 });
     assert.equal(stdout, '192.0.2.2 192.0.2.3\n192.0.2.1 192.0.2.2\n', stderr);
+  },
+);
+
+e2e(
+  'weave launch, join-token and doctor print a working fix if a firewall keeps new hosts out',
+  ['unshare'],
+  async () => {
+    const script = `
+    for folder in /etc /run /var/lib /var/log; do mount -t tmpfs tmpfs $folder; done
+    ip link set lo up
+    mount -t sysfs sysfs /sys
+    ip link add eth0 up type veth peer name lan
+    ip link set lan up
+    ip address add 192.0.2.1/24 dev eth0
+    nft 'add table inet own; add chain inet own in { type filter hook input priority 0; policy drop; }'
+    nft 'add rule inet own in iif lo accept'
+    weave() { '${process.execPath}' '${WEAVE}' "$@"; }
+    weave launch --password= ${ARGS} 2>&1; echo ---
+    weave join-token 2>&1; echo ---
+    weave doctor | tee /run/doctor; echo ---
+    sed -n 's/^ *-> \\(nft .*\\)/\\1/p' /run/doctor | sh
+    weave doctor; echo ---
+    nft 'flush chain inet own in; add rule inet own in ip saddr 192.0.2.0/24 accept'
+    weave join-token 2>&1
+    weave stop`;
+    const { stdout, stderr } = await run([...HOST, 'sh', '-c', script], { timeoutMs: 120_000 });
+    const [launch = '', token = '', doctor = '', fixed = '', lanOnly = ''] = stdout.split('---\n');
+    for (const output of [launch, token, doctor]) {
+      assert.match(output, /blocks incoming TCP to port 6783.*\n +-> nft /, stdout + stderr);
+      assert.match(output, /blocks incoming UDP to port 6783.*\n +-> nft /);
+    }
+    assert.match(doctor, /^FAULT .*blocks incoming TCP/m);
+    assert.match(fixed, /No faults found/);
+    assert.doesNotMatch(fixed + lanOnly, /blocks/);
+    assert.match(lanOnly, /join 192\.0\.2\.1/);
   },
 );

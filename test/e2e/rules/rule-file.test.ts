@@ -134,5 +134,33 @@ e2e(
         bypassed.stdout,
       );
     }
+
+    // A host that loses power takes its names with it, but its rules are not typos.
+    assert.equal((await h1.weave('trace', 'web', 'bd')).code, 2);
+    lab.ip(h2.netns, ['link set eth0 down']);
+    await h2.stopRouter('SIGKILL');
+    for (const target of ['db', 'host2', db.ipv4]) {
+      const { stdout } = await h1.weave('trace', 'web', target);
+      assert.match(stdout, /FAULT: no route to host2, which is unreachable/);
+    }
+    const list = await waitFor('the names to expire', 60_000, async () => {
+      const text = await h1.weaveOk('allow');
+      return text.includes('db was last seen on host2') ? text : null;
+    });
+    assert.match(list, /unreachable host:\n( {2}.*\n)* {2}web -> host2 /);
+    assert.match(list, /could not be checked:\n( {2}.*\n)* {2}web -> bd /);
+    // The events still hold the warning about `bd` from the time when host2 was reachable.
+    const current = { ...JSON.parse((await h1.api('GET', '/overview')).body), events: [] };
+    const status = JSON.stringify(current) + (await h1.weave('doctor')).stdout;
+    assert.doesNotMatch(list + status, /--remove|protects? nothing|match nothing/);
+    for (const target of ['db', 'host2', db.ipv4]) {
+      const { stdout } = await h1.weave('trace', 'web', target);
+      assert.match(stdout, /no route to host2, which is unreachable.*\nPolicies: not checked/);
+      const ping = await h1.weave('ping', '--count=1', target);
+      assert.match(ping.stdout + ping.stderr, /host2.* the host is unreachable/);
+    }
+    const unknown = await h1.weave('trace', 'web', 'bd');
+    assert.equal(unknown.code, 1);
+    assert.match(unknown.stderr, /cannot check whether "bd" exists: .*host2 is unreachable/);
   },
 );

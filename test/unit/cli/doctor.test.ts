@@ -23,6 +23,7 @@ const HEALTHY: DoctorDataSources = {
   isMeshPortInUse: () => false,
   disabledForwardingSysctl: () => null,
   hasDefaultRoute: () => true,
+  underlayCidr: () => null,
   hasStrictRpFilter: () => false,
   listeningPorts: () => [],
   hasUfw: () => false,

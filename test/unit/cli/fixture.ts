@@ -179,6 +179,7 @@ export class FakeHost implements HostActions {
     isMeshPortInUse: () => false,
     disabledForwardingSysctl: () => null,
     hasDefaultRoute: () => true,
+    underlayCidr: () => null,
     hasStrictRpFilter: () => false,
     listeningPorts: () => [],
     hasUfw: () => false,

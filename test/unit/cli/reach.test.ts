@@ -49,7 +49,10 @@ function meshReport(): RouterStatusReport {
     Router: {
       ...base.Router,
       Peers: [peer(1, to(2)), peer(2, to(1), to(3)), peer(3, to(2), to(1, false))],
-      UnicastRoutes: [{ Dest: H3, Via: H2 }],
+      UnicastRoutes: [
+        { Dest: H2, Via: H2 },
+        { Dest: H3, Via: H2 },
+      ],
       Connections: [
         {
           Address,
@@ -69,7 +72,7 @@ function meshReport(): RouterStatusReport {
     },
     WeaveNet: {
       Connections: [own],
-      Members: { Hosts: NAMES.map((Peer) => ({ Peer })) },
+      Members: { Hosts: NAMES.map((Peer) => ({ Peer })), LegacyPeers: [] },
     } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
   };
 }

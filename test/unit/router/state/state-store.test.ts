@@ -58,6 +58,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     hasEnabledForwarding: false,
     routeChoices: {},
     knownGateways: {},
+    legacyDatabaseDigest: null,
     activeGateways: {},
     clusterServices: null,
     routes: [],
