@@ -6,8 +6,11 @@
 
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
+import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import type { NftChainInfo, NftRuleInfo } from '../../core/nftables.js';
 import type { LinkState } from '../linux/link-state.js';
+import type { RoutedLanSubnets } from './host-ruleset.js';
+import { matchLocalTransit } from './unmasqueraded-lans.js';
 
 export interface ThirdPartyNftChainRef {
   /** The chain's full name as written in `nft` scripts: `family table chain`. */
@@ -31,6 +34,8 @@ export interface AcceptRuleConfig {
   readonly dnsInterfaces: readonly string[];
   /** The overlay networks in which this host has an address (`weave expose`), in CIDR notation. */
   readonly networks: readonly string[];
+  /** The IPv4 LANs that this host routes. */
+  readonly lans: Pick<RoutedLanSubnets, 'offered' | 'unmasqueraded'>;
   /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
 }
@@ -297,7 +302,8 @@ function inputRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): string
   return hasIpv6 && !isIptablesChain(chain) ? [...names, neighbours] : names;
 }
 
-function forwardRules(chain: ThirdPartyNftChain, { bridge, networks }: AcceptRuleConfig): string[] {
+function forwardRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): string[] {
+  const { bridge, networks, lans } = wanted;
   // With br_netfilter loaded, bridged frames also traverse the forward hook.
   const bridged = `iifname "${bridge}" oifname "${bridge}"`;
   const ipv6 = chain.family === 'ip' ? [] : networks.filter(isIpv6Network);
@@ -312,6 +318,11 @@ function forwardRules(chain: ThirdPartyNftChain, { bridge, networks }: AcceptRul
     ...ipv6.map((network) => `oifname "${bridge}" ip6 daddr ${network}`),
     `iifname "${bridge}"`,
   ];
+  if (chain.family !== 'ip6') {
+    const offered = formatUniqueSubnets(lans.offered);
+    rules.push(...offered.map((network) => `oifname "${bridge}" ip saddr ${network}`));
+    rules.push(...matchLocalTransit(lans.unmasqueraded));
+  }
   // Do not add the conntrack rule to a table that iptables-nft manages. iptables cannot list a
   // table that contains a native nftables `ct state` match. Omitting the rule only affects
   // workloads outside this host's overlay subnets.

@@ -89,12 +89,17 @@ export class ThirdPartyFirewallManager {
    * @param links The host's links, used to find Docker's bridges.
    * @returns Whether any rules were changed.
    */
-  async apply(networks: readonly string[], links: readonly LinkState[]): Promise<boolean> {
+  async apply(
+    networks: readonly string[],
+    links: readonly LinkState[],
+    { offered, unmasqueraded = [] }: AcceptRuleConfig['lans'],
+  ): Promise<boolean> {
     let repaired = false;
     const wanted = {
       bridge: this.#bridge,
       dnsPort: this.dnsPort,
       networks,
+      lans: { offered, unmasqueraded },
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
       dnsInterfaces: listDnsClientInterfaces(links, this.#bridge, this.#dockerBridges),
     };

@@ -20,7 +20,12 @@ import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { renderForgedIcmpDropRules, renderTrustedSubnetEgressRules } from './host-guards.js';
 import { type ExposedHostAddress, renderIsolationRules } from './isolation-rules.js';
-import { renderNoMasqueradeChain, type UnmasqueradedLan } from './unmasqueraded-lans.js';
+import {
+  matchServedLans,
+  renderLocalTransitChain,
+  renderNoMasqueradeChain,
+  type UnmasqueradedLan,
+} from './unmasqueraded-lans.js';
 
 /** The IPv4 LANs that are made reachable from the overlay with `weave route`. */
 export interface RoutedLanSubnets {
@@ -419,7 +424,8 @@ function clearMasqueradeMark(
 }
 
 /**
- * Returns the nftables chains for traffic from the overlay to LANs (`weave route`).
+ * Returns the nftables chains for traffic to LANs (`weave route`). It comes from the overlay, or
+ * from a LAN that is routed without masquerading, behind this host or another one.
  *
  * A LAN's gateway host masquerades this traffic by default, so LAN devices need no return route.
  * All other hosts keep the source address, so that the gateway can tell which workload sent a
@@ -428,26 +434,41 @@ function clearMasqueradeMark(
  */
 function lanChains(
   bridge: string,
-  { offered, reached, unmasqueraded = [], isExitNode = false }: RoutedLanSubnets,
+  lans: RoutedLanSubnets,
   exposures: readonly ExposedHostAddress[],
   isTracking: boolean,
 ): string[] {
+  const { offered, reached, remote = [], unmasqueraded = [], isExitNode = false } = lans;
   const overlay = formatUniqueSubnets(exposures.map(({ cidr }) => cidr));
   if (overlay.length === 0 || (offered.length + reached.length === 0 && !isExitNode)) return [];
   const from = `ip saddr { ${overlay.join(', ')} }`;
+  // nftables merges overlapping elements in an anonymous set.
+  const fromRemoteLans = `iifname "${bridge}" ip saddr { ${formatUniqueSubnets(remote).join(', ')} }`;
+  const clients = [
+    from,
+    ...(remote.length === 0 ? [] : [fromRemoteLans]),
+    ...matchServedLans(unmasqueraded).map((lan) => lan.from),
+  ];
+  const toOffered = formatUniqueSubnets(offered).map((lan) => `ip daddr ${lan}`);
+  const toInternet = `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }`;
+  const attached = (lans.attached ?? []).filter(({ address }) => !isIpv6(address));
+  const notAttached = formatUniqueSubnets(attached).map((subnet) => ` ip daddr != ${subnet}`);
+  const masqueraded = [
+    ...toOffered,
+    ...(isExitNode ? [`${toInternet} oifname != "${bridge}"`] : []),
+  ];
   const translated = [
-    ...renderNoMasqueradeChain(bridge, from, unmasqueraded, offered),
+    ...renderLocalTransitChain(bridge, unmasqueraded, [
+      ...toOffered,
+      ...(isExitNode ? [`${toInternet}${notAttached.join('')}`] : []),
+    ]),
+    ...renderNoMasqueradeChain(bridge, clients, unmasqueraded, offered),
     'chain lans {',
     'type nat hook postrouting priority 10; policy accept;',
     ...formatUniqueSubnets(reached).map(
       (lan) => `${from} ip daddr ${lan} oifname "${bridge}" snat to ip saddr`,
     ),
-    ...formatUniqueSubnets(offered).map((lan) => `${from} ip daddr ${lan} masquerade`),
-    ...(isExitNode
-      ? [
-          `${from} ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} } oifname != "${bridge}" masquerade`,
-        ]
-      : []),
+    ...masqueraded.flatMap((to) => clients.map((client) => `${client} ${to} masquerade`)),
     '}',
   ];
   return [

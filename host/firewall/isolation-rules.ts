@@ -13,7 +13,7 @@ import { isDockerBridge, isPodmanBridge } from '../../core/docker-bridges.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../core/ip.js';
 import type { LinkState } from '../linux/link-state.js';
-import type { UnmasqueradedLan } from './unmasqueraded-lans.js';
+import { matchServedLans, type UnmasqueradedLan } from './unmasqueraded-lans.js';
 
 export interface ExposedHostAddress {
   readonly cidr: Cidr;
@@ -146,9 +146,7 @@ function dropOverlaySources(
 
 /** Returns rules that admit each LAN that is routed without masquerading, on its own interface. */
 const admitRoutedLans = ({ ip, unmasqueraded }: IsolationInput): string[] =>
-  unmasqueraded
-    .filter(({ isServed, device }) => ip === 'ip' && isServed && device !== null)
-    .map(({ device, network }) => `iifname "${device}" ip saddr ${formatCidr(network)} return`);
+  ip === 'ip' ? matchServedLans(unmasqueraded).map(({ from }) => `${from} return`) : [];
 
 const listLanDevices = ({ unmasqueraded }: IsolationInput): string[] => [
   ...new Set(unmasqueraded.flatMap(({ device }) => device ?? [])),

@@ -47,6 +47,8 @@ export interface RoutedNetwork {
   readonly gatewayMacs: readonly string[];
   /** Whether this host is an approved gateway for the network. */
   readonly isServed: boolean;
+  /** The interface on which this host serves the network without masquerading, or null. */
+  readonly unmasqueradedDevice: string | null;
 }
 
 export interface GatewaySelectorDeps {

@@ -49,6 +49,7 @@ import {
 } from '../cluster-services/service-directory.js';
 import { ServiceProxy } from '../cluster-services/service-proxy.js';
 import { listAttachedPorts } from '../firewall/isolation-rules.js';
+import type { UnmasqueradedLan } from '../firewall/unmasqueraded-lans.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { createLanProber, type LanProber } from '../linux/lan-prober.js';
@@ -137,6 +138,8 @@ export class LanRouteService {
   /** The Service table as of the last check. */
   #serviceTable: SelectedServices | null = null;
   #serviceRangeStatuses: readonly ServiceRangeStatus[] = [];
+  /** This host's `--no-masquerade` LANs as of the last check. */
+  #unmasqueraded: readonly UnmasqueradedLan[] = [];
   #lastInputs = '';
   #idleChecks = 0;
   readonly #endChecks: readonly (() => void)[];
@@ -304,7 +307,9 @@ export class LanRouteService {
       // A host's peer name is also the MAC address of its bridge.
       const gatewayMacs = site.map(({ name }) => formatPeerName(name)).sort();
       const isServed = [...site, ...otherSites].some(({ name }) => name === self);
-      return [{ network, gatewayMacs, isServed }];
+      const own = this.#unmasqueraded.find((one) => formatCidr(one.network) === text);
+      const unmasqueradedDevice = own?.isServed === true ? own.device : null;
+      return [{ network, gatewayMacs, isServed, unmasqueradedDevice }];
     });
   }
 
@@ -335,13 +340,20 @@ export class LanRouteService {
     });
   }
 
-  /** Returns the route that a LAN needs to the overlay, or null if the gateway masquerades. */
+  /**
+   * Returns the routes that a LAN needs to the overlay and to the other LANs that keep their source
+   * addresses, or null if the gateway masquerades.
+   */
   #returnRoute({ name, offer }: Gateway): ReturnRoute | null {
     if (offer.masquerade) return null;
     const exposed = this.#exposed();
-    const subnets = formatUniqueSubnets(
-      exposed.length > 0 ? exposed : [this.#options.range ?? []].flat(),
-    );
+    const own = parseRoutedNetwork(offer.network);
+    const subnets = formatUniqueSubnets([
+      ...(exposed.length > 0 ? exposed : [this.#options.range ?? []].flat()),
+      ...this.#unmasqueradedNetworks()
+        .map(parseRoutedNetwork)
+        .filter((other) => !cidrsOverlap(other, own)),
+    ]);
     return { gateway: this.#nicknameOf(name), subnets, via: offer.nic?.address ?? null };
   }
 
@@ -351,10 +363,9 @@ export class LanRouteService {
    */
   async #syncWorkloadRoutes(): Promise<void> {
     if (!this.#deps.isSynced()) return;
-    const selections = this.#selector.select();
+    const unmasqueraded = this.#unmasqueradedNetworks();
     const networks = this.#routeStatuses.flatMap(({ network, kind }) => {
-      const { available = [], unavailable = [] } = selections.get(network) ?? {};
-      const keepsSource = [...available, ...unavailable].some(({ offer }) => !offer.masquerade);
+      const keepsSource = unmasqueraded.includes(network);
       const isUsed = ['routed', 'offered', 'blocked'].includes(kind);
       return keepsSource && isUsed ? [parseRoutedNetwork(network)] : [];
     });
@@ -564,6 +575,7 @@ export class LanRouteService {
         const network = parse(offer);
         return { network, device: this.#linkTo(network)?.name ?? null, isServed: isServed(offer) };
       });
+    this.#unmasqueraded = unmasqueraded;
     const remote = this.#remoteLans();
     return host.setLans({
       ...(remote.length > 0 && { remote, attachedPorts: this.#attachedPorts() }),
@@ -620,9 +632,31 @@ export class LanRouteService {
     const { host, hostDeps } = this.#deps;
     const { ip, netns } = hostDeps;
     const smaller = this.#ownRoutes().filter(({ destination }) => covers(routes, destination));
-    const sources = [NO_SOURCE, ...this.#clientNetworks()];
+    const sources = [NO_SOURCE, ...this.#clientNetworks(), ...this.#lanSources()];
     const plan = { routes: [...routes, ...smaller], sources, keepsExisting };
     if (ip.syncLanRoutes(netns.host, plan)) host.routes.check();
+  }
+
+  /**
+   * Returns the offered LANs whose packets use the routes to other LANs. A masqueraded LAN needs
+   * them only to reply to a LAN that keeps its source addresses.
+   */
+  #lanSources(): Cidr[] {
+    const { store, mesh } = this.#deps;
+    const hasRemoteClients = this.#unmasqueradedNetworks().some((network) =>
+      store.state.routes.every((own) => own.network !== network),
+    );
+    return store.state.routes
+      .filter(({ masquerade }) => !masquerade || hasRemoteClients)
+      .filter(({ network }) => this.#approvals?.has(network, mesh.topology.self.name) ?? true)
+      .map(({ network }) => parseRoutedNetwork(network));
+  }
+
+  /** Returns the networks that have a gateway with `--no-masquerade`. */
+  #unmasqueradedNetworks(): string[] {
+    return [...this.#selector.select()].flatMap(([network, { available, unavailable }]) =>
+      [...available, ...unavailable].some(({ offer }) => !offer.masquerade) ? network : [],
+    );
   }
 
   /** Returns the source networks that use the routes: the overlay and Docker's bridges. */

@@ -315,7 +315,7 @@ export class ExposedAddressManager {
     await this.#rules.settle();
     await this.#applyTransitRules();
     this.#updateHealth();
-    return this.#foreign.apply(this.#networks(), links);
+    return this.#foreign.apply(this.#networks(), links, this.#lans);
   }
 
   /** Returns whether any exposed address is missing from the bridge. */
@@ -445,7 +445,7 @@ export class ExposedAddressManager {
     if (!this.#rules.isRunning) return;
     await this.#rules.settle();
     const knewNat = this.#foreign.hasNat;
-    await this.#foreign.apply(this.#networks(), this.#bridge.require().links);
+    await this.#foreign.apply(this.#networks(), this.#bridge.require().links, this.#lans);
     // The router's own rules depend on whether other programs use NAT. If that has just changed,
     // apply the router's rules again.
     if (this.#foreign.hasNat !== knewNat) await this.#rules.settle();

@@ -291,6 +291,37 @@ const filterRules = (targets: readonly string[]): string[] => [
   'goto log-drop',
 ];
 
+/**
+ * Builds the chains that filter the traffic between a `--no-masquerade` LAN and this host's other
+ * LANs, which never crosses the bridge. The LAN is matched by interface, so that a machine cannot
+ * evade the rules by using an address from elsewhere.
+ */
+function betweenLansChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]): Chains {
+  const served = routes.filter(({ isServed }) => isServed);
+  const lans = served.map(({ network }) => formatCidr(network));
+  const devices = new Set(served.flatMap(({ unmasqueradedDevice }) => unmasqueradedDevice ?? []));
+  if (devices.size === 0 || lans.length < 2) return {};
+  const crossings = [...devices].flatMap((device) => [
+    `iifname "${device}" oifname != "${device}"`,
+    ...lans.map((lan) => `ip saddr ${lan} iifname != "${device}" oifname "${device}"`),
+  ]);
+  return {
+    'between-lans': {
+      rules: [
+        ...lans.map((lan) => `ip saddr ${lan} fib saddr . iif oif exists jump mark-verified`),
+        ...crossings.map((match) => `${match} goto to-lans`),
+      ],
+    },
+    'to-lans': { rules: lans.map((lan) => `ip daddr ${lan} goto to-lan-targets`) },
+    'to-lan-targets': {
+      rules: [
+        ...toTargets(evaluator).map((to) => `${to} fib saddr . iif oif missing goto spoofed`),
+        'goto by-address',
+      ],
+    },
+  };
+}
+
 function hostTable(
   evaluator: RuleEvaluator,
   state: AllowRuleCompilerInput,
@@ -316,10 +347,12 @@ function hostTable(
   const hook = (name: string, priority: number, rules: readonly string[]) => ({
     [name]: { hook: `type filter hook ${name} priority ${priority};`, rules },
   });
+  const betweenLans = betweenLansChains(evaluator, state.routes);
   return {
     sets: { ...sets, ...addressSets('self', ownedAddresses) },
     chains: {
       ...chains,
+      ...betweenLans,
       'always-allow': { rules: [...isReply.map((match) => `${match} accept`), ...ALWAYS] },
       host: { rules: filterRules(targets) },
       'mark-verified': {
@@ -359,7 +392,7 @@ function hostTable(
       ]),
       ...hook('forward', -5, [
         `${from} ${notTo} goto by-address`,
-        `${notTo} accept`,
+        `${notTo} ${'between-lans' in betweenLans ? 'goto between-lans' : 'accept'}`,
         `${notFrom} jump routed-in`,
         ...tagReplies,
       ]),

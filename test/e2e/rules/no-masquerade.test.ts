@@ -1,6 +1,7 @@
 /**
  * Tests `weave route add --no-masquerade`. The scenarios build on each other. h1 is the only admin.
  *
+ *         till ──┐                      ┌── phone, Internet
  *   db, evil ── [h1] ─┬─ underlay ─┬─ [h2] .2 ─┬─ LAN: laptop .9, neighbour .10
  *                                  └─ [h3] .3 ─┘
  */
@@ -21,13 +22,19 @@ import { waitFor } from '../../support/wait.js';
 
 const OVERLAY = '10.36.0.0/24';
 const NEIGHBOUR = '192.168.1.10';
+const [PHONE, PHONES] = ['10.99.0.2', '10.99.0.0/24'];
+const [TILL, SHOP] = ['192.168.7.2', '192.168.7.0/24'];
+const SERVER = '203.0.113.80';
+const DROP_POLICY =
+  'table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }';
 
 /** Creates a namespace whose interface eth0 is connected to the interface `name` in `parent`. */
 function addMachine(lab: Lab, name: string, parent: string, cidr: string, gateway: string) {
   const netns = lab.addNetns(name);
   lab.addVethPair({ netns: parent, device: name }, { netns, device: 'eth0' }, 1500);
   lab.ip(netns, [`addr add ${cidr} dev eth0`, `route add default via ${gateway} dev eth0 onlink`]);
-  return Object.assign(new NamespaceSockets(lab, netns, [], 'eth0'), { netns });
+  const ipv4 = cidr.replace(/\/.*/, '');
+  return Object.assign(new NamespaceSockets(lab, netns, [IPP], 'eth0'), { netns, ipv4 });
 }
 
 async function setUp(lab: Lab) {
@@ -44,7 +51,12 @@ async function setUp(lab: Lab) {
     await Member.attach(h1, ['db'], [IPP]),
     await Member.attach(h2, ['open'], [IPP]),
   ];
-  return { h1, h2, h3, laptop, neighbour, db, open };
+  const phone = addMachine(lab, 'phone', h2.netns, `${PHONE}/24`, '10.99.0.1');
+  const till = addMachine(lab, 'till', h1.netns, `${TILL}/24`, '192.168.7.1');
+  const internet = addMachine(lab, 'wan', h2.netns, `${SERVER}/24`, '203.0.113.2');
+  lab.ip(h1.netns, ['addr add 192.168.7.1/24 dev till']);
+  lab.ip(h2.netns, ['addr add 10.99.0.1/24 dev phone', 'addr add 203.0.113.2/32 dev wan']);
+  return { h1, h2, h3, laptop, neighbour, db, open, phone, till, internet };
 }
 
 /** Waits until a connection succeeds and the server sees `source` as the client's address. */
@@ -64,7 +76,7 @@ async function expectSource(
 async function expectDropped(
   attack: string,
   attacker: NamespaceSockets,
-  target: Member,
+  target: NamespaceSockets & { readonly ipv4: string },
   witness: NamespaceSockets,
   address = target.ipv4,
 ) {
@@ -215,6 +227,82 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD });
     await expectSource(laptop, db, db.ipv4, LAPTOP);
     await expectSource(db, laptop, LAPTOP, db.ipv4);
+  },
+
+  'LANs reach each other behind one gateway or two, despite a DROP policy': async (
+    { h1, h2, laptop, phone, till },
+    lab,
+  ) => {
+    for (const { netns } of [h1, h2]) {
+      lab.sysctl(netns, 'net/ipv4/conf/all/rp_filter', '1');
+      lab.nft(netns, DROP_POLICY);
+    }
+    await h1.weaveOk('route', 'add', SHOP, '--no-masquerade');
+    await h2.weaveOk('route', 'add', PHONES, '--no-masquerade');
+    await h1.weaveOk('route', 'approve', PHONES, 'host2');
+    const advice = await waitFor('the return routes of the LAN', 15_000, async () => {
+      const output = await h1.weaveOk('route');
+      return output.includes(`${PHONES} via 192.168.1.2`) && output;
+    });
+    const command = /'(ip route [^']*192\.168\.1\.2)'/.exec(advice)?.[1] ?? 'false';
+    await lab.exec(laptop.netns, ['sh', '-c', command]);
+    const machines = [Object.assign(laptop, { ipv4: LAPTOP }), phone, till];
+    for (const client of machines) {
+      for (const server of machines.filter((one) => one !== client)) {
+        await expectSource(client, server, server.ipv4, client.ipv4);
+      }
+    }
+    const socket = till.connect(PHONE, IPP).resume();
+    socket.write(Buffer.alloc(200_000));
+    await waitFor('the echo', 15_000, () => socket.bytesRead === 200_000);
+    socket.destroy();
+  },
+
+  'rules apply between LANs, and a protected machine still receives replies': async (
+    { h1, h2, laptop, phone, till },
+    lab,
+  ) => {
+    for (const [allowed, denied, source] of [
+      [till, laptop, TILL],
+      [laptop, till, LAPTOP],
+    ] as const) {
+      await h1.weaveOk('allow', source, PHONE);
+      await waitFor('the rule', 15_000, async () => !(await denied.reaches(PHONE, IPP)));
+      await expectSource(allowed, phone, PHONE, source);
+      await expectDropped(`all but ${source}`, denied, phone, allowed);
+      forgeSource(lab, denied.netns, source);
+      await expectDropped(`a forged ${source}`, denied, phone, allowed);
+      lab.nft(denied.netns, 'delete table inet forge');
+      for (const address of [LAPTOP, TILL]) assert.ok(await phone.reaches(address, IPP, 5000));
+      assert.doesNotMatch((await h2.weave('doctor')).stdout, /FAULT +rule/);
+      await h1.weaveOk('allow', '--remove', source, PHONE, '--yes');
+    }
+  },
+
+  'a masqueraded LAN replies to other LANs, but neither it nor an outsider connects to them':
+    async ({ h1, h2, laptop, phone, till, internet, open }, lab) => {
+      await h2.weaveOk('route', 'add', LAN);
+      for (const client of [phone, till]) await expectSource(client, laptop, LAPTOP, '192.168.1.2');
+      lab.ip(h2.netns, ['route add default dev wan']);
+      for (const target of [phone, till]) {
+        await expectDropped('a masqueraded LAN', laptop, target, open);
+        await expectDropped('an outsider', internet, target, open);
+      }
+      for (const { netns } of [h1, h2]) lab.sysctl(netns, 'net/ipv4/conf/all/rp_filter', '0');
+      forgeSource(lab, internet.netns, PHONE);
+      await expectDropped('an outsider with a forged source', internet, till, open);
+      await h2.weaveOk('route', 'add', LAN, '--no-masquerade');
+    },
+
+  'an exit node masquerades its own LANs and those of its clients': async (
+    { h1, h2, phone, till, internet },
+    lab,
+  ) => {
+    await h2.weaveOk('route', 'add', 'default');
+    await waitFor('the exit node', 15_000, () => h1.weaveOk('route', 'use', 'host2'));
+    for (const client of [phone, till]) await expectSource(client, internet, SERVER, '203.0.113.2');
+    await h1.weaveOk('route', 'use', 'none');
+    for (const { netns } of [h1, h2]) lab.nft(netns, 'delete table ip filter');
   },
 
   'connections survive an asymmetric path and a failover': async (
