@@ -4,7 +4,7 @@
  *
  * Different sites often use the same private subnet, so traffic fails over from one gateway to
  * another only if both are at the same site. Two gateways are at the same site if they have the
- * same `--site` name, or if each has detected the other on its LAN (see lan-survey.ts). A host
+ * same `--site` name, or if each has detected the other on its LAN (see lan-monitor.ts). A host
  * initially picks the gateway that advertised the subnet first. It keeps that gateway for as long
  * as possible, because switching gateways resets masqueraded connections.
  *
@@ -150,9 +150,13 @@ export class GatewaySelector {
       for (const member of site) {
         for (const other of gateways) if (isSameSite(member, other)) site.add(other);
       }
+      // Use a gateway that is cut off only as a last resort. Its LAN may just be empty.
+      const present = [...site].filter(({ isAvailable }) => isAvailable);
+      const connected = present.filter(({ offer }) => !offer.isCutOff);
+      const available = connected.length > 0 ? connected : present;
       selections.set(network, {
-        available: [...site].filter(({ isAvailable }) => isAvailable),
-        unavailable: [...site].filter(({ isAvailable }) => !isAvailable),
+        available,
+        unavailable: [...site].filter((gateway) => !available.includes(gateway)),
         otherSites: gateways.filter((gateway) => !site.has(gateway)),
       });
     }

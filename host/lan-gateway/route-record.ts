@@ -12,6 +12,8 @@ export const MAX_ROUTES = 256;
 /** Maximum number of other gateways that a gateway lists as being on its LAN. */
 export const MAX_SAME_LAN = 8;
 export const MAX_PROBE_TARGETS = 3;
+/** Maximum number of addresses that a gateway publishes from its ARP cache. */
+export const MAX_NEIGHBOURS = 8;
 
 const addressSchema = z
   .string()
@@ -48,6 +50,10 @@ const offerSchema = savedOfferSchema.extend({
   nic: z.object({ address: addressSchema, mac: z.string().regex(/^[\da-f:]{0,64}$/) }).nullable(),
   /** Machines in the network that reply to the gateway's pings. */
   probeTargets: z.array(addressSchema).max(MAX_PROBE_TARGETS),
+  /** Whether the gateway's interface has a carrier, but nothing on the LAN answers it. */
+  isCutOff: z.boolean().default(false),
+  /** Addresses from the gateway's ARP cache, listed while a gateway of its site does not answer. */
+  neighbours: z.array(addressSchema).max(MAX_NEIGHBOURS).default([]),
 });
 export type Offer = z.infer<typeof offerSchema>;
 

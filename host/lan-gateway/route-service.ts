@@ -61,6 +61,7 @@ import {
   GatewaySelector,
   type RoutedNetwork,
 } from './gateway-selector.js';
+import { LanMonitor } from './lan-monitor.js';
 import { LanSurvey } from './lan-survey.js';
 import { parseRoutedNetwork } from './parse-network.js';
 import { RouteApprovals } from './route-approvals.js';
@@ -128,6 +129,8 @@ export class LanRouteService {
   readonly #selector: GatewaySelector;
   readonly #prober: LanProber;
   readonly #survey: LanSurvey;
+  /** The ARP monitor of each offered network. */
+  readonly #monitors = new Map<string, LanMonitor>();
   readonly #workloadRoutes: WorkloadLanRoutes;
   readonly #queue = new SerialQueue();
   /** What this host does with the traffic for each network, as of the last check. */
@@ -207,6 +210,7 @@ export class LanRouteService {
   /** Stops the periodic checks, and leaves the kernel routes in place. */
   async stop(): Promise<void> {
     for (const end of this.#endChecks) end();
+    for (const monitor of this.#monitors.values()) monitor.close();
     await this.#queue.run('', async () => {});
   }
 
@@ -700,8 +704,21 @@ export class LanRouteService {
       const link = problem === null ? this.#linkTo(network) : null;
       const addresses = link?.addresses.map((one) => one.address).filter((one) => !isIpv6(one));
       const address = addresses?.find((one) => cidrContains(network, one)) ?? addresses?.[0];
+      const { isCutOff = false, neighbours = [] } = this.#monitors.get(saved.network)?.status ?? {};
+      if (isCutOff && link !== null && this.#hasOtherGateway(saved.network)) {
+        warnings.push(
+          createWarning(
+            'gateway-cut-off',
+            `routes/${saved.network}`,
+            `this host is cut off from ${saved.network}, because neither the other gateways nor any machine answers on ${link.name}`,
+            'check its cable, switch port and VLAN',
+          ),
+        );
+      }
       return {
         ...saved,
+        isCutOff,
+        neighbours,
         isActive: problem === null,
         nic: link === null || address === undefined ? null : { address, mac: link.mac },
         probeTargets: this.#survey.probeTargets(saved.network),
@@ -711,24 +728,44 @@ export class LanRouteService {
     return offers;
   }
 
+  #hasOtherGateway(network: string): boolean {
+    const self = this.#deps.mesh.topology.self.name;
+    return this.#selector.gatewaysOf(network).some((one) => one.name !== self && one.isAvailable);
+  }
+
   /** Finds out which other gateways are on the offered LANs, and which machines reply to probes. */
   async #surveyLans(): Promise<void> {
     const { store, mesh, isSynced } = this.#deps;
     const self = mesh.topology.self.name;
-    for (const { network, sameLan } of isSynced() ? store.state.routes : []) {
+    for (const [network, monitor] of this.#monitors) {
+      if (store.state.routes.some((one) => one.network === network)) continue;
+      monitor.close();
+      this.#monitors.delete(network);
+    }
+    for (const offer of isSynced() ? store.state.routes : []) {
+      const { network } = offer;
       const link = this.#linkTo(parseRoutedNetwork(network));
       if (link === null) continue;
       const others = this.#selector.gatewaysOf(network).filter(({ name }) => name !== self);
-      const found = await this.#survey.run({ network, link, others, sameLan });
-      if (found === null) continue;
-      if (`${found}` !== `${sameLan}`) {
+      const monitor = this.#monitors.get(network) ?? new LanMonitor(this.#prober);
+      this.#monitors.set(network, monitor);
+      const before = JSON.stringify(monitor.status);
+      const probeTargets = this.#survey.probeTargets(network);
+      const sameLan = monitor.poll({ link, others, offer: { ...offer, probeTargets } });
+      if (`${sameLan}` !== `${offer.sameLan}`) {
         const routes = store.state.routes.map((one) =>
-          one.network === network ? { ...one, sameLan: found } : one,
+          one.network === network ? { ...one, sameLan } : one,
         );
         store.update({ routes });
       }
+      const hasProbed = await this.#survey.run(
+        network,
+        link.name,
+        others,
+        monitor.suggestedTargets,
+      );
       // Make the next check publish the results.
-      this.#lastInputs = '';
+      if (hasProbed || JSON.stringify(monitor.status) !== before) this.#lastInputs = '';
     }
   }
 

@@ -1,7 +1,8 @@
-/** Probes IPv4 addresses with ICMP echo requests, and reads the kernel's ARP cache. */
+/** Probes IPv4 addresses with ICMP echo and ARP requests, and reads the kernel's ARP cache. */
 import { readFileSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
 import type { Ip } from '../../core/ip.js';
+import { ArpProbeSocket } from '../../sys/ethernet/arp-probe.js';
 import { IcmpEchoSocket } from '../../sys/icmp-echo.js';
 import type { NetnsHandle } from './host-deps.js';
 import { runInsideNetns } from './inside-netns.js';
@@ -9,8 +10,10 @@ import { runInsideNetns } from './inside-netns.js';
 export interface LanProber {
   /** Pings the addresses for up to 1.5 seconds, and returns those that replied. */
   ping(addresses: readonly Ip[]): Promise<readonly Ip[]>;
-  /** Returns the MAC address of each resolved neighbour on an interface. */
-  neighbours(device: string): ReadonlyMap<Ip, string>;
+  /** Returns the addresses in an interface's ARP cache. Unresolved entries come last. */
+  neighbours(device: string): readonly { readonly address: Ip; readonly isResolved: boolean }[];
+  /** Opens a socket for ARP requests from one of the interface's addresses. */
+  openArp(device: string, sender: Ip): Pick<ArpProbeSocket, 'probe' | 'receive' | 'close'>;
 }
 
 const POLL_INTERVAL_MS = 50;
@@ -37,10 +40,13 @@ export const createLanProber = (netns: NetnsHandle): LanProber => ({
 
   neighbours(device) {
     const text = runInsideNetns(netns, () => readFileSync('/proc/thread-self/net/arp', 'utf8'));
-    const entries = text.split('\n').flatMap((line): [Ip, string][] => {
-      const [address, , flags, mac = '', , name] = line.split(/\s+/);
-      return name === device && (Number(flags) & ATF_COM) !== 0 ? [[address as Ip, mac]] : [];
+    const entries = text.split('\n').flatMap((line) => {
+      const [address, , flags, , , name] = line.split(/\s+/);
+      const isResolved = (Number(flags) & ATF_COM) !== 0;
+      return name === device ? { address: address as Ip, isResolved } : [];
     });
-    return new Map(entries);
+    return entries.sort((a, b) => Number(b.isResolved) - Number(a.isResolved));
   },
+
+  openArp: (device, sender) => runInsideNetns(netns, () => new ArpProbeSocket(device, sender)),
 });

@@ -101,7 +101,10 @@ export class UnderlayRouteManager {
     );
     const last = { ...UNREACHABLE, destination: ANY[family] };
     const wanted = isDiverted ? unique([...others, ...toOverlay, ...kept, last]) : [];
-    syncRouteTable(netlink, before, wanted, UNDERLAY_ROUTING_TABLE);
+    // The kernel rejects a route over an interface that is down. Such a route stays remembered.
+    const down = new Set(links.flatMap(({ index, isUp }) => (isUp ? [] : index)));
+    const usable = wanted.filter(({ device }) => !down.has(device));
+    syncRouteTable(netlink, before, isDiverted ? [...usable, last] : [], UNDERLAY_ROUTING_TABLE);
     const localAddresses = isDiverted ? listUnderlayAddresses(netlink, family, devices) : [];
     const first = Math.min(
       FIRST_PRIORITY,

@@ -1,6 +1,7 @@
 /**
  * Sends ARP probes to detect whether an address is already in use on a link. A probe's sender
- * address is 0.0.0.0, so it does not affect other hosts' ARP caches.
+ * address is 0.0.0.0, so it does not affect other hosts' ARP caches. With a real sender address,
+ * the socket sends ordinary ARP requests instead, like arping(8).
  * Source: packet(7), RFC 5227 section 2.1.1.
  */
 import type { Ip } from '../../core/ip.js';
@@ -14,21 +15,19 @@ import {
   type ClassicBpfInstruction,
   ClassicBpfOpcode,
 } from '../udp/socket-filter.js';
-import { ARP_FRAME_BYTES, ETH_P_ARP, getInterfaceMac, writeArpRequest } from './arp.js';
+import { ARP_FRAME_BYTES, ETH_P_ARP, getInterfaceMac, writeArpRequest, writeMac } from './arp.js';
 import { openPacketSocket } from './packet-socket.js';
 
 const REPLY = 2;
 /** Maximum number of frames per `receive` call, so that a flood cannot block the caller. */
 const MAX_FRAMES = 1024;
 
-/**
- * A socket filter that accepts only ARP replies addressed to 0.0.0.0, which are replies to probes.
- */
-const PROBE_REPLY_FILTER: readonly ClassicBpfInstruction[] = [
+/** Returns a socket filter that accepts only the ARP replies that are addressed to `sender`. */
+const buildReplyFilter = (sender: number): readonly ClassicBpfInstruction[] => [
   [ClassicBpfOpcode.loadHalf, 0, 0, 20],
   [ClassicBpfOpcode.jumpIfEqual, 0, 3, REPLY],
   [ClassicBpfOpcode.loadWord, 0, 0, 38],
-  [ClassicBpfOpcode.jumpIfEqual, 0, 1, 0],
+  [ClassicBpfOpcode.jumpIfEqual, 0, 1, sender],
   [ClassicBpfOpcode.returnConstant, 0, 0, ARP_FRAME_BYTES],
   [ClassicBpfOpcode.returnConstant, 0, 0, 0],
 ];
@@ -45,25 +44,28 @@ export interface ArpReply {
 export class ArpProbeSocket {
   readonly #fd: number;
   readonly #mac: Mac;
+  readonly #sender: number;
   readonly #frame = new NativeMemory(ARP_FRAME_BYTES);
 
   /**
    * Opens a probe socket on an interface.
    * @throws {SysError} `ENODEV` if the interface does not exist.
    */
-  constructor(interfaceName: string) {
+  constructor(interfaceName: string, sender?: Ip) {
+    this.#sender = sender === undefined ? 0 : toIpv4(sender);
     this.#mac = getInterfaceMac(interfaceName);
     this.#fd = openPacketSocket(interfaceName, ETH_P_ARP, (fd) =>
-      attachSocketFilter(fd, PROBE_REPLY_FILTER, SO_ATTACH_FILTER),
+      attachSocketFilter(fd, buildReplyFilter(this.#sender), SO_ATTACH_FILTER),
     );
   }
 
   /**
-   * Sends an ARP probe for an address.
+   * Sends an ARP probe for an address, as a broadcast unless a MAC address is given.
    * @throws {SysError} `ENETDOWN` or `ENXIO` if the interface is down or has been deleted.
    */
-  probe(address: Ip): void {
-    writeArpRequest(this.#frame.view, 0, this.#mac, 0, toIpv4(address));
+  probe(address: Ip, to?: Mac): void {
+    writeArpRequest(this.#frame.view, 0, this.#mac, this.#sender, toIpv4(address));
+    if (to !== undefined) writeMac(this.#frame.view, 0, to);
     const sent = libc.write(this.#fd, this.#frame.address, ARP_FRAME_BYTES);
     checkSyscall(sent, 'write', 'ARP probe');
   }

@@ -42,7 +42,7 @@ export function writeArpRequest(
   view.setUint32(offset + 38, targetIp);
 }
 
-function writeMac(view: DataView, offset: number, mac: Mac): void {
+export function writeMac(view: DataView, offset: number, mac: Mac): void {
   view.setUint16(offset, Math.floor(mac / 0x1_0000_0000));
   view.setUint32(offset + 2, mac >>> 0);
 }

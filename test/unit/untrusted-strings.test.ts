@@ -120,6 +120,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
         isActive: true,
         nic: { address: IP, mac: MAC },
         probeTargets: [IP],
+        neighbours: [IP],
       };
       const lists = { locallyRouted: [LAN], unreachable: [LAN], notAccepted: [LAN] };
       return decodeRouteRecord(

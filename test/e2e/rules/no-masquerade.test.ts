@@ -331,4 +331,24 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     await expectEchoes();
     await expectSource(db, laptop, LAPTOP, db.ipv4);
   },
+
+  'a gateway whose switch port stops forwarding reports it, and the other takes over': async (
+    { h1, h2, h3, laptop, db },
+    lab,
+  ) => {
+    const shows = (host: Host, command: string, pattern: RegExp) =>
+      waitFor(`${pattern}`, 30_000, async () => pattern.test((await host.weave(command)).stdout));
+    await shows(h2, 'status', /not advertising a route/);
+    assert.doesNotMatch((await h2.weave('status')).stdout, /failed to install routing rules/);
+    lab.ip(h2.netns, ['link set lan up']);
+    await shows(h1, 'route', /routed through host3, falling back to host2/);
+    lab.ip(laptop.netns, ['link set h3 nomaster', `route replace ${OVERLAY} via 192.168.1.2`]);
+    await shows(h1, 'route', /192\.168\.1\.0\/24 is routed through host2\./);
+    await expectSource(db, laptop, LAPTOP, db.ipv4);
+    await shows(h3, 'status', /cut off from 192\.168\.1\.0\/24/);
+    assert.doesNotMatch((await h2.weave('status')).stdout, /cut off from/);
+    lab.ip(laptop.netns, ['link set h3 master lan']);
+    await shows(h1, 'route', /routed through host2, falling back to host3/);
+    assert.doesNotMatch((await h3.weave('status')).stdout, /cut off from/);
+  },
 });

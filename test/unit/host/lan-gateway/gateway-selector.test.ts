@@ -46,6 +46,8 @@ class Client {
       sameLan: [],
       nic: null,
       probeTargets: [],
+      isCutOff: false,
+      neighbours: [],
     };
     const offers = [{ network: LAN, isActive: true, ...defaults, ...details }];
     const addresses = [parseIp(`10.32.0.${host}`)];
@@ -101,6 +103,14 @@ test('a host does not fail over during a brief gateway restart, and does not fai
   client.offer(1, { site: 'office', isActive: false });
   assert.equal(client.gatewayAfter(), 2);
   client.offer(1, { site: 'office' });
+  assert.equal(client.gatewayAfter(), 2);
+});
+
+test('a host uses a gateway that is cut off from its LAN only if it has no other', () => {
+  const client = new Client();
+  for (const host of [1, 2]) client.offer(host, { site: 'office', isCutOff: true });
+  assert.equal(client.gatewayAfter(), 1);
+  client.offer(2, { site: 'office' });
   assert.equal(client.gatewayAfter(), 2);
 });
 
