@@ -34,6 +34,8 @@ export interface FirewallDrop {
   readonly rule: string | null;
   /** Whether the packet was dropped after routing, when its output interface was known. */
   readonly isRouted: boolean;
+  /** Whether the host has no route to the destination, as while its exit node is unavailable. */
+  readonly hasNoRoute?: boolean;
 }
 
 export interface PacketVerdict {

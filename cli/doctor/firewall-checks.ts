@@ -12,7 +12,7 @@ import {
 } from '../../api/connection-problems.js';
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import { assessHostHealth } from '../../api/host-health.js';
-import { ALLOW_RULES_NFT_TABLE, NFT_TABLE, NPC_NFT_TABLE } from '../../api/host-resources.js';
+import { NFT_TABLE } from '../../api/host-resources.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../../api/workloads.js';
@@ -371,10 +371,10 @@ const forwardingProbe = (workload: string): FirewallProbe => {
 };
 
 /**
- * Matches the nftables chains that belong to Weave Net. Drops in these chains are intentional and
- * are not reported.
+ * Matches the nftables chains that belong to Weave Net, whose tables are named `weave` or
+ * `weave-…`. Drops in these chains are intentional and are not reported.
  */
-const OWN_CHAINS = new RegExp(`^\\S+ (${NFT_TABLE}|${NPC_NFT_TABLE}|${ALLOW_RULES_NFT_TABLE}) `);
+const OWN_CHAINS = new RegExp(`^\\S+ ${NFT_TABLE}(-\\S+)? `);
 
 const IPTABLES_TABLES: readonly string[] = ['filter', 'mangle', 'raw', 'security'];
 
@@ -390,6 +390,8 @@ export function diagnoseFirewallDrops(
     const { packet, traffic: trafficClass, replyTraffic: replyClass } = probe;
     const refusal = verdicts[index]?.refusal ?? null;
     if (refusal === null || OWN_CHAINS.test(refusal.chain ?? '')) return [];
+    // A missing route is not the firewall's doing. Doctor's route checks report it.
+    if (refusal.hasNoRoute === true && trafficClass.mayBeIntended) return [];
     const refused = refusal.isReply && replyClass !== null ? replyClass : trafficClass;
     const isUnforwarded = refusal.chain === null && probe.needsForwarding === true;
     const sysctl = isUnforwarded ? host.disabledForwardingSysctl() : null;
@@ -459,6 +461,7 @@ function explainDrop(
   host: Firewall,
 ): readonly [by: string, fix: string | null] {
   const { chain, rule, isRouted } = refusal;
+  if (refusal.hasNoRoute === true) return ['it has no usable route to the destination', null];
   const firewall = detectFirewall(refusal, host);
   // If the packet was dropped before routing, its output interface was not yet known. Remove the
   // output interface from the suggested rule in that case, or the rule would never match.

@@ -17,6 +17,7 @@ import {
   parseIp,
 } from '../../core/ip.js';
 import type { NftTraceEvent } from '../../core/nftables.js';
+import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
 import type { AttachedWorkload, LinkState } from '../linux/link-state.js';
@@ -39,6 +40,8 @@ import {
 interface InjectionPoint {
   /** The ingress interface, or null for a locally generated packet. */
   readonly device: string | null;
+  /** The interface through which a locally generated packet leaves. */
+  readonly egress?: string | undefined;
   /** The destination MAC address. */
   readonly destination: string;
   readonly source?: string;
@@ -86,6 +89,12 @@ export async function probeFirewall(
 const queryFamily = ({ from, to }: ProbePacket): Family =>
   ipFamily(parseIp(from ?? to ?? '127.0.0.1'));
 
+const replyPorts = ({ protocol, fromPort, toPort }: RouteLookupPorts): RouteLookupPorts => ({
+  protocol,
+  fromPort: toPort,
+  toPort: fromPort,
+});
+
 async function probe(
   query: ProbePacket,
   topology: HostTopology,
@@ -93,17 +102,22 @@ async function probe(
 ): Promise<PacketVerdict> {
   const { protocol } = query;
   const host = new Host(topology, deps);
-  const from = host.addressFor(query.from, query.to);
-  const to = host.addressFor(query.to, query.from);
+  const from = host.addressFor(query.from, query.to, query);
+  const to = host.addressFor(query.to, query.from, replyPorts(query));
   const flow: FirewallProbeFlow = { ...query, from, to };
   const entry = host.entryOf(flow);
   if (entry === 'unfiltered') return { refusal: null, source: from };
   // The packet cannot get as far as the firewall, so report that no rule dropped it.
   if (entry === null) return { refusal: null, source: null };
-  const outer = entry.isSwitched || host.has(to) ? undefined : host.linkTo(to);
-  // Discard the probe after the last firewall chain if it is bridged, is addressed to this host, or
-  // has no route. Also discard a UDP probe from this host, because the remote Weave router would
-  // treat it as an invalid datagram.
+  const isRouted = entry.isSwitched !== true && !host.has(to);
+  const outer = isRouted ? host.linkTo(to, entry.device === null ? flow : undefined) : undefined;
+  if (isRouted && outer === undefined) {
+    const refusal = { isReply: false, chain: null, rule: null, isRouted: false, hasNoRoute: true };
+    return { refusal, source: null };
+  }
+  // Discard the probe after the last firewall chain if it is bridged or is addressed to this host.
+  // Also discard a UDP probe from this host, because the remote Weave router would treat it as an
+  // invalid datagram.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
     const passage = await follow(
       entry,
@@ -142,19 +156,23 @@ class Host {
    * Parses `text` as an IP address. If `text` is null, returns this host's source address for
    * reaching `other`.
    */
-  addressFor(text: string | null, other: string | null): Ip {
+  addressFor(text: string | null, other: string | null, ports: RouteLookupPorts): Ip {
     if (text !== null) return parseIp(text);
     const address = parseIp(other ?? '127.0.0.1');
-    const matching = this.linkTo(address)?.addresses.map((one) => one.address) ?? [];
+    const matching = this.linkTo(address, ports)?.addresses.map((one) => one.address) ?? [];
     const ofFamily = matching.filter((ip) => ipFamily(ip) === ipFamily(address));
     const global = ofFamily.find((ip) => !isLinkLocal({ address: ip }));
     return global ?? ofFamily[0] ?? address;
   }
 
-  /** Returns the egress interface for an address. */
-  linkTo(address: Ip): LinkState | undefined {
+  /**
+   * Returns the egress interface for an address.
+   * @param ports The ports of a packet that this host sends itself. They keep the mesh's traffic on
+   *   the underlay, even if an exit node or a LAN route covers the peer's address.
+   */
+  linkTo(address: Ip, ports?: RouteLookupPorts): LinkState | undefined {
     const { ip, netns } = this.#deps;
-    const name = ip.egressDevice(netns.host, address);
+    const name = ip.egressDevice(netns.host, address, ports);
     return this.#topology.links.find((link) => link.name === name);
   }
 
@@ -168,8 +186,12 @@ class Host {
    * flow's packets bypass the firewall. Returns null if this host has no route to the flow's source
    * address, or if the bridge has no working port to forward the packets to.
    */
-  entryOf({ from, to }: FirewallProbeFlow): InjectionPoint | 'unfiltered' | null {
-    if (this.has(from)) return { device: null, destination: '' };
+  entryOf(flow: FirewallProbeFlow): InjectionPoint | 'unfiltered' | null {
+    const { from, to } = flow;
+    if (this.has(from)) {
+      const egress = this.has(to) ? undefined : this.linkTo(to, flow)?.name;
+      return { device: null, destination: '', egress };
+    }
     const { bridge, links, workloads } = this.#topology;
     const receiver = workloads.find(({ cidrs }) => cidrs.some((one) => hasAddress(one, to)));
     const sender = workloads.find(({ cidrs }) =>
@@ -180,7 +202,7 @@ class Host {
       .flatMap(({ name, addresses }) => (name === bridge ? addresses : []))
       .some((cidr) => [from, to].every((address) => cidrContains(networkOf(cidr), address)));
     if (this.has(to) || (receiver === undefined && sender === undefined && !isWithinSubnet)) {
-      const link = this.linkTo(from);
+      const link = this.linkTo(from, this.has(to) ? replyPorts(flow) : undefined);
       return link === undefined ? null : { device: link.name, destination: link.mac };
     }
     const { sysctl, netns } = this.#deps;
@@ -217,7 +239,7 @@ interface TraceResult {
 }
 
 async function follow(
-  { device, destination, source = PROBE_PLACEHOLDER_MAC }: InjectionPoint,
+  { device, egress, destination, source = PROBE_PLACEHOLDER_MAC }: InjectionPoint,
   packet: Uint8Array,
   { packets, netns }: HostDeps,
 ): Promise<TraceResult> {
@@ -241,7 +263,7 @@ async function follow(
     return { end: last?.packet ?? null, refusedBy, isRouted: first?.isRouted === true };
   };
   const bytes = device === null ? packet : buildProbeFrame(destination, source, packet);
-  const steps = await packets.trace(netns.host, { bytes, device }, (soFar) => {
+  const steps = await packets.trace(netns.host, { bytes, device, egress }, (soFar) => {
     const { end, refusedBy } = endOf(soFar);
     return end !== null || refusedBy !== null;
   });

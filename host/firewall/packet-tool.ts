@@ -13,11 +13,11 @@ const WAIT_MS = 50;
 const MAX_WAITS = 6;
 
 export const kernelPacketTracer: FirewallPacketTracer = {
-  async trace(netns, { bytes, device }, isOver): Promise<readonly NftTraceEvent[]> {
+  async trace(netns, { bytes, device, egress }, isOver): Promise<readonly NftTraceEvent[]> {
     const trace = runInsideNetns(netns, () => new NftablesTraceReader());
     try {
       runInsideNetns(netns, () => {
-        if (device === null) sendRawIpPacket(bytes);
+        if (device === null) sendRawIpPacket(bytes, egress);
         else injectIngressFrame(device, bytes);
       });
       const steps = trace.read();

@@ -17,6 +17,7 @@ import type {
   NftSetElementInfo,
   NftTraceEvent,
 } from '../../core/nftables.js';
+import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
 import type { KernelTableUsage } from './full-kernel-tables.js';
 import type { NetworkConfigChange } from './ip-change.js';
 import type { LinkState, RouteState } from './link-state.js';
@@ -113,7 +114,7 @@ export interface IpTool {
    * Returns the name of the egress interface for an address, taking policy routing into account.
    * Returns an empty string if there is no route.
    */
-  egressDevice(netns: NetnsHandle, address: Ip): string;
+  egressDevice(netns: NetnsHandle, address: Ip, ports?: RouteLookupPorts): string;
   /**
    * Applies the changes in order, and stops at the first failure without rolling back.
    * @throws {WeaveError} `ip-failed`, naming the interface and the cause.
@@ -266,13 +267,17 @@ export interface FirewallPacketTracer {
   /**
    * Injects a packet, and returns the trace events of all packets traced in the meantime.
    * @param packet An Ethernet frame to be received on `device`, or an IP packet to be sent from
-   *   this host if `device` is null.
+   *   this host if `device` is null. `egress` is the interface through which to send it.
    * @param isComplete Returns whether enough events have been collected.
    * @throws {SysError} If the packet cannot be injected.
    */
   trace(
     netns: NetnsHandle,
-    packet: { readonly bytes: Uint8Array; readonly device: string | null },
+    packet: {
+      readonly bytes: Uint8Array;
+      readonly device: string | null;
+      readonly egress?: string | undefined;
+    },
     isComplete: (steps: readonly NftTraceEvent[]) => boolean,
   ): Promise<readonly NftTraceEvent[]>;
 }

@@ -2,6 +2,7 @@
 import type { Family, Ip } from '../../core/ip.js';
 import { Errno } from '../../sys/libc.js';
 import { hasErrno } from '../../sys/netlink/netlink.js';
+import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
 import type { InterfaceAddress, NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { NetnsHandle } from './host-deps.js';
 import { type LinkState, MAX_BRIDGE_MTU, type RouteState } from './link-state.js';
@@ -107,10 +108,14 @@ export const setFixedBridgeMtu = (netns: NetnsHandle, bridge: string, mtuBytes: 
 /**
  * Returns the name of the egress interface for an address, or an empty string if there is no route.
  */
-export const readEgressDevice = (netns: NetnsHandle, address: Ip): string =>
+export const readEgressDevice = (
+  netns: NetnsHandle,
+  address: Ip,
+  ports?: RouteLookupPorts,
+): string =>
   withNetlink(netns, (netlink) => {
     try {
-      return netlink.link(netlink.deviceTo(address)).name;
+      return netlink.link(netlink.deviceTo(address, ports)).name;
     } catch {
       return '';
     }

@@ -8,12 +8,20 @@ import { BpfProgram } from '../bpf/bpf.js';
 import { BpfAssembler } from '../bpf/bpf-assembler.js';
 import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
 import { NativeMemory } from '../memory.js';
-import { AF_INET, AF_INET6, SOCK_CLOEXEC, SOCK_RAW } from '../socket.js';
+import {
+  AF_INET,
+  AF_INET6,
+  SOCK_CLOEXEC,
+  SOCK_RAW,
+  SOL_SOCKET,
+  setIntSocketOption,
+} from '../socket.js';
 
 const CLONE_REDIRECT = 13;
 /** BPF_F_INGRESS: redirects the frame to the device's receive path instead of transmitting it. */
 const BPF_F_INGRESS = 1;
 const IPPROTO_RAW = 255;
+const SO_BINDTOIFINDEX = 62;
 const SOCKADDR_IN6_BYTES = 28;
 
 /**
@@ -37,13 +45,25 @@ export function injectIngressFrame(interfaceName: string, frame: Uint8Array): vo
   }
 }
 
-/** Sends a complete IP packet through a raw socket. Returns false if the firewall rejected it. */
-export function sendRawIpPacket(packet: Uint8Array): boolean {
+/**
+ * Sends a complete IP packet through a raw socket. Returns false if the firewall rejected it.
+ * @param egress The interface to use. The kernel ignores a raw packet's source address and ports
+ *   when it chooses a route, so the packet may otherwise leave elsewhere than a real one would.
+ */
+export function sendRawIpPacket(packet: Uint8Array, egress?: string): boolean {
   const type = SOCK_RAW | SOCK_CLOEXEC;
   const isIpv6 = (packet[0] as number) >> 4 === 6;
   const domain = isIpv6 ? AF_INET6 : AF_INET;
   const fd = checkSyscall(libc.socket(domain, type, IPPROTO_RAW), 'socket', 'raw');
   try {
+    if (egress !== undefined) {
+      setIntSocketOption(fd, SOL_SOCKET, SO_BINDTOIFINDEX, libc.ifNameToIndex(egress));
+      const source = isIpv6 ? packet.subarray(8, 24) : packet.subarray(12, 16);
+      const from = new NativeMemory(SOCKADDR_IN6_BYTES);
+      const address = SocketAddress.of({ ip: ipFromBytes(source), port: 0 });
+      // Binding selects the source-based routing rules. If it fails, the interface still applies.
+      libc.bind(fd, from.address, from.setSocketAddress(0, address));
+    }
     const data = new NativeMemory(packet.length);
     data.bytes.set(packet);
     const destination = isIpv6 ? packet.subarray(24, 40) : packet.subarray(16, 20);

@@ -20,6 +20,9 @@ const RTA_OIF = 4;
 const RTA_GATEWAY = 5;
 const RTA_MULTIPATH = 9;
 const RTA_TABLE = 15;
+const RTA_IP_PROTO = 27;
+const RTA_SPORT = 28;
+const RTA_DPORT = 29;
 export const RT_TABLE_MAIN = 254;
 /** The kernel's built-in routing tables: default, main and local. */
 export const BUILTIN_ROUTING_TABLE_IDS: readonly number[] = [253, RT_TABLE_MAIN, 255];
@@ -182,12 +185,31 @@ const portsOf = <Name extends string>(
         [name in Name]: PortRange;
       });
 
+/** The transport header of an outgoing packet, which policy routing rules can match. */
+export interface RouteLookupPorts {
+  readonly protocol: 'tcp' | 'udp';
+  readonly fromPort: number;
+  readonly toPort: number;
+}
+
 /** Builds a request that looks up the route to an address, like `ip route get`. */
-export const buildRouteLookupRequest = (type: number, flags: number, address: Ip): NetlinkWriter =>
-  new NetlinkWriter(type, flags)
+export function buildRouteLookupRequest(
+  type: number,
+  flags: number,
+  address: Ip,
+  ports?: RouteLookupPorts,
+): NetlinkWriter {
+  const request = new NetlinkWriter(type, flags)
     .u8(ADDRESS_FAMILIES[ipFamily(address)], getAddressBitLength(address), 0, 0, 0, 0, 0, 0)
     .u32(0)
     .attribute(RTA_DST, ipBytes(address));
+  if (ports === undefined) return request;
+  const bigEndian = (port: number): Uint8Array => Uint8Array.of(port >> 8, port & 0xff);
+  return request
+    .attributeU8(RTA_IP_PROTO, ports.protocol === 'tcp' ? 6 : 17)
+    .attribute(RTA_SPORT, bigEndian(ports.fromPort))
+    .attribute(RTA_DPORT, bigEndian(ports.toPort));
+}
 
 /** Returns the output interface index of a route message, or 0 if it has none. */
 export const parseOutputInterface = (body: Buffer): number =>

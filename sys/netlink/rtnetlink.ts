@@ -34,6 +34,7 @@ import {
   parseOutputInterface,
   parseRoutes,
   parseRoutingRule,
+  type RouteLookupPorts,
   type RoutingRule,
   RT_SCOPE_UNIVERSE,
   RT_TABLE_MAIN,
@@ -556,8 +557,8 @@ export class RouteNetlink {
    * rules into account.
    * @throws {SysError} `ENETUNREACH` or a similar error if there is no route.
    */
-  deviceTo(address: Ip): number {
-    const lookup = buildRouteLookupRequest(RTM_GETROUTE, CHANGE, address);
+  deviceTo(address: Ip, ports?: RouteLookupPorts): number {
+    const lookup = buildRouteLookupRequest(RTM_GETROUTE, CHANGE, address, ports);
     const [response] = this.#socket.request(lookup, `find route to ${address}`);
     return parseOutputInterface((response as NetlinkMessage).body);
   }

@@ -353,6 +353,7 @@ e2e(
         await leavesThrough(h2);
         await h1.weaveOk('remove', h2.name, '--yes');
         await shows('doctor', /FAULT +exit node: .*removed from the network/);
+        assert.doesNotMatch((await h1.weave('doctor')).stdout, /this host blocks packets from/);
         await isBlocked();
         await h1.weaveOk('route', 'use', h3.name);
         await leavesThrough(h3);
@@ -384,6 +385,50 @@ e2e(
     );
   },
 );
+
+for (const family of [4, 6] as const) {
+  e2e(`a client reaches its exit node over IPv${family}`, [], async (lab, t) => {
+    const internet = lab.addNetns('internet');
+    const [h1, h2] = [createHost(lab, internet, 1), createHost(lab, internet, 2)];
+    lab.ip(internet, [`addr add ${SERVER} dev lo`]);
+    lab.sysctl(internet, 'net/ipv4/ip_forward', '1');
+    lab.sysctl(internet, 'net/ipv6/conf/all/forwarding', '1');
+    lab.sysctl(h1.netns, 'net/ipv4/conf/all/rp_filter', '1');
+    const peers = [family === 4 ? h2.address : '[2001:db8:2::2]:6783'];
+    const options = { password: PASSWORD, args: NAMED_ARGS };
+    await h2.startRouter(options);
+    await h1.startRouter({ ...options, peers });
+    await waitFullMesh([h1, h2]);
+    await waitFor('the offer', WAIT_MS, () => h2.weaveOk('route', 'add', 'default'));
+    await waitFor('the exit node', WAIT_MS, () => h1.weaveOk('route', 'use', 'host2'));
+    new NamespaceSockets(lab, internet, [HTTPS], 'h1');
+    const client = Member.of(h1);
+    const reachesInternet = () =>
+      waitFor('the server', 90_000, () => client.reaches(SERVER, HTTPS));
+    await reachesInternet();
+
+    await t.test('doctor names the firewall that blocks UDP, and its fixes work', async () => {
+      const chain = (hook: string, match: string): string =>
+        `chain ${hook} { type filter hook ${hook} priority 0; ${match} udp dport 6783 drop; }`;
+      await h1.stopRouter();
+      lab.nft(
+        h1.netns,
+        `table inet own { ${chain('input', 'iif eth0')}; ${chain('output', '')}; }`,
+      );
+      await h1.startRouter({ ...options, peers });
+      await waitFor('the TCP fallback', 60_000, async () =>
+        (await h1.connections()).some(({ Info }) => Info.includes('over TCP')),
+      );
+      await reachesInternet();
+      const { stdout } = await h1.weave('doctor');
+      assert.doesNotMatch(stdout, /weave-exit|not checked|cause is unknown/);
+      const fixes = stdout.match(/nft 'insert rule inet own .*'/g) ?? [];
+      assert.equal(fixes.length, 2, stdout);
+      for (const fix of fixes) await lab.exec(h1.netns, ['sh', '-c', fix]);
+      await h1.waitEstablished(h2, 60_000);
+    });
+  });
+}
 
 e2e('a host in a network without a password refuses to use an exit node', [], async (lab) => {
   const host = createHost(lab, lab.addNetns('internet'), 1);
