@@ -204,7 +204,12 @@ export class RouterInstance {
     };
     const lans = createLanGateway(config, { ...shared, mesh, authority, isSynced });
     this.#use('LAN gateway', lans);
-    const exitNode = await startExitNodeFeature(config, { ...shared, mesh, authority });
+    const exitNode = await startExitNodeFeature(config, {
+      ...shared,
+      mesh,
+      authority,
+      setPeerLookup: (lookUp) => peering.unresolved.setPreferredLookup(lookUp),
+    });
     this.#use('exit node', exitNode);
 
     const sections = [cniStoreSection, dockerStateSection];

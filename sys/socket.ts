@@ -20,9 +20,22 @@ export const SO_REUSEPORT = 15;
 export const SO_ATTACH_FILTER = 26;
 export const SO_SNDBUFFORCE = 32;
 export const SO_RCVBUFFORCE = 33;
+const SO_MARK = 36;
 export const SO_ATTACH_REUSEPORT_CBPF = 51;
 export const IPPROTO_TCP = 6;
 export const TCP_MAXSEG = 2;
+
+/** Opens an IPv4 UDP socket whose packets carry an fwmark, and returns its descriptor. */
+export function openMarkedUdpSocket(mark: number): number {
+  const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'UDP');
+  try {
+    setIntSocketOption(fd, SOL_SOCKET, SO_MARK, mark);
+    return fd;
+  } catch (error) {
+    libc.close(fd);
+    throw error;
+  }
+}
 
 /** Sets an integer socket option, and throws a SysError on failure. */
 export function setIntSocketOption(fd: number, level: number, option: number, value: number): void {

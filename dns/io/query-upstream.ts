@@ -17,6 +17,8 @@ export interface QueryUpstreamOptions {
   readonly timeoutMs: number;
   /** Aborts the exchange. */
   readonly signal: AbortSignal;
+  /** An open UDP socket to use instead of a new one. It is closed after the exchange. */
+  readonly fd?: number;
 }
 
 /**
@@ -57,7 +59,7 @@ export function queryUpstream(query: Buffer, options: QueryUpstreamOptions): Pro
 /** Sends the query over UDP. Returns a function that closes the socket. */
 function overUdp(
   query: Buffer,
-  { address, port }: QueryUpstreamOptions,
+  { address, port, fd }: QueryUpstreamOptions,
   finish: Finish,
 ): () => void {
   const socket = createSocket(address.includes(':') ? 'udp6' : 'udp4');
@@ -72,6 +74,7 @@ function overUdp(
       if (error !== null) finish(unreachable(error));
     });
   });
+  if (fd !== undefined) socket.bind({ fd });
   // Connect the UDP socket, so that it only accepts datagrams from this resolver. A connected
   // socket also reports ICMP errors such as "port unreachable".
   socket.connect(port, address);

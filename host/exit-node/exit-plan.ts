@@ -21,10 +21,12 @@ export const EXIT_NODE_BYPASS_NETWORKS: readonly Cidr[] = [
 
 /**
  * The mark bit that identifies inbound connections. A packet that has this bit in its fwmark skips
- * the exit node's routing table. A connection that has this bit in its conntrack mark was opened by
- * an inbound SYN.
+ * the exit node's routing tables. A connection that has this bit in its conntrack mark was opened
+ * by an inbound SYN.
  */
 export const INBOUND_MARK = 0x800;
+/** The fwmark of the router's DNS queries for its peers, which may use the uplink. */
+export const PEER_LOOKUP_MARK = INBOUND_MARK | 0x100;
 
 export interface ExitPlan {
   /** The exit node's overlay address, or null to block Internet traffic. */

@@ -78,9 +78,8 @@ const ruleFor = (family: Family, table: number): RoutingRule => ({
   suppressPrefixLength: null,
   table,
   protocol: ROUTING_RULE_PROTOCOL_ID,
-  ...(table === EXIT_ROUTING_TABLE
-    ? { withoutMarkBits: INBOUND_MARK }
-    : { destinationPorts: { first: 53, last: 53 } }),
+  withoutMarkBits: INBOUND_MARK,
+  ...(table === EXIT_DNS_ROUTING_TABLE && { destinationPorts: { first: 53, last: 53 } }),
 });
 
 export const removeExitRoutes = (netns: NetnsHandle): void =>

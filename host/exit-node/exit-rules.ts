@@ -11,7 +11,12 @@ import { REDIRECTED_DNS_MARK } from '../firewall/isolation-rules.js';
 import { renderDeleteTablesScript } from '../firewall/table-change.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import { listMeshSourcePorts } from '../linux/underlay-routes.js';
-import { EXIT_NODE_BYPASS_NETWORKS, type ExitPlan, INBOUND_MARK } from './exit-plan.js';
+import {
+  EXIT_NODE_BYPASS_NETWORKS,
+  type ExitPlan,
+  INBOUND_MARK,
+  PEER_LOOKUP_MARK,
+} from './exit-plan.js';
 
 export interface ExitRulesInput extends ExitPlan {
   readonly meshPort: number;
@@ -68,6 +73,10 @@ const perNetwork = (
     (network) => `${KEYWORDS[family]} ${field} ${network} ${action}`,
   );
 
+/** Matches the queries of uplink-lookup.ts. Setting the mark requires privileges. */
+const matchPeerLookup = ({ routerUid }: ExitRulesInput): string =>
+  `udp dport 53 meta mark ${PEER_LOOKUP_MARK} meta skuid ${routerUid}`;
+
 function leakFilterChains(family: Family, input: ExitRulesInput): string[] {
   const { bridge, internal, routerUid, firstEphemeralPort } = input;
   const highPorts = input.listeningPorts.filter((port) => port >= firstEphemeralPort);
@@ -85,6 +94,7 @@ function leakFilterChains(family: Family, input: ExitRulesInput): string[] {
       ...perNetwork(family, 'daddr', internal, 'accept'),
       ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
       `oifname { "lo", "${bridge.name}" } accept`,
+      `${matchPeerLookup(input)} accept`,
       `${TCP_OR_UDP} th dport { 53, 853 } counter drop`,
       ...perNetwork(family, 'daddr', EXIT_NODE_BYPASS_NETWORKS, 'accept'),
       // Conntrack can get the direction wrong if it picks up a connection mid-stream, so the
@@ -139,7 +149,10 @@ function natChains(input: ExitRulesInput): string[] {
       ...perNetwork(4, 'daddr', [...internal, ...routed], 'return'),
       ...(via === null ? [] : perNetwork(4, 'daddr', nearby, `${mark} dnat to ${via}`)),
     ]),
-    ...chain('host-dns', 'nat hook output priority -80', [`${isDns} goto redirect-dns`]),
+    ...chain('host-dns', 'nat hook output priority -80', [
+      `${matchPeerLookup(input)} return`,
+      `${isDns} goto redirect-dns`,
+    ]),
     ...chain('workload-dns', 'nat hook prerouting priority -80', [
       // With br_netfilter, bridged frames also traverse this hook.
       `iifname "${bridge.name}" ether daddr != ${bridge.mac} return`,

@@ -13,6 +13,7 @@ import { createFault, formatProblem, type Problem } from '../../core/problem.js'
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { truncateForErrorMessage } from '../../core/text.js';
+import type { NameLookup } from '../../mesh/io/resolve-target.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
@@ -28,6 +29,7 @@ import { decodeExitRecord, encodeExitRecord } from './exit-record.js';
 import { readExitNextHop } from './exit-routes.js';
 import { type ExitDecision, ExitSelector } from './exit-selector.js';
 import type { ExitNodeChoice, ExitNodeState } from './state.js';
+import { lookUpOverUplink } from './uplink-lookup.js';
 
 export interface ExitNodeConfig extends ExitNodeRouteInstallerConfig {
   readonly trustedSubnets: readonly Cidr[];
@@ -43,6 +45,11 @@ export interface ExitNodeDeps {
   readonly hostDeps: HostDeps;
   readonly store: StoredState<ExitNodeState>;
   readonly env: Env;
+  /**
+   * Called with the function that resolves peers' hostnames while DNS queries are blocked, and with
+   * null once they work again.
+   */
+  readonly setPeerLookup: (lookUp: NameLookup | null) => void;
 }
 
 const UNBLOCK = `to use this host's own Internet connection, run 'weave route use ${NO_EXIT_NODE}'`;
@@ -68,6 +75,7 @@ export class ExitNodeService {
    * remain available while the exit node restarts.
    */
   #exitAddresses: readonly Ip[] = [];
+  #isBlocked = false;
   #isStopped = false;
 
   constructor(config: ExitNodeConfig, deps: ExitNodeDeps) {
@@ -194,7 +202,16 @@ export class ExitNodeService {
         : null;
     this.#problem = failure ?? blocked;
     env.health.set(EXIT_SUBJECT, this.#problem);
+    this.#updatePeerLookup();
     return failure;
+  }
+
+  #updatePeerLookup(): void {
+    const { setPeerLookup, hostDeps } = this.#deps;
+    const isBlocked = this.#decision?.via === null;
+    if (isBlocked === this.#isBlocked) return;
+    this.#isBlocked = isBlocked;
+    setPeerLookup(isBlocked ? (name) => lookUpOverUplink(name, hostDeps) : null);
   }
 
   #decide(choice: ExitNodeChoice, selector: ExitSelector): ExitDecision {

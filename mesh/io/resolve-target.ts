@@ -28,20 +28,27 @@ const LOOKUP_FAILURES = new Set(['EAI_AGAIN', 'ETIMEOUT', 'ECONNREFUSED', 'ESERV
 /** Maximum number of addresses to use per name. */
 const MAX_ADDRESSES = 16;
 
+/** Queries DNS for the addresses of a fully qualified name. */
+export type NameLookup = (name: string) => Promise<string[]>;
+
 /**
  * Parses and resolves a target.
+ * @param preferred A lookup to try before the system's resolver.
  * @throws {RequestError} With code `target-invalid`, `target-port-unknown`, `target-unresolved` (the
  *   name has no usable address) or `target-lookup-failed` (no name server gave an answer).
  */
-export async function resolveTarget(text: string): Promise<ResolvedTarget> {
+export async function resolveTarget(
+  text: string,
+  preferred: NameLookup | null = null,
+): Promise<ResolvedTarget> {
   const target = parseTargetAddress(text);
   const { ip, host, port } = target;
-  const ips = ip === null ? await resolveHost(host) : [ip];
+  const ips = ip === null ? await resolveHost(host, preferred) : [ip];
   return { text: target.text, ips, port: port === null ? null : resolvePort(port) };
 }
 
-async function resolveHost(host: string): Promise<readonly Ip[]> {
-  const addresses = await lookUp(host).catch((error: unknown) => {
+async function resolveHost(host: string, preferred: NameLookup | null): Promise<readonly Ip[]> {
+  const addresses = await lookUp(host, preferred).catch((error: unknown) => {
     const [first = error] = error instanceof AggregateError ? error.errors : [];
     const code = LOOKUP_FAILURES.has(errorCode(first))
       ? 'target-lookup-failed'
@@ -53,14 +60,15 @@ async function resolveHost(host: string): Promise<readonly Ip[]> {
   throw new RequestError('target-unresolved', `lookup ${host}: no such host`);
 }
 
-async function lookUp(host: string): Promise<readonly string[]> {
+async function lookUp(host: string, preferred: NameLookup | null): Promise<readonly string[]> {
   const name = host.toLowerCase();
   const text = readRegularFileOrNull(HOSTS_FILE) ?? '';
   const lines = text.includes(name) ? text.split('\n').filter((one) => one.includes(name)) : [];
   const named = lines.filter((line) => parseHostsLineNames(line).includes(name));
   const overlayAddresses = listManagedHostsLines(named.join('\n')).map(addressIn);
   const given = named.map(addressIn).filter((address) => !overlayAddresses.includes(address));
-  const directly = async () => (given.length > 0 ? given : await queryNameServers(host));
+  const directly = async () =>
+    given.length > 0 ? given : await searchDomains(host, preferred ?? queryNameServers);
   if (overlayAddresses.length > 0) {
     // Bypass getaddrinfo, which would return the overlay address that this router added to
     // /etc/hosts.
@@ -72,6 +80,8 @@ async function lookUp(host: string): Promise<readonly string[]> {
       "the peer's host name resolves only to an overlay address; use the peer's underlay address instead",
     );
   }
+  const first = preferred === null ? [] : await directly().catch(() => []);
+  if (first.length > 0) return first;
   const bySystem = lookup(host, { all: true }).then((all) => all.map(({ address }) => address));
   const found = await Promise.race([bySystem, setTimeout(LOOKUP_TIMEOUT_MS, null, { ref: false })]);
   return found ?? (await Promise.any([bySystem, directly()]));
@@ -79,26 +89,35 @@ async function lookUp(host: string): Promise<readonly string[]> {
 
 const addressIn = (line: string): string => line.trim().split(/\s/)[0] ?? '';
 
-/**
- * Queries the DNS servers directly, bypassing getaddrinfo. Node.js runs only two getaddrinfo calls
- * at a time, so two unanswered lookups would block all others.
- * Source: resolv.conf(5).
- */
-async function queryNameServers(host: string): Promise<string[]> {
+/** Looks up a name with and without each search domain. Source: resolv.conf(5). */
+async function searchDomains(host: string, query: NameLookup): Promise<string[]> {
   const lists = (readRegularFileOrNull(RESOLVER_FILE) ?? '').match(
     /(?<=^(search|domain)[ \t]).*/gm,
   );
   const domains = lists?.at(-1)?.match(/\S+/g)?.slice(0, MAX_DOMAINS) ?? [];
   const longer = domains.map((domain) => `${host}.${domain}`);
-  const resolver = new Resolver({ timeout: LOOKUP_TIMEOUT_MS, tries: 2 });
   let failure: unknown;
   for (const name of host.includes('.') ? [host, ...longer] : [...longer, host]) {
-    const answers = await Promise.allSettled([resolver.resolve6(name), resolver.resolve4(name)]);
-    const found = answers.flatMap((one) => (one.status === 'fulfilled' ? one.value : []));
-    if (found.length > 0) return found;
-    failure = answers.find((one) => one.status === 'rejected')?.reason;
+    try {
+      const found = await query(name);
+      if (found.length > 0) return found;
+    } catch (error) {
+      failure = error;
+    }
   }
   throw failure;
+}
+
+/**
+ * Queries the DNS servers directly, bypassing getaddrinfo. Node.js runs only two getaddrinfo calls
+ * at a time, so two unanswered lookups would block all others.
+ */
+async function queryNameServers(name: string): Promise<string[]> {
+  const resolver = new Resolver({ timeout: LOOKUP_TIMEOUT_MS, tries: 2 });
+  const answers = await Promise.allSettled([resolver.resolve6(name), resolver.resolve4(name)]);
+  const found = answers.flatMap((one) => (one.status === 'fulfilled' ? one.value : []));
+  if (found.length > 0) return found;
+  throw answers.find((one) => one.status === 'rejected')?.reason;
 }
 
 /**

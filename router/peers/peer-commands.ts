@@ -11,7 +11,6 @@ import type { StoredState } from '../../core/stored-state.js';
 import { normalizeTargetAddress } from '../../core/target-address.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
-import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { AddressService, ArpAddressProber } from '../../workloads/index.js';
@@ -56,7 +55,7 @@ export class PeerCommands {
     const { mesh, unresolved } = this.#deps;
     const items: ResolvedTarget[] = [];
     const errors: string[] = [];
-    const results = await Promise.allSettled(peers.map((text) => resolveTarget(text)));
+    const results = await Promise.allSettled(peers.map((text) => unresolved.resolve(text)));
     for (const result of results) {
       if (result.status === 'fulfilled') items.push(result.value);
       else errors.push(errorText(result.reason));

@@ -7,7 +7,7 @@ import { systemClock } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { parseTargetAddress } from '../../core/target-address.js';
-import { resolveTarget } from '../../mesh/io/resolve-target.js';
+import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { ConnectionStatus } from '../../mesh/status.js';
 
@@ -34,7 +34,7 @@ interface Failure {
 
 export class PeerHostnameResolver {
   readonly #deps: PeerHostnameResolverDeps;
-  readonly #resolve: (text: string) => Promise<ResolvedTarget>;
+  #preferredLookup: NameLookup | null = null;
   /**
    * The configured peers whose hostnames have not been resolved yet. Each value is the last lookup
    * error, or null before the first attempt.
@@ -53,7 +53,17 @@ export class PeerHostnameResolver {
 
   constructor(deps: PeerHostnameResolverDeps) {
     this.#deps = deps;
-    this.#resolve = deps.resolve ?? resolveTarget;
+  }
+
+  /** Resolves a peer's `host[:port]` once. Throws as `resolveTarget` does. */
+  resolve(text: string): Promise<ResolvedTarget> {
+    return this.#deps.resolve?.(text) ?? resolveTarget(text, this.#preferredLookup);
+  }
+
+  /** Sets a lookup to try before the system's resolver, and looks up all hostnames again. */
+  setPreferredLookup(lookUp: NameLookup | null): void {
+    this.#preferredLookup = lookUp;
+    this.retryNow();
   }
 
   get texts(): readonly string[] {
@@ -153,7 +163,7 @@ export class PeerHostnameResolver {
     if (this.#inProgress.has(text)) return null;
     this.#inProgress.add(text);
     try {
-      const item = await this.#resolve(text);
+      const item = await this.resolve(text);
       // Discard the result unless this is the peer's first successful lookup or its IP addresses
       // have changed. This also discards the result for a peer that was removed during the lookup.
       const isNew = this.#waiting.delete(text) || this.#hasMoved(item);

@@ -8,7 +8,7 @@
  * @tools dig dnsmasq tcpdump
  */
 import assert from 'node:assert/strict';
-import { readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout } from 'node:timers/promises';
 import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
@@ -34,12 +34,12 @@ function createHost(lab: Lab, internet: string, index: number): Host {
   return host;
 }
 
-function startResolver(lab: Lab, netns: string, address: string, ...args: string[]): void {
+function startResolver(lab: Lab, netns: string, address: string, ...args: string[]) {
   const argv = [
     ...['dnsmasq', '--keep-in-foreground', '--no-resolv', '--no-hosts', '--conf-file=/dev/null'],
     ...[`--listen-address=${address}`, '--bind-interfaces', '--pid-file=', '--user=root', ...args],
   ];
-  lab.start(netns, argv, { label: `dnsmasq-${address}` });
+  return lab.start(netns, argv, { label: `dnsmasq-${address}` });
 }
 
 /** Captures what leaves h1's uplink. Returns a function that lists the new plaintext packets. */
@@ -387,47 +387,105 @@ e2e(
 );
 
 for (const family of [4, 6] as const) {
-  e2e(`a client reaches its exit node over IPv${family}`, [], async (lab, t) => {
-    const internet = lab.addNetns('internet');
-    const [h1, h2] = [createHost(lab, internet, 1), createHost(lab, internet, 2)];
-    lab.ip(internet, [`addr add ${SERVER} dev lo`]);
-    lab.sysctl(internet, 'net/ipv4/ip_forward', '1');
-    lab.sysctl(internet, 'net/ipv6/conf/all/forwarding', '1');
-    lab.sysctl(h1.netns, 'net/ipv4/conf/all/rp_filter', '1');
-    const peers = [family === 4 ? h2.address : '[2001:db8:2::2]:6783'];
-    const options = { password: PASSWORD, args: NAMED_ARGS };
-    await h2.startRouter(options);
-    await h1.startRouter({ ...options, peers });
-    await waitFullMesh([h1, h2]);
-    await waitFor('the offer', WAIT_MS, () => h2.weaveOk('route', 'add', 'default'));
-    await waitFor('the exit node', WAIT_MS, () => h1.weaveOk('route', 'use', 'host2'));
-    new NamespaceSockets(lab, internet, [HTTPS], 'h1');
-    const client = Member.of(h1);
-    const reachesInternet = () =>
-      waitFor('the server', 90_000, () => client.reaches(SERVER, HTTPS));
-    await reachesInternet();
-
-    await t.test('doctor names the firewall that blocks UDP, and its fixes work', async () => {
-      const chain = (hook: string, match: string): string =>
-        `chain ${hook} { type filter hook ${hook} priority 0; ${match} udp dport 6783 drop; }`;
-      await h1.stopRouter();
+  e2e(
+    `a client reaches its exit node by DNS name over IPv${family}`,
+    ['dnsmasq'],
+    async (lab, t) => {
+      const internet = lab.addNetns('internet');
+      const [h1, h2] = [createHost(lab, internet, 1), createHost(lab, internet, 2)];
+      const [before, after, prefix] =
+        family === 4 ? [h2.address, '198.18.2.3', 24] : ['2001:db8:2::2', '2001:db8:2::3', 64];
+      lab.ip(internet, [`addr add ${SERVER} dev lo`]);
+      lab.sysctl(internet, 'net/ipv4/ip_forward', '1');
+      lab.sysctl(internet, 'net/ipv6/conf/all/forwarding', '1');
+      lab.sysctl(h1.netns, 'net/ipv4/conf/all/rp_filter', '1');
+      lab.sysctl(h2.netns, 'net/ipv4/conf/all/promote_secondaries', '1');
+      // Neither an inbound connection nor the other address family may make the lookup unnecessary.
       lab.nft(
-        h1.netns,
-        `table inet own { ${chain('input', 'iif eth0')}; ${chain('output', '')}; }`,
+        internet,
+        `table inet home {
+        chain forward {
+          type filter hook forward priority 0;
+          oif h1 tcp flags == syn drop;
+          iif h1 meta nfproto != ipv${family} tcp dport 6783 drop;
+        }
+      }`,
       );
-      await h1.startRouter({ ...options, peers });
-      await waitFor('the TCP fallback', 60_000, async () =>
-        (await h1.connections()).some(({ Info }) => Info.includes('over TCP')),
+      const publish = (address: string, ...args: string[]) =>
+        startResolver(
+          lab,
+          internet,
+          HOME_RESOLVER,
+          `--host-record=exit.example,${address}`,
+          '--local=/#/',
+          ...args,
+        );
+      const resolver = publish(before);
+      // One client names its resolver, and the other uses a stub whose upstream the router can't read.
+      startResolver(lab, h1.netns, STUB, `--server=${HOME_RESOLVER}`, '--cache-size=0');
+      const settings = `/etc/netns/${h1.netns}`;
+      mkdirSync(settings, { recursive: true });
+      lab.onClose(() => rmSync(settings, { recursive: true, force: true }));
+      writeFileSync(
+        `${settings}/resolv.conf`,
+        `nameserver ${family === 4 ? HOME_RESOLVER : STUB}\n`,
       );
+      const options = { password: PASSWORD, args: NAMED_ARGS };
+      await h2.startRouter(options);
+      await h1.startRouter({ ...options, peers: ['exit.example'] });
+      await waitFullMesh([h1, h2]);
+      await waitFor('the offer', WAIT_MS, () => h2.weaveOk('route', 'add', 'default'));
+      await waitFor('the exit node', WAIT_MS, () => h1.weaveOk('route', 'use', 'host2'));
+      const server = new NamespaceSockets(lab, internet, [HTTPS], 'h1');
+      const client = Member.of(h1);
+      const reachesInternet = () =>
+        waitFor('the server', 90_000, () => client.reaches(SERVER, HTTPS));
       await reachesInternet();
-      const { stdout } = await h1.weave('doctor');
-      assert.doesNotMatch(stdout, /weave-exit|not checked|cause is unknown/);
-      const fixes = stdout.match(/nft 'insert rule inet own .*'/g) ?? [];
-      assert.equal(fixes.length, 2, stdout);
-      for (const fix of fixes) await lab.exec(h1.netns, ['sh', '-c', fix]);
-      await h1.waitEstablished(h2, 60_000);
-    });
-  });
+
+      await t.test('the client follows an address change, and leaks no other query', async () => {
+        await h2.stopRouter();
+        resolver.kill('SIGKILL');
+        await resolver.ended;
+        const log = join(h1.folder, 'queries.log');
+        publish(after, '--log-queries', `--log-facility=${log}`);
+        lab.ip(h2.netns, [
+          `addr add ${after}/${prefix} dev eth0`,
+          `addr del ${before}/${prefix} dev eth0`,
+        ]);
+        const queries = `while :; do getent hosts secret.example; sleep 0.3; done`;
+        lab.start(h1.netns, ['sh', '-c', queries], { label: 'queries' });
+        await waitFor('the block', WAIT_MS, async () =>
+          /blocked/.test((await h1.weave('status')).stdout),
+        );
+        await h2.startRouter(options);
+        await reachesInternet();
+        assert.ok(!server.callers.includes(h1.address));
+        const names = readFileSync(log, 'utf8').match(/(?<=query\[\w+\] )\S+/g);
+        assert.deepEqual([...new Set(names)], ['exit.example']);
+      });
+
+      await t.test('doctor names the firewall that blocks UDP, and its fixes work', async () => {
+        const chain = (hook: string, match: string): string =>
+          `chain ${hook} { type filter hook ${hook} priority 0; ${match} udp dport 6783 drop; }`;
+        await h1.stopRouter();
+        lab.nft(
+          h1.netns,
+          `table inet own { ${chain('input', 'iif eth0')}; ${chain('output', '')}; }`,
+        );
+        await h1.startRouter({ ...options, peers: ['exit.example'] });
+        await waitFor('the TCP fallback', 60_000, async () =>
+          (await h1.connections()).some(({ Info }) => Info.includes('over TCP')),
+        );
+        await reachesInternet();
+        const { stdout } = await h1.weave('doctor');
+        assert.doesNotMatch(stdout, /weave-exit|not checked|cause is unknown/);
+        const fixes = stdout.match(/nft 'insert rule inet own .*'/g) ?? [];
+        assert.equal(fixes.length, 2, stdout);
+        for (const fix of fixes) await lab.exec(h1.netns, ['sh', '-c', fix]);
+        await h1.waitEstablished(h2, 60_000);
+      });
+    },
+  );
 }
 
 e2e('a host in a network without a password refuses to use an exit node', [], async (lab) => {
