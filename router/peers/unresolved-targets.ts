@@ -60,7 +60,11 @@ export class PeerHostnameResolver {
     return this.#deps.resolve?.(text) ?? resolveTarget(text, this.#preferredLookup);
   }
 
-  /** Sets a lookup to try before the system's resolver, and looks up all hostnames again. */
+  /**
+   * Sets a lookup to try before the system's resolver during an outage, and looks up all hostnames
+   * again. While it is set, lookups repeat with backoff, because a dynamic DNS record changes some
+   * time after the outage begins.
+   */
   setPreferredLookup(lookUp: NameLookup | null): void {
     this.#preferredLookup = lookUp;
     this.retryNow();
@@ -211,7 +215,8 @@ export class PeerHostnameResolver {
       this.#retryMs = Math.min(this.#retryMs * 2, MAX_RETRY_MS);
       const texts = [...this.#waiting.keys(), ...this.#resolved.keys()];
       for (const item of await this.#attempt(texts)) this.#deps.onResolved(item);
-      this.#schedule(this.#waiting.size > 0 ? this.#retryMs : MAX_RETRY_MS);
+      const isUrgent = this.#waiting.size > 0 || this.#preferredLookup !== null;
+      this.#schedule(isUrgent ? this.#retryMs : MAX_RETRY_MS);
     }, delayMs);
     this.#timer.unref();
   }

@@ -69,6 +69,35 @@ test('peer hostnames that fail to resolve are retried with backoff, and address 
   assert.equal(lookups, before);
 });
 
+test('resolved hostnames are looked up with backoff only while a preferred lookup is set', async (t) => {
+  mock.timers.enable({ apis: ['setTimeout'] });
+  t.after(() => mock.timers.reset());
+  let lookups = 0;
+  const targets = new PeerHostnameResolver({
+    log: silentLogger,
+    onResolved: () => {},
+    resolve: async (text) => {
+      lookups += 1;
+      return { text, ips: [parseIp('192.0.2.1')], port: null };
+    },
+  });
+  const listLookupSeconds = async (): Promise<number[]> => {
+    const seconds: number[] = [];
+    for (let second = 0; second <= 150; second++) {
+      const before = lookups;
+      mock.timers.tick(second === 0 ? 0 : 1_000);
+      await settle();
+      if (lookups > before) seconds.push(second);
+    }
+    return seconds;
+  };
+  await targets.add(['exit']);
+  targets.setPreferredLookup(async () => []);
+  assert.deepEqual(await listLookupSeconds(), [0, 10, 30, 70, 130]);
+  targets.setPreferredLookup(null);
+  assert.deepEqual(await listLookupSeconds(), [0, 60, 120]);
+});
+
 test('a hanging DNS lookup for one peer does not delay dialling the others', async (t) => {
   mock.timers.enable({ apis: ['setTimeout'] });
   t.after(() => mock.timers.reset());
