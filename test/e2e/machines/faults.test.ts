@@ -81,7 +81,7 @@ e2eOnBothPaths(
     const waitForLoopWarning = (host: Host, ports: string): Promise<string> =>
       waitFor(`warning about the loop on ${host.label}`, 20_000, async () => {
         const { stdout } = await host.weave('doctor');
-        return new RegExp(`forwarding loop through ${ports}: .* '(.*)'`).exec(stdout)?.[1];
+        return new RegExp(`forwarding loop through ${ports}: .*\\n.* '(.*)'`).exec(stdout)?.[1];
       });
     await waitForLoopWarning(h2, 'lan2 on this host and lan1 on host1');
     const fixCommand = await waitForLoopWarning(h1, 'lan1 on this host and lan2 on host2');
