@@ -6,7 +6,7 @@
 export class LoopLivenessTimestamp {
   readonly buffer: SharedArrayBuffer;
   readonly #lastMs: Float64Array;
-  readonly #shiftMs = Number(process.hrtime.bigint()) / 1e6 - performance.now();
+  readonly #shiftMs = monotonicMs() - performance.now();
 
   /** Creates a timestamp, or attaches to another thread's timestamp if given its buffer. */
   constructor(buffer = new SharedArrayBuffer(8)) {
@@ -23,6 +23,8 @@ export class LoopLivenessTimestamp {
   ageMs(): number {
     const last = this.#lastMs[0] as number;
     if (last === 0) return Number.POSITIVE_INFINITY;
-    return Math.max(0, performance.now() + this.#shiftMs - last);
+    return Math.max(0, monotonicMs() - last);
   }
 }
+
+const monotonicMs = (): number => Number(process.hrtime.bigint()) / 1e6;
