@@ -1,8 +1,8 @@
 #!/usr/bin/env node
 /**
- * Entry point of `npm start`, `npm test` and the `bench`, `soak`, `package` and `release` scripts.
- * It installs missing tools and packages, builds the project, and runs the compiled program. This
- * file is plain JavaScript because it runs before anything is installed or built.
+ * Entry point of `npm start`, `npm test` and the `chaos`, `bench`, `soak`, `package` and `release`
+ * scripts. It installs missing tools and packages, builds the project, and runs the compiled
+ * program. This file is plain JavaScript because it runs before anything is installed or built.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
@@ -11,6 +11,7 @@ import { fileURLToPath } from 'node:url';
 import { build } from './build.mjs';
 import {
   BENCH_PEERS,
+  CHAOS_TOOLS,
   CROSS_TOOLS,
   confirmInstall,
   installTools,
@@ -218,10 +219,8 @@ if (asksHelp) {
   // The help text of the other commands comes from their compiled programs. Build the project in
   // order to print it, but do not install any system tools.
   await installAndBuild();
-  runBuilt(
-    { bench: 'bench/run.js', soak: 'bench/soak.js' }[verb] ?? 'deploy/package/build.js',
-    rest,
-  );
+  const programs = { chaos: 'test/chaos/run.js', bench: 'bench/run.js', soak: 'bench/soak.js' };
+  runBuilt(programs[verb] ?? 'deploy/package/build.js', rest);
 } else if (verb === 'start') {
   // If the user types `npm start --demo` instead of `npm start -- --demo`, npm passes the option as
   // the environment variable `npm_config_demo`. Honour that variable too, so that a real router is
@@ -253,6 +252,10 @@ if (asksHelp) {
   await installAndBuild();
   await installTestTools(rest);
   runBuilt('test/run.js', rest);
+} else if (verb === 'chaos') {
+  installTools({ ...RUN_TOOLS, ...CHAOS_TOOLS });
+  await installAndBuild();
+  runBuilt('test/chaos/run.js', rest);
 } else if (verb === 'bench' && Object.hasOwn(BENCHMARKS, name ?? '')) {
   const [program, tools] = BENCHMARKS[name];
   installTools({ ...RUN_TOOLS, ...LAB_TOOLS, ...tools });
@@ -279,5 +282,5 @@ if (asksHelp) {
   await installAndBuild();
   runBuilt('deploy/release.js', rest);
 } else {
-  fail('Usage: bootstrap.mjs start|stop|test|bench|soak|package|release [ARGUMENT...]');
+  fail('Usage: bootstrap.mjs start|stop|test|chaos|bench|soak|package|release [ARGUMENT...]');
 }

@@ -15,17 +15,22 @@ export const DEMO_TOOLS = { iperf3: 'iperf3', ping: 'iputils-ping' };
  * modules.
  */
 const UML_TOOLS = { 'linux.uml': 'user-mode-linux', kmod: 'kmod' };
+/** Tools that the hosts of the chaos test use. */
+export const CHAOS_TOOLS = {
+  busybox: 'busybox-static',
+  dnsmasq: 'dnsmasq-base',
+  iptables: 'iptables',
+  pgrep: 'procps',
+  socat: 'socat',
+};
 /** Tools for tests, benchmarks and soak tests that simulate hosts with network namespaces. */
 export const LAB_TOOLS = {
   ...DEMO_TOOLS,
   tcpdump: 'tcpdump',
-  socat: 'socat',
   bridge: 'iproute2',
   dig: 'bind9-dnsutils',
-  dnsmasq: 'dnsmasq-base',
-  busybox: 'busybox-static',
+  ...CHAOS_TOOLS,
   ...UML_TOOLS,
-  iptables: 'iptables',
   conntrack: 'conntrack',
 };
 /** Tools for compiling AEGIS-256 (deploy/package/libaegis.sh) and stripping packaged binaries. */

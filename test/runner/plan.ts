@@ -10,6 +10,7 @@ import type { RunOptions } from './run-options.js';
  */
 export const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/documents/examples',
+  'e2e/chaos',
   'e2e/host/docker',
   'e2e/mesh/come-back',
   'e2e/ipam/reclaim',

@@ -1,0 +1,29 @@
+name: Chaos
+
+on:
+  schedule:
+    - cron: '17 3 * * *'
+  workflow_dispatch:
+    inputs:
+      seed:
+        description: Seed of the first scenario (random if empty)
+
+permissions:
+  contents: read
+
+jobs:
+  chaos:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 100
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 24
+      # The output ends with the seed and the shortest list of commands that reproduces a failure.
+      - name: Run new seeds for an hour
+        env:
+          SEED: ${{ inputs.seed }}
+        run: sudo env "PATH=$PATH" npm run chaos -- --minutes 60 --reduce-minutes 25 ${SEED:+--seed "$SEED"}

@@ -1,0 +1,202 @@
+/** Compares what `weave status`, `doctor`, `trace`, `ping` and `ps` say with the model. */
+
+import { expectHealth, targetExists } from './expected-health.js';
+import { expectTraffic, listOverlayEndpoints } from './expected-traffic.js';
+import {
+  type Host,
+  isCut,
+  isMember,
+  isRunning,
+  isWhole,
+  type Model,
+  members,
+  runningMembers,
+  workloadsOn,
+} from './model.js';
+import { formatRule } from './operations.js';
+import type { Random } from './random.js';
+import type { Sandbox } from './sandbox.js';
+import { addressOf, type Observation } from './traffic-checks.js';
+import { type Check, type Violation, violation } from './violation.js';
+
+/** Bytes that the encrypted data path adds to a packet, as the manual's MTU of 1412 shows. */
+const OVERHEAD_BYTES = 88;
+const FIREWALL_COMMAND = /^(nft|iptables|ip6tables)\S* /;
+/** More than enough rounds of `weave doctor` and its fixes to open all of the router's ports. */
+const MAX_FIX_ROUNDS = 6;
+
+/** One problem, as printed for the user. */
+interface Report {
+  readonly text: string;
+  readonly fix: string;
+}
+
+function parseReports(output: string, pattern: RegExp): Report[] {
+  return [...output.matchAll(pattern)].map(([, text = '', fix = '']) => ({ text, fix }));
+}
+
+async function runDoctor(sandbox: Sandbox, host: Host) {
+  const { output } = await sandbox.run(`on ${host.id} weave doctor`);
+  const reports = parseReports(output, /^(?:FAULT|warning|UNKNOWN) +(.*)(?:\n +-> (.*))?/gm);
+  return { output, reports };
+}
+
+async function runStatus(sandbox: Sandbox, host: Host) {
+  const { output } = await sandbox.run(`on_terminal ${host.id} weave status`);
+  if (output.startsWith('OK:')) return { output, reports: [] };
+  // The problems are the paragraph between the table of hosts and the settings.
+  const paragraph = output.split('\n\n').slice(2, -2).join('\n');
+  const reports = parseReports(paragraph, /^([^ …].*)(?:\n +-> (.*))?/gm);
+  return { output, reports: reports.length > 0 ? reports : [{ text: output, fix: '' }] };
+}
+
+function judge(
+  command: string,
+  model: Model,
+  host: Host,
+  { output, reports }: { output: string; reports: readonly Report[] },
+): Violation[] {
+  const { problems, tolerated } = expectHealth(model, host);
+  const found = (kind: string, detail: string): Violation =>
+    violation(`${command}-${kind}`, host.id, `${detail}\n${output}`);
+  const isTolerated = ({ text }: Report): boolean =>
+    tolerated.some(({ pattern }) => pattern.test(text));
+  const neededRules = host.ruleSet.rules.filter((rule) => targetExists(model, rule));
+  return [
+    problems.length > 0 && reports.length === 0 && found('false-ok', problems.join('; ')),
+    problems.length === 0 &&
+      !reports.every(isTolerated) &&
+      found('false-alarm', 'nothing is wrong, or something else is'),
+    !host.hasClosedPorts &&
+      reports.some(
+        ({ text, fix }) => /this host blocks/.test(text) || FIREWALL_COMMAND.test(fix),
+      ) &&
+      found('blames-firewall', "this host's firewall blocks nothing that the router needs"),
+    host.role !== 'removed' &&
+      neededRules.some((rule) => output.includes(`--remove ${formatRule(rule)}'`)) &&
+      host.formerNames.length === 0 &&
+      found('advises-removing-rule', 'the target of the rule still exists'),
+  ].filter((one) => one !== false);
+}
+
+/**
+ * Opens a closed firewall as its operator would, by pasting the fixes that `weave doctor` prints.
+ * Each fix must remove the fault that it was printed for.
+ */
+export async function openFirewall(
+  sandbox: Sandbox,
+  host: Host,
+  paste: (command: string) => Promise<unknown>,
+): Promise<Violation[]> {
+  const pasted: string[] = [];
+  for (let round = 0; round < MAX_FIX_ROUNDS; round++) {
+    const { output, reports } = await runDoctor(sandbox, host);
+    const fixes = new Set(
+      reports.map(({ fix }) => fix).filter((fix) => FIREWALL_COMMAND.test(fix)),
+    );
+    if (fixes.size === 0 && round > 0) break;
+    if (fixes.size === 0) {
+      return [violation('doctor-misses-firewall', host.id, `port 6783 is closed\n${output}`)];
+    }
+    const repeated = [...fixes].find((fix) => pasted.includes(fix));
+    if (repeated !== undefined)
+      return [violation('useless-fix', host.id, `${repeated}\n${output}`)];
+    for (const fix of fixes) await paste(`on ${host.id} '${fix.replaceAll("'", "'\\''")}'`);
+    pasted.push(...fixes);
+  }
+  host.hasClosedPorts = false;
+  return [];
+}
+
+function checkTrace(sandbox: Sandbox, model: Model, seen: Observation, random: Random): Check[] {
+  const endpoints = listOverlayEndpoints(model).filter(({ host }) => isMember(host));
+  const sources = endpoints.filter(({ host }) => isRunning(host));
+  if (sources.length === 0) return [];
+  const [from, to] = [random.pick(sources), random.pick(endpoints)];
+  const expected = expectTraffic(model, from, to, 'tcp', seen.forwarders);
+  if (expected === null || expected.result === 'unspecified') return [];
+  const command = `on ${from.host.id} weave trace ${addressOf(from, seen)} ${addressOf(to, seen)} 80`;
+  return [
+    async () => {
+      const { code, output } = await sandbox.run(command);
+      const detail = `the connection is ${expected.result}, but it exits with ${code}\n${output}`;
+      return (code === 0) === (expected.result === 'open')
+        ? []
+        : [violation(`trace-disagrees:${expected.result}`, command, detail)];
+    },
+  ];
+}
+
+/** Checks that a member that is down is reported as unreachable, and not as unknown. */
+function checkTraceToDownHost(sandbox: Sandbox, model: Model, random: Random): Check[] {
+  const down = members(model).filter(({ router }) => router === 'killed');
+  if (down.length === 0 || runningMembers(model).length === 0) return [];
+  const [from, to] = [random.pick(runningMembers(model)), random.pick(down)];
+  const command = `on ${from.id} weave trace ${from.name} ${to.name}`;
+  return [
+    async () => {
+      const { code, output } = await sandbox.run(command);
+      return code !== 0 && /unreachable|no route|no reply|stopped/.test(output)
+        ? []
+        : [violation('trace-denies-host', command, output)];
+    },
+  ];
+}
+
+/** Checks that the MTU that `weave ping --sweep` finds is the one that the underlay allows. */
+function checkSweep(sandbox: Sandbox, model: Model, random: Random): Check[] {
+  const isPlain = isWhole(model) && !model.environment.usesKernelPath;
+  if (!isPlain || model.hosts.some(({ isUdpBlocked }) => isUdpBlocked)) return [];
+  const [from, to] = [random.pick(members(model)), random.pick(members(model))];
+  const mtu = Math.min(from.mtu, to.mtu);
+  const isDirect = from !== to && !isCut(model, from, to) && !(from.isBehindNat && to.isBehindNat);
+  if (!isDirect || mtu === 1500) return [];
+  const command = `on ${from.id} weave ping --sweep ${to.name}`;
+  return [
+    async () => {
+      const { output } = await sandbox.run(command);
+      const size = Number(/\d{3,}/.exec(output.split('\n').at(-1) ?? '')?.[0]);
+      const largest = mtu - OVERHEAD_BYTES;
+      return size >= largest - 16
+        ? []
+        : [violation('sweep-too-small', command, `${largest} bytes fit\n${output}`)];
+    },
+  ];
+}
+
+/** Checks that `weave ps` lists each running workload's address, and no deleted namespace. */
+function checkWorkloadList(sandbox: Sandbox, model: Model, host: Host, seen: Observation): Check {
+  return async () => {
+    const { output } = await sandbox.run(`on ${host.id} weave ps`);
+    const workloads = workloadsOn(model, host);
+    const isComplete = workloads
+      .filter((workload) => workload.isRunning)
+      .every(({ id }) => output.includes(` ${seen.ipv4.get(id)?.[0]}/`));
+    const listed = output.match(/^w\d(?= )/gm) ?? [];
+    return isComplete && listed.every((id) => workloads.some((one) => one.id === id))
+      ? []
+      : [violation('wrong-workload-list', host.id, output)];
+  };
+}
+
+/** Returns the status check for every host, and a random sample of the slower checks. */
+export function listDiagnosisChecks(
+  sandbox: Sandbox,
+  model: Model,
+  seen: Observation,
+  random: Random,
+): Check[] {
+  const hosts = model.hosts.filter(isRunning);
+  if (hosts.length === 0) return [];
+  const sample = random.pick(hosts);
+  return [
+    ...hosts.map(
+      (host) => async () => judge('status', model, host, await runStatus(sandbox, host)),
+    ),
+    async () => judge('doctor', model, sample, await runDoctor(sandbox, sample)),
+    ...(isMember(sample) ? [checkWorkloadList(sandbox, model, sample, seen)] : []),
+    ...checkTrace(sandbox, model, seen, random),
+    ...checkTraceToDownHost(sandbox, model, random),
+    ...checkSweep(sandbox, model, random),
+  ];
+}

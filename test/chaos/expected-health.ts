@@ -1,0 +1,83 @@
+/** Derives from the model whether `weave status` and `weave doctor` should report a problem. */
+import { LANS, subnetOf } from './environment.js';
+import { expectInternet } from './expected-traffic.js';
+import type { Limit } from './limits.js';
+import {
+  type Host,
+  hostById,
+  isCut,
+  type Model,
+  members,
+  type Rule,
+  reachableFrom,
+  runningMembers,
+} from './model.js';
+
+export interface ExpectedHealth {
+  /** The problems that are present. If there are any, the host must not report "OK". */
+  readonly problems: readonly string[];
+  /** Conditions that the host may report, each with a pattern that matches such a report. */
+  readonly tolerated: readonly { readonly limit: Limit; readonly pattern: RegExp }[];
+}
+
+/** Returns whether a rule's target exists on any member, even one that is unreachable. */
+export function targetExists(model: Model, { to }: Rule): boolean {
+  return (
+    members(model).some(({ name, formerNames }) => [name, ...formerNames].includes(to)) ||
+    model.workloads.some(({ names }) => names.includes(to)) ||
+    model.routes.some(({ lan }) => subnetOf(lan) === to)
+  );
+}
+
+function listProblems(model: Model, host: Host): string[] {
+  if (host.role === 'removed') return ['this host was removed'];
+  const reachable = reachableFrom(model, host, true);
+  const isUsable = (gateway: Host, lan: (typeof LANS)[number]): boolean =>
+    reachable.includes(gateway) && !gateway.brokenLans.includes(lan);
+  return [
+    ...(host.hasClosedPorts ? ['the firewall blocks the ports of the router'] : []),
+    // A router that was shut down on purpose is not a problem for the other hosts.
+    ...members(model)
+      .filter((other) => !reachable.includes(other) && other.router !== 'stopped')
+      .map(({ id }) => `${id} is unreachable`),
+    ...host.ruleSet.rules
+      .filter((rule) => !targetExists(model, rule) && !rule.to.includes('/'))
+      .map(({ to }) => `the rule target ${to} does not exist`),
+    ...LANS.filter((lan) => {
+      const routes = model.routes.filter((route) => route.lan === lan && route.isApproved);
+      const isNeeded = !host.lans.includes(lan) && !host.declinedLans.includes(lan);
+      const gateways = routes.map(({ gateway }) => hostById(model, gateway));
+      return isNeeded && routes.length > 0 && !gateways.some((one) => isUsable(one, lan));
+    }).map((lan) => `${lan} has no working gateway`),
+    ...(['blocked', 'broken'].includes(expectInternet(model, host).result)
+      ? ['the exit node is unavailable']
+      : []),
+  ];
+}
+
+export function expectHealth(model: Model, host: Host): ExpectedHealth {
+  const all = members(model);
+  const others = all.filter((other) => other !== host);
+  const conditions: [Limit, boolean, RegExp][] = [
+    ['udpBlocked', all.some((one) => one.isUdpBlocked || one.hasClosedPorts), /UDP|TCP|heartbeat/],
+    ['narrowPath', all.some(({ mtu }) => mtu < 1500), /MTU/],
+    ['badLink', true, /avoided|packet loss/],
+    ['portTaken', host.takenPort !== null, /port|in use/],
+    ['diskFull', all.some(({ isDiskFull }) => isDiskFull), /space|disk|save/],
+    ['natNeedsRelay', reachableFrom(model, host).length < runningMembers(model).length, /./],
+    ['natNeedsRelay', others.some((other) => isCut(model, host, other)), /relay/],
+    ['routerStopped', others.some(({ router }) => router !== 'running'), /./],
+    ['nameChanged', all.some(({ formerNames }) => formerNames.length > 0), /former name|renamed/],
+    ['leaseReserved', model.workloads.some(({ isRunning }) => !isRunning), /rule/],
+    ['awaitsApproval', model.routes.some(({ isApproved }) => !isApproved), /approv/],
+    ['awaitsApproval', host.ruleSet.rules.some((rule) => !targetExists(model, rule)), /rule/],
+    ['needsForwarding', model.routes.length > 0, /forwarding/],
+    ['ownRouteWins', all.some(({ brokenLans }) => brokenLans.length > 0), /192\.168\./],
+  ];
+  return {
+    problems: listProblems(model, host),
+    tolerated: conditions.flatMap(([limit, isPresent, pattern]) =>
+      isPresent ? [{ limit, pattern }] : [],
+    ),
+  };
+}

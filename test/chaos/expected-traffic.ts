@@ -1,0 +1,280 @@
+/** Derives from the model which machines can connect to each other, and what each name means. */
+import { LANS, type Lan, subnetOf } from './environment.js';
+import type { Limit } from './limits.js';
+import {
+  type Host,
+  hostById,
+  isMember,
+  isRunning,
+  type Model,
+  publicAddress,
+  reachableFrom,
+  type Workload,
+} from './model.js';
+
+/** A machine with an overlay address. */
+export interface OverlayEndpoint {
+  readonly kind: 'host' | Workload['kind'];
+  readonly id: string;
+  readonly host: Host;
+  readonly names: readonly string[];
+}
+
+interface Printer {
+  readonly kind: 'printer';
+  readonly id: string;
+  readonly lan: Lan;
+}
+
+export type Endpoint =
+  | OverlayEndpoint
+  | Printer
+  /** A machine on the underlay that uses `host` as its gateway. */
+  | { readonly kind: 'outsider'; readonly id: string; readonly host: Host }
+  | { readonly kind: 'internet'; readonly id: string };
+
+export type Protocol = 'tcp' | 'udp';
+
+export type Expectation =
+  /** The traffic arrives, and if `source` is set, it comes from that address. */
+  | { readonly result: 'open'; readonly source?: string }
+  /** Protection stops the traffic, so not one packet may arrive. */
+  | { readonly result: 'blocked'; readonly why: string }
+  /** A fault or a missing route stops the traffic. */
+  | { readonly result: 'broken'; readonly why: string }
+  | { readonly result: 'unspecified'; readonly limit: Limit };
+
+/** What the model reads from Linux instead of predicting it: the hosts that forward IPv4. */
+export type Forwarders = ReadonlySet<string>;
+
+const OPEN: Expectation = { result: 'open' };
+const blocked = (why: string): Expectation => ({ result: 'blocked', why });
+const broken = (why: string): Expectation => ({ result: 'broken', why });
+const unspecified = (limit: Limit): Expectation => ({ result: 'unspecified', limit });
+
+const PRECEDENCE = ['blocked', 'broken', 'unspecified', 'open'];
+/** Combines conditions that must all hold for traffic to pass. */
+const all = (...parts: Expectation[]): Expectation =>
+  parts.toSorted((a, b) => PRECEDENCE.indexOf(a.result) - PRECEDENCE.indexOf(b.result))[0] ?? OPEN;
+/** Combines alternative paths. */
+const any = (first: Expectation, ...others: Expectation[]): Expectation =>
+  [first, ...others].toSorted(
+    (a, b) => PRECEDENCE.indexOf(b.result) - PRECEDENCE.indexOf(a.result),
+  )[0] as Expectation;
+
+export const isOnOverlay = (endpoint: Endpoint): endpoint is OverlayEndpoint => 'names' in endpoint;
+
+/** Returns the hosts and workloads that should have an overlay address. */
+export function listOverlayEndpoints(model: Model): OverlayEndpoint[] {
+  return [
+    ...model.hosts
+      .filter(({ role, isPowered }) => role !== null && isPowered)
+      .map((host) => ({ kind: 'host' as const, id: host.id, host, names: [host.name] })),
+    ...model.workloads
+      .filter((workload) => workload.isRunning)
+      .map(({ kind, id, host, names }) => ({ kind, id, host: hostById(model, host), names })),
+  ];
+}
+
+export function listEndpoints(model: Model): Endpoint[] {
+  return [
+    ...listOverlayEndpoints(model),
+    ...LANS.map((lan) => ({ kind: 'printer' as const, id: `printer${lan.slice(-1)}`, lan })),
+    ...model.hosts
+      .filter(({ isBehindNat, isPowered }) => !isBehindNat && isPowered)
+      .map((host) => ({ kind: 'outsider' as const, id: `outsider-via-${host.id}`, host })),
+    { kind: 'internet', id: 'internet' },
+  ];
+}
+
+/** Returns whether frames get from one host's bridge to another's. */
+export function expectLink(model: Model, a: Host, b: Host): Expectation {
+  if (a === b) return OPEN;
+  if (!isMember(a) || !isMember(b)) return blocked('one of the hosts is not a member');
+  if (!a.isPowered || !b.isPowered) return broken('a host is powered off');
+  if (reachableFrom(model, a).includes(b)) return OPEN;
+  if (reachableFrom(model, a, true).includes(b)) return unspecified('natNeedsRelay');
+  const isRouterDown = model.hosts.some((host) => isMember(host) && !isRunning(host));
+  if (model.environment.usesKernelPath && isRouterDown) return unspecified('kernelForwards');
+  return broken('the hosts cannot reach each other');
+}
+
+/** Applies the access rules that the host `enforcer` knows. */
+function expectRules(
+  model: Model,
+  enforcer: Host,
+  from: OverlayEndpoint | Printer,
+  to: OverlayEndpoint | Printer,
+  protocol: Protocol,
+): Expectation {
+  const targets =
+    to.kind === 'printer'
+      ? [subnetOf(to.lan)]
+      : [...to.names, ...(to.kind === 'host' ? to.host.formerNames : [])];
+  // The name that a VM chooses for itself cannot be used as a source.
+  const sources =
+    from.kind === 'printer' ? [subnetOf(from.lan)] : from.kind === 'vm' ? [] : from.names;
+  const rules = enforcer.ruleSet.rules.filter((rule) => targets.includes(rule.to));
+  if (rules.length === 0) return OPEN;
+  const applicable = rules.filter((rule) => protocol === 'tcp' || !rule.isTcpOnly);
+  if (applicable.some((rule) => rule.from === 'any')) return OPEN;
+  if (!applicable.some((rule) => sources.includes(rule.from))) return blocked('no rule allows it');
+  const isRegistered =
+    from.kind === 'printer' ||
+    (isRunning(enforcer) && reachableFrom(model, enforcer).includes(from.host));
+  return isRegistered ? OPEN : unspecified('sourceNameLapses');
+}
+
+function expectForwarding(from: OverlayEndpoint, forwarders: Forwarders): Expectation {
+  return from.kind === 'host' || forwarders.has(from.host.id)
+    ? OPEN
+    : broken(`${from.host.id} does not forward`);
+}
+
+const approvedRoutes = (model: Model, lan: Lan) =>
+  model.routes.filter((route) => route.lan === lan && route.isApproved);
+
+const expectLanPort = (host: Host, lan: Lan): Expectation =>
+  host.brokenLans.includes(lan) ? broken(`the port of ${host.id} on ${lan} is broken`) : OPEN;
+
+/** Returns whether packets get from a host's routing table to a LAN, through the given gateway. */
+function expectGateway(model: Model, host: Host, gateway: Host, lan: Lan): Expectation {
+  return all(
+    expectLanPort(gateway, lan),
+    expectLink(model, host, gateway),
+    isRunning(host) && isRunning(gateway) ? OPEN : unspecified('routerStopped'),
+  );
+}
+
+function expectToLan(
+  model: Model,
+  from: OverlayEndpoint | Printer,
+  origin: Host,
+  to: Printer,
+  protocol: Protocol,
+): Expectation {
+  const gateways = approvedRoutes(model, to.lan).map(({ gateway }) => hostById(model, gateway));
+  if (origin.lans.includes(to.lan)) {
+    const rules = expectRules(model, origin, from, to, protocol);
+    const isGateway = gateways.includes(origin) && from.kind !== 'host';
+    const isCertain = rules.result === 'open' || isGateway;
+    return all(expectLanPort(origin, to.lan), isCertain ? rules : unspecified('ownRouteWins'));
+  }
+  if (origin.declinedLans.includes(to.lan)) return broken('the route is declined');
+  const [first = blocked('no approved gateway'), ...others] = gateways.map((gateway) =>
+    all(
+      expectGateway(model, origin, gateway, to.lan),
+      expectRules(model, gateway, from, to, protocol),
+    ),
+  );
+  return any(first, ...others);
+}
+
+function expectFromLan(
+  model: Model,
+  from: Printer,
+  to: OverlayEndpoint | Printer,
+  protocol: Protocol,
+  forwarders: Forwarders,
+): Expectation | null {
+  const route = approvedRoutes(model, from.lan).find(({ masquerades }) => !masquerades);
+  if (route === undefined) {
+    // A host with two NICs routes between them whether or not it runs a router.
+    if (to.kind === 'printer') return null;
+    const isOpened = model.hosts.some((host) => host.isOpen && host.lans.includes(from.lan));
+    return isOpened ? null : blocked('the LAN is not admitted');
+  }
+  const gateway = hostById(model, route.gateway);
+  if (to.kind === 'printer') {
+    if (gateway.lans.includes(to.lan)) return null;
+    return all(
+      expectLanPort(gateway, from.lan),
+      approvedRoutes(model, to.lan).some(({ gateway: id }) => {
+        const { lans, declinedLans } = hostById(model, id);
+        return lans.includes(from.lan) || declinedLans.includes(from.lan);
+      })
+        ? unspecified('ownRouteWins')
+        : OPEN,
+      expectToLan(model, from, gateway, to, protocol),
+    );
+  }
+  const rules = expectRules(model, to.host, from, to, protocol);
+  const isOnLan = to.host.lans.includes(from.lan);
+  if (to.kind === 'host' && to.host === gateway) return unspecified('ownLanUnprotected');
+  return all(
+    rules,
+    expectGateway(model, to.host, gateway, from.lan),
+    isOnLan && to.host !== gateway ? unspecified('ownRouteWins') : OPEN,
+    to.host.declinedLans.includes(from.lan) ? unspecified('returnRoute') : OPEN,
+    expectForwarding(to, forwarders).result === 'open' ? OPEN : unspecified('needsForwarding'),
+  );
+}
+
+/** Returns whether a host's Internet traffic gets out, and from which address. */
+export function expectInternet(model: Model, host: Host): Expectation {
+  if (host.exit === null) return { result: 'open', source: publicAddress(host) };
+  if (host.exit === 'gone') return blocked('the exit node has left the network');
+  const exit = hostById(model, host.exit);
+  if (!exit.offersExit) return blocked('the exit node has withdrawn its offer');
+  const link = expectLink(model, host, exit);
+  return link.result === 'open' ? { result: 'open', source: publicAddress(exit) } : link;
+}
+
+/**
+ * Returns what should happen when `from` connects to `to`, or null if Weave Net has no part in
+ * that connection.
+ */
+export function expectTraffic(
+  model: Model,
+  from: Endpoint,
+  to: Endpoint,
+  protocol: Protocol,
+  forwarders: Forwarders,
+): Expectation | null {
+  if (from.id === to.id || from.kind === 'internet' || to.kind === 'outsider') return null;
+  if (from.kind === 'outsider') {
+    if (to.kind === 'internet') return null;
+    if (to.kind === 'printer') {
+      return from.host.lans.includes(to.lan) ? null : blocked('the overlay is closed');
+    }
+    if (!from.host.isOpen) return blocked('the overlay is closed');
+    if (to.host === from.host && to.kind === 'host') return null;
+    const asHost: OverlayEndpoint = { ...from, kind: 'host', names: [from.host.name] };
+    return all(
+      forwarders.has(from.host.id) ? OPEN : broken(`${from.host.id} does not forward`),
+      expectLink(model, from.host, to.host),
+      expectRules(model, to.host, asHost, to, protocol),
+    );
+  }
+  if (from.kind === 'printer') {
+    if (to.kind !== 'internet') return expectFromLan(model, from, to, protocol, forwarders);
+    const route = approvedRoutes(model, from.lan).find(({ masquerades }) => !masquerades);
+    const gateway = route && hostById(model, route.gateway);
+    if (gateway === undefined || gateway.exit === null) return null;
+    return all(expectInternet(model, gateway), expectLanPort(gateway, from.lan));
+  }
+  if (to.kind === 'internet') {
+    return all(expectInternet(model, from.host), expectForwarding(from, forwarders));
+  }
+  if (to.kind === 'printer') {
+    const path = expectToLan(model, from, from.host, to, protocol);
+    return all(path, expectForwarding(from, forwarders));
+  }
+  return all(
+    expectRules(model, to.host, from, to, protocol),
+    expectLink(model, from.host, to.host),
+  );
+}
+
+/**
+ * Returns the endpoints that a name must resolve to for clients of a host's DNS server, and those
+ * that it may resolve to.
+ */
+export function expectName(model: Model, host: Host, name: string) {
+  const owners = listOverlayEndpoints(model).filter(({ names }) => names.includes(name));
+  const [certain, possible] = [reachableFrom(model, host), reachableFrom(model, host, true)];
+  return {
+    required: owners.filter((owner) => certain.includes(owner.host)),
+    permitted: owners.filter((owner) => possible.includes(owner.host)),
+  };
+}

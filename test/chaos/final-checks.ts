@@ -1,0 +1,57 @@
+/** Checks for leaked addresses, idle CPU use and the leftovers of `weave reset`. */
+import { type Host, type Model, members, workloadsOn } from './model.js';
+import type { Sandbox } from './sandbox.js';
+import { type Check, violation } from './violation.js';
+
+const IDLE_SAMPLE_SECONDS = 4;
+/** A router that polls or retries in a loop uses far more than this, even on a slow machine. */
+const MAX_IDLE_CPU_PERCENT = 5;
+
+/** Prints everything that a router could leave on a host, except the log and the password. */
+const LIST_LEFTOVERS = [
+  "ls /sys/class/net | grep -vE '^(lo|eth0|lan.|tap-.*|bonding_masters|.*[a-z]0)$'",
+  "{ ip -4 rule; ip -6 rule; } 2>/dev/null | grep -vE 'from all lookup (local|main|default)$'",
+  "ip route show table all | grep -E 'table [0-9]|^10\\.'",
+  'nft list ruleset 2>/dev/null | grep -i weave',
+  'grep weave /etc/hosts',
+  'find /var/lib/weave /run/weave /etc/netns /etc/weave -type f ! -name password 2>/dev/null',
+  'pgrep -ax weaver',
+];
+
+export function checkLeftovers(sandbox: Sandbox, { id }: Host): Check {
+  return async () => {
+    const { output } = await sandbox.run(`on ${id} "${LIST_LEFTOVERS.join('; ')}"`);
+    return output === '' ? [] : [violation('leftovers', id, output)];
+  };
+}
+
+/** Checks that the members have allocated only the addresses in use, and own the whole range. */
+export function checkAllocations(sandbox: Sandbox, model: Model): Check {
+  return async () => {
+    const hosts = members(model);
+    const outputs = await Promise.all(
+      hosts.map(async ({ id }) => (await sandbox.run(`on ${id} weave status ipam`)).output),
+    );
+    const active = outputs.reduce((sum, text) => sum + Number(/(\d+) active/.exec(text)?.[1]), 0);
+    const inUse = hosts.length + hosts.flatMap((host) => workloadsOn(model, host)).length;
+    const isExact = active === inUse || (active > inUse && model.hasAbandonedLeases);
+    const isOwned = outputs.every((text) => !text.includes('unreachable'));
+    const detail = `${inUse} addresses are in use\n${outputs.join('\n\n')}`;
+    return isExact && isOwned ? [] : [violation('address-leak', 'the range', detail)];
+  };
+}
+
+export function checkIdleCpu(sandbox: Sandbox, { id }: Host): Check {
+  // Fields 14 to 17 of /proc/PID/stat are the CPU time of a process and its children, in 10 ms.
+  const ticks = `on ${id} cat /proc/$(router_pid ${id})/stat | cut -d' ' -f14-17`;
+  return async () => {
+    const { output } = await sandbox.run(`${ticks}; sleep ${IDLE_SAMPLE_SECONDS}; ${ticks}`);
+    const [before = 0, after = 0] = output
+      .split('\n')
+      .map((line) => line.split(' ').reduce((sum, field) => sum + Number(field), 0));
+    const percent = (after - before) / IDLE_SAMPLE_SECONDS;
+    return percent <= MAX_IDLE_CPU_PERCENT
+      ? []
+      : [violation('busy-when-idle', id, `the router uses ${percent}% of a core`)];
+  };
+}

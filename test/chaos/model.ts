@@ -1,0 +1,153 @@
+/**
+ * The reference model's state: what the operator has done so far, and which faults are present. It
+ * is written from the manual, and knows nothing about how the router works.
+ */
+import type { Environment, HostEnvironment, Lan } from './environment.js';
+
+/** A rule of `weave allow`. Each side is a name, `any`, `nobody` or the subnet of a LAN. */
+export interface Rule {
+  readonly from: string;
+  readonly to: string;
+  /** Whether the rule allows only TCP port 80, instead of all traffic. */
+  readonly isTcpOnly: boolean;
+}
+
+/** The rules at one time. Hosts that can reach each other adopt the highest version. */
+export interface RuleSet {
+  readonly version: number;
+  readonly rules: readonly Rule[];
+}
+
+export interface Host extends HostEnvironment {
+  name: string;
+  formerNames: string[];
+  /** Null if the host has not joined, or has been reset. */
+  role: 'admin' | 'worker' | 'removed' | null;
+  router: 'running' | 'stopped' | 'killed';
+  isPowered: boolean;
+  /** Whether the firewall still blocks the router's ports. */
+  hasClosedPorts: boolean;
+  isUdpBlocked: boolean;
+  isDiskFull: boolean;
+  /** Whether the host has its second public address. */
+  hasMoved: boolean;
+  /** Whether `weave expose` has opened the overlay to other machines. */
+  isOpen: boolean;
+  /** The LANs whose switch has stopped forwarding for this host. */
+  brokenLans: Lan[];
+  declinedLans: Lan[];
+  offersExit: boolean;
+  /** The ID of the exit node that this host uses, or `gone` if that host has left the network. */
+  exit: string | null;
+  ruleSet: RuleSet;
+}
+
+export interface Workload {
+  readonly id: string;
+  readonly kind: 'namespace' | 'vm';
+  host: string;
+  names: string[];
+  /** False for a VM that is shut down. */
+  isRunning: boolean;
+  /** The MAC address of a VM, and whether its guest applies the MTU from DHCP. */
+  readonly guest?: { readonly mac: string; readonly usesDhcpMtu: boolean };
+}
+
+export interface Route {
+  readonly lan: Lan;
+  readonly gateway: string;
+  readonly masquerades: boolean;
+  isApproved: boolean;
+}
+
+export interface Model {
+  readonly environment: Environment;
+  readonly hosts: Host[];
+  workloads: Workload[];
+  routes: Route[];
+  /** Pairs of hosts between which the underlay drops everything. */
+  cuts: (readonly [string, string])[];
+  /** Counts the names and MAC addresses generated so far, so that each is new. */
+  serial: number;
+  /** Whether a VM has been deleted without `weave detach`, so that its address is still reserved. */
+  hasAbandonedLeases: boolean;
+}
+
+/** The part of a host's state that `weave reset` erases. */
+export const unjoinedState = () => ({
+  formerNames: [],
+  role: null,
+  router: 'stopped' as const,
+  isOpen: false,
+  declinedLans: [],
+  offersExit: false,
+  exit: null,
+  ruleSet: { version: 0, rules: [] },
+});
+
+export function createModel(environment: Environment): Model {
+  const hosts = environment.hosts.map(
+    (host): Host => ({
+      ...host,
+      ...unjoinedState(),
+      name: host.id,
+      isPowered: true,
+      hasClosedPorts: host.firewall === 'closed',
+      isUdpBlocked: false,
+      isDiskFull: false,
+      hasMoved: false,
+      brokenLans: [],
+    }),
+  );
+  const empty = { workloads: [], routes: [], cuts: [], serial: 0, hasAbandonedLeases: false };
+  return { environment, hosts, ...empty };
+}
+
+export const hostById = (model: Model, id: string): Host =>
+  model.hosts.find((host) => host.id === id) as Host;
+
+export const isMember = ({ role }: Host): boolean => role === 'admin' || role === 'worker';
+export const isRunning = ({ router }: Host): boolean => router === 'running';
+export const members = (model: Model): Host[] => model.hosts.filter(isMember);
+export const runningMembers = (model: Model): Host[] => members(model).filter(isRunning);
+
+export const publicAddress = ({ id, hasMoved }: Host): string =>
+  `192.0.2.${hasMoved ? '10' : ''}${id.slice(-1)}`;
+
+export const workloadsOn = (model: Model, { id }: Host): Workload[] =>
+  model.workloads.filter(({ host }) => host === id);
+
+export const isCut = (model: Model, a: Host, b: Host): boolean =>
+  model.cuts.some((pair) => pair.includes(a.id) && pair.includes(b.id));
+
+/**
+ * Returns the running members that a host can reach directly or through relays, including itself.
+ * @param acrossNats Whether to count links between two hosts behind NAT, which exist only if a
+ *   third host helped to set them up.
+ */
+export function reachableFrom(model: Model, start: Host, acrossNats = false): Host[] {
+  if (!isMember(start) || !isRunning(start)) return [start];
+  const found = new Set([start]);
+  for (const a of found) {
+    for (const b of runningMembers(model)) {
+      const canDial = acrossNats || !a.isBehindNat || !b.isBehindNat;
+      if (canDial && !isCut(model, a, b)) found.add(b);
+    }
+  }
+  return [...found];
+}
+
+/** Returns whether every member is running and can reach every other. */
+export function isWhole(model: Model): boolean {
+  const all = members(model);
+  return all.every((host) => isRunning(host) && reachableFrom(model, host).length === all.length);
+}
+
+/** Spreads the newest rules among the hosts that can reach each other. */
+export function gossip(model: Model): void {
+  for (const host of model.hosts) {
+    for (const { ruleSet } of reachableFrom(model, host)) {
+      if (ruleSet.version > host.ruleSet.version) host.ruleSet = ruleSet;
+    }
+  }
+}

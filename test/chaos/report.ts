@@ -1,0 +1,37 @@
+/** Formats the results of the chaos test. */
+import type { StepReference } from './generator.js';
+import { OPERATIONS } from './operations.js';
+import type { RunResult } from './run-scenario.js';
+
+const MAX_VIOLATIONS_SHOWN = 6;
+
+export function formatFailure(seed: number, { steps, commands, violations }: RunResult): string {
+  const shown = violations.slice(0, MAX_VIOLATIONS_SHOWN);
+  return [
+    `Seed ${seed} fails after ${steps.length} steps. To reproduce it by hand, paste these commands into 'npm run chaos -- --shell':`,
+    '',
+    ...commands.map((command) => `    ${command}`),
+    '',
+    ...shown.map(({ kind, subject, detail }) => {
+      return `VIOLATION ${kind}: ${subject}: ${detail.replaceAll('\n', '\n    | ')}`;
+    }),
+    ...(violations.length > shown.length ? [`… and ${violations.length - shown.length} more`] : []),
+    `To run it again: npm run chaos -- --seed ${seed} --scenarios 1`,
+    '',
+  ].join('\n');
+}
+
+/** Counts the steps, and the pairs of different operations that occurred in the same scenario. */
+export function formatCoverage(runs: readonly (readonly StepReference[])[]): string {
+  const used = runs.map((steps) => [...new Set(steps.map(({ operation }) => operation))]);
+  const pairs = new Set(
+    used.flatMap((names) => names.flatMap((a) => names.flatMap((b) => (a < b ? `${a} ${b}` : [])))),
+  );
+  const count = Object.keys(OPERATIONS).length;
+  const possible = (count * (count - 1)) / 2;
+  return (
+    `${runs.length} scenarios, ${runs.flat().length} steps, ` +
+    `${new Set(used.flat()).size} of ${count} operations, ` +
+    `${pairs.size} of ${possible} pairs of operations (${Math.round((100 * pairs.size) / possible)}%)`
+  );
+}

@@ -1,0 +1,200 @@
+/** Runs a scenario on real routers, and checks the network against the model after each step. */
+import { setTimeout as delay } from 'node:timers/promises';
+import { listDiagnosisChecks, openFirewall } from './diagnosis-checks.js';
+import { listSetupCommands } from './environment.js';
+import { checkAllocations, checkIdleCpu, checkLeftovers } from './final-checks.js';
+import { findStep, type Scenario, type StepReference } from './generator.js';
+import { createModel, gossip, isRunning, isWhole, type Model, members } from './model.js';
+import { foundNetwork, listReturnRoutes, type Step } from './operations.js';
+import { createRandom } from './random.js';
+import { Sandbox } from './sandbox.js';
+import {
+  checkAddresses,
+  listNameChecks,
+  listTrafficChecks,
+  type Observation,
+  observe,
+  startBeacons,
+  stopBeacons,
+} from './traffic-checks.js';
+import { type Check, type Violation, violation } from './violation.js';
+
+/**
+ * How long a check may keep failing after a step. The slowest documented recoveries are a gateway's
+ * survey of its LAN, the return from an avoided link and the release of an address, at about half a
+ * minute each.
+ */
+const SETTLE_MS = 75_000;
+const RETRY_INTERVAL_MS = 500;
+const STACK_TRACE = /^\s+at .*\.js:\d+/m;
+
+export interface RunOptions {
+  /** The built clone whose router is tested. */
+  readonly checkout: string;
+  /** No further step starts once this returns true. */
+  readonly shouldStop?: () => boolean;
+  /** Matches known violations, as `KIND: SUBJECT: DETAIL`, which then don't end the scenario. */
+  readonly ignore?: RegExp | undefined;
+  readonly onStep?: (step: StepReference, elapsedMs: number) => void;
+  /** Called while the hosts still exist, so that they can be inspected. */
+  readonly onViolation?: (sandbox: Sandbox, failure: RunResult) => void;
+}
+
+export interface RunResult {
+  /** The steps that ran. If there are violations, they appeared after the last of these. */
+  readonly steps: readonly StepReference[];
+  /** The shell commands that ran, without the checks. */
+  readonly commands: readonly string[];
+  readonly violations: readonly Violation[];
+}
+
+class ViolationsFound extends Error {
+  readonly violations: readonly Violation[];
+
+  constructor(violations: readonly Violation[]) {
+    super(violations[0]?.kind);
+    this.violations = violations;
+  }
+}
+
+class ScenarioRun {
+  readonly steps: StepReference[] = [];
+  readonly commands: string[] = [];
+  readonly #sandbox: Sandbox;
+  readonly #scenario: Scenario;
+  readonly #options: RunOptions;
+  readonly #model: Model;
+  #seen: Observation = { ipv4: new Map(), ipv6: new Map(), forwarders: new Set() };
+
+  constructor(sandbox: Sandbox, scenario: Scenario, options: RunOptions) {
+    this.#options = options;
+    this.#sandbox = sandbox;
+    this.#scenario = scenario;
+    this.#model = createModel(scenario.environment);
+  }
+
+  async run(): Promise<void> {
+    const { shouldStop, onStep } = this.#options;
+    const model = this.#model;
+    for (const command of [...listSetupCommands(model.environment), ...listReturnRoutes(model)]) {
+      await this.#execute(command);
+    }
+    await this.#runStep(foundNetwork(model), model);
+    for (const reference of this.#scenario.steps) {
+      const startedMs = performance.now();
+      if (shouldStop?.()) return;
+      const step = findStep(model, reference);
+      if (step === undefined) continue;
+      const next = structuredClone(model);
+      findStep(next, reference)?.apply?.();
+      gossip(next);
+      this.steps.push(reference);
+      this.commands.push(`# ${reference.operation} ${reference.title}`);
+      await this.#runStep(step, next);
+      onStep?.(reference, performance.now() - startedMs);
+    }
+    if (isWhole(model)) await this.#finish();
+  }
+
+  #isReported({ kind, subject, detail }: Violation): boolean {
+    return !this.#options.ignore?.test(`${kind}: ${subject}: ${detail}`);
+  }
+
+  #assertNone(violations: readonly Violation[]): void {
+    const reported = violations.filter((one) => this.#isReported(one));
+    if (reported.length > 0) throw new ViolationsFound(reported);
+  }
+
+  /** Repeats the checks that fail, until all have passed or the network has had time to settle. */
+  async #settle(checks: readonly Check[]): Promise<void> {
+    const startedMs = performance.now();
+    for (let failing = checks; failing.length > 0; ) {
+      const waitedMs = performance.now() - startedMs;
+      const results = await Promise.all(failing.map((check) => check()));
+      if (waitedMs > SETTLE_MS) this.#assertNone(results.flat());
+      failing = failing.filter((_, index) => results[index]?.some((one) => this.#isReported(one)));
+      if (failing.length > 0) await delay(RETRY_INTERVAL_MS + waitedMs / 6);
+    }
+  }
+
+  /** Runs a command, and returns whether it succeeded. */
+  async #execute(command: string, outcome: Step['outcome'] = 'succeeds'): Promise<boolean> {
+    this.commands.push(command);
+    const { code, output } = await this.#sandbox.run(`set -e; ${command}`);
+    const problem = [
+      code === null && 'command-hangs',
+      STACK_TRACE.test(output) && 'command-crashes',
+      code !== 0 && outcome === 'succeeds' && 'command-fails',
+      code === 0 && outcome === 'is-refused' && 'command-not-refused',
+    ].find((kind) => kind !== false);
+    if (problem !== undefined) this.#assertNone([violation(problem, command, output)]);
+    return code === 0;
+  }
+
+  /** @param next The state of the model if the step succeeds. */
+  async #runStep(step: Step, next: Model): Promise<void> {
+    const [sandbox, model] = [this.#sandbox, this.#model];
+    const before = structuredClone(model);
+    if (!step.suspendsProtection) await startBeacons(sandbox, [before, next], this.#seen);
+    for (const command of step.commands.slice(0, -1)) await this.#execute(command);
+    if (await this.#execute(step.commands.at(-1) ?? 'true', step.outcome)) step.apply?.();
+    gossip(model);
+    for (const host of model.hosts.filter((one) => one.hasClosedPorts && isRunning(one))) {
+      this.#assertNone(await openFirewall(sandbox, host, (command) => this.#execute(command)));
+    }
+    try {
+      await this.#check(before);
+    } finally {
+      this.#assertNone(await stopBeacons(sandbox, [before, model]));
+    }
+  }
+
+  async #check(before: Model): Promise<void> {
+    const [sandbox, model] = [this.#sandbox, this.#model];
+    await this.#settle([
+      async () => {
+        this.#seen = await observe(sandbox, model);
+        return checkAddresses(model, this.#seen);
+      },
+    ]);
+    const seen = this.#seen;
+    await this.#settle([
+      ...listTrafficChecks(sandbox, model, seen),
+      ...listNameChecks(sandbox, model, seen),
+    ]);
+    const random = createRandom(this.#scenario.seed + this.steps.length);
+    const justReset = model.hosts.filter(
+      ({ role }, index) => role === null && before.hosts[index]?.role !== null,
+    );
+    await this.#settle([
+      ...listDiagnosisChecks(sandbox, model, seen, random),
+      ...justReset.map((host) => checkLeftovers(sandbox, host)),
+    ]);
+  }
+
+  async #finish(): Promise<void> {
+    const [sandbox, model] = [this.#sandbox, this.#model];
+    await this.#settle([checkAllocations(sandbox, model)]);
+    await this.#settle(members(model).map((host) => checkIdleCpu(sandbox, host)));
+    const hosts = model.hosts.filter(isRunning);
+    for (const { id } of hosts) await this.#execute(`on ${id} "weave reset"`);
+    await this.#settle(hosts.map((host) => checkLeftovers(sandbox, host)));
+  }
+}
+
+export async function runScenario(scenario: Scenario, options: RunOptions): Promise<RunResult> {
+  const sandbox = await Sandbox.create(options.checkout);
+  const run = new ScenarioRun(sandbox, scenario, options);
+  const { steps, commands } = run;
+  try {
+    await run.run();
+    return { steps, commands, violations: [] };
+  } catch (error) {
+    if (!(error instanceof ViolationsFound)) throw error;
+    const failure = { steps, commands, violations: error.violations };
+    options.onViolation?.(sandbox, failure);
+    return failure;
+  } finally {
+    await sandbox.close();
+  }
+}

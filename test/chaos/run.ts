@@ -1,0 +1,129 @@
+#!/usr/bin/env node
+/** Implements `npm run chaos`. See README.md in this directory. */
+import { randomInt } from 'node:crypto';
+import { resolve } from 'node:path';
+import { parseProgramOptions } from '../../core/io/program-options.js';
+import { isolation } from '../runner/isolation.js';
+import { projectRoot } from '../support/vectors.js';
+import { generateScenario, type Scenario, type StepReference } from './generator.js';
+import { reduceSteps } from './reduce.js';
+import { formatCoverage, formatFailure } from './report.js';
+import { type RunResult, runScenario } from './run-scenario.js';
+import { Sandbox } from './sandbox.js';
+
+const HELP = `npm run chaos [-- OPTION...]
+  Runs random operations and faults on real routers, and compares the results with a model.
+
+  --minutes N          Start no step after this time (default: 10).
+  --seed N             The seed of the first scenario; the next has N+1 (default: random).
+  --scenarios N        Stop after this many scenarios.
+  --steps N            Steps in each scenario (default: 30).
+  --jobs N             Scenarios that run at the same time (default: 2).
+  --reduce-minutes N   Further time for shortening a failure (default: 10).
+  --keep-going         Continue with the next seed after a failure, and don't shorten it.
+  --ignore REGEXP      Ignore matching violations, to search past a known fault.
+  --inspect            After a failure, open a shell while the hosts still exist.
+  --shell              Only open a shell in an empty lab.
+  --checkout DIR       Test the router of another built clone.`;
+
+const { values } = parseProgramOptions({
+  options: {
+    minutes: { type: 'string', default: '10' },
+    seed: { type: 'string', default: `${randomInt(1e9)}` },
+    scenarios: { type: 'string', default: 'Infinity' },
+    steps: { type: 'string', default: '30' },
+    jobs: { type: 'string', default: '2' },
+    'reduce-minutes': { type: 'string', default: '10' },
+    'keep-going': { type: 'boolean' },
+    ignore: { type: 'string' },
+    inspect: { type: 'boolean' },
+    shell: { type: 'boolean' },
+    checkout: { type: 'string', default: projectRoot },
+    help: { type: 'boolean', short: 'h' },
+  },
+});
+
+function exitWith(code: number, message: string): never {
+  console.log(message);
+  process.exit(code);
+}
+
+function numberOption(
+  name: 'minutes' | 'seed' | 'scenarios' | 'steps' | 'jobs' | 'reduce-minutes',
+) {
+  const value = Number(values[name]);
+  return value >= 0 ? value : exitWith(2, `--${name}: expected a number, got "${values[name]}"`);
+}
+
+if (values.help) exitWith(0, HELP);
+if (isolation().kind !== 'root') exitWith(2, 'The chaos test creates hosts, so run it as root.');
+
+const checkout = resolve(values.checkout);
+const ignore = values.ignore === undefined ? undefined : new RegExp(values.ignore, 's');
+const [firstSeed, length] = [numberOption('seed'), numberOption('steps')];
+const endSeed = firstSeed + numberOption('scenarios');
+const reduceMs = numberOption('reduce-minutes') * 60_000;
+const runs: (readonly StepReference[])[] = [];
+const failures: { scenario: Scenario; result: RunResult }[] = [];
+let nextSeed = firstSeed;
+let deadlineMs = numberOption('minutes') * 60_000;
+
+function printProgress(text: string): void {
+  console.log(`${new Date(performance.now()).toISOString().slice(11, 19)} ${text}`);
+}
+
+async function runScenarios(): Promise<void> {
+  while (nextSeed < endSeed && performance.now() < deadlineMs) {
+    const scenario = generateScenario(nextSeed++, length);
+    const { seed } = scenario;
+    const result = await runScenario(scenario, {
+      checkout,
+      ignore,
+      shouldStop: () => performance.now() > deadlineMs,
+      onStep: ({ operation, title }, elapsedMs) =>
+        printProgress(`seed ${seed}: ${operation} ${title} (${(elapsedMs / 1000).toFixed(1)} s)`),
+      onViolation(sandbox, failure) {
+        console.log(formatFailure(seed, failure));
+        if (values.inspect) sandbox.runInteractiveShell();
+      },
+    });
+    runs.push(result.steps);
+    if (result.violations.length === 0) continue;
+    failures.push({ scenario, result });
+    if (!values['keep-going']) deadlineMs = 0;
+  }
+}
+
+async function reduce(scenario: Scenario, failure: RunResult): Promise<RunResult> {
+  const endMs = performance.now() + reduceMs;
+  const shouldStop = (): boolean => performance.now() > endMs;
+  let shortest = failure;
+  const attempt = async (steps: readonly StepReference[]) => {
+    printProgress(
+      `seed ${scenario.seed}: trying ${steps.length} of ${shortest.steps.length} steps`,
+    );
+    const result = await runScenario({ ...scenario, steps }, { checkout, ignore, shouldStop });
+    if (!result.violations.some(({ kind }) => kind === failure.violations[0]?.kind)) return null;
+    shortest = result;
+    return result.steps;
+  };
+  await reduceSteps(failure.steps, attempt, () => !shouldStop());
+  return shortest;
+}
+
+if (values.shell) {
+  const sandbox = await Sandbox.create(checkout);
+  sandbox.runInteractiveShell();
+  await sandbox.close();
+  process.exit();
+}
+
+printProgress(`starting with seed ${firstSeed}`);
+await Promise.all(Array.from({ length: numberOption('jobs') }, runScenarios));
+const [first] = failures;
+if (first !== undefined && !values['keep-going'] && !values.inspect && reduceMs > 0) {
+  console.log(formatFailure(first.scenario.seed, await reduce(first.scenario, first.result)));
+}
+const seeds = failures.map(({ scenario }) => scenario.seed).join(', ');
+console.log(formatCoverage(runs));
+exitWith(Number(first !== undefined), first ? `FAILED with seeds ${seeds}` : 'No violations.');
