@@ -46,6 +46,7 @@ create_lab() {
       type filter hook forward priority 0
       iifname . oifname @cut drop
       oifname . iifname @cut drop
+      ip frag-off & 0x1fff != 0 accept
       udp dport { 53, 81 } accept
       udp sport { 53, 81 } accept
       meta l4proto udp iifname @no_udp drop

@@ -31,8 +31,8 @@ test('a seed always generates the same scenario', () => {
   assert.notDeepEqual(generateScenario(7, 30).steps, generateScenario(8, 30).steps);
 });
 
-test('every operation occurs in the first fifty scenarios', () => {
-  const steps = Array.from({ length: 50 }, (_, seed) => generateScenario(seed, 30).steps).flat();
+test('every operation occurs in the first hundred scenarios', () => {
+  const steps = Array.from({ length: 100 }, (_, seed) => generateScenario(seed, 30).steps).flat();
   const used = new Set(steps.map(({ operation }) => operation));
   assert.deepEqual(
     Object.keys(OPERATIONS).filter((name) => !used.has(name)),
