@@ -260,7 +260,7 @@ const buildChains = (
     // Record the addresses of any NIC that sends an ARP packet, and pass DHCP requests to the
     // router together with their ingress port. Do both even if the port is not in the `others` set
     // yet. A new VM may send its only request before the router has added its port to that set.
-    `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . arp saddr ip }`,
+    `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { iif . ether saddr . arp saddr ip }`,
     `ether type ip udp sport 68 udp dport 67 ${WITHIN_DHCP_RATE} log group ${DHCP_NFLOG_GROUP} queue-threshold 1`,
     'iifname != @others accept',
     `ether saddr ${mac} update @looped { iifname } drop`,
@@ -362,8 +362,9 @@ const SETS: Readonly<Record<string, string>> = {
   sources:
     `type iface_index . ether_addr; size ${MAX_SOURCES}; flags dynamic,timeout; ` +
     `timeout ${SOURCE_LIFETIME};`,
-  // The MAC and IPv4 addresses recently seen on bridge ports that Weave Net did not create.
-  nics: `type ifname . ether_addr . ipv4_addr; size ${MAX_NICS}; flags dynamic,timeout; timeout 10s;`,
+  // The MAC and IPv4 addresses recently seen on bridge ports that Weave Net did not create. The
+  // key has the interface index, because hypervisors give a deleted port's name to the next VM.
+  nics: `type iface_index . ether_addr . ipv4_addr; size ${MAX_NICS}; flags dynamic,timeout; timeout 10s;`,
   'nic-rates': dynamicPortSet(SOURCE_LIFETIME),
   'dhcp-rates': dynamicPortSet(SOURCE_LIFETIME),
   'oversized-rates': dynamicPortSet(SOURCE_LIFETIME),

@@ -168,22 +168,23 @@ export function decodePodBridgePorts(
 
 /** A NIC of a VM or LAN device, seen behind a bridge port that Weave Net did not create. */
 export interface DeviceSeenOnBridgePort {
-  readonly port: string;
+  /** The interface index of the port. */
+  readonly port: number;
   readonly mac: Mac;
   readonly address: Ip;
 }
 
 /**
- * Decodes the elements of the nftables set `nics`. Each element holds a bridge port's name and the
+ * Decodes the elements of the nftables set `nics`. Each element holds a bridge port's index and the
  * MAC and IPv4 addresses of a NIC that recently sent on that port.
  */
 export const decodeDevicesSeenOnBridgePorts = (
   elements: readonly NftSetElementInfo[],
 ): DeviceSeenOnBridgePort[] =>
   elements.map((one) => ({
-    port: nameIn(one),
-    mac: one.key.readUIntBE(NAME_BYTES, 6) as Mac,
-    address: ipFromBytes(one.key.subarray(MAC_END, MAC_END + 4)),
+    port: one.key.readUInt32LE(0),
+    mac: one.key.readUIntBE(4, 6) as Mac,
+    address: ipFromBytes(one.key.subarray(12, 16)),
   }));
 
 /** Returns the packet counters of an nftables set, keyed by bridge port name. */

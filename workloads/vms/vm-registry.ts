@@ -308,18 +308,19 @@ export class VmRegistry {
     wallMs: number,
   ): VmAction[] {
     const actions: VmAction[] = [];
+    const portsByIndex = new Map([...ports.values()].map((port) => [port.index, port]));
     this.updatePorts(ports, wallMs);
     // Record the ports of known VMs first, so that their existing addresses count towards the
     // per-port limit.
     for (const { port, mac } of nics) {
-      const [id, portInfo] = [vmIdForMac(mac), ports.get(port)];
+      const [id, portInfo] = [vmIdForMac(mac), portsByIndex.get(port)];
       if (portInfo?.isVm && portInfo.isOn && this.has(id) && this.mayUsePort(id, portInfo.index)) {
         this.#place(id, portInfo.index, wallMs);
       }
     }
     const usage = this.#usage();
     for (const { port, mac, address } of nics) {
-      const portInfo = ports.get(port);
+      const portInfo = portsByIndex.get(port);
       if (portInfo === undefined || !cidrContains(this.#range, address)) continue;
       const id = vmIdForMac(mac);
       const owner = this.#allocations.findOwner(address);

@@ -250,14 +250,9 @@ export class VmService {
    * to the interface index of the VM's bridge port.
    */
   #localVmPorts(): ReadonlyMap<Mac, number> {
-    const ports = this.#ports();
-    const nics = ports.size === 0 ? [] : this.#deps.host.portSecurity.observedNics();
-    return new Map(
-      nics.flatMap(({ port, mac }) => {
-        const portInfo = ports.get(port);
-        return portInfo?.isVm ? [[mac, portInfo.index]] : [];
-      }),
-    );
+    const indexes = [...this.#ports().values()].flatMap(({ isVm, index }) => (isVm ? index : []));
+    const nics = indexes.length === 0 ? [] : this.#deps.host.portSecurity.observedNics();
+    return new Map(nics.flatMap(({ port, mac }) => (indexes.includes(port) ? [[mac, port]] : [])));
   }
 
   async #poll(): Promise<void> {

@@ -301,6 +301,17 @@ e2e('VMs keep working through changes to themselves and to the bridge', [], asyn
     await waitForName(h2, 'app1', newAddress);
   });
 
+  await t.test("a deleted VM is not taken to be running on its successor's port", async () => {
+    const deleted = new VirtualMachine(h2, 'deleted', 5, 'vnet0');
+    await waitForName(h2, 'app2', await lease(deleted, { hostName: 'app2' }));
+    await waitFor('a reply', 10_000, async () => {
+      return (await deleted.exec('ping', '-c1', far.address)).code === 0;
+    });
+    deleted.switchOff();
+    const successor = new VirtualMachine(h2, 'successor', 6, 'vnet0');
+    await waitForName(h2, 'app2', await lease(successor, { hostName: 'app2' }));
+  });
+
   await t.test('the link-local address of a new workload is usable immediately', async () => {
     const netns = lab.addNetns('fresh');
     // Make duplicate address detection, which the lab disables, take a long time.

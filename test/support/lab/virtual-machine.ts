@@ -20,14 +20,14 @@ export class VirtualMachine {
   host: Host;
 
   /**
-   * Creates a running VM with no IP address. `number` (1 to 99) determines its MAC address and port
-   * name.
+   * Creates a running VM with no IP address. `number` (1 to 99) determines its MAC address, and
+   * by default its port name.
    */
-  constructor(host: Host, label: string, number: number) {
+  constructor(host: Host, label: string, number: number, port = `tap${number}`) {
     this.host = host;
     this.netns = host.lab.addNetns(label);
     this.mac = `52:54:00:00:00:${String(number).padStart(2, '0')}`;
-    this.#port = `tap${number}`;
+    this.#port = port;
     this.switchOn();
   }
 

@@ -36,7 +36,11 @@ class Fixture {
   }
 
   look(wallMs: number, ...cards: (readonly [port: string, address: string, mac?: typeof VM])[]) {
-    const seen = cards.map(([port, address, mac = VM]) => ({ port, mac, address: address as Ip }));
+    const seen = cards.map(([port, address, mac = VM]) => ({
+      port: this.ports.get(port)?.index ?? 0,
+      mac,
+      address: address as Ip,
+    }));
     return this.#perform(this.machines.update(this.ports, seen, wallMs));
   }
 
