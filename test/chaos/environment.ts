@@ -54,7 +54,12 @@ const FIREWALLS = {
 } as const;
 
 const LANS_BY_HOST: readonly (readonly Lan[])[] = [['lan1'], ['lan1', 'lan2'], ['lan2']];
-const PORTS_TO_TAKE = ['UDP4-RECV:6787', 'TCP4-LISTEN:6787', 'TCP4-LISTEN:6782', 'UDP4-RECV:67'];
+const PORTS_TO_TAKE = [
+  'UDP4-RECV:6787',
+  'TCP4-LISTEN:6787,bind=127.0.0.1',
+  'TCP4-LISTEN:6782,bind=127.0.0.1',
+  'UDP4-RECV:67',
+];
 
 const LOCAL_RESOLVER = [
   'dnsmasq --conf-file=/dev/null --user=root --no-resolv --no-hosts --cache-size=0' +

@@ -23,6 +23,8 @@ export interface Host extends HostEnvironment {
   formerNames: string[];
   /** Null if the host has not joined, or has been reset. */
   role: 'admin' | 'worker' | 'removed' | null;
+  /** Whether the host was an admin, and still has the password that was replaced. */
+  hasOldPassword: boolean;
   router: 'running' | 'stopped' | 'killed';
   isPowered: boolean;
   /** Whether the firewall still blocks the router's ports. */
@@ -77,6 +79,7 @@ export interface Model {
 export const unjoinedState = () => ({
   formerNames: [],
   role: null,
+  hasOldPassword: false,
   router: 'stopped' as const,
   isOpen: false,
   declinedLans: [],

@@ -110,7 +110,9 @@ function erase(model: Model, host: Host): void {
 }
 
 function demoteOtherAdmins(model: Model, admin: Host): void {
-  for (const other of members(model)) if (other !== admin) other.role = 'worker';
+  for (const other of members(model).filter((host) => host !== admin && isAdmin(host))) {
+    Object.assign(other, { role: 'worker', hasOldPassword: true });
+  }
 }
 
 /** Returns whether the other members can stay connected and in control without a host. */
@@ -157,7 +159,7 @@ const MEMBERSHIP: Record<string, Operation> = {
             {
               title: `${host.id} through ${admin.id}`,
               commands: [joinCommand(model, host, admin, ' --admin')],
-              apply: () => Object.assign(host, { role: 'admin' }),
+              apply: () => Object.assign(host, { role: 'admin', hasOldPassword: false }),
             },
           ],
     ),
@@ -581,6 +583,7 @@ const ROUTES: Record<string, Operation> = {
             commands: [
               ...(masquerades ? [] : [setReturnRoute(lan, host)]),
               on(host, `weave route add ${subnetOf(lan)}${option}`),
+              'renew_leases',
             ],
             apply() {
               const isApproved = isAdmin(host) || wasApproved;
@@ -621,7 +624,7 @@ const ROUTES: Record<string, Operation> = {
         .flatMap((lan) =>
           ['accept', 'decline'].map((verb) => ({
             title: `${verb} ${lan} on ${host.id}`,
-            commands: [on(host, `weave route ${verb} ${subnetOf(lan)}`)],
+            commands: [on(host, `weave route ${verb} ${subnetOf(lan)}`), 'renew_leases'],
             apply() {
               const others = host.declinedLans.filter((other) => other !== lan);
               host.declinedLans = verb === 'decline' ? [...others, lan] : others;
@@ -650,7 +653,7 @@ const EXIT_NODES: Record<string, Operation> = {
       .filter(({ exit }) => exit === null && !model.environment.usesKernelPath)
       .map((host) => ({
         title: host.id,
-        commands: [on(host, 'weave route add default')],
+        commands: [on(host, 'weave route add default'), 'renew_leases'],
         apply: () => Object.assign(host, { offersExit: true }),
       })),
   'withdraw-exit': (model) =>
@@ -754,7 +757,8 @@ const HOST_FAULTS: Record<string, Operation> = {
   })),
   'flush-routing-rules': onAnyHost((host) => ({
     commands: [
-      on(host, 'ip rule flush; ip rule add priority 32766 table main; ip route flush table 22352'),
+      on(host, 'ip rule flush; ip rule add priority 32766 table main'),
+      on(host, 'ip route flush table 22352 2>/dev/null || true'),
     ],
   })),
   'delete-bridge': onAnyHost((host) => ({ commands: [on(host, 'ip link del weave')] })),
