@@ -7,14 +7,14 @@ const IDLE_SAMPLE_SECONDS = 4;
 /** A router that polls or retries in a loop uses far more than this, even on a slow machine. */
 const MAX_IDLE_CPU_PERCENT = 5;
 
-/** Prints everything that a router could leave on a host, except the log and the password. */
+/** Prints everything that a router could leave on a host, except the log, lock and password. */
 const LIST_LEFTOVERS = [
   "ls /sys/class/net | grep -vE '^(lo|eth0|lan.|tap-.*|bonding_masters|.*[a-z]0)$'",
   "{ ip -4 rule; ip -6 rule; } 2>/dev/null | grep -vE 'from all lookup (local|main|default)$'",
   "ip route show table all | grep -E 'table [0-9]|^10\\.'",
   'nft list ruleset 2>/dev/null | grep -i weave',
   'grep weave /etc/hosts',
-  'find /var/lib/weave /run/weave /etc/netns /etc/weave -type f ! -name password 2>/dev/null',
+  'find /var/lib/weave /run/weave /etc/netns /etc/weave -type f ! -name password ! -name weavelock 2>/dev/null',
   'pgrep -ax weaver',
 ];
 
