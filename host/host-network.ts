@@ -182,10 +182,12 @@ export class HostNetwork {
    */
   setUpBridge({ isTapHandedOver = false } = {}): Promise<boolean> {
     return this.#queue.run(async () => {
-      this.#exposures.adopt(await this.#bridge.setUp(isTapHandedOver), this.routes.addressCheck());
+      this.#exposures.adopt(await this.#bridge.setUp(isTapHandedOver));
       const { bridge, links } = this.#bridge.require();
       this.#externalPorts.repair(bridge, links);
-      return this.portSecurity.hasTable();
+      const hasOldRules = this.portSecurity.hasTable();
+      if (hasOldRules) this.#exposures.restoreAddresses(this.routes.addressCheck());
+      return hasOldRules;
     });
   }
 
@@ -196,6 +198,7 @@ export class HostNetwork {
   setUpRules(): Promise<void> {
     return this.#queue.run(async () => {
       await this.#exposures.installRules();
+      this.#exposures.restoreAddresses(this.routes.addressCheck());
       await this.#attachments.syncMtu(this.#bridge.previousMtu);
       const links = this.#bridge.links();
       this.ensureBridgeNetfilter();

@@ -193,13 +193,13 @@ export class ExposedAddressManager {
   }
 
   /**
-   * Restores the host's saved overlay addresses on the bridge at startup. Addresses that were added
-   * by keepalived or other programs are left alone. If no addresses have been saved yet, the
-   * bridge's current addresses are saved.
+   * Loads the host's saved overlay addresses at startup. Addresses that were added by keepalived or
+   * other programs are left alone. If no addresses have been saved yet, the bridge's current
+   * addresses are saved.
    * @param isLegacyBridge Whether Weave Net 2 last used the bridge. If so, the bridge's current
    *   addresses replace the saved ones.
    */
-  adopt(isLegacyBridge: boolean, check: AddressConflictChecker): void {
+  adopt(isLegacyBridge: boolean): void {
     const { log } = this.#deps.env;
     const { bridge } = this.#bridge.require();
     const stored = isLegacyBridge ? null : this.#options.store.read();
@@ -230,7 +230,15 @@ export class ExposedAddressManager {
       netns.host,
       stale.map((one) => ({ deleteAddress: one, dev: bridge.name })),
     );
-    this.#restoreMissing(bridge, check);
+  }
+
+  /**
+   * Puts the saved addresses on the bridge at startup. Call this only once the firewall rules are
+   * in place, because the route of an address lets other machines into the overlay.
+   */
+  restoreAddresses(check: AddressConflictChecker): void {
+    this.#restoreMissing(this.#bridge.require().bridge, check);
+    this.#updateHealth();
   }
 
   /** Starts maintaining the host's nftables tables. Call this after `adopt`. */
@@ -240,7 +248,7 @@ export class ExposedAddressManager {
   }
 
   async expose(text: string, options: Omit<ExposedAddressRecord, 'cidr'>): Promise<void> {
-    const { ip, netns } = this.#deps;
+    const { netns } = this.#deps;
     const { log } = this.#deps.env;
     const cidr = parseInterfaceCidr(text);
     const key = formatCidr(cidr);
@@ -252,18 +260,14 @@ export class ExposedAddressManager {
         `a host can have at most ${MAX_EXPOSURES} exposed addresses`,
       );
     }
-    const added = this.#missing(bridge, cidr);
-    this.#add(bridge, added);
     this.#exposures.set(key, { cidr, ...options });
     try {
+      // The rules come first, because the address's route lets other machines into the overlay.
       await this.#applyRules();
+      this.#add(bridge, this.#missing(bridge, cidr));
     } catch (error) {
       if (before === undefined) this.#exposures.delete(key);
       else this.#exposures.set(key, before);
-      ip.change(
-        netns.host,
-        added.map((one) => ({ deleteAddress: one, dev: bridge.name })),
-      );
       throw error;
     }
     this.#options.store.write(this.list());

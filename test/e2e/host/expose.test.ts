@@ -540,3 +540,25 @@ test('on a kernel without NAT, setup succeeds with a warning that workloads cann
   assert.match(problemLines(rig.health).join(), /workloads cannot resolve DNS names .*no NAT/);
   assert.equal(await network.reconcile(), false);
 });
+
+test('an overlay address appears only after the rules that isolate it, also at boot', async (t) => {
+  if (!ready(t)) return;
+  const rig = await HostFixture.create(t);
+  const saved = [{ cidr: EXPOSED, masquerade: false, automatic: true, open: false }];
+  const unguarded: string[] = [];
+  const network = rig.network({ exposureStore: memoryExposureStore(saved) }, [], (deps) => ({
+    ...deps,
+    nft: {
+      ...deps.nft,
+      apply: async (netns, script) => {
+        const [addresses, rules] = [await rig.addresses(rig.host, 'weave'), await rig.rules()];
+        unguarded.push(...addresses.filter((one) => !rules.includes(one.replace('100/', '0/'))));
+        await deps.nft.apply(netns, script);
+      },
+    },
+  }));
+  await network.setUp();
+  await network.expose('10.3.1.100/24', { masquerade: false });
+  assert.deepEqual(await rig.addresses(rig.host, 'weave'), [EXPOSED, '10.3.1.100/24']);
+  assert.deepEqual(unguarded, []);
+});
