@@ -216,20 +216,50 @@ function reachableRules(rules: readonly NftRuleInfo[]): readonly NftRuleInfo[] {
 }
 
 /**
- * Returns the handle of the last rule that jumps to a kube-proxy or `DOCKER-USER` chain, or null if
- * there is no such rule.
+ * Returns the operator's rules that block particular addresses or ports. The search ends at any
+ * other refusal or jump, because that may be how the firewall drops everything else.
  */
-export const findLastKubeProxyOrDockerJumpRule = (rules: readonly NftRuleInfo[]): number | null =>
-  reachableRules(rules).findLast(isGuard)?.handle ?? null;
+function listExplicitBlocks(rules: readonly NftRuleInfo[], acceptChain: string): NftRuleInfo[] {
+  const blocks: NftRuleInfo[] = [];
+  for (const rule of rules) {
+    const verdict = rule.steps.at(-1) ?? '';
+    if (isGuard(rule) || verdict === `jump ${acceptChain}`) continue;
+    if (REFUSAL.test(verdict) && rule.steps.some((step) => HEADER_MATCH.test(step))) {
+      blocks.push(rule);
+    } else if (REFUSAL.test(verdict) || /^(jump|goto) /.test(verdict)) break;
+  }
+  return blocks;
+}
+
+/** Matches the expressions that test addresses or ports, including iptables extensions. */
+const HEADER_MATCH = /^(payload|tcp|udp|multiport|iprange|set)$/;
 
 /**
- * Returns whether the jump to `chain` is correctly placed. There must be exactly one such jump, it
- * must be reachable, and it must follow all jumps to kube-proxy and `DOCKER-USER` chains.
+ * Returns the last rule whose drops are deliberate, so that the jump to `acceptChain` must follow
+ * it. Returns undefined if the jump belongs at the top of the chain.
  */
-export function isJumpRuleCorrectlyPlaced(rules: readonly NftRuleInfo[], chain: string): boolean {
-  const [first, ...others] = rules.filter(createChainJumpMatcher(chain));
-  const end = reachableRules(rules).findLastIndex((rule) => rule === first || isGuard(rule));
-  return first !== undefined && others.length === 0 && rules[end] === first;
+export function findLastDeliberateDrop(
+  hook: ThirdPartyNftChain['hook'],
+  rules: readonly NftRuleInfo[],
+  acceptChain: string,
+): NftRuleInfo | undefined {
+  const blocks = hook === 'forward' ? listExplicitBlocks(rules, acceptChain) : [];
+  return reachableRules(rules).findLast((rule) => isGuard(rule) || blocks.includes(rule));
+}
+
+/**
+ * Returns whether the jump to `acceptChain` is correctly placed. There must be exactly one such
+ * jump, it must be reachable, and it must follow all deliberate drops.
+ */
+export function isJumpRuleCorrectlyPlaced(
+  hook: ThirdPartyNftChain['hook'],
+  rules: readonly NftRuleInfo[],
+  acceptChain: string,
+): boolean {
+  const [first, ...others] = rules.filter(createChainJumpMatcher(acceptChain));
+  const guard = findLastDeliberateDrop(hook, rules, acceptChain);
+  const last = reachableRules(rules).findLast((rule) => rule === first || rule === guard);
+  return first !== undefined && others.length === 0 && last === first;
 }
 
 /** Returns a script that deletes the rules. The script fails if any of them no longer exists. */

@@ -22,7 +22,7 @@ import {
   type AcceptRuleConfig,
   chainDropsByDefault,
   createChainJumpMatcher,
-  findLastKubeProxyOrDockerJumpRule,
+  findLastDeliberateDrop,
   findLegacyNetworkPolicyRules,
   fingerprintRules,
   getAcceptChainRef,
@@ -307,15 +307,13 @@ export class ThirdPartyFirewallManager {
     const isSame = applied?.text === text;
     if (
       isSame &&
-      isJumpRuleCorrectlyPlaced(rules, acceptChain.name) &&
+      isJumpRuleCorrectlyPlaced(chain.hook, rules, acceptChain.name) &&
       applied.fingerprint === read()
     )
       return false;
     const jumps = rules.filter(createChainJumpMatcher(acceptChain.name));
-    await nft.apply(
-      netns.host,
-      renderAcceptRulesScript(chain, jumps, wanted, findLastKubeProxyOrDockerJumpRule(rules)),
-    );
+    const guard = findLastDeliberateDrop(chain.hook, rules, acceptChain.name)?.handle;
+    await nft.apply(netns.host, renderAcceptRulesScript(chain, jumps, wanted, guard));
     this.#applied.set(chain.key, { text, fingerprint: read() });
     if (applied === undefined || isSame) {
       const added =

@@ -415,6 +415,20 @@ test("Weave Net's accept rules do not override drops by the KUBE-PROXY-FIREWALL 
   }
 });
 
+test("Weave Net's accept rules do not override an operator's rule that blocks an address", async (t) => {
+  if (!ready(t) || !requireTool(t, 'iptables-nft')) return;
+  const site = await build(t);
+  const { rig } = site;
+  const iptables = (text: string) => rig.inside(rig.host, 'iptables-nft', ...text.split(' '));
+  await iptables('-P FORWARD DROP');
+  const network = await attach(site);
+  await network.expose(EXPOSED, { masquerade: true, open: true });
+  await iptables('-A FORWARD -s 192.0.2.2 -m conntrack --ctstate NEW -j DROP');
+  assert.equal(await network.reconcile(), true);
+  assert.deepEqual(await passes(site), [false, true]);
+  assert.equal(await network.reconcile(), false);
+});
+
 test('the router adds accept rules to a default-reject nftables chain and restores them after a firewall reload', async (t) => {
   if (!ready(t)) return;
   const site = await build(t);

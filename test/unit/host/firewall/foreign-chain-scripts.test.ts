@@ -118,6 +118,7 @@ test('updating a third-party firewall replaces only the Weave Net chain and the 
 test('the jump to the Weave Net chain is inserted once, after DOCKER-USER and before the default drop rule', () => {
   const [ours, guard, drop] = [rule('jump weave/F'), rule('jump DOCKER-USER'), rule('drop')];
   const one = rule('meta', '== eth0', 'drop');
+  const block = rule('payload', 'cmp', 'drop');
   for (const [rules, isRight] of [
     [[ours], true],
     [[one, guard, one, ours, drop], true],
@@ -126,8 +127,16 @@ test('the jump to the Weave Net chain is inserted once, after DOCKER-USER and be
     [[ours, { ...ours }], false],
     [[ours, guard], false],
     [[drop, ours], false],
+    [[block, ours, drop], true],
+    [[ours, block, drop], false],
+    [[ours, rule('jump zones'), block], true],
+    [[ours, rule('ct', 'drop'), block], true],
   ] as const) {
-    assert.equal(isJumpRuleCorrectlyPlaced(rules, 'weave/F'), isRight, JSON.stringify(rules));
+    assert.equal(
+      isJumpRuleCorrectlyPlaced('forward', rules, 'weave/F'),
+      isRight,
+      JSON.stringify(rules),
+    );
   }
 });
 
