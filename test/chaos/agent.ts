@@ -4,11 +4,11 @@
  *
  *    node agent.js ID [LISTEN_ADDRESS]
  */
+import { execFileSync } from 'node:child_process';
 import { createSocket, type Socket } from 'node:dgram';
 import { Resolver } from 'node:dns/promises';
 import { readFileSync } from 'node:fs';
 import { connect, createServer, isIPv6 } from 'node:net';
-import { networkInterfaces } from 'node:os';
 import { createInterface } from 'node:readline';
 
 const TCP_PORT = 80;
@@ -119,9 +119,9 @@ function readFileOrEmpty(path: string): string {
 const HANDLERS = {
   /** Returns the machine's overlay addresses, and whether it forwards IPv4. */
   inspect() {
-    const addresses = Object.values(networkInterfaces())
-      .flatMap((entries) => entries ?? [])
-      .map(({ address }) => address);
+    // Node's own list omits a bridge that has no carrier.
+    const text = execFileSync('ip', ['-o', 'address'], { encoding: 'utf8' });
+    const addresses = [...text.matchAll(/ inet6? ([^/ ]+)/g)].map(([, address = '']) => address);
     return {
       ipv4: addresses.filter((address) => address.startsWith('10.')),
       ipv6: addresses.filter((address) => isIPv6(address) && address.startsWith('fd')),

@@ -1,5 +1,6 @@
 /** Compares what `weave status`, `doctor`, `trace`, `ping` and `ps` say with the model. */
 
+import { OPEN_PORTS } from './environment.js';
 import { expectHealth, targetExists } from './expected-health.js';
 import { expectTraffic, listOverlayEndpoints } from './expected-traffic.js';
 import {
@@ -81,10 +82,12 @@ function judge(
 
 /**
  * Opens a closed firewall as its operator would, by pasting the fixes that `weave doctor` prints.
- * Each fix must remove the fault that it was printed for.
+ * Each fix must remove the fault that it was printed for. A host that has dialled the others works
+ * with closed ports, like one behind NAT, so its operator opens them from the manual.
  */
 export async function openFirewall(
   sandbox: Sandbox,
+  model: Model,
   host: Host,
   paste: (command: string) => Promise<unknown>,
 ): Promise<Violation[]> {
@@ -94,7 +97,7 @@ export async function openFirewall(
     const fixes = new Set(
       reports.map(({ fix }) => fix).filter((fix) => FIREWALL_COMMAND.test(fix)),
     );
-    if (fixes.size === 0 && round > 0) break;
+    if (fixes.size === 0 && (round > 0 || members(model).length > 1)) break;
     if (fixes.size === 0) {
       return [violation('doctor-misses-firewall', host.id, `port 6783 is closed\n${output}`)];
     }
@@ -104,6 +107,7 @@ export async function openFirewall(
     for (const fix of fixes) await paste(`on ${host.id} '${fix.replaceAll("'", "'\\''")}'`);
     pasted.push(...fixes);
   }
+  if (members(model).length > 1) await paste(`on ${host.id} '${OPEN_PORTS.join('; ')}'`);
   host.hasClosedPorts = false;
   return [];
 }

@@ -39,17 +39,17 @@ const DROP_INPUT = [
   'iptables -A INPUT -p udp --dport 81 -j ACCEPT',
 ];
 
+/** Opens the ports that the manual lists. */
+export const OPEN_PORTS = [
+  'iptables -A INPUT -p tcp --dport 6783 -j ACCEPT',
+  'iptables -A INPUT -p udp --dport 6783:6784 -j ACCEPT',
+];
+
 const FIREWALLS = {
   none: [],
   'drop-forward': ['iptables -P FORWARD DROP'],
-  /** The operator has opened the ports that the manual lists. */
-  'drop-input': [
-    ...DROP_INPUT,
-    'iptables -A INPUT -p tcp --dport 6783 -j ACCEPT',
-    'iptables -A INPUT -p udp --dport 6783:6784 -j ACCEPT',
-    'iptables -P FORWARD DROP',
-  ],
-  /** The operator has not, and relies on `weave doctor`. */
+  'drop-input': [...DROP_INPUT, ...OPEN_PORTS, 'iptables -P FORWARD DROP'],
+  /** The operator has not opened the ports, and relies on `weave doctor`. */
   closed: DROP_INPUT,
 } as const;
 

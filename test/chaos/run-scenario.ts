@@ -140,7 +140,8 @@ class ScenarioRun {
     if (await this.#execute(step.commands.at(-1) ?? 'true', step.outcome)) step.apply?.();
     gossip(model);
     for (const host of model.hosts.filter((one) => one.hasClosedPorts && isRunning(one))) {
-      this.#assertNone(await openFirewall(sandbox, host, (command) => this.#execute(command)));
+      const paste = (command: string) => this.#execute(command);
+      this.#assertNone(await openFirewall(sandbox, model, host, paste));
     }
     try {
       await this.#check(before);
