@@ -4,10 +4,11 @@ import { adoptJoinedPeerName } from './peers/change-identity.js';
 import { assertNoPeerNameConflict } from './peers/name-taken.js';
 import type { RouterHandover } from './process/take-over.js';
 import type { RouterInstanceContext } from './run-context.js';
+import { findDamagedStateFiles } from './state/check-state-files.js';
 import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
 import { checkLegacyDatabase } from './state/legacy/newer-database.js';
 
-const LEGACY_DATABASE_POLL_MS = 5_000;
+const FILE_POLL_MS = 5_000;
 
 /**
  * Locks and loads the stored state, and arranges for it to be saved on shutdown. On the first
@@ -47,10 +48,13 @@ export async function lockAndLoadState(
   const newer = await checkLegacyDatabase(dbPrefix, store, !takeOver.isPending);
   if (newer !== null) {
     env.health.set('migration', newer);
-    env.scheduler.every(LEGACY_DATABASE_POLL_MS, 'the Weave Net 2 database', () => {
+    env.scheduler.every(FILE_POLL_MS, 'the Weave Net 2 database', () => {
       if (findLegacyDatabase(dbPrefix) === undefined) env.health.set('migration', null);
     });
   }
+  const reportDamage = (): void => env.health.set('state files', findDamagedStateFiles(dbPrefix));
+  reportDamage();
+  env.scheduler.every(FILE_POLL_MS, 'damaged state files', reportDamage);
   if (!takeOver.isPending) await adoptJoinedPeerName(dbPrefix, store);
   assertNoPeerNameConflict(name, store.state.nameConflict);
 }

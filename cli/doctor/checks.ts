@@ -51,8 +51,9 @@ function explainMissingRouter(sources: DoctorDataSources): Problem {
     );
   }
   const last = sources.lastExitReason();
-  const cause = last === null ? '' : `; the last router exited because: ${last}`;
-  return createFault('no-router', 'router', `${text}${cause}`, fixByCommand('weave launch'));
+  if (last === null) return createFault('no-router', 'router', text, fixByCommand('weave launch'));
+  const message = `${text}; the last router exited because: ${last}`;
+  return createFault('no-router', 'router', message, "run 'weave launch' once the cause is gone");
 }
 
 /**

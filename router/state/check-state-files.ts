@@ -8,10 +8,12 @@
  */
 import { closeSync, lstatSync, openSync, readSync, statSync } from 'node:fs';
 import { StateFileName } from '../../api/host-resources.js';
+import { listStateFiles } from '../../api/io/stored-files.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { checkStateVersion } from '../../core/io/durable-file.js';
 import { renameToBackup } from '../../core/io/move-aside.js';
 import type { Logger } from '../../core/log.js';
+import { createWarning, type Problem } from '../../core/problem.js';
 
 /** The maximum size of a state file. It is about ten times the size needed for 10,000 hosts. */
 const MAX_BYTES = 256 * 1024 * 1024;
@@ -48,6 +50,32 @@ export function checkStateFiles(dbPrefix: string, log: Logger): void {
     }
   }
   if (refusal !== null) throw new WeaveError('state-unreadable', refusal);
+}
+
+/** What the router loses with a state file, for the files that it cannot rebuild from the host. */
+const LOSSES = {
+  [StateFileName.router]: "this host's saved routes, exit node and exposed addresses",
+  [StateFileName.workloads]: "the saved names of this host's workloads and VMs",
+};
+
+/**
+ * Returns a warning for each copy of a damaged file whose loss needs the operator's attention. The
+ * copy is the only record of the loss, so the warning lasts until the operator deletes it.
+ */
+export function findDamagedStateFiles(dbPrefix: string): Problem[] {
+  const paths = listStateFiles(dbPrefix);
+  return Object.entries(LOSSES).flatMap(([name, loss]) =>
+    paths
+      .filter((path) => new RegExp(`${name}\\.(damaged|unusable)-\\d+$`).test(path))
+      .map((path) =>
+        createWarning(
+          'state-damaged',
+          `router/${path}`,
+          `${dbPrefix}${name} was damaged, so the router started without ${loss}`,
+          `set them again, and then run 'rm -r ${path}'`,
+        ),
+      ),
+  );
 }
 
 /** Returns a file's schema version, or 0 if the file is missing or has no version. */

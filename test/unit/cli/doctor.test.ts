@@ -195,7 +195,7 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
   const none = { report: async () => null };
   const stopped = await problemIn({ ...none, lastExitReason: () => 'no space left' });
   assert.match(stopped.message, /no router is running on this host; .* no space left/);
-  assert.equal(stopped.fix?.command, 'weave launch');
+  assert.equal(stopped.fix?.command, null, 'launching again would fail in the same way');
   const taken = await problemIn({ ...none, isMeshPortInUse: () => true });
   assert.match(
     `${taken.message} -> ${taken.fix?.text}`,

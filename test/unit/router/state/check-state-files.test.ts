@@ -18,7 +18,10 @@ import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
 import { NodeFileManager } from '../../../../kubernetes/node/host-files.js';
 import { JoinService } from '../../../../router/peers/join-service.js';
 import { MembersStore } from '../../../../router/peers/members-store.js';
-import { checkStateFiles } from '../../../../router/state/check-state-files.js';
+import {
+  checkStateFiles,
+  findDamagedStateFiles,
+} from '../../../../router/state/check-state-files.js';
 import { StateStore } from '../../../../router/state/state-store.js';
 import { systemRandom as random } from '../../../../sys/random.js';
 import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
@@ -113,4 +116,17 @@ test('the router refuses to start, and changes nothing, if a state file has a ne
     assert.deepEqual(contents(), before, kind);
     writeFileSync(path, text);
   }
+});
+
+test('lost settings are a problem until the copy of the damaged file is deleted', (t) => {
+  const directory = mkdtempSync(join(tmpdir(), 'damaged-'));
+  t.after(() => rmSync(directory, { recursive: true }));
+  const dbPrefix = join(directory, 'weave');
+  writeFileSync(`${dbPrefix}state.json`, '{"schema":');
+  assert.deepEqual(findDamagedStateFiles(dbPrefix), []);
+  new StateStore({ dbPrefix }, { log, health: newHealth() }).load();
+  const [problem] = findDamagedStateFiles(dbPrefix);
+  assert.match(problem?.message ?? '', /weavestate\.json was damaged.* exit node/);
+  rmSync(/rm -r (.*)'/.exec(problem?.fix?.text ?? '')?.[1] ?? '');
+  assert.deepEqual(findDamagedStateFiles(dbPrefix), []);
 });
