@@ -1,0 +1,29 @@
+/**
+ * Runs fixed seeds of the chaos test. See test/chaos/README.md.
+ *
+ * @tools busybox dnsmasq iptables socat
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { generateScenario } from '../chaos/generator.js';
+import { formatFailure } from '../chaos/report.js';
+import { runScenario } from '../chaos/run-scenario.js';
+import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.js';
+import { searchSize } from '../support/thoroughness.js';
+import { projectRoot } from '../support/vectors.js';
+
+/** Seeds that together cover membership, workloads, VMs, rules, routes and restarts. */
+const SEEDS = [22, 27];
+const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
+
+test('the network matches the model after every step', { concurrency: true }, async (t) => {
+  if (!requireRealRoot(t) || !requireTun(t) || !requireIpv6(t)) return;
+  if (!TOOLS.every((tool) => requireTool(t, tool))) return;
+  const runSeed = (seed: number) =>
+    t.test(`seed ${seed}`, async () => {
+      const scenario = generateScenario(seed, searchSize(18, 30));
+      const result = await runScenario(scenario, { checkout: projectRoot });
+      assert.ok(result.violations.length === 0, formatFailure(seed, result));
+    });
+  await Promise.all(SEEDS.map(runSeed));
+});
