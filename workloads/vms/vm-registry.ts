@@ -123,7 +123,8 @@ export class VmRegistry {
   readonly #allocations: VmAllocationView;
 
   /**
-   * Restores the VMs that still hold addresses.
+   * Restores the saved VMs and those that hold addresses. A saved VM has no address if the
+   * allocator's data was lost, but rules must still protect it under its name.
    * @param range The allocation range.
    * @param held The IDs of all address owners in the allocator.
    */
@@ -137,7 +138,7 @@ export class VmRegistry {
     this.#range = range;
     this.#allocations = allocations;
     const known = new Map(stored.map((vm) => [vm.id, vm]));
-    for (const id of held.filter(isVmId)) {
+    for (const id of new Set([...known.keys(), ...held.filter(isVmId)])) {
       this.#entries.set(id, { ...UNKNOWN_VM, lastSeenMs: wallMs, ...known.get(id), ...UNBOUND });
     }
   }

@@ -176,3 +176,14 @@ test('a VM cannot take over the MAC address of a VM on another bridge port, even
   fixture.look(3000, ['tap1', '10.32.0.7']);
   assert.equal(fixture.machines.portOf(ID), 9, 'the VM can start again on a new port');
 });
+
+test('a running VM keeps its name when the allocator loses its data', () => {
+  const fixture = new Fixture();
+  fixture.look(0, ['tap1', '10.32.0.7']);
+  fixture.machines.amend(ID, { label: 'db' });
+  fixture.held.clear();
+  fixture.restart();
+  fixture.look(1000);
+  assert.equal(fixture.machines.isOn(ID), true);
+  assert.equal(fixture.machines.labelOf(ID), 'db');
+});
