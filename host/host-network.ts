@@ -341,6 +341,7 @@ export class HostNetwork {
     if (await this.#bridge.repairTap(links)) counters.tapRepairs += 1;
     if (this.repairKernelPort()) counters.tapRepairs += 1;
     this.#bridge.checkHairpin(links);
+    this.#bridge.checkPortsAreUp(links);
     const bridge = links.find(wanted) ?? this.#bridge.require().bridge;
     if (this.#externalPorts.repair(bridge, links)) {
       counters.bridgeRepairs += 1;

@@ -173,14 +173,14 @@ function removeLegacyPort(
   };
 }
 
-/**
- * Returns whether the link is the host end of a workload's veth pair and is not attached to any
- * bridge.
- */
-export function isDetachedWorkloadPort({ name, kind, master }: LinkState): boolean {
+/** Returns whether the link is the host end of a workload's veth pair. */
+export function isWorkloadPort({ name, kind }: LinkState): boolean {
   const prefixes = [WORKLOAD_VETH_NAME_PREFIX, ...DOCKER_VETH_NAME_PREFIXES];
-  return kind === 'veth' && !master && prefixes.some((prefix) => name.startsWith(prefix));
+  return kind === 'veth' && prefixes.some((prefix) => name.startsWith(prefix));
 }
+
+export const isDetachedWorkloadPort = (link: LinkState): boolean =>
+  isWorkloadPort(link) && !link.master;
 
 /** Returns the change that reattaches a veth to the bridge and restores its port options. */
 export const planPortReattachment = (

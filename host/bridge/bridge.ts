@@ -13,6 +13,7 @@ import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import {
   type BridgeOptions,
   isDetachedWorkloadPort,
+  isWorkloadPort,
   planBridgeMacChange,
   planBridgeSetup,
   planDisablingStpAndQuerier,
@@ -46,6 +47,8 @@ export class Bridge {
   readonly #options: BridgeOptions;
   readonly #deps: HostDeps;
   #ownsTap = false;
+  /** The interface indexes of the workload ports that have been up. A new port starts down. */
+  #enabledPorts = new Set<number>();
   /**
    * The name of the VXLAN device that connects the bridge to the overlay, or null if the TAP device
    * is used instead.
@@ -240,6 +243,28 @@ export class Bridge {
       lost.map((link) => planPortReattachment(link, bridge)),
     );
     return true;
+  }
+
+  /**
+   * Reports workload ports that another program has set down. They are not repaired, because an
+   * operator may do this to cut a workload off.
+   */
+  checkPortsAreUp(links: readonly LinkState[]): void {
+    const ports = links.filter(
+      (link) => isWorkloadPort(link) && (link.up || this.#enabledPorts.has(link.index)),
+    );
+    this.#enabledPorts = new Set(ports.map(({ index }) => index));
+    const problems = ports
+      .filter(({ up }) => !up)
+      .map(({ name }) =>
+        createWarning(
+          'workload-port-down',
+          `bridge/${name}`,
+          `the port ${name} is down, so its workload is cut off`,
+          fixByCommand(`ip link set ${name} up`),
+        ),
+      );
+    this.#deps.env.health.set('workload ports', problems);
   }
 
   /**

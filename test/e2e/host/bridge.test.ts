@@ -312,3 +312,20 @@ test('a route change during weave reset does not reinstall routing rules', async
   network.routes.check();
   assert.equal(await rig.ip('rule'), before);
 });
+
+test("a workload's port that is set down is a problem until its fix is run", async (t) => {
+  if (!ready(t)) return;
+  const rig = await HostFixture.create(t);
+  const network = await rig.up();
+  await network.weaveAttach.attach(await rig.addNetns('a'), ['10.2.1.1/24'], {
+    multicastRoute: true,
+  });
+  const findProblem = async () => {
+    await network.reconcile();
+    return rig.health.all.find(({ code }) => code === 'workload-port-down');
+  };
+  assert.equal(await findProblem(), undefined);
+  await rig.ip('link', 'set', /vethwepl\w+/.exec(await rig.ip('link'))?.[0] ?? '', 'down');
+  await rig.inside(rig.host, 'sh', '-c', (await findProblem())?.fix?.command ?? 'false');
+  assert.equal(await findProblem(), undefined);
+});
