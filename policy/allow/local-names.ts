@@ -11,7 +11,7 @@
  * If a protected host or VM renames itself, the existing rules for the new name do not apply to it.
  * Otherwise, it could become reachable by everyone by taking the name of a public server.
  */
-import { isContainerId } from '../../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID, isContainerId } from '../../core/containers.js';
 import { nameSuffixOf } from '../../core/domain-name.js';
 import { type Ip, isIpv6 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -84,8 +84,11 @@ export class LocalNames {
   readonly #workloads: Map<string, string[]>;
   readonly #vms: Map<string, string>;
   #formerWorkloadNames = new Map<string, readonly string[]>();
-  /** The name that this host asked for, if it got a suffix and that name's rules protect it. */
-  #requestedHostName: FormerName | null = null;
+  /**
+   * The names whose rules protect this host or one of its VMs although DNS lists it under another
+   * name, usually because the requested name was taken.
+   */
+  #unlistedNames: FormerName[] = [];
   #subjects: LocalSubjects | null = null;
 
   constructor({ hostNames, hostLabel, workloads, vms }: LocalNamesState) {
@@ -112,14 +115,17 @@ export class LocalNames {
     return this.#hostLabel?.isIgnored === true;
   }
 
-  /** The previous DNS names of this host and its workloads whose access rules still apply. */
+  /**
+   * The names that protect this host, its workloads and its VMs but are not in DNS. Without them,
+   * `weave trace` would report the target as open, and `weave doctor` its rules as unused.
+   */
   get formerNames(): FormerName[] {
     const names = this.warnings.flatMap(({ code, name, address }) =>
       (code === 'former-host' || code === 'former-workload') && address !== undefined
         ? { name, address }
         : [],
     );
-    return names.concat(this.#requestedHostName ?? []);
+    return names.concat(this.#unlistedNames);
   }
 
   formerNamesOf(port: WorkloadPort): readonly string[] {
@@ -137,6 +143,7 @@ export class LocalNames {
 
   update(subjects: LocalSubjects, context: LocalNamesContext): void {
     this.warnings = [];
+    this.#unlistedNames = [];
     this.#updateHost(subjects.host, context);
     this.#updateWorkloads(subjects, context);
     this.#updateVms(subjects.vms, context);
@@ -184,10 +191,8 @@ export class LocalNames {
     this.#hostLabel = { label, isIgnored };
     const current = [...(isIgnored ? [] : chosen), ...given];
     this.hostLabels = [...new Set([...saved, ...current.filter(hasRules)])];
-    // DNS does not list this name, so other hosts would report that its rules protect nothing.
-    const isUnlisted = requested !== label && !isIgnored && hasRules(requested);
-    this.#requestedHostName =
-      isUnlisted && address !== undefined ? { name: requested, address } : null;
+    const [listed = label] = namesOf(HOST_DNS_PSEUDO_CONTAINER_ID, context);
+    if (!isIgnored) this.#addUnlisted(chosen, [listed], addresses.slice(0, 1), evaluator);
     for (const name of this.hostLabels.filter((one) => !current.includes(one)))
       this.warnings.push({ code: 'former-host', holder: label, name, address });
     if (isIgnored) this.warnings.push({ code: 'host-renamed', name: label, address });
@@ -251,17 +256,36 @@ export class LocalNames {
       const label = (mustKeep ? previous : null) ?? requested;
       if (label !== null && (hasRules(label) || otherTargets.length > 0)) this.#vms.set(id, label);
       else this.#vms.delete(id);
-      if (label === null || requested === null || label === requested) continue;
-      const holder = id.slice(VM_OWNER_ID_PREFIX.length);
-      this.warnings.push({
-        code: 'vm-renamed',
-        holder,
-        name: label,
-        requested,
-        address: addresses[0],
-      });
+      const listed = namesOf(id, context);
+      this.#addUnlisted(this.vmLabelsOf(id), listed, addresses, evaluator);
+      if (label === null || requested === null) continue;
+      const common = { name: label, address: addresses[0] };
+      if (label !== requested) {
+        const holder = id.slice(VM_OWNER_ID_PREFIX.length);
+        this.warnings.push({ code: 'vm-renamed', holder, requested, ...common });
+        continue;
+      }
+      const holder = listed.find((name) => withSuffix(label, id).indexOf(name) > 0);
+      if (holder === undefined || evaluator.targetsNamed(label).length === 0) continue;
+      const owners = evaluator.addressesOf(evaluator.entriesOf(label));
+      if (owners.some((address) => addresses.includes(address))) continue;
+      const code = owners.length > 0 ? 'vm-name-taken' : 'vm-name-free';
+      this.warnings.push({ code, holder, ...common });
     }
     evictAbsent(this.#vms, present);
+  }
+
+  /** Records the labels of a host or VM that have rules but are not among its DNS names. */
+  #addUnlisted(
+    labels: readonly string[],
+    listed: readonly string[],
+    addresses: readonly Ip[],
+    evaluator: RuleEvaluator,
+  ): void {
+    for (const name of labels) {
+      if (listed.includes(name) || evaluator.targetsNamed(name).length === 0) continue;
+      this.#unlistedNames.push(...addresses.map((address) => ({ name, address })));
+    }
   }
 
   /** Warns about the names from other hosts that would have widened access to a local target. */

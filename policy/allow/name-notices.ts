@@ -18,11 +18,12 @@ export const NAME_NOTICES_PER_RECORD = 16;
 export const MAX_NAME_HOLDER_CHARS = 100;
 
 const common = { name: ruleNameSchema, address: formerNameSchema.shape.address.optional() };
-/** The name of a host, the ID of a workload or the MAC address of a VM. */
+/** The name of a host, the ID of a workload, or the DNS name or MAC address of a VM. */
 const holder = z.string().refine((text) => isSafeWord(text, MAX_NAME_HOLDER_CHARS));
 
 const warningSchema = z.discriminatedUnion('code', [
   z.object({ code: z.enum(['former-host', 'former-workload']), ...common, holder }),
+  z.object({ code: z.enum(['vm-name-taken', 'vm-name-free']), ...common, holder }),
   z.object({ code: z.enum(['host-renamed', 'outranked']), ...common }),
   z.object({ code: z.literal('vm-renamed'), ...common, holder, requested: ruleNameSchema }),
 ]);
@@ -35,7 +36,7 @@ const noticeSchema = z.object({
   saved: savedRecordSchema.omit({ relay: true }).optional(),
   /** A DNS record that an operator removed with `weave dns-remove` on the sending host. */
   deleted: staticRecordSchema.optional(),
-  /** A previous DNS name of the sending host or one of its workloads, whose rules still apply. */
+  /** A name that protects the sending host or one of its workloads, but is not in DNS. */
   former: formerNameSchema.optional(),
   /** A warning for the user. An unknown or invalid one does not invalidate the other notices. */
   warning: warningSchema.optional().catch(undefined),
@@ -71,6 +72,10 @@ export function formatRuleNameWarning(warning: RuleNameWarning, domain: string):
       return `a protected host was renamed to ${name}, but the existing rules for ${name} do not apply to it${advise('; to apply them,', 'add', 'that host')}`;
     case 'outranked':
       return `the rules for ${name} do not apply to ${address ?? 'a target'}, because other rules protect it and its own host did not give it that name${advise('; if you intended that name,', 'add', 'its host or gateway')}`;
+    case 'vm-name-taken':
+      return `the VM ${warning.holder} asked to be named ${name} and is protected by the rules for ${name}, but that name resolves to another machine; if it replaces a stopped VM, run 'weave detach ${name}' on the stopped VM's host, and otherwise change its hostname`;
+    case 'vm-name-free':
+      return `the VM ${warning.holder} is protected by the rules for ${name}, but did not get that name because it was taken, and ${name} no longer resolves${advise('; to give it that name,', 'add', "the VM's host")}`;
     case 'vm-renamed':
       return `the VM ${warning.holder} asked to be named ${warning.requested}, but keeps the name ${name} because rules protect it${advise('; to accept the new name,', 'remove', "the VM's host")}`;
   }

@@ -14,6 +14,7 @@ import { createRuleFault } from '../../../../policy/allow/rule-faults.js';
 import { RuleNames } from '../../../../policy/allow/rule-names.js';
 import { RuleService } from '../../../../policy/allow/rule-service.js';
 import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../policy/allow/state.js';
+import { isTargetMatched } from '../../../../policy/allow/unmatched-rules.js';
 import { MemoryState } from '../../../support/policy-authority.js';
 
 const [SELF, ADMIN, WORKER] = [1, 2, 3] as [PeerName, PeerName, PeerName];
@@ -424,4 +425,44 @@ test('other hosts learn that a host with a suffix is protected under the name th
   host.targetsOfHost('db');
   admin.receiveFrom(host);
   assert.deepEqual(admin.names.listFormerNames(), []);
+});
+
+/** Returns the rule targets that `weave trace` on a router assumes for an address. */
+function predictTargets(router: Router, address: Ip): string[] {
+  const evaluator = router.names.createEvaluator(router.rules, 'predict');
+  return evaluator.targetsOf(evaluator.subjectAt(address));
+}
+
+test('every host predicts the rules of a VM or host whose DNS name has a suffix', () => {
+  const hostName = `db-${nameSuffixOf(formatPeerName(SELF))}`;
+  for (const [name, id] of [
+    ['db-0001', VM],
+    ['db-525400000001', VM],
+    [hostName, HOST],
+  ] as const) {
+    const [host, admin] = [new Router(), new Router(ADMIN)];
+    for (const router of [host, admin]) router.publish(SELF, name, DB, id);
+    assert.deepEqual(id === VM ? host.targetsOfVm('db') : host.targetsOfHost('db'), ['db']);
+    admin.receiveFrom(host);
+    for (const router of [host, admin]) {
+      assert.deepEqual(predictTargets(router, DB), ['db'], name);
+      const evaluator = router.names.createEvaluator(router.rules, 'predict');
+      assert.ok(isTargetMatched('db', evaluator, { names: () => new Set(), networks: () => [] }));
+    }
+  }
+});
+
+test('a protected VM that did not get its name is reported until the name resolves to it', () => {
+  const router = new Router();
+  const warnings = (): string => {
+    router.targetsOfVm('db');
+    return router.names.listWarnings().join('\n');
+  };
+  router.publish(ADMIN, 'db', OTHER, 'mac:52:54:00:00:00:02');
+  router.publish(SELF, 'db-0001', DB, VM);
+  assert.match(warnings(), /^the VM db-0001 asked to be named db .*'weave detach db'.*$/);
+  router.table.dropPeer(ADMIN);
+  assert.match(warnings(), /^the VM db-0001 .*'weave dns-add 10.32.0.5 -h db.weave.local'.*$/);
+  router.publish(SELF, 'db', DB);
+  assert.equal(warnings(), '');
 });
