@@ -18,6 +18,7 @@ import { DEFAULT_MTU } from '../../core/limits.js';
 import { checkLiveness } from '../check-liveness.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
+import { assertOnOverlay } from '../external-address.js';
 import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
 import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 
@@ -70,6 +71,7 @@ export const ping: Command = {
       await checkLiveness(context);
       report = await router.report();
     }
+    await assertOnOverlay(target, report, context);
     const run = new PingSession(context, report, target);
     if (switches.has('sweep')) return await run.sweep();
     return await run.series(count, intervalMs, bytes);

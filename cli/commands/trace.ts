@@ -29,6 +29,7 @@ import {
   type TracedFlow,
 } from '../doctor/firewall-checks.js';
 import { CommandUsageError, EXIT_CODES } from '../exit.js';
+import { assertOnOverlay } from '../external-address.js';
 import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
 import { parseCommandArgs } from '../parse-args.js';
 
@@ -56,8 +57,8 @@ export const trace: Command = {
       router.report(),
       router.call(WorkloadEndpoints.attachments, {}),
     ]);
-    const source = await locate(from, context);
-    const destination = await locate(to, context, report.WeaveNet?.LanRoutes !== undefined);
+    const source = await locate(from, report, context);
+    const destination = await locate(to, report, context, report.WeaveNet?.LanRoutes !== undefined);
     const hops =
       source.peer === null || destination.peer === null
         ? null
@@ -122,18 +123,22 @@ export const trace: Command = {
  */
 async function locate(
   nameOrAddress: string,
-  { router }: CommandContext,
+  report: RouterStatusReport,
+  context: CommandContext,
   hasRoutes = false,
 ): Promise<ResolvedEndpoint> {
+  const { router } = context;
   const found = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: nameOrAddress });
   if (found.address === null) return found;
   const address = parseIp(found.address);
-  const [route] = (hasRoutes ? await router.call(LanRouteEndpoints.list, {}) : [])
+  const routes = (hasRoutes ? await router.call(LanRouteEndpoints.list, {}) : [])
     .map(({ network, activeGateway }) => ({ cidr: parseCidr(network), activeGateway }))
-    .filter(({ cidr, activeGateway }) => activeGateway !== null && cidrContains(cidr, address))
+    .filter(({ cidr }) => cidrContains(cidr, address))
     .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength);
+  const route = routes.find(({ activeGateway }) => activeGateway !== null);
   if (route !== undefined) return { ...found, peer: route.activeGateway };
   if (found.peer !== null) return found;
+  if (routes.length === 0) await assertOnOverlay(found, report, context);
   const { peer } = await router.call(PING_ENDPOINT, { address: found.address });
   return { ...found, peer };
 }

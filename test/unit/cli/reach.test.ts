@@ -208,6 +208,25 @@ test('weave trace shows each host and connection along the path', async (t) => {
   assert.match(lost.stdout, /FAULT: no reply from 10\.32\.7\.7/);
 });
 
+test('weave ping and weave trace refuse an Internet address instead of reporting a fault', async (t) => {
+  const { control, weave } = await mesh(t);
+  const IPAM = { Range: '10.32.0.0/12' };
+  control.reporter.base = { ...meshReport(), IPAM } as RouterStatusReport;
+  const commands = [
+    ['ping', '--count=1'],
+    ['trace', 'blue'],
+  ];
+  for (const command of commands) {
+    const { code, stdout, stderr } = await weave([...command, '198.51.100.80']);
+    assert.deepEqual([code, stdout], [2, '']);
+    assert.match(stderr, /cannot probe 198\.51\.100\.80: it is outside the overlay/);
+    assert.equal((await weave([...command, '10.32.7.7'])).code, 1);
+  }
+  control.peers.pings.set('198.51.100.80', answer(0.9, H3));
+  for (const command of commands)
+    assert.equal((await weave([...command, '198.51.100.80'])).code, 0);
+});
+
 test("all commands accept a workload's name, ID, DNS name or address", async (t) => {
   const { control, weave, startRouter } = await mesh(t, false);
   const [pod, container] = ['ab'.repeat(32), 'cd'.repeat(32)];
