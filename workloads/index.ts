@@ -42,6 +42,7 @@ import type { DnsConfig } from './names/options.js';
 import { updateDnsWarnings } from './names/warnings.js';
 import { findEtcHostsRoot, isInHostNetns } from './names/write-etc-hosts.js';
 import { WorkloadConnector } from './registry/connect.js';
+import { trackLostSettings } from './registry/lost-settings.js';
 import { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { WorkloadInterfaceManager } from './registry/weave-attach.js';
 import { WorkloadStore, type WorkloadStoreSectionSpec } from './registry/workload-store.js';
@@ -184,12 +185,14 @@ export async function startWorkloads(
   const parts = await startParts(config, deps);
   const { workloads, attachments, ipam, names, vms, probes } = parts;
   const hostAddress = createHostAddress(config, deps, parts);
+  const listLostSettings = trackLostSettings(workloads.registry);
   let dhcp: DhcpService | null = null;
-  /** Updates the IPAM and DNS warnings, and returns the current IPAM and DNS status. */
+  /** Updates the warnings, and returns the current IPAM and DNS status. */
   const refreshStatus = () => {
     const status = { dns: names?.report() ?? null, ipam: ipam?.report() ?? null };
     if (status.dns !== null) updateDnsWarnings(env.health, status.dns);
     if (status.ipam !== null) updateIpamWarnings(env.health, status.ipam);
+    env.health.set('workload settings', listLostSettings());
     return status;
   };
   return {

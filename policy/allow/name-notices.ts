@@ -66,8 +66,9 @@ export function formatRuleNameWarning(warning: RuleNameWarning, domain: string):
       : `${lead} run '${formatDnsCommand(verb, { name, data: address }, domain)}' on ${place}`;
   switch (warning.code) {
     case 'former-host':
+      return `the host ${warning.holder} is still protected under its former name ${name}; to lift this protection, remove the rules for ${name}${advise(', or', 'remove', 'its host')}`;
     case 'former-workload':
-      return `the ${warning.code === 'former-host' ? 'host' : 'workload'} ${warning.holder} is still protected under its former name ${name}; to lift this protection, remove the rules for ${name}${advise(', or', 'remove', 'its host')}`;
+      return `the workload ${warning.holder} is still protected under its former name ${name}; to give it that name again, run 'weave dns-add ${warning.holder} -h ${name}.${domain.slice(0, -1)}' on its host; to lift this protection, remove the rules for ${name}${advise(', or', 'remove', 'its host')}`;
     case 'host-renamed':
       return `a protected host was renamed to ${name}, but the existing rules for ${name} do not apply to it${advise('; to apply them,', 'add', 'that host')}`;
     case 'outranked':

@@ -174,7 +174,12 @@ export class RuleNames {
           'rule-name-unpublished',
           `rules/${record.name} ${record.data}`,
           `the access rules for ${record.name} still apply to ${record.data}, although ${nicknameOf(record.origin)} no longer publishes that name`,
-          `to stop applying them, run '${formatDnsCommand('remove', record, names.domain)}' on an admin host`,
+          [
+            ...(record.origin === publishers.self
+              ? [`to restore the name, run '${formatDnsCommand('add', record, names.domain)}'`]
+              : []),
+            `to stop applying them, run '${formatDnsCommand('remove', record, names.domain)}' on an admin host`,
+          ].join('; '),
         ),
       ),
     ]);

@@ -43,6 +43,11 @@ export class VmDnsNameRegistrar {
     return toDnsLabel(suffix === undefined ? label : label.slice(0, -suffix.length));
   }
 
+  /** Returns the name under which allow rules protect the VM, or null if they do not. */
+  pinnedLabelOf(id: string): string | null {
+    return this.#pinnedLabelOf(id);
+  }
+
   /** Returns whether allow rules protect the VM, so that it must keep its name. */
   isPinned(id: string): boolean {
     return this.#pinnedLabelOf(id) !== null;

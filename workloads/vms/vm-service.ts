@@ -71,12 +71,15 @@ const NAME_GRACE_MS = 5_000;
  * stays, so that a clone does not take the name whenever the original reboots.
  */
 const NAME_HANDOVER_MS = 20_000;
+/** How long to wait for other hosts' names, so that a restored name does not displace its owner. */
+const NAME_SYNC_MS = 5_000;
 
 export class VmService {
   readonly #options: VmServiceOptions;
   readonly #deps: VmServiceDeps;
   readonly #registry: VmRegistry;
   readonly #bootId = readKernelBootId();
+  readonly #startedMs: number;
   /**
    * The VM list at the last poll, as JSON without timestamps. It is used to detect changes that
    * must be saved to disk.
@@ -99,6 +102,7 @@ export class VmService {
     this.#deps = deps;
     const { runner, workloadStore } = deps;
     const { clock, scheduler } = deps.env;
+    this.#startedMs = clock.nowMs();
     this.#registry = new VmRegistry(
       options.range,
       workloadStore.loaded.vms,
@@ -269,6 +273,7 @@ export class VmService {
     const actions = this.#registry.update(ports, nics, clock.wallMs());
     for (const action of actions) this.#perform(action);
     this.#reportRefused(ports);
+    this.#restoreLabels();
     for (const vm of this.#registry.list()) {
       const isNew = this.#registry.uptimeMsOf(vm.id, clock.wallMs()) < NAME_HANDOVER_MS;
       // A protected name may be missing only because its owner's host is restarting.
@@ -278,6 +283,17 @@ export class VmService {
     if (state !== this.#storedState) this.#deps.workloadStore.touch();
     this.#storedState = state;
     await this.#detectMigrations();
+  }
+
+  /**
+   * Gives each protected VM its name back if `workloads.json` was lost. Other VMs get theirs when
+   * they renew their leases.
+   */
+  #restoreLabels(): void {
+    const { names, env } = this.#deps;
+    if (names === null || env.clock.nowMs() - this.#startedMs < NAME_SYNC_MS) return;
+    for (const { id, label } of this.#registry.list())
+      if (label === null) this.#registry.amend(id, { label: names.pinnedLabelOf(id) });
   }
 
   #updateName({ id, label, dnsLabel, lastSeenMs }: StoredVm, mayDropSuffix: boolean): void {

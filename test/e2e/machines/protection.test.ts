@@ -6,6 +6,8 @@
  */
 
 import assert from 'node:assert/strict';
+import { truncateSync } from 'node:fs';
+import { join } from 'node:path';
 import type { Problem } from '../../../core/problem.js';
 import { DhcpSocket } from '../../../sys/ethernet/dhcp-socket.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
@@ -321,5 +323,28 @@ e2e('VMs keep working through changes to themselves and to the bridge', [], asyn
     const { stdout } = await lab.exec(netns, ['ip', '-6', 'address', 'show', 'ethwe']);
     assert.match(stdout, /inet6 fe80:/);
     assert.doesNotMatch(stdout, /tentative/);
+  });
+
+  const readStatus = async (): Promise<string> => (await h1.weave('status')).stdout;
+  const waitForStatus = (pattern: RegExp) =>
+    waitFor(`${pattern}`, 30_000, async () => pattern.exec(await readStatus()));
+  const store = lab.addNetns('store');
+  const storeAddress = (await h1.weaveOk('attach', '--name', 'store', store)).trim();
+
+  await t.test('lost names are reported, and a protected VM gets its name back', async () => {
+    await h1.weaveOk('allow', 'host2', 'store');
+    const vmAddress = await resolve(h1, 'app1');
+    await h1.stopRouter();
+    truncateSync(join(h1.folder, 'dbworkloads.json'), 100);
+    await h1.startRouter({ args, password: PASSWORD, peers: [h2.address] });
+    await waitForStatus(new RegExp(`names and options of \\S*${store} are missing`));
+    const [, command = ''] = await waitForStatus(/former name store; .*?'weave (dns-add [^']+)'/);
+    await h1.weaveOk(...command.split(' '));
+    await waitFor('the name store', 15_000, async () => {
+      return (await resolve(h2, 'store')).split(' ').includes(storeAddress);
+    });
+    await waitForName(h1, 'app1', vmAddress);
+    await h1.weaveOk('attach', '--name', 'store', store);
+    assert.doesNotMatch(await readStatus(), new RegExp(`former name|${store} are missing`));
   });
 });
