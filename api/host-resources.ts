@@ -81,6 +81,11 @@ export const StateFileName = {
    * workloads/registry/workload-store.ts.
    */
   workloads: 'workloads.json',
+  /**
+   * An empty file that exists while this host uses an exit node. It keeps Internet traffic blocked
+   * if `state.json` is lost.
+   */
+  exitNodeMarker: 'uses-exit-node',
   /** The file in which the Weave Net container on a Kubernetes node stores its cluster state. */
   cluster: 'cluster.json',
   /** The file that stores the bridge's IP addresses on a Kubernetes node. */

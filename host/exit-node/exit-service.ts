@@ -3,10 +3,13 @@
  * to its peers if it is an exit node itself.
  */
 
+import { existsSync, rmSync } from 'node:fs';
 import { NO_EXIT_NODE } from '../../api/exit-node.js';
+import { StateFileName } from '../../api/host-resources.js';
 import type { ExitNodeReport } from '../../api/report.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
+import { replaceFile } from '../../core/io/replace-file.js';
 import { type Cidr, cidrContains, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { createFault, formatProblem, type Problem } from '../../core/problem.js';
@@ -32,6 +35,7 @@ import type { ExitNodeChoice, ExitNodeState } from './state.js';
 import { lookUpOverUplink } from './uplink-lookup.js';
 
 export interface ExitNodeConfig extends ExitNodeRouteInstallerConfig {
+  readonly dbPrefix: string;
   readonly trustedSubnets: readonly Cidr[];
   /** The Kubernetes settings, or null if this host is not a Kubernetes node. */
   readonly kubernetes: object | null;
@@ -91,9 +95,9 @@ export class ExitNodeService {
     const isChosen = store.state.exitNode !== null;
     const via = isChosen ? readExitNextHop(hostDeps.netns.host) : null;
     this.#selector = new ExitSelector(via, env.clock.nowMs());
-    // If the exit node's nftables tables exist but no exit node is configured, the state file has
-    // been lost. Block Internet traffic, so that it does not leak through the host's own uplink.
-    if (!isChosen && this.#installer.hasTables()) {
+    // If the marker file or the nftables tables exist but no exit node is configured, the state
+    // file has been lost. Block Internet traffic, so that it does not leak through the uplink.
+    if (!isChosen && (existsSync(this.#markerPath) || this.#installer.hasTables())) {
       this.#decision = { via: null, reason: 'the saved exit node setting was lost' };
     }
     host.routes.onNewPeerEndpoint = () => {
@@ -139,9 +143,25 @@ export class ExitNodeService {
       this.#decision = null;
       this.#selector = new ExitSelector(null, env.clock.nowMs());
       const [failure] = await Promise.all([this.#apply(), store.flush()]);
+      await this.#updateMarker(exitNode !== null);
       if (failure !== null) throw new RequestError('exit-node-failed', formatProblem(failure), 500);
       return this.#summarise() ?? "Internet traffic uses this host's own connection";
     });
+  }
+
+  get #markerPath(): string {
+    return `${this.#config.dbPrefix}${StateFileName.exitNodeMarker}`;
+  }
+
+  /** Creates or deletes the marker. A failure is only logged, because the choice is in effect. */
+  async #updateMarker(isChosen: boolean): Promise<void> {
+    try {
+      if (isChosen) await replaceFile(this.#markerPath, '');
+      else rmSync(this.#markerPath, { force: true });
+    } catch (error) {
+      const fields = { file: this.#markerPath, error: errorText(error) };
+      this.#deps.env.log.warn('failed to update the exit node marker file', fields);
+    }
   }
 
   report(): ExitNodeReport | null {

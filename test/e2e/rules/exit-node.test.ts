@@ -368,6 +368,13 @@ e2e(
         await start(h1);
         await shows('status', /blocked.*was lost.*weave route use none/);
         await isBlocked();
+        // After a reboot, the nftables tables no longer show that an exit node was in use.
+        await h1.stopRouter();
+        await shell('nft list tables | grep weave-exit | sed "s/^/delete /" | nft -f -');
+        assert.doesNotMatch(await readKernel(), /weave-exit/);
+        await start(h1);
+        await shows('status', /blocked.*was lost.*weave route use none/);
+        await isBlocked();
       },
     );
 

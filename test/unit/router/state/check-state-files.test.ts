@@ -32,6 +32,7 @@ type FileKind = keyof typeof StateFileName;
 /** State files that have no schema version, with the reason why they need none. */
 const UNVERSIONED: Readonly<Partial<Record<FileKind, string>>> = {
   lock: 'nothing is written to it',
+  exitNodeMarker: 'it is empty',
   hostKey: '32 bytes in every version',
   exitReason: 'of one process; the refusal itself is written to it',
 };
