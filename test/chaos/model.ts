@@ -4,8 +4,9 @@
  */
 import type { Environment, HostEnvironment, Lan } from './environment.js';
 
-/** A rule of `weave allow`. Each side is a name, `any`, `nobody` or the subnet of a LAN. */
+/** A rule of `weave allow`. Its source and target are names or LAN subnets. */
 export interface Rule {
+  /** May also be `any` or `nobody`. */
   readonly from: string;
   readonly to: string;
   /** Whether the rule allows only TCP port 80, instead of all traffic. */
