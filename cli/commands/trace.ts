@@ -65,14 +65,13 @@ export const trace: Command = {
         : findMeshRoute(source.peer, destination.peer, report);
     const legs = hops === null ? [] : buildPathHops(hops, report);
     const relays = hops === null ? null : describeRelays(hops, report);
-    const hasRules = report.WeaveNet?.Rules !== undefined && report.WeaveNet.PodNetwork == null;
     const absent = listAbsentHosts(report);
     const lost = absent.find(({ peer }) => peer === source.peer || peer === destination.peer);
     // The names of an absent host no longer resolve, so no rule would seem to apply to them.
     const policies =
       lost === undefined
-        ? await explainPolicies(source, destination, port, hasRules, context)
-        : { allowed: null, lines: [`not checked, because ${describeAbsentHosts([lost])}`] };
+        ? await explainPolicies(source, destination, port, report, context)
+        : notChecked(describeAbsentHosts([lost]));
     const refusals = await probeFirewall(
       { source, destination, port: wanted, report, attachments },
       context,
@@ -185,6 +184,11 @@ interface Policies {
   readonly lines: readonly string[];
 }
 
+const notChecked = (reason: string): Policies => ({
+  allowed: null,
+  lines: [`not checked, because ${reason}`],
+});
+
 /**
  * Asks the router whether the `weave allow` rules or Kubernetes network policies allow the
  * connection.
@@ -193,24 +197,27 @@ async function explainPolicies(
   source: ResolvedEndpoint,
   destination: ResolvedEndpoint,
   port: string,
-  hasRules: boolean,
+  report: RouterStatusReport,
   { router }: CommandContext,
 ): Promise<Policies> {
   const [from, to] = [source, destination].map(({ address, peer }) => address ?? peer ?? '');
+  const hasRules = report.WeaveNet?.Rules !== undefined;
+  const isBetweenHosts = source.address === null && destination.address === null;
   try {
-    const byRules =
-      hasRules &&
-      (await router.call(AllowRuleEndpoints.explain, {
+    if (hasRules && (isBetweenHosts || report.WeaveNet?.PodNetwork == null)) {
+      const byRules = await router.call(AllowRuleEndpoints.explain, {
         from: from ?? '',
         to: to ?? '',
         port: port || `${DEFAULT_PORT}`,
-      }));
-    if (byRules) return byRules;
+      });
+      return byRules ?? notChecked('DNS is disabled on this host, and access rules need it');
+    }
+    if (isBetweenHosts)
+      return { allowed: true, lines: ['none, because there are no access rules'] };
     if (source.address === null || destination.address === null) {
-      return {
-        allowed: null,
-        lines: ['not checked, because network policies only apply between workloads'],
-      };
+      // This call throws if network policies are disabled.
+      await router.call(PolicyEndpoints.report, {});
+      return notChecked('network policies can only be explained between workloads');
     }
     return await router.call(PolicyEndpoints.explain, {
       from: source.address,

@@ -208,6 +208,18 @@ test('weave trace shows each host and connection along the path', async (t) => {
   assert.match(lost.stdout, /FAULT: no reply from 10\.32\.7\.7/);
 });
 
+test('weave trace says whether access rules apply to a host', async (t) => {
+  const { control, weave } = await mesh(t);
+  const policiesOf = async (...ends: string[]) =>
+    /^Policies: (.*)/m.exec((await weave(['trace', ...ends])).stdout)?.[1];
+  assert.equal(await policiesOf('host1', 'host2'), 'none, because there are no access rules');
+  assert.equal(await policiesOf('blue', 'host2'), 'none on this host');
+  const report = meshReport();
+  const WeaveNet = { ...report.WeaveNet, PodNetwork: { Role: 'only' } };
+  control.reporter.base = { ...report, WeaveNet } as RouterStatusReport;
+  assert.equal(await policiesOf('host1', 'host2'), 'none, because there are no access rules');
+});
+
 test('weave ping and weave trace refuse an Internet address instead of reporting a fault', async (t) => {
   const { control, weave } = await mesh(t);
   const IPAM = { Range: '10.32.0.0/12' };
