@@ -9,7 +9,7 @@ import { type Cidr, type Family, formatCidr } from '../core/ip.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { AttachOperations } from '../workloads/attach-control.js';
-import type { WorkloadConnector } from '../workloads/registry/connect.js';
+import type { PlannedRoute, WorkloadConnector } from '../workloads/registry/connect.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
 import type {
@@ -94,14 +94,14 @@ export class CniService {
       expose: (subnet, signal) => this.#expose(subnet, signal),
       ready: () => this.#control?.ready() ?? false,
       isAttachedOutsideCni: (id) => workloads.registry.getSpec(id) !== null,
-      onConnected: (ident, port, { addresses, routes }) => {
+      onConnected: (ident, port, { addresses, routes, staticRoutes }) => {
         workloads.expect(ident, port);
-        workloads.addSpec(ident, { ...EMPTY_ATTACH_SPEC, cidrs: addresses.map(formatCidr) });
-        const texts = routes.map(({ destination, gateway }) => ({
-          destination: formatCidr(destination),
-          gateway,
-        }));
-        workloads.setRoutes(ident, texts);
+        workloads.addSpec(ident, {
+          ...EMPTY_ATTACH_SPEC,
+          cidrs: addresses.map(formatCidr),
+          staticRoutes: staticRoutes.map(toStoredRoute),
+        });
+        workloads.setRoutes(ident, routes.map(toStoredRoute));
       },
       onIgnored: (field) => this.#logIgnoredField(field),
     });
@@ -214,3 +214,8 @@ export class CniService {
     await this.#control?.expose([address], { masquerade: true, signal });
   }
 }
+
+const toStoredRoute = ({ destination, gateway }: PlannedRoute) => ({
+  destination: formatCidr(destination),
+  gateway,
+});

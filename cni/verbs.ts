@@ -77,7 +77,10 @@ export type PodNetworkOperations = Pick<
 
 export interface PodAddressesAndRoutes {
   readonly addresses: readonly Cidr[];
+  /** The installed routes whose gateway is this host's address in the pod's subnet. */
   readonly routes: readonly PlannedRoute[];
+  /** The other installed routes. */
+  readonly staticRoutes: readonly PlannedRoute[];
 }
 
 export interface CniCommandHandlerDeps {
@@ -92,10 +95,7 @@ export interface CniCommandHandlerDeps {
   /** Assigns the bridge an address in the subnet, or in the default subnet if `subnet` is null. */
   readonly expose: (subnet: Cidr | null, signal: AbortSignal) => Promise<void>;
   readonly ready: () => boolean;
-  /**
-   * Called after a pod has been attached to the bridge. The last argument lists the pod's
-   * addresses, and those of its routes whose gateway is this host.
-   */
+  /** Called after a pod has been attached to the bridge. */
   readonly onConnected: (ident: string, port: string, given: PodAddressesAndRoutes) => void;
   /** Called for each configuration field that is ignored. */
   readonly onIgnored: (field: string) => void;
@@ -279,10 +279,17 @@ export class CniCommandHandler {
         bandwidth: getBandwidthLimits(config),
       });
       const elsewhere = new Set(routedElsewhere.map(formatCidr));
-      const isViaHost = ({ destination, gateway }: PlannedRoute): boolean =>
-        gateway !== null && hostAddresses.has(gateway) && !elsewhere.has(formatCidr(destination));
+      const installed = planned.filter(
+        ({ destination }) => !elsewhere.has(formatCidr(destination)),
+      );
+      const isViaHost = ({ gateway }: PlannedRoute): boolean =>
+        gateway !== null && hostAddresses.has(gateway);
       const [port = { name: '' }] = interfaces;
-      onConnected(ident, port.name, { addresses, routes: planned.filter(isViaHost) });
+      onConnected(ident, port.name, {
+        addresses,
+        routes: installed.filter(isViaHost),
+        staticRoutes: installed.filter((route) => !isViaHost(route)),
+      });
       const routes = given.routes.filter(
         ({ destination }) => !elsewhere.has(formatCidr(networkOf(destination))),
       );

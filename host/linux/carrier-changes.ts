@@ -13,3 +13,9 @@ export function readCarrierChanges(interfaceName: string): number | null {
     return null;
   }
 }
+
+/**
+ * Returns whether a veth has come up more than once. Its creation and its first carrier count as
+ * two changes.
+ */
+export const hasFlapped = (carrierChanges: number | null): boolean => (carrierChanges ?? 0) > 2;

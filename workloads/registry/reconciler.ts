@@ -11,12 +11,19 @@ import { isContainerId } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import type { ResolverConfig } from '../../core/io/netns-resolver.js';
-import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  networkOf,
+  parseCidr,
+  parseIp,
+} from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { createWarning, fixByCommand, type Problem } from '../../core/problem.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import { readCarrierChanges } from '../../host/linux/carrier-changes.js';
+import { hasFlapped, readCarrierChanges } from '../../host/linux/carrier-changes.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
@@ -64,6 +71,7 @@ export interface ReconcilerDeps {
 interface DesiredState {
   readonly entry: StoredWorkload;
   readonly wanted: WorkloadNetworkConfig;
+  readonly carrierChanges: number | null;
   /**
    * The desired configuration and the port's carrier changes, serialised as JSON. A workload is
    * skipped if this string has not changed since the workload was last configured.
@@ -172,8 +180,13 @@ export class WorkloadReconciler {
     // container runtime, so they must not be removed if forwarding is disabled later.
     const forwardsIpv6 = state.forwardsIpv6 || entry.id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
     const wanted = computeDesiredNetworkConfig(entry, cidrs, { ...state, forwardsIpv6 });
-    const flaps = entry.port === null ? null : readCarrierChanges(entry.port);
-    return { entry, wanted, key: JSON.stringify([entry.port, flaps, wanted]) };
+    const carrierChanges = entry.port === null ? null : readCarrierChanges(entry.port);
+    return {
+      entry,
+      wanted,
+      carrierChanges,
+      key: JSON.stringify([entry.port, carrierChanges, wanted]),
+    };
   }
 
   #state(): HostGatewayState {
@@ -203,7 +216,7 @@ export class WorkloadReconciler {
   }
 
   async #apply(
-    { entry, wanted }: DesiredState,
+    { entry, wanted, carrierChanges }: DesiredState,
     attachments: readonly AttachedWorkload[],
   ): Promise<void> {
     const { hostDeps, connector, setResolver } = this.#deps;
@@ -225,6 +238,14 @@ export class WorkloadReconciler {
       }
       if (spec?.multicastRoute) connector.addRoutes(netns, dev, [MULTICAST_ROUTE]);
       connector.moveRoutes(netns, dev, routes, wanted.routes);
+      // Without a flap, a missing route was removed on purpose, such as by a chained CNI plugin.
+      if (hasFlapped(carrierChanges)) {
+        const staticRoutes = (spec?.staticRoutes ?? []).map(({ destination, gateway }) => ({
+          destination: parseCidr(destination),
+          gateway: gateway === null ? null : parseIp(gateway),
+        }));
+        connector.addRoutes(netns, dev, staticRoutes);
+      }
     } finally {
       netns.close();
     }

@@ -44,6 +44,11 @@ export interface AttachSpec {
   readonly cidrsWithoutDns: readonly string[];
   /** The entries to restore in /etc/hosts, which the engine regenerates on every start. */
   readonly hosts: EtcHostsSpec | null;
+  /**
+   * A pod's routes that do not follow this host's address, in the order of installation. An on-link
+   * route has no gateway.
+   */
+  readonly staticRoutes?: readonly { destination: string; gateway: string | null }[] | undefined;
 }
 
 export const EMPTY_ATTACH_SPEC: AttachSpec = {

@@ -14,6 +14,9 @@ import type { PeerName } from '../../core/peer-name.js';
 import { DNS_RECORD_TYPES } from '../../dns/record-data.js';
 
 const texts = z.array(z.string()).readonly();
+const routes = z
+  .array(z.object({ destination: z.string(), gateway: z.string().nullable() }))
+  .readonly();
 /** The schema of `StoredWorkload`. */
 const workload = z.object({
   id: z.string(),
@@ -28,9 +31,10 @@ const workload = z.object({
       multicastRoute: z.boolean(),
       anycast: z.boolean(),
       hosts: z.object({ own: z.boolean(), others: texts }).nullable(),
+      staticRoutes: routes.optional(),
     })
     .nullable(),
-  routes: z.array(z.object({ destination: z.string(), gateway: z.string().nullable() })).readonly(),
+  routes,
 });
 /** The schema of `StoredVm`. */
 const vm = z.object({

@@ -147,6 +147,10 @@ e2e(
     assert.match(routes, /^10\.36\.8\.1 dev eth0 scope link/m);
     assert.match(routes, /^10\.99\.0\.0\/16 via 10\.36\.8\.1/m);
     assert.doesNotMatch(routes, /default/);
+    lab.ip(p1.netns, ['link set eth0 down', 'link set eth0 up']);
+    await waitFor('the routes to return after a link flap', 10_000, async () => {
+      return (await inPod(h1, p1, 'ip', 'route')) === routes;
+    });
     assert.doesNotMatch(await portsOf(h1), /hairpin on[^\n]*\n[^\n]*alias cni:/);
     const p2 = runtime.pod('p2');
     const none = await runtime.ok('ADD', p2, { cniVersion: '0.4.0', ipam: { routes: [] } });
