@@ -28,6 +28,7 @@ import type { WorkloadInterfaceManager } from '../workloads/registry/weave-attac
 import type { WorkloadStore } from '../workloads/registry/workload-store.js';
 import { DockerEngineClient } from './docker-engines.js';
 import { KernelVethManager } from './endpoint-links.js';
+import { EndpointMonitor } from './endpoint-monitor.js';
 import { DockerNetworkManager } from './engine-networks.js';
 import { IpamDriver } from './ipam-driver.js';
 import { ContainerNetworkConfigurator } from './joined-containers.js';
@@ -73,6 +74,7 @@ export interface DockerServiceDeps {
 }
 
 const CHECK_INTERVAL_MS = 1000;
+const MONITOR_INTERVAL_MS = 5000;
 const RETRY_INTERVAL_MS = 15_000;
 
 export class DockerService implements WorkloadListener {
@@ -85,6 +87,7 @@ export class DockerService implements WorkloadListener {
   readonly #network: NetworkDriver;
   readonly #networks: DockerNetworkManager;
   readonly #configurator: ContainerNetworkConfigurator;
+  readonly #monitor: EndpointMonitor;
   readonly #proxied: ProxiedContainers;
   readonly #reconnections: ContainerReconnector;
   readonly #queue = new SerialQueue();
@@ -146,6 +149,7 @@ export class DockerService implements WorkloadListener {
       names,
       ipv6Mapping: hostDeps.ipv6Mapping,
     });
+    this.#monitor = new EndpointMonitor({ leases: this.#leases, links: this.#links, host, env });
     this.#proxied = new ProxiedContainers(config.proxied, { ...deps, engines });
     this.#reconnections = new ContainerReconnector(workloadStore.loaded.reconnections, {
       engines,
@@ -174,6 +178,7 @@ export class DockerService implements WorkloadListener {
     const { workloads } = this.#deps;
     const { scheduler } = this.#deps.env;
     await this.#dropOrphanedLeases();
+    await this.#monitor.start();
     const { managed } = this.#options.config;
     if (managed !== null || this.#engines.isDockerInstalled()) await this.#serveAll();
     workloads.subscribe(this);
@@ -182,6 +187,7 @@ export class DockerService implements WorkloadListener {
         if (this.#networks.takeDeletion()) await this.#prepareNetworks();
         await this.#configurator.setUpPending();
       }),
+      scheduler.every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () => this.#monitor.check()),
       scheduler.every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () =>
         this.#reconnections.retry(),
       ),

@@ -9,7 +9,7 @@ import { buildNeighbourSysctls } from '../host/bridge/sysctls.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../host/linux/interface-names.js';
 import type { AttachedWorkload } from '../host/linux/link-state.js';
-import type { WorkloadConnector } from '../workloads/registry/connect.js';
+import { MULTICAST_ROUTE, type WorkloadConnector } from '../workloads/registry/connect.js';
 import type { EndpointVethManager } from './network-driver.js';
 
 /** The number of characters of an endpoint ID that are used in an interface name. */
@@ -92,7 +92,20 @@ export class KernelVethManager implements EndpointVethManager {
       inside.close();
     }
   }
+
+  addMulticastRoute({ netnsPath, interfaceName }: AttachedWorkload): void {
+    const { netns, connector } = this.#deps;
+    const inside = netns.open(netnsPath);
+    try {
+      connector.addRoutes(inside, interfaceName, [MULTICAST_ROUTE]);
+    } finally {
+      inside.close();
+    }
+  }
 }
+
+/** Returns whether this version of the plugin, rather than Weave Net 2, created a bridge port. */
+export const isEndpointPort = (name: string): boolean => name.startsWith(PORT_PREFIX);
 
 /** Returns the name of the bridge-side end of an endpoint's veth pair. */
 export const getEndpointHostVethName = (endpoint: string): string =>

@@ -1,6 +1,7 @@
-/** Reports the network namespaces that are attached, but are missing from `workloads.json`. */
+/** Reports the namespaces and containers that are attached, but missing from `workloads.json`. */
 import { readFileSync } from 'node:fs';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
+import { SHORT_CONTAINER_ID_LENGTH } from '../../api/find-endpoint.js';
 import { isContainerId } from '../../core/containers.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
@@ -20,7 +21,7 @@ export function trackLostSettings(
       createWarning(
         'workload-settings-lost',
         `workloads/${id}`,
-        `the names and options of ${id} are missing from the router's saved state`,
+        `the names and options of ${isContainerId(id) ? `container ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}` : id} are missing from the router's saved state`,
         "repeat its 'weave attach' command, including any addresses and --name options",
       ),
     );
@@ -28,12 +29,11 @@ export function trackLostSettings(
 }
 
 /**
- * Skips containers, pods and ports without an alias, because Docker or Weave Net 2 may have
- * attached them without any settings.
+ * Skips pods, which have no names, and ports without an alias, which Weave Net 2 attached. The
+ * Docker plugin reports its own ports (docker/endpoint-monitor.ts).
  */
-function hasLostSettings({ id, port, spec }: StoredWorkload): boolean {
-  if (spec !== null || isContainerId(id) || !port?.startsWith(WORKLOAD_VETH_NAME_PREFIX))
-    return false;
+function hasLostSettings({ port, spec }: StoredWorkload): boolean {
+  if (spec !== null || !port?.startsWith(WORKLOAD_VETH_NAME_PREFIX)) return false;
   try {
     const alias = readFileSync(`/sys/class/net/${port}/ifalias`, 'utf8').trim();
     return alias !== '' && !alias.startsWith(CNI_ATTACHMENT_ID_PREFIX);

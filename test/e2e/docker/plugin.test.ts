@@ -7,6 +7,8 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
+import { rmSync } from 'node:fs';
+import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { e2e } from '../../support/e2e.js';
 import { DockerHost, type DockerOptions, IMAGE } from '../../support/lab/docker.js';
@@ -179,6 +181,40 @@ pluginTest(
     // `weave reset` also removes the Docker network that the router created.
     await host.weaveOk('reset');
     assert.doesNotMatch(await docker.ok('network', 'ls'), /weave/);
+  },
+);
+
+pluginTest(
+  'containers get their multicast route back after a link flap, and lost names are reported',
+  async ({ host, docker, args }) => {
+    await docker.run('c1', '--net=weave', '--cap-add=NET_ADMIN');
+    await docker.run('c2');
+    const attached = (await host.weaveOk('attach', '--name', 'shop', 'c2')).trim();
+    await waitForName(host, 'c1', await docker.addressOf('c1'));
+    for (const state of ['down', 'up'])
+      await docker.exec('c1', 'ip', 'link', 'set', 'ethwe0', state);
+    await waitFor('the multicast route', 7_000, async () =>
+      /^224\.0\.0\.0\/4 dev ethwe0/m.test(await docker.exec('c1', 'ip', 'route')),
+    );
+
+    const waitForWarnings = (count: number): Promise<string> =>
+      waitFor(`${count} warnings about lost names`, 7_000, async () => {
+        const { stdout } = await host.weave('status');
+        return stdout.split('are missing from').length === count + 1 && stdout;
+      });
+    await host.stopRouter();
+    await host.startRouter({ args });
+    assert.doesNotMatch((await host.weave('status')).stdout, /are missing from/);
+    await host.stopRouter();
+    rmSync(join(host.folder, 'dbworkloads.json'));
+    await host.startRouter({ args });
+    const [, id = ''] = /'docker restart (\w+)'/.exec(await waitForWarnings(2)) ?? [];
+    await docker.ok('restart', '-t', '0', id);
+    await waitForName(host, 'c1', await docker.addressOf('c1'));
+    await host.weaveOk('attach', '--name', 'shop', 'c2');
+    await waitForName(host, 'shop', attached);
+    await waitForWarnings(0);
+    assert.equal((await getAddressOwners(host)).size, 2, 'an address has leaked');
   },
 );
 

@@ -1,0 +1,97 @@
+/**
+ * Watches the interfaces of running containers on the plugin's networks. It restores the multicast
+ * route after a link flap, and reports the containers whose lease is missing from `workloads.json`.
+ */
+import { SHORT_CONTAINER_ID_LENGTH } from '../api/find-endpoint.js';
+import { isContainerId } from '../core/containers.js';
+import type { Env } from '../core/env.js';
+import { createWarning } from '../core/problem.js';
+import type { HostNetwork } from '../host/host-network.js';
+import { hasFlapped, readCarrierChanges } from '../host/linux/carrier-changes.js';
+import type { AttachedWorkload } from '../host/linux/link-state.js';
+import {
+  getEndpointHostVethName,
+  isEndpointPort,
+  type KernelVethManager,
+} from './endpoint-links.js';
+import type { DockerEndpoint, DockerLeases } from './leases.js';
+
+export interface EndpointMonitorDeps {
+  readonly leases: Pick<DockerLeases, 'list'>;
+  readonly links: Pick<KernelVethManager, 'addMulticastRoute'>;
+  readonly host: Pick<HostNetwork, 'attachments' | 'interfaceNames'>;
+  readonly env: Pick<Env, 'health'>;
+}
+
+export class EndpointMonitor {
+  readonly #deps: EndpointMonitorDeps;
+  /** The carrier changes of each bridge port when its multicast route was last restored. */
+  readonly #restored = new Map<string, number | null>();
+  /** The containers that had no lease at startup, and have kept their interface since. */
+  #lost: readonly AttachedWorkload[] = [];
+
+  constructor(deps: EndpointMonitorDeps) {
+    this.#deps = deps;
+  }
+
+  /** Finds the containers without a lease. Call this before the plugin serves requests. */
+  async start(): Promise<void> {
+    const { host } = this.#deps;
+    const leased = new Set(this.#endpoints().map(({ id }) => getEndpointHostVethName(id)));
+    const isLost = (port: string): boolean => isEndpointPort(port) && !leased.has(port);
+    if (![...(await host.interfaceNames())].some(isLost)) return;
+    // The alias of a port is its container's ID only if the port once had a lease.
+    this.#lost = (await host.attachments()).filter(
+      ({ portName, target }) => isLost(portName) && isContainerId(target),
+    );
+    await this.#reportLost();
+  }
+
+  /** Call this every few seconds. */
+  async check(): Promise<void> {
+    await this.#reportLost();
+    await this.#restoreMulticastRoutes();
+  }
+
+  #endpoints(): DockerEndpoint[] {
+    return this.#deps.leases.list().flatMap(({ endpoint }) => endpoint ?? []);
+  }
+
+  async #reportLost(): Promise<void> {
+    if (this.#lost.length === 0) return;
+    const { host, env } = this.#deps;
+    const interfaces = await host.interfaceNames();
+    this.#lost = this.#lost.filter(({ portName }) => interfaces.has(portName));
+    const ids = new Set(this.#lost.map(({ target }) => target.slice(0, SHORT_CONTAINER_ID_LENGTH)));
+    env.health.set(
+      'Docker leases',
+      [...ids].map((id) =>
+        createWarning(
+          'workload-settings-lost',
+          `docker/${id}`,
+          `the DNS names of container ${id} are missing from the router's saved state`,
+          `to register them again, run 'docker restart ${id}'`,
+        ),
+      ),
+    );
+  }
+
+  async #restoreMulticastRoutes(): Promise<void> {
+    const { host, links } = this.#deps;
+    const ports = new Set(
+      this.#endpoints().flatMap(({ id, hasMulticastRoute }) =>
+        hasMulticastRoute ? getEndpointHostVethName(id) : [],
+      ),
+    );
+    for (const port of this.#restored.keys()) if (!ports.has(port)) this.#restored.delete(port);
+    for (const port of ports) {
+      const changes = readCarrierChanges(port);
+      if (!hasFlapped(changes) || this.#restored.get(port) === changes) continue;
+      // Scan after reading the count, so that a link that comes up in between is seen next time.
+      const attachment = (await host.attachments()).find(({ portName }) => portName === port);
+      // Try once for each flap, so that one failing container cannot hold up the others.
+      this.#restored.set(port, changes);
+      if (attachment?.isUp) links.addMulticastRoute(attachment);
+    }
+  }
+}
