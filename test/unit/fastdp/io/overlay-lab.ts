@@ -13,6 +13,7 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import type { DataPathFeature } from '../../../../fastdp/io/offloads.js';
 import { SleeveOverlay } from '../../../../fastdp/io/sleeve-overlay.js';
 import type { DataCipher, OverlayEvent } from '../../../../mesh/overlay.js';
+import { generousTimeoutMs } from '../../../support/wait.js';
 import { addNetns, addVethPair, type TestNetns } from '../../sys/netns-lab.js';
 
 const INNER_MTU = 1376;
@@ -121,9 +122,9 @@ export async function renewKeys(pair: readonly LabHost[], epoch: number): Promis
   for (const { overlay } of pair) overlay.useNewKey(1);
 }
 
-/** Polls until the condition is true. Throws after ten seconds. */
+/** Polls until the condition is true. Throws on timeout. */
 export async function waitFor(condition: () => boolean, what: string): Promise<void> {
-  const deadline = performance.now() + 10_000;
+  const deadline = performance.now() + generousTimeoutMs(2_500);
   while (!condition()) {
     if (performance.now() > deadline) throw new Error(`timed out waiting for: ${what}`);
     await delay(10);

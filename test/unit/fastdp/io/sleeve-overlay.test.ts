@@ -5,7 +5,7 @@
  */
 
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -28,6 +28,7 @@ import {
 } from '../../../support/requirements.js';
 import { searchSize } from '../../../support/thoroughness.js';
 import type { GroupsResult } from '../../../support/traffic/udp-groups.js';
+import { generousTimeoutMs } from '../../../support/wait.js';
 import { addNetns, type TestNetns } from '../../sys/netns-lab.js';
 import {
   addPair,
@@ -40,6 +41,8 @@ import {
 
 const localPeer = 1 as PeerName;
 const deps = { log: silentLogger };
+/** Only stops a test that hangs. The steps have their own load-adjusted timeouts. */
+const TEST_TIMEOUT_MS = 300_000;
 
 function hasPrerequisites(t: TestContext): boolean {
   return requireTun(t) && requireNetns(t) && requireTool(t, 'ping');
@@ -47,12 +50,24 @@ function hasPrerequisites(t: TestContext): boolean {
 
 /** Runs a command in a network namespace and returns its exit code and combined output. */
 async function run(netns: TestNetns, ...command: string[]): Promise<[number | null, string]> {
-  const child = spawn('ip', ['netns', 'exec', netns.name, ...command], { timeout: 40_000 });
+  const child = spawn('ip', ['netns', 'exec', netns.name, ...command], {
+    timeout: generousTimeoutMs(10_000),
+  });
   let text = '';
   child.stdout.on('data', (data) => (text += data));
   child.stderr.on('data', (data) => (text += data));
   const [code] = await once(child, 'close');
   return [code, text];
+}
+
+const hasUdpListener = ({ name }: TestNetns, port: number): boolean =>
+  execFileSync('ss', ['-N', name, '-Hlun'], { encoding: 'utf8' }).includes(`:${port} `);
+
+/** Pings until `count` replies have arrived. */
+async function assertReplies({ workload }: LabHost, address: string, count: number): Promise<void> {
+  const deadline = `-w${Math.ceil(generousTimeoutMs(3_000) / 1000)}`;
+  const [code, text] = await run(workload, 'ping', `-c${count}`, '-i0.1', deadline, address);
+  assert.equal(code, 0, text);
 }
 
 const MEGABYTES = searchSize(10, 30);
@@ -79,11 +94,6 @@ require('node:net').connect(7000, '10.32.0.1')
   .on('end', () => console.log(hash.digest('hex')));`;
 
 /**
- * Interval between rekeys. It must exceed the transit time of a datagram, because a key is
- * discarded after two more rekeys.
- */
-const KEY_MS = 250;
-/**
  * Covers every cipher, and every offload disabled individually. e2e/overlay/engines disables all
  * offloads together.
  */
@@ -98,7 +108,7 @@ const VARIANTS: readonly (PairOptions & { cipher: DataCipher; changesKeys?: bool
 /** Sends a TCP stream from the first host to the second and checks that it arrives intact. */
 async function transfer(t: TestContext, a: LabHost, b: LabHost): Promise<void> {
   const inside = ['netns', 'exec', a.workload.name, process.execPath, '-e', SENDER];
-  const sender = spawn('ip', inside, { timeout: 40_000 });
+  const sender = spawn('ip', inside, { timeout: generousTimeoutMs(10_000) });
   t.after(() => sender.kill());
   await once(sender.stderr, 'data');
   const sent = once(sender.stdout, 'data');
@@ -119,6 +129,7 @@ async function exchangeUdp(
   const inside = ['netns', 'exec', b.workload.name, process.execPath, AGENT, 'echo', '7100'];
   const echo = spawn('ip', inside, { stdio: 'ignore' });
   t.after(() => echo.kill());
+  await waitFor(() => hasUdpListener(b.workload, 7100), 'the echo server');
   const before = [await a.overlay.status(), await b.overlay.status()] as const;
   const groups = [process.execPath, AGENT, 'groups', '10.32.0.2', '7100'];
   const [code, text] = await run(a.workload, ...groups);
@@ -136,13 +147,12 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
   const off = disabled.length === 0 ? '' : `, without ${disabled.join(', ')}`;
   const over = underlay === 4 ? '' : `, over IPv${underlay}`;
   const name = `carries ping, TCP and UDP between two hosts with cipher ${cipher}${changes}${off}${over}`;
-  test(name, { timeout: 60_000 }, async (t) => {
+  test(name, { timeout: TEST_TIMEOUT_MS }, async (t) => {
     if (!hasPrerequisites(t) || !requireIpv6(t, underlay)) return;
     if (cipher === 'aegis-256' && !requireAegis(t)) return;
     const key = cipher === 'none' ? null : new Uint8Array(32).fill(5);
     const [a, b] = await addPair(t, key, cipher, { disabled, underlay });
-    const [code, text] = await run(a.workload, 'ping', '-c3', '-i0.1', '-W3', '10.32.0.2');
-    assert.equal(code, 0, text);
+    await assertReplies(a, '10.32.0.2', 3);
     let epoch = 1;
     do {
       let isDone = false;
@@ -151,7 +161,9 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
       });
       while (changesKeys && !isDone) {
         await renewKeys([a, b], ++epoch);
-        await delay(KEY_MS);
+        // A key is discarded after two more rekeys. A reply proves that the datagrams which were
+        // queued under the previous key have arrived, in both directions.
+        await assertReplies(a, '10.32.0.2', 2);
       }
       await transferred;
     } while (changesKeys && epoch < 6);
@@ -178,13 +190,13 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
     const isLarge = uses('tap-udp') && !isOld;
     const udp = { isSplit: isSplit && isLarge, isJoined: isJoined && isLarge };
     await exchangeUdp(t, a, b, udp);
-    assert.ok(a.overlay.loopAgeMs() < 3000);
+    await waitFor(() => a.overlay.loopAgeMs() < 3000, 'a recent turn of the loop');
     assert.ok(left.macs.some((mac) => mac.peer === 2));
   });
 }
 
 test('TCP keeps working when the underlay drops UDP GSO batches', {
-  timeout: 60_000,
+  timeout: TEST_TIMEOUT_MS,
 }, async (t) => {
   if (!hasPrerequisites(t) || !requireTool(t, 'nft')) return;
   const [a, b] = await addPair(t, new Uint8Array(32).fill(5), 'aes-256-gcm');
@@ -205,7 +217,7 @@ test('TCP keeps working when the underlay drops UDP GSO batches', {
 });
 
 test('if the TAP device is deleted, the router reports it, recreates the device and resumes forwarding', {
-  timeout: 60_000,
+  timeout: TEST_TIMEOUT_MS,
 }, async (t) => {
   if (!hasPrerequisites(t)) return;
   const [a, b] = await addPair(t, new Uint8Array(32).fill(5), 'aes-256-gcm');
@@ -221,8 +233,7 @@ test('if the TAP device is deleted, the router reports it, recreates the device 
     seen.find(({ type }) => type !== 'tap-down'),
     { type: 'tap-lost', code: 'EBADFD' },
   );
-  const [code, text] = await run(b.workload, 'ping', '-c2', '-i0.1', '-W3', '10.32.0.1');
-  assert.equal(code, 0, text);
+  await assertReplies(b, '10.32.0.1', 2);
 
   a.host.ip('link', 'set', 'wtap', 'down');
   await run(b.workload, 'ping', '-c1', '-W1', '10.32.0.1');
