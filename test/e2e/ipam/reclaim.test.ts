@@ -9,7 +9,7 @@
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
-import { fasterClock } from '../../support/fakes/fast-clock.js';
+import { fasterClock, TOGGLE_CLOCK_SIGNAL } from '../../support/fakes/fast-clock.js';
 import type { Host } from '../../support/lab/host.js';
 import {
   allocate,
@@ -24,7 +24,7 @@ import {
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { establishedCount } from '../../support/many-hosts.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { generousTimeoutMs, holdFor, waitFor } from '../../support/wait.js';
 
 const RATE = 10;
 const MINUTE_MS = 60_000 / RATE;
@@ -112,16 +112,24 @@ e2e(
       (await ownersOn(h1)).includes(h3.name),
       'the host pauses allocation before it loses its range',
     );
-    const waiting = startAllocation(h3, 'late');
+    const waiting = startAllocation(h3, 'late', generousTimeoutMs(2 * RECLAIM_MS));
     await waitFor('the range takeover', RECLAIM_MS + AGREE_DEADLINE_MS, async () => {
       return !(await ownersOn(h1)).includes(h3.name);
     });
     // Stay within h1's original range, because the reclaimed range contains addresses that h3 is
     // still using.
     const meanwhile = await allocateMany(h1, MEANWHILE, 2, 'meanwhile');
+    // h3 renumbers w3 unless h1 returns its address within five seconds. On the fast clock, that
+    // would leave half a second for three routers' messages and disk writes.
+    const toggleClocks = (): void => {
+      for (const { router } of hosts) router?.kill(TOGGLE_CLOCK_SIGNAL);
+    };
+    toggleClocks();
     // At first, h3 can reach h1 only through h2.
     for (const host of [h2, h3]) host.heal();
+    await h3.weaveOk('connect', h2.address);
     await waitFor('first neighbour', 60_000, async () => (await establishedCount(h3)) > 0);
+    toggleClocks();
     h1.heal();
     await waitFullMesh(hosts, 60_000);
     const late = await waiting;

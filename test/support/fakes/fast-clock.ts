@@ -18,10 +18,18 @@ export function fasterClock(rate: number): Record<string, string> {
   return { NODE_OPTIONS: `--import=${import.meta.url}?rate=${rate}` };
 }
 
-function speedUp(rate: number): void {
+/** The signal that switches a router's fast clock to real speed, or back. */
+export const TOGGLE_CLOCK_SIGNAL = 'SIGWINCH';
+
+function speedUp(fastRate: number): void {
+  let rate = fastRate;
   const realNow = performance.now.bind(performance);
-  const startMs = realNow();
-  performance.now = () => startMs + (realNow() - startMs) * rate;
+  let since = { realMs: realNow(), clockMs: realNow() };
+  performance.now = () => since.clockMs + (realNow() - since.realMs) * rate;
+  process.on(TOGGLE_CLOCK_SIGNAL, () => {
+    since = { clockMs: performance.now(), realMs: realNow() };
+    rate = rate === 1 ? fastRate : 1;
+  });
   const { setTimeout: realTimeout, setInterval: realInterval } = globalThis;
   const scaled = (ms = 0): number => (ms === PROGRAM_LIMIT_MS ? ms : ms / rate);
   // The replacements lack the `util.promisify.custom` symbol, which the router never uses.
