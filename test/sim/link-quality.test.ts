@@ -353,25 +353,31 @@ scenario('a link with 0.5% loss and reordering stays in use', {}, (s) => {
   assert.equal(s.ping(120).changes, 0);
 });
 
-scenario('all links stay in use while traffic overflows the queue of an uplink', {}, (s) => {
-  [s.frameBytes, s.intervalMs] = [1_300, 10];
-  let freeAtMs = 0;
-  const uplink: Impairment = (bytes) => {
-    const queueMs = Math.max(0, freeAtMs - s.network.nowMs);
-    if (queueMs > 300) return null;
-    freeAtMs = s.network.nowMs + queueMs + bytes / 80;
-    return queueMs;
-  };
-  for (const other of [2, 3]) s.impairOneWay(1, other, uplink);
-  for (let i = 0; i < 150; i++) {
-    s.network.events.after(200 * i, () => s.host(3).workload.ping(s.host(1).workload.ip, i));
-  }
-  const { loss, changes } = s.ping(30);
-  for (const { node } of s.hosts) {
-    assert.deepEqual(node.mesh.records.recordsFrom(node.name, HOST_RECORD_TYPE.linkCosts), []);
-  }
-  assert.ok(loss > 0.3 && changes === 0, `${loss} loss, ${changes} changes`);
-});
+for (const limitMs of [50, 300]) {
+  scenario(
+    `all links stay in use while traffic overflows an uplink's ${limitMs} ms queue`,
+    {},
+    (s) => {
+      [s.frameBytes, s.intervalMs] = [1_300, 10];
+      let freeAtMs = 0;
+      const uplink: Impairment = (bytes) => {
+        const queueMs = Math.max(0, freeAtMs - s.network.nowMs);
+        if (queueMs > limitMs) return null;
+        freeAtMs = s.network.nowMs + queueMs + bytes / 80;
+        return queueMs;
+      };
+      for (const other of [2, 3]) s.impairOneWay(1, other, uplink);
+      for (let i = 0; i < 150; i++) {
+        s.network.events.after(200 * i, () => s.host(3).workload.ping(s.host(1).workload.ip, i));
+      }
+      const { loss, changes } = s.ping(30);
+      for (const { node } of s.hosts) {
+        assert.deepEqual(node.mesh.records.recordsFrom(node.name, HOST_RECORD_TYPE.linkCosts), []);
+      }
+      assert.ok(loss > 0.3 && changes === 0, `${loss} loss, ${changes} changes`);
+    },
+  );
+}
 
 scenario('a link stays in use while a busy host handles datagrams in batches', {}, (s) => {
   s.impairOneWay(1, 2, () => Math.max(0, 600 - (s.network.nowMs % SECOND)));

@@ -73,7 +73,8 @@ e2eOnBothPaths(
       h2.heal();
       await holdFor(3_000);
     }
-    assert.ok(stream.countSince(Date.now() - 2_000) > 0, 'traffic has stopped');
+    const endMs = Date.now();
+    await waitFor('replies after the last outage', 2_000, () => stream.countSince(endMs) > 0);
     const pauses = listGaps(stream.answered()).filter((gap) => gap >= 5);
     t.diagnostic(`pings lost in each pause: ${pauses.join(', ')}`);
     assert.ok(pauses.length <= 3, `${pauses.length} pauses`);
@@ -86,9 +87,13 @@ e2eOnBothPaths(
   async (lab, t) => {
     const { h1, h2, w1, w2, stream } = await startTraffic(lab);
     lab.start(w2.netns, ['iperf3', '-s'], { label: 'iperf3' });
-    const shape = 'tc qdisc add dev eth0 root tbf rate 10mbit burst 16k latency 50ms';
+    // Routers recognise congestion by a queueing delay well above the jitter, so the queue must be
+    // long compared with a busy machine's scheduling delays. sim/link-quality covers a short queue.
+    const shape = 'tc qdisc add dev eth0 root tbf rate 10mbit burst 16k latency 400ms';
     await lab.exec(h1.netns, shape.split(' '));
-    await holdFor(500);
+    await waitFor('iperf3 to listen', 5_000, async () => {
+      return (await lab.exec(w2.netns, ['ss', '-Hltn'])).stdout.includes(':5201');
+    });
     const flood = `iperf3 -c ${w2.address} -u -b 20M -l 1200 -t 12`;
     const { stdout } = await lab.exec(w1.netns, flood.split(' '));
     assert.match(stdout, /\([2-9]\d%\) +receiver/, 'the flood did not saturate the link');
