@@ -49,8 +49,25 @@ const mergeNetworks = ({ host, membership }: Omit<FixParameters, 'port'>): strin
     connected: `${rejoinRemoteHost({ host })}. If ${host} runs Weave Net 2, relaunch it with this network's password instead`,
   })[membership];
 
-const rejoinThisHost = (): string =>
-  "run 'weave join-token' on an admin; then run 'weave stop' and the printed command on this host";
+const rejoinWith = (command: string): string =>
+  `run '${command}' on an admin; then run 'weave stop' and the printed command on this host`;
+
+const rejoinThisHost = (): string => rejoinWith('weave join-token');
+
+/** The peer name and role under which this host may be a member with a key that it has lost. */
+type FormerMember = Pick<MembershipReport['Hosts'][number], 'Peer' | 'Role'>;
+
+/**
+ * Builds the advice for a host that has lost the key under which it is a member. Without
+ * `--replace`, it would join as another host, and lose its name, addresses and approvals. That
+ * option does not suit a removed host, because only a current member can be replaced.
+ */
+const replaceMember = ({ Peer, Role }: FormerMember): string =>
+  `${rejoinWith(`weave join-token${Role === 'admin' ? ' --admin' : ''} --replace ${Peer}`)}. If this host has never been that member, omit the options`;
+
+/** Only the remote host knows whether it has lost its key, and therefore needs `--replace`. */
+const diagnoseRemoteHost = ({ host }: FixParameters): string =>
+  `if ${host} belongs to this network, run 'weave doctor' there, which shows how to rejoin`;
 
 /** Formats a quoted `weave forget` command, with the target written as `weave status` shows it. */
 const forget = (host: string, port: number): string =>
@@ -151,11 +168,11 @@ export const CONNECTION_ERRORS = {
   },
   'peer-uncertified': {
     message: 'the peer has no certificate for this network',
-    fix: rejoinRemoteHost,
+    fix: diagnoseRemoteHost,
   },
   'peer-name-held': {
     message: "the peer's name is registered to a different host key",
-    fix: rejoinRemoteHost,
+    fix: diagnoseRemoteHost,
   },
   'other-ca': {
     message: 'the peer uses a different network password',
@@ -240,10 +257,15 @@ const notAMember = (message: string, fix = rejoinThisHost()): Problem =>
   createFault('not-a-member', 'hosts', message, fix);
 
 /** Returns why this host is not a member, or null if it is a member. */
-export function explainLocalMemberStatus(status: MembershipReport['Status']): Problem | null {
+export function explainLocalMemberStatus(
+  status: MembershipReport['Status'],
+  former?: FormerMember,
+): Problem | null {
   if (status === 'member') return null;
-  const fix = status === 'unsupported' ? 'upgrade Weave Net on this host' : undefined;
-  return notAMember(LOCAL_MEMBER_FAULTS[status], fix);
+  const message = LOCAL_MEMBER_FAULTS[status];
+  if (status === 'unsupported') return notAMember(message, 'upgrade Weave Net on this host');
+  const isRevoked = status === 'removed' || status === 'replaced';
+  return notAMember(message, former && !isRevoked ? replaceMember(former) : undefined);
 }
 
 /**
@@ -253,11 +275,14 @@ export function explainLocalMemberStatus(status: MembershipReport['Status']): Pr
  */
 export function explainNetworkRejection(
   connections: readonly { readonly state: string; readonly code: string | null }[],
+  former?: FormerMember,
 ): Problem | null {
   if (connections.some(({ state }) => state === 'established')) return null;
   const code = connections.find((one) => NETWORK_REJECTION_CODES.includes(one.code ?? ''))
     ?.code as ConnectionError;
-  return code === undefined ? null : notAMember(CONNECTION_ERRORS[code].message);
+  if (code === undefined) return null;
+  const fix = former && code === 'name-held' ? replaceMember(former) : undefined;
+  return notAMember(CONNECTION_ERRORS[code].message, fix);
 }
 
 /**

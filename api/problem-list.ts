@@ -37,7 +37,7 @@ export function assembleProblems(
 ): Problem[] {
   const hosts = assessHostHealth(report);
   // If the network rejects this host, every failed connection has that same cause.
-  const rejection = findNetworkRejection(report);
+  const rejection = findNetworkRejection(report, reported);
   const hidesSymptoms = isCutOff(report, hosts);
   return removeDuplicateProblems([
     ...(rejection === null ? hosts.flatMap(({ problem }) => problem ?? []) : [rejection]),
@@ -75,17 +75,22 @@ export const isIsolated = ([, ...others]: readonly HostHealth[]): boolean =>
 export const isCutOff = (report: RouterStatusReport, hosts = assessHostHealth(report)): boolean =>
   isIsolated(hosts) || findNetworkRejection(report) !== null;
 
-function findNetworkRejection({
-  Router: router,
-  WeaveNet: extras,
-}: RouterStatusReport): Problem | null {
+function findNetworkRejection(
+  { Router: router, WeaveNet: extras }: RouterStatusReport,
+  reported: readonly Problem[] = [],
+): Problem | null {
   const connections = (router.Connections ?? []).map(({ State: state }, index) => ({
     state,
     code: extras?.Connections?.[index]?.ErrorCode ?? null,
   }));
+  // A clone that has switched to a new peer name has no member to replace.
+  const hasNewName = reported.some(({ code }) => code === 'peer-name-changed');
+  const former = hasNewName
+    ? undefined
+    : { Peer: router.Name, Role: extras?.Members?.Role ?? 'worker' };
   return (
-    explainLocalMemberStatus(extras?.Members?.Status ?? 'member') ??
-    explainNetworkRejection(connections)
+    explainLocalMemberStatus(extras?.Members?.Status ?? 'member', former) ??
+    explainNetworkRejection(connections, former)
   );
 }
 

@@ -167,6 +167,11 @@ export interface HostInspector {
    * router has run yet.
    */
   lastExitReason(): string | null;
+  /**
+   * Returns the errors with which a router would refuse the host's configuration file at boot, or
+   * null if the file is valid or does not exist.
+   */
+  configErrors(): string | null;
   /** Returns the state of the bridge. `mtu` is 0 if the bridge does not exist. */
   bridge(): { readonly exists: boolean; readonly isUp: boolean; readonly mtu: number };
   /**

@@ -52,13 +52,14 @@ type Section = readonly [title: string, content: string];
  */
 async function collectRouterSections(context: CommandContext): Promise<Section[]> {
   const { router } = context;
-  // `weave doctor` prints the error that made the previous router process exit. Redact that error
-  // message, because it could contain secrets.
-  const lastExitReason = (): string | null => {
-    const fault = context.host.inspector.lastExitReason();
-    return fault && redactMessage(fault);
+  // `weave doctor` prints the error that made the previous router process exit, and the errors in
+  // the configuration file. Redact these messages, because they could contain secrets.
+  const redact = (error: string | null): string | null => error && redactMessage(error);
+  const inspector = {
+    ...context.host.inspector,
+    lastExitReason: () => redact(context.host.inspector.lastExitReason()),
+    configErrors: () => redact(context.host.inspector.configErrors()),
   };
-  const inspector = { ...context.host.inspector, lastExitReason };
   const host = Object.create(context.host, { inspector: { value: inspector } });
   const part = async (title: string, work: () => Promise<string>): Promise<Section> => {
     try {

@@ -4,6 +4,7 @@
  */
 
 import { explainConnectionError } from '../../api/connection-problems.js';
+import { DEFAULT_CONFIG_PATH } from '../../api/defaults.js';
 import { assessHostHealth, HOST_AREA } from '../../api/host-health.js';
 import { explainNotReady, isCutOff, problemsOf } from '../../api/problem-list.js';
 import type { RouterStatusReport } from '../../api/report.js';
@@ -39,8 +40,24 @@ type Check = (
   report: RouterStatusReport,
 ) => Promise<readonly Problem[]>;
 
+const CONFIG_INVALID = 'config-invalid';
+
+/** Checks the configuration file, which a running router may not have read since it was edited. */
+function checkConfigFile(sources: DoctorDataSources): Problem[] {
+  const errors = sources.configErrors();
+  if (errors === null) return [];
+  return [
+    createFault(
+      CONFIG_INVALID,
+      'configuration',
+      `the next start of the router will fail: ${errors}`,
+      `correct ${DEFAULT_CONFIG_PATH}, and test it with 'weaver --check-config'`,
+    ),
+  ];
+}
+
 /** Explains why no router is running. */
-function explainMissingRouter(sources: DoctorDataSources): Problem {
+function explainMissingRouter(sources: DoctorDataSources, isConfigInvalid: boolean): Problem {
   const text = 'no router is running on this host';
   if (sources.isMeshPortInUse()) {
     return createFault(
@@ -51,8 +68,9 @@ function explainMissingRouter(sources: DoctorDataSources): Problem {
     );
   }
   const last = sources.lastExitReason();
-  if (last === null) return createFault('no-router', 'router', text, fixByCommand('weave launch'));
-  const message = `${text}; the last router exited because: ${last}`;
+  if (last === null && !isConfigInvalid)
+    return createFault('no-router', 'router', text, fixByCommand('weave launch'));
+  const message = last === null ? text : `${text}; the last router exited because: ${last}`;
   return createFault('no-router', 'router', message, "run 'weave launch' once the cause is gone");
 }
 
@@ -281,11 +299,13 @@ export async function runDoctorChecks(
           ),
         ],
   );
+  await run('configuration', async () => checkConfigFile(sources));
   await run('router', async () => {
     report = await sources.report();
     if (report !== null) return [];
     if (isRoot) await run('leftovers', async () => checkLeftovers(sources));
-    return [explainMissingRouter(sources)];
+    const isConfigInvalid = results.some(({ code }) => code === CONFIG_INVALID);
+    return [explainMissingRouter(sources, isConfigInvalid)];
   });
   if (report !== null) {
     for (const [subject, check] of Object.entries(CHECKS)) {

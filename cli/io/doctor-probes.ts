@@ -42,7 +42,7 @@ const readSocketTables = (...protocols: readonly string[]): string =>
     .flatMap((name) => [read(`/proc/net/${name}`), readIfExists(`/proc/net/${name}6`) ?? ''])
     .join('\n');
 
-export const hostInspector: HostInspector = {
+export const hostInspector: Omit<HostInspector, 'configErrors'> = {
   hasTun: () => existsSync('/dev/net/tun'),
 
   lastExitReason() {
@@ -78,13 +78,18 @@ export const hostInspector: HostInspector = {
   },
 
   /**
-   * Checks both the global forwarding sysctl and the bridge's own forwarding sysctl, because some
-   * network managers turn forwarding off per interface.
+   * Checks the global forwarding sysctl, and those of the bridge and of the uplink, on which
+   * replies arrive. Some network managers turn forwarding off per interface.
    */
-  disabledForwardingSysctl: () =>
-    ['net.ipv4.ip_forward', `net.ipv4.conf.${BRIDGE}.forwarding`].find(
-      (key) => readIfExists(`/proc/sys/${key.replaceAll('.', '/')}`) === '0',
-    ) ?? null,
+  disabledForwardingSysctl() {
+    const uplink = findIpv4DefaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
+    const path = [
+      'net/ipv4/ip_forward',
+      ...[BRIDGE, uplink].map((device) => `net/ipv4/conf/${device}/forwarding`),
+    ].find((one) => readIfExists(`/proc/sys/${one}`) === '0');
+    // In the name of a sysctl, a slash stands for the dot in an interface name such as eth0.100.
+    return path?.replace(/[./]/g, (separator) => (separator === '/' ? '.' : '/')) ?? null;
+  },
 
   hasDefaultRoute: () => findIpv4DefaultRouteDevice(read('/proc/net/route')) !== null,
 

@@ -8,7 +8,7 @@ import { createInterface } from 'node:readline/promises';
 import { text as readStream } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
-import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
+import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { removeStateFiles } from '../../api/io/stored-files.js';
 import type { RouterIdentityOutput } from '../../api/join-token-request.js';
@@ -81,7 +81,7 @@ export function createHostActions(): HostActions {
       return askToJoin(peer, token, findLocalIdentity({ ...given, options }));
     },
     confirm,
-    inspector: hostInspector,
+    inspector: { ...hostInspector, configErrors },
     probePeer,
     containerHosts: (container, dockerHost = '') => {
       // Use DOCKER_HOST only if it names a Unix socket. A TCP address may belong to a remote Docker
@@ -118,6 +118,23 @@ function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOpti
     usesHostConfigFile(request) ? ['--check-config', '--save-config'] : ['--check-config'],
     request,
   );
+}
+
+function configErrors(): string | null {
+  if (!existsSync(DEFAULT_CONFIG_PATH)) return null;
+  // The check also reads the password file.
+  if (process.getuid?.() !== 0) throw new Error('reading the configuration requires root');
+  // The variables of this shell do not apply at boot, and could hide or cause errors.
+  const { status, stderr } = spawnSync(process.execPath, [WEAVER, '--check-config'], {
+    encoding: 'utf8',
+    env: {},
+  });
+  if (status === 0) return null;
+  if (status !== EXIT_CODES.badInput) throw new Error("'weaver --check-config' failed to run");
+  return stderr
+    .trim()
+    .split(/\s*\n\s*/)
+    .join('; ');
 }
 
 /**

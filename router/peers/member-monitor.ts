@@ -93,10 +93,11 @@ export class MembershipMonitor {
 
   /** Updates the health warnings, and saves the nicknames of the hosts that are online. */
   updateWarnings(directory = readMemberDirectory(this.#deps)): void {
-    const { members, env } = this.#deps;
+    const { members, env, store } = this.#deps;
     this.#areWarningsStale = false;
     this.#saveAdminCaKey();
-    env.health.set('membership', listMembershipWarnings(members, directory));
+    const hasNewName = store.state.nameConflict !== null;
+    env.health.set('membership', listMembershipWarnings(members, directory, hasNewName));
   }
 
   /** Returns the events since the last call, oldest first. */

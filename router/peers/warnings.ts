@@ -133,12 +133,20 @@ export function findForkWarning({ connections }: Pick<MeshStatus, 'connections'>
   );
 }
 
-/** Returns the warnings that follow from the signed records. A peer cannot forge these. */
+/**
+ * Returns the warnings that follow from the signed records. A peer cannot forge these.
+ * @param hasNewName Whether this host has given up its peer name to another host.
+ */
 export function listMembershipWarnings(
-  members: Pick<NetworkMembership, 'status' | 'isPasswordExposed'>,
+  members: Pick<NetworkMembership, 'name' | 'isAdmin' | 'status' | 'isPasswordExposed'>,
   { keys, labelOf }: Pick<MemberDirectory, 'keys' | 'labelOf'>,
+  hasNewName = false,
 ): Problem[] {
-  const localProblem = explainLocalMemberStatus(members.status);
+  const former = {
+    Peer: formatPeerName(members.name),
+    Role: members.isAdmin ? 'admin' : 'worker',
+  } as const;
+  const localProblem = explainLocalMemberStatus(members.status, hasNewName ? undefined : former);
   if (localProblem !== null) return [localProblem];
   const warnings: Problem[] = [];
   const denied = keys.filter(({ status }) => status === 'denied').map(({ name }) => name);

@@ -132,6 +132,13 @@ const REMEDIES: Remedies = {
     inject: ({ here }) => here.ok(`weave stop; ${listen(6783)}`),
     rest: ({ here }, output) => here.ok(`${stopNamed(output)}; weave launch`),
   },
+  'config-invalid': {
+    inject: ({ here }) =>
+      here.ok("mkdir -p /etc/weave; echo 'mtu: banana' >>/etc/weave/weave.yaml"),
+    expectedFinding: /next start of the router will fail: .*mtu/,
+    rest: ({ here }) => here.ok('sed -i /banana/d /etc/weave/weave.yaml'),
+    isCheap: true,
+  },
   'not-root': 'the fix is just to use `sudo`',
   'forwarding-off': {
     expectedFinding: /IP forwarding is disabled, so workloads cannot reach other networks/,

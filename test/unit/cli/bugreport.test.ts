@@ -97,9 +97,10 @@ test('weave bugreport produces a report whether or not a router is running', asy
   assert.match(direct.stdout, /weave report\n\(none: Weave Net is not running/);
 });
 
-test("weave bugreport redacts secrets from the router's last exit reason", async (t) => {
+test("weave bugreport redacts secrets from the router's last exit reason and configuration errors", async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.inspector = { ...host.inspector, lastExitReason: () => 'bad value s3cret/K7MDENG9 in line' };
+  const error = (): string => 'bad value s3cret/K7MDENG9 in line';
+  host.inspector = { ...host.inspector, lastExitReason: error, configErrors: error };
   const { stdout } = await weave(['bugreport', '--file', '-']);
   assert.ok(stdout.includes(`bad value ${REDACTED} in line`), stdout);
   assert.doesNotMatch(stdout, /s3cret/);

@@ -19,6 +19,7 @@ const ROUTER = { IPAM: {}, DNS: { Domain: 'weave.local.', Address: '10.2.1.1:53'
 const HEALTHY: DoctorDataSources = {
   hasTun: () => true,
   lastExitReason: () => null,
+  configErrors: () => null,
   bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
   isMeshPortInUse: () => false,
   disabledForwardingSysctl: () => null,
@@ -346,5 +347,37 @@ test('weave doctor prints its findings and exits with 1 if there is a fault', as
   assert.match(
     blind.stdout,
     /UNKNOWN {2}bridge: not checked: \/sys .*\n\n1 check could not be run\.\n$/,
+  );
+});
+
+test('a host is advised to replace a member only if it has lost the key of that member', () => {
+  const report = withConnection('name-held');
+  const { Name: Peer } = report.Router;
+  const commandFor = (Status: string, Role = 'worker', reported: Problem[] = []) => {
+    const WeaveNet = { ...report.WeaveNet, Members: { Status, Role, Hosts: [], LegacyPeers: [] } };
+    const problems = withProblems({ ...report, WeaveNet } as never, reported).WeaveNet?.Problems;
+    return problems?.find(({ code }) => code === 'not-a-member')?.fix?.text.split("'")[1];
+  };
+  for (const status of ['uncertified', 'shadowed', 'member'])
+    assert.equal(commandFor(status), `weave join-token --replace ${Peer}`);
+  assert.equal(commandFor('shadowed', 'admin'), `weave join-token --admin --replace ${Peer}`);
+  const clone = createFault('peer-name-changed', 'membership', 'switched to a new peer name');
+  assert.equal(commandFor('uncertified', 'worker', [clone]), 'weave join-token');
+  for (const status of ['removed', 'replaced'])
+    assert.equal(commandFor(status), 'weave join-token');
+});
+
+test('weave doctor reports an invalid configuration file, with or without a router', async () => {
+  const invalid = { configErrors: () => 'mtu: expected a number' };
+  const { code, message } = await problemIn(invalid);
+  assert.equal(code, 'config-invalid');
+  assert.match(message, /mtu: expected a number/);
+  const stopped = await problemsIn({ ...invalid, report: async () => null });
+  assert.deepEqual(
+    stopped.map((problem) => [problem.code, problem.fix?.command]),
+    [
+      ['config-invalid', null],
+      ['no-router', null],
+    ],
   );
 });

@@ -175,6 +175,7 @@ export class FakeHost implements HostActions {
   inspector: HostInspector = {
     hasTun: () => true,
     lastExitReason: () => null,
+    configErrors: () => null,
     bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
     isMeshPortInUse: () => false,
     disabledForwardingSysctl: () => null,

@@ -163,12 +163,15 @@ test('a host warns if it has no certificate, its peer name is taken, or the netw
   const [key] = new MemberRig().members.list();
   const warn = (status: 'member' | 'uncertified' | 'shadowed', count: number): string =>
     listMembershipWarnings(
-      { status, isPasswordExposed: false },
+      { name: nameOf(1), isAdmin: false, status, isPasswordExposed: false },
       { keys: Array(count).fill(key), labelOf: String },
     )
       .map(formatProblem)
       .join();
-  assert.match(warn('uncertified', 1), /^this host has no certificate .* 'weave join-token'/);
+  assert.match(
+    warn('uncertified', 1),
+    /^this host has no certificate .* 'weave join-token --replace [\da-f:]{17}'/,
+  );
   assert.match(
     warn('shadowed', 1),
     /^this host's peer name is registered to a different host key; run/,
