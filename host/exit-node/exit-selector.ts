@@ -23,8 +23,36 @@ export interface ExitNodeObservation {
   readonly overlay: readonly Cidr[];
 }
 
+/** The reason why Internet traffic is blocked. */
+export interface ExitBlock {
+  readonly via: null;
+  readonly reason: string;
+  /** Returns the advice for using this exit node again. It is absent if there is none. */
+  readonly repair?: (exitNode: string) => string;
+}
+
 /** The next hop for Internet traffic, or the reason why that traffic is blocked. */
-export type ExitDecision = { readonly via: Ip } | { readonly via: null; readonly reason: string };
+export type ExitDecision = { readonly via: Ip } | ExitBlock;
+
+const BLOCKS = {
+  replaced: { via: null, reason: 'it was removed from the network, or has a new host key' },
+  unreachable: {
+    via: null,
+    reason: 'it is unreachable, or no longer an exit node',
+    repair: (host) => `check that ${host} is running, and run 'weave doctor' there`,
+  },
+  withdrawn: {
+    via: null,
+    reason: 'it is no longer an exit node',
+    repair: (host) => `run 'weave route add default' on ${host}`,
+  },
+  otherSubnet: {
+    via: null,
+    reason: 'it shares no overlay subnet with this host',
+    repair: (host) =>
+      `give this host and ${host} addresses in the same subnet with 'weave expose --closed'`,
+  },
+} as const satisfies Readonly<Record<string, ExitBlock>>;
 
 export class ExitSelector {
   #via: Ip | null;
@@ -40,25 +68,25 @@ export class ExitSelector {
   }
 
   decide({ isSameHost, offered, overlay }: ExitNodeObservation, nowMs: number): ExitDecision {
-    if (!isSameHost) return this.#block('it was removed from the network, or has a new host key');
+    if (!isSameHost) return this.#block(BLOCKS.replaced);
     if (offered === null) {
       const via = nowMs - this.#seenAtMs < EXIT_GRACE_MS ? this.#via : null;
-      return via === null ? this.#block('it is unreachable, or no longer an exit node') : { via };
+      return via === null ? this.#block(BLOCKS.unreachable) : { via };
     }
-    if (offered.length === 0) return this.#block('it is no longer an exit node');
+    if (offered.length === 0) return this.#block(BLOCKS.withdrawn);
     const via = offered.find(
       (address) =>
         overlay.some((cidr) => cidrContains(cidr, address)) &&
         overlay.every((cidr) => cidr.address !== address),
     );
-    if (via === undefined) return this.#block('it shares no overlay subnet with this host');
+    if (via === undefined) return this.#block(BLOCKS.otherSubnet);
     this.#via = via;
     this.#seenAtMs = nowMs;
     return { via };
   }
 
-  #block(reason: string): ExitDecision {
+  #block(block: ExitBlock): ExitDecision {
     this.#via = null;
-    return { via: null, reason };
+    return block;
   }
 }

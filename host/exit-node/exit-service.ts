@@ -30,7 +30,7 @@ import {
 import { EXIT_NODE_BYPASS_NETWORKS } from './exit-plan.js';
 import { decodeExitRecord, encodeExitRecord } from './exit-record.js';
 import { readExitNextHop } from './exit-routes.js';
-import { type ExitDecision, ExitSelector } from './exit-selector.js';
+import { type ExitBlock, type ExitDecision, ExitSelector } from './exit-selector.js';
 import type { ExitNodeChoice, ExitNodeState } from './state.js';
 import { lookUpOverUplink } from './uplink-lookup.js';
 
@@ -218,12 +218,34 @@ export class ExitNodeService {
     }
     const blocked =
       this.#decision?.via === null
-        ? createFault('exit-node-blocked', EXIT_SUBJECT, `${this.#summarise()}`, UNBLOCK)
+        ? createFault(
+            'exit-node-blocked',
+            EXIT_SUBJECT,
+            `${this.#summarise()}`,
+            this.#advise(this.#decision),
+          )
         : null;
     this.#problem = failure ?? blocked;
     env.health.set(EXIT_SUBJECT, this.#problem);
     this.#updatePeerLookup();
     return failure;
+  }
+
+  /** Lists the ways to unblock Internet traffic. The last one gives up the protection. */
+  #advise({ repair }: ExitBlock): string {
+    const { exitNode } = this.#deps.store.state;
+    if (this.#localProblem() !== null) return `remove that cause; or ${UNBLOCK}`;
+    const nameOf = (peer: PeerName): string => this.#nicknameOf(peer) || formatPeerName(peer);
+    const usable = [...this.#offers.keys()].find(
+      (peer) => this.#decide(this.#identify(peer), new ExitSelector(null, 0)).via !== null,
+    );
+    return [
+      ...(exitNode && repair ? [repair(nameOf(parsePeerName(exitNode.peer)))] : []),
+      usable === undefined
+        ? "choose an exit node with 'weave route use HOST'"
+        : `choose an available exit node with 'weave route use ${nameOf(usable)}'`,
+      UNBLOCK,
+    ].join('; or ');
   }
 
   #updatePeerLookup(): void {
@@ -267,11 +289,15 @@ export class ExitNodeService {
     if (!this.#offerOf(peer)?.length) {
       throw refuse("it is unreachable, or 'weave route add default' has not been run on it");
     }
-    const [keyId = '', nickname = ''] = [this.#keyIdOf(peer), this.#nicknameOf(peer)];
-    const choice = { peer: formatPeerName(peer), keyId, nickname };
+    const choice = this.#identify(peer);
     const decision = this.#decide(choice, new ExitSelector(null, 0));
     if (decision.via === null) throw refuse(decision.reason);
     return choice;
+  }
+
+  #identify(peer: PeerName): ExitNodeChoice {
+    const [keyId = '', nickname = ''] = [this.#keyIdOf(peer), this.#nicknameOf(peer)];
+    return { peer: formatPeerName(peer), keyId, nickname };
   }
 
   #publish(): void {

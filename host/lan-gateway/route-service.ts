@@ -36,7 +36,7 @@ import {
   parseCidr,
 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { createWarning, type Problem } from '../../core/problem.js';
+import { createWarning, type Fix, fixByRunning, type Problem } from '../../core/problem.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
@@ -238,7 +238,7 @@ export class LanRouteService {
       );
     }
     if (text === EXIT_ROUTE && (action === 'add' || action === 'remove')) {
-      if (action === 'add' && this.#exposed().length === 0) throw refusal(NO_ADDRESS);
+      if (action === 'add' && this.#exposed().length === 0) throw refusal(NEEDS_ADDRESS);
       if (action === 'add' && store.state.exitNode !== null) throw refusal(USES_EXIT_NODE);
       store.update({ isExitNode: action === 'add' });
       return false;
@@ -259,11 +259,10 @@ export class LanRouteService {
     const { store } = this.#deps;
     const name = formatCidr(network);
     const others = store.state.routes.filter((one) => one.network !== name);
-    const problem =
-      others.length >= MAX_OFFERS
-        ? `a host can advertise routes to at most ${MAX_OFFERS} networks`
-        : this.#offerProblem(network);
-    if (problem !== null) throw refusal(problem);
+    if (others.length >= MAX_OFFERS)
+      throw refusal(`a host can advertise routes to at most ${MAX_OFFERS} networks`);
+    const obstacle = this.#findObstacle(network);
+    if (obstacle !== null) throw refusal(obstacle === NO_ADDRESS ? NEEDS_ADDRESS : obstacle.reason);
     const isSigned = this.#approvals?.setOwnApproval(name, true) ?? false;
     const ranks = this.#selector.gatewaysOf(name).map(({ offer }) => offer.rank);
     const previous = store.state.routes.find((one) => one.network === name);
@@ -690,18 +689,18 @@ export class LanRouteService {
   #offers(): Offer[] {
     const { store, env } = this.#deps;
     const warnings: Problem[] = [];
+    const warn = (route: string, effect: string, { reason, fix }: OfferObstacle): void => {
+      const message = `${effect}: ${reason}`;
+      warnings.push(createWarning('route-not-advertised', `routes/${route}`, message, fix));
+    };
+    if (store.state.isExitNode && this.#exposed().length === 0)
+      warn(EXIT_ROUTE, 'not offering this host as an exit node', NO_ADDRESS);
     const offers = store.state.routes.map((saved): Offer => {
       const network = parseRoutedNetwork(saved.network);
-      const problem = this.#offerProblem(network) ?? (this.#isForwarding() ? null : NO_FORWARDING);
-      if (problem !== null)
-        warnings.push(
-          createWarning(
-            'route-not-advertised',
-            `routes/${saved.network}`,
-            `not advertising a route to ${saved.network}: ${problem}`,
-          ),
-        );
-      const link = problem === null ? this.#linkTo(network) : null;
+      const obstacle = this.#findObstacle(network) ?? this.#findForwardingObstacle();
+      if (obstacle !== null)
+        warn(saved.network, `not advertising a route to ${saved.network}`, obstacle);
+      const link = obstacle === null ? this.#linkTo(network) : null;
       const addresses = link?.addresses.map((one) => one.address).filter((one) => !isIpv6(one));
       const address = addresses?.find((one) => cidrContains(network, one)) ?? addresses?.[0];
       const { isCutOff = false, neighbours = [] } = this.#monitors.get(saved.network)?.status ?? {};
@@ -719,7 +718,7 @@ export class LanRouteService {
         ...saved,
         isCutOff,
         neighbours,
-        isActive: problem === null,
+        isActive: obstacle === null,
         nic: link === null || address === undefined ? null : { address, mac: link.mac },
         probeTargets: this.#survey.probeTargets(saved.network),
       };
@@ -787,7 +786,7 @@ export class LanRouteService {
    */
   #enableForwardingIfNeeded(): void {
     const { store, hostDeps, env } = this.#deps;
-    const { sysctl, netns } = hostDeps;
+    const { ip, sysctl, netns } = hostDeps;
     const { routes, routeChoices, isExitNode } = store.state;
     const isClient =
       store.state.exitNode !== null || Object.values(routeChoices).includes('accept');
@@ -800,7 +799,12 @@ export class LanRouteService {
     }
     // Some network managers disable forwarding on individual interfaces.
     const lans = routes.flatMap(({ network }) => this.#linkTo(parseRoutedNetwork(network)) ?? []);
-    const devices = [this.#options.bridge, ...lans.map(({ name }) => name)];
+    const uplinks = isExitNode ? ip.routes(netns.host).filter(isDefaultRoute) : [];
+    const devices = [
+      this.#options.bridge,
+      ...lans.map(({ name }) => name),
+      ...uplinks.flatMap(({ device }) => device || []),
+    ];
     sysctl.writeAll(
       netns.host,
       devices.map((device) => [forwardingKey(device), '1']),
@@ -813,16 +817,26 @@ export class LanRouteService {
     return sysctl.read(netns.host, forwardingKey(this.#options.bridge)) === '1';
   }
 
-  /**
-   * Checks whether this host can act as a gateway for the network. Returns null if it can, or
-   * otherwise a message that explains why not.
-   */
-  #offerProblem(network: Cidr): string | null {
+  #findForwardingObstacle(): OfferObstacle | null {
+    if (this.#isForwarding()) return null;
+    return {
+      reason: 'IP forwarding is disabled, and the router is not allowed to enable it',
+      fix: `run 'sysctl -w ${IP_FORWARD}=1 ${forwardingKey(this.#options.bridge)}=1 | tee -a /etc/sysctl.d/90-forwarding.conf' on the host`,
+    };
+  }
+
+  /** Returns why this host cannot act as a gateway for the network, or null if it can. */
+  #findObstacle(network: Cidr): OfferObstacle | null {
     const name = formatCidr(network);
-    if (this.#overlapsOverlay(network)) return `${name} overlaps the overlay network`;
+    const withdraw = `withdraw the offer with 'weave route remove ${name}'`;
+    if (this.#overlapsOverlay(network))
+      return { reason: `${name} overlaps the overlay network`, fix: withdraw };
     if (this.#exposed().length === 0) return NO_ADDRESS;
     if (this.#linkTo(network) !== null) return null;
-    return `this host has no route to ${name}, other than a default route`;
+    return {
+      reason: `this host has no route to ${name}, other than a default route`,
+      fix: `check the link and the address of the interface that leads there, or ${withdraw}`,
+    };
   }
 
   /** Returns the interface through which this host reaches a network, or null if there is none. */
@@ -868,9 +882,18 @@ const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr):
 
 const forwardingKey = (device: string): string => `net/ipv4/conf/${device}/forwarding`;
 
-const NO_ADDRESS = "this host has no overlay address; run 'weave expose --closed'";
+/** A reason why this host cannot offer a route, and the fix for an offer that already exists. */
+interface OfferObstacle {
+  readonly reason: string;
+  readonly fix: Fix | string;
+}
+
+const NO_ADDRESS = {
+  reason: 'this host has no overlay address',
+  fix: fixByRunning('weave expose --closed'),
+};
+const NEEDS_ADDRESS = `${NO_ADDRESS.reason}; ${NO_ADDRESS.fix.text}`;
 const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use none' first";
-const NO_FORWARDING = 'IP forwarding is disabled, and the router is not allowed to enable it';
 
 const refusal = (problem: string): RequestError =>
   new RequestError('route-refused', `${problem}; nothing was changed`, 409);

@@ -177,6 +177,10 @@ e2e(
     await scenario('traffic and DNS queries use the exit node once the host opts in', async () => {
       assert.match((await h1.weave('route', 'use', 'host2')).stderr, /weave route add default/);
       assert.match((await h1.weave('route', 'use', 'host9')).stderr, /no host has that name/);
+      // An exit node must also forward the replies, which arrive on its uplink.
+      lab.sysctl(h2.netns, 'net/ipv4/ip_forward', '1');
+      lab.sysctl(h2.netns, 'net/ipv4/conf/eth0/forwarding', '0');
+      assert.match((await h2.weave('doctor')).stdout, /sysctl -w net.ipv4.conf.eth0.forwarding=1/);
       for (const host of [h2, h3]) await host.weaveOk('route', 'add', 'default');
       await shows('route', /host2 is an exit node/);
       assert.equal(await resolve(client, STUB), HOME_ANSWER);
@@ -348,8 +352,14 @@ e2e(
       async () => {
         await h2.weaveOk('route', 'remove', 'default');
         await shows('status', /blocked.*it is no longer an exit node/);
+        await shows('doctor', /'weave route add default' on renamed.*'weave route use host2'/);
         await isBlocked();
         await h2.weaveOk('route', 'add', 'default');
+        await h2.weaveOk('hide');
+        await waitFor('a warning on the exit node', WAIT_MS, async () =>
+          /not offering .*weave expose --closed/.test(await h2.weaveOk('status')),
+        );
+        await h2.weaveOk('expose', '--closed');
         await leavesThrough(h2);
         await h1.weaveOk('remove', h2.name, '--yes');
         await shows('doctor', /FAULT +exit node: .*removed from the network/);
@@ -367,6 +377,7 @@ e2e(
         rmSync(join(h1.folder, 'dbstate.json'));
         await start(h1);
         await shows('status', /blocked.*was lost.*weave route use none/);
+        await shows('status', /dbstate.json was damaged or deleted/);
         await isBlocked();
         // After a reboot, the nftables tables no longer show that an exit node was in use.
         await h1.stopRouter();

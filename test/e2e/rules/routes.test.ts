@@ -90,6 +90,7 @@ e2eOnBothPaths(
       await h2.weaveOk('status'),
       /not advertising a route to 192.168.1.0\/24: this host has no route/,
     );
+    assert.match((await h2.weave('doctor')).stdout, /-> .*'weave route remove 192.168.1.0\/24'/);
     lab.ip(h2.netns, ['link set lan up']);
     await print(app, printer);
 
