@@ -10,6 +10,7 @@ import {
   DOCKER_VETH_NAME_PREFIXES,
   LEGACY_BRIDGE_VETH_NAME,
   LEGACY_PCAP_VETH_NAME,
+  WORKLOAD_INTERFACE_GROUP,
   WORKLOAD_VETH_NAME_PREFIX,
 } from '../linux/interface-names.js';
 import type { NetworkConfigChange } from '../linux/ip-change.js';
@@ -174,13 +175,25 @@ function removeLegacyPort(
 }
 
 /** Returns whether the link is the host end of a workload's veth pair. */
-export function isWorkloadPort({ name, kind }: LinkState): boolean {
+function isWorkloadPort({ name, kind }: LinkState): boolean {
   const prefixes = [WORKLOAD_VETH_NAME_PREFIX, ...DOCKER_VETH_NAME_PREFIXES];
   return kind === 'veth' && prefixes.some((prefix) => name.startsWith(prefix));
 }
 
 export const isDetachedWorkloadPort = (link: LinkState): boolean =>
   isWorkloadPort(link) && !link.master;
+
+/**
+ * Returns whether a workload's port is down although its attach has finished. A new port joins the
+ * workload group when it first comes up. The ports of Weave Net 2 never join it.
+ */
+export function isDisabledWorkloadPort(link: LinkState): boolean {
+  const { name, alias, group, up } = link;
+  const isLegacy =
+    name.startsWith(DOCKER_VETH_NAME_PREFIXES[1]) ||
+    (name.startsWith(WORKLOAD_VETH_NAME_PREFIX) && alias === '');
+  return isWorkloadPort(link) && !up && (group === WORKLOAD_INTERFACE_GROUP || isLegacy);
+}
 
 /** Returns the change that reattaches a veth to the bridge and restores its port options. */
 export const planPortReattachment = (

@@ -13,7 +13,7 @@ import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import {
   type BridgeOptions,
   isDetachedWorkloadPort,
-  isWorkloadPort,
+  isDisabledWorkloadPort,
   planBridgeMacChange,
   planBridgeSetup,
   planDisablingStpAndQuerier,
@@ -47,8 +47,6 @@ export class Bridge {
   readonly #options: BridgeOptions;
   readonly #deps: HostDeps;
   #ownsTap = false;
-  /** The interface indexes of the workload ports that have been up. A new port starts down. */
-  #enabledPorts = new Set<number>();
   /**
    * The name of the VXLAN device that connects the bridge to the overlay, or null if the TAP device
    * is used instead.
@@ -250,12 +248,8 @@ export class Bridge {
    * operator may do this to cut a workload off.
    */
   checkPortsAreUp(links: readonly LinkState[]): void {
-    const ports = links.filter(
-      (link) => isWorkloadPort(link) && (link.up || this.#enabledPorts.has(link.index)),
-    );
-    this.#enabledPorts = new Set(ports.map(({ index }) => index));
-    const problems = ports
-      .filter(({ up }) => !up)
+    const problems = links
+      .filter(isDisabledWorkloadPort)
       .map(({ name }) =>
         createWarning(
           'workload-port-down',

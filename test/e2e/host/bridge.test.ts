@@ -324,7 +324,9 @@ test("a workload's port that is set down is a problem until its fix is run", asy
     await network.reconcile();
     return rig.health.all.find(({ code }) => code === 'workload-port-down');
   };
-  assert.equal(await findProblem(), undefined);
+  // A port whose attach is still in progress is down too.
+  await rig.ip('link', 'add', 'vethwed1', 'master', 'weave', 'type', 'veth');
+  // The port goes down before the router has first checked it, as while the router is stopped.
   await rig.ip('link', 'set', /vethwepl\w+/.exec(await rig.ip('link'))?.[0] ?? '', 'down');
   await rig.inside(rig.host, 'sh', '-c', (await findProblem())?.fix?.command ?? 'false');
   assert.equal(await findProblem(), undefined);
