@@ -20,6 +20,11 @@ export interface ProbePacket {
   readonly to: string | null;
   readonly toPort: number;
   readonly protocol: 'tcp' | 'udp';
+  /**
+   * Whether both addresses are in one overlay subnet, so that the packet is bridged. The firewall
+   * cannot infer this for a VM on a host that has no overlay address.
+   */
+  readonly isWithinSubnet?: boolean | undefined;
 }
 
 export interface FirewallDrop {

@@ -19,6 +19,7 @@ const packetFilterRequest = z.strictObject({
         to: ipText.nullable(),
         toPort: portNumber,
         protocol: z.enum(['tcp', 'udp'], 'expected tcp or udp'),
+        isWithinSubnet: z.boolean().optional(),
       }),
     )
     .max(MAX_PROBE_PACKETS, `expected at most ${MAX_PROBE_PACKETS} packets`),

@@ -141,7 +141,8 @@ function overlayProbes(
   }
   if (workload !== undefined) {
     const from = findUnusedAddress(workload, inUse) ?? EXTERNAL_ADDRESS[family];
-    probes.push(bridgedProbe({ ...client(from), to: stripPrefixLength(workload), toPort: HTTPS }));
+    const to = stripPrefixLength(workload);
+    probes.push(bridgedProbe({ ...client(from), to, toPort: HTTPS }, attachments));
   }
   return probes;
 }
@@ -298,7 +299,14 @@ const serviceProbe = (packet: ProbePacket): FirewallProbe => {
   return { packet, traffic: trafficClass, replyTraffic: null };
 };
 
-const bridgedProbe = (packet: ProbePacket): FirewallProbe => {
+const bridgedProbe = (
+  packet: ProbePacket & { readonly from: string; readonly to: string },
+  attachments: readonly WorkloadAttachmentInfo[],
+): FirewallProbe => {
+  const ends = [packet.from, packet.to].map(parseIp);
+  const isWithinSubnet = attachments
+    .flatMap(({ cidrs }) => cidrs.map((cidr) => networkOf(parseCidr(cidr))))
+    .some((subnet) => ends.every((address) => cidrContains(subnet, address)));
   const trafficClass = {
     subject: 'workloads',
     what: 'packets between workloads',
@@ -308,7 +316,7 @@ const bridgedProbe = (packet: ProbePacket): FirewallProbe => {
     nft: 'iifname "weave" oifname "weave"',
     mayBeIntended: false,
   };
-  return { packet, traffic: trafficClass, replyTraffic: null };
+  return { packet: { ...packet, isWithinSubnet }, traffic: trafficClass, replyTraffic: null };
 };
 
 export interface TracedFlow {
@@ -341,7 +349,7 @@ export function buildTraceProbe(
   if (to === local) return serviceProbe(packet);
   const subnets = attachments.flatMap(({ cidrs }) => cidrs.map(parseCidr));
   const isInOverlay = subnets.some((subnet) => cidrContains(networkOf(subnet), parseIp(to)));
-  if (isInOverlay || detectFamily(to) === 6) return bridgedProbe(packet);
+  if (isInOverlay || detectFamily(to) === 6) return bridgedProbe(packet, attachments);
   const { traffic, replyTraffic } = forwardingProbe(from);
   const required = { ...traffic, mayBeIntended: false };
   return { packet, traffic: required, replyTraffic, needsForwarding: true };

@@ -105,7 +105,7 @@ async function probe(
   const from = host.addressFor(query.from, query.to, query);
   const to = host.addressFor(query.to, query.from, replyPorts(query));
   const flow: FirewallProbeFlow = { ...query, from, to };
-  const entry = host.entryOf(flow);
+  const entry = host.entryOf(flow, query.isWithinSubnet === true);
   if (entry === 'unfiltered') return { refusal: null, source: from };
   // The packet cannot get as far as the firewall, so report that no rule dropped it.
   if (entry === null) return { refusal: null, source: null };
@@ -186,7 +186,7 @@ class Host {
    * flow's packets bypass the firewall. Returns null if this host has no route to the flow's source
    * address, or if the bridge has no working port to forward the packets to.
    */
-  entryOf(flow: FirewallProbeFlow): InjectionPoint | 'unfiltered' | null {
+  entryOf(flow: FirewallProbeFlow, isWithinSubnet: boolean): InjectionPoint | 'unfiltered' | null {
     const { from, to } = flow;
     if (this.has(from)) {
       const egress = this.has(to) ? undefined : this.linkTo(to, flow)?.name;
@@ -197,10 +197,6 @@ class Host {
     const sender = workloads.find(({ cidrs }) =>
       cidrs.some((one) => hasAddress(one, from) && cidrContains(networkOf(parseCidr(one)), to)),
     );
-    // VMs are not listed as workloads, but traffic within a subnet of the bridge is never routed.
-    const isWithinSubnet = links
-      .flatMap(({ name, addresses }) => (name === bridge ? addresses : []))
-      .some((cidr) => [from, to].every((address) => cidrContains(networkOf(cidr), address)));
     if (this.has(to) || (receiver === undefined && sender === undefined && !isWithinSubnet)) {
       const link = this.linkTo(from, this.has(to) ? replyPorts(flow) : undefined);
       return link === undefined ? null : { device: link.name, destination: link.mac };

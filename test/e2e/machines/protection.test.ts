@@ -228,10 +228,18 @@ e2e('VMs keep working through changes to themselves and to the bridge', [], asyn
     // Like a TAP device, a veth whose other end is on the host does not lead to a workload.
     lab.ip(first.netns, [`link set eth0 netns ${h1.netns} name guest0`]);
     lab.ip(h1.netns, ['link set guest0 up']);
-    await assertNoFalseFault();
+    const withAddress = await h1.weave('doctor');
+    // Without an overlay address, the host's route to the VM's subnet is its default route.
+    await h1.weaveOk('hide');
+    lab.ip(h1.netns, ['route replace default dev eth0']);
+    const withoutAddress = await h1.weave('doctor');
+    lab.ip(h1.netns, ['route del default']);
+    await h1.weaveOk('expose', '--closed');
     lab.ip(h1.netns, [`link set guest0 netns ${first.netns} name eth0`]);
     lab.ip(first.netns, ['link set eth0 up']);
     await waitForName(h2, 'app1', await lease(first, { hostName: 'app1' }));
+    for (const { stdout } of [withAddress, withoutAddress])
+      assert.doesNotMatch(stdout, /blocks packets between workloads/);
   });
 
   first.switchOff();
