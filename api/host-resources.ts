@@ -64,6 +64,8 @@ export const isWeaveRouterUnit = (unitFile: string): boolean =>
 export const StateFileName = {
   lock: 'lock',
   router: 'state.json',
+  /** An empty file that shows that `state.json` has existed, so that its deletion is noticed. */
+  routerMarker: 'has-state',
   addresses: 'ipam.json',
   addressJournal: 'ipam.journal',
   joinTokens: 'join-tokens.json',

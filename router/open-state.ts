@@ -4,7 +4,7 @@ import { adoptJoinedPeerName } from './peers/change-identity.js';
 import { assertNoPeerNameConflict } from './peers/name-taken.js';
 import type { RouterHandover } from './process/take-over.js';
 import type { RouterInstanceContext } from './run-context.js';
-import { findDamagedStateFiles } from './state/check-state-files.js';
+import { findDamagedStateFiles, recordDeletedState } from './state/check-state-files.js';
 import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
 import { checkLegacyDatabase } from './state/legacy/newer-database.js';
 
@@ -44,6 +44,7 @@ export async function lockAndLoadState(
     { dbPrefix, name, universe: ipam?.universe ?? null },
     { store, random: env.random, log: env.log },
   );
+  recordDeletedState(dbPrefix, env.log);
   store.load();
   const newer = await checkLegacyDatabase(dbPrefix, store, !takeOver.isPending);
   if (newer !== null) {

@@ -283,6 +283,15 @@ export class RuleService {
     mesh.records.publish(HOST_RECORD_TYPE.ruleFault, 0, encodeUtf8(fault?.code ?? ''));
   }
 
+  /**
+   * Whether tables without saved rules are known to be obsolete. If `state.json` was lost, the
+   * previous router's tables must keep filtering until the rules have returned from the network.
+   */
+  get #mayDeleteTables(): boolean {
+    if (this.#enforcer !== null || this.#options.exemption !== null) return true;
+    return this.#network?.hasRemoteNames() === true;
+  }
+
   #syncEnforcer(): Promise<void> {
     const { host, hostDeps } = this.#deps;
     const { exemption, bridge } = this.#options;
@@ -298,7 +307,7 @@ export class RuleService {
         this.#enforcer.update(this.#rules, this.#identities);
         if (!this.#hasTables) this.#enforcer.enforce();
         this.#hasTables = true;
-      } else if (this.#hasTables) {
+      } else if (this.#hasTables && this.#mayDeleteTables) {
         const last = this.#enforcer;
         this.#enforcer = null;
         await last?.stop();

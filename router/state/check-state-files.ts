@@ -6,7 +6,15 @@
  * its memory. A path may also turn out to be a directory, because container engines create one when
  * a bind-mounted file is missing.
  */
-import { closeSync, lstatSync, openSync, readSync, statSync } from 'node:fs';
+import {
+  closeSync,
+  existsSync,
+  lstatSync,
+  openSync,
+  readSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
 import { StateFileName } from '../../api/host-resources.js';
 import { listStateFiles } from '../../api/io/stored-files.js';
 import { errorText, WeaveError } from '../../core/errors.js';
@@ -54,9 +62,29 @@ export function checkStateFiles(dbPrefix: string, log: Logger): void {
 
 /** What the router loses with a state file, for the files that it cannot rebuild from the host. */
 const LOSSES = {
-  [StateFileName.router]: "this host's saved routes, exit node and exposed addresses",
+  [StateFileName.router]:
+    "this host's saved routes, exit node, exposed addresses and protected names",
   [StateFileName.workloads]: "the saved names of this host's workloads and VMs",
 };
+
+const listCopies = (paths: readonly string[], name: string): string[] =>
+  paths.filter((path) => new RegExp(`${name}\\.(damaged|unusable|deleted)-\\d+$`).test(path));
+
+/**
+ * Leaves an empty copy of `state.json` if that file was deleted, so that the loss is reported like
+ * damage. Call this before the state is saved for the first time.
+ */
+export function recordDeletedState(dbPrefix: string, log: Logger): void {
+  const file = `${dbPrefix}${StateFileName.router}`;
+  if (existsSync(file) || !existsSync(`${dbPrefix}${StateFileName.routerMarker}`)) return;
+  if (listCopies(listStateFiles(dbPrefix), StateFileName.router).length > 0) return;
+  log.error('stored state was deleted; starting without it', { code: 'state-damaged', file });
+  try {
+    writeFileSync(`${file}.deleted-1`, '');
+  } catch {
+    // The router reports an unwritable directory when it saves its state.
+  }
+}
 
 /**
  * Returns a warning for each copy of a damaged file whose loss needs the operator's attention. The
@@ -65,16 +93,14 @@ const LOSSES = {
 export function findDamagedStateFiles(dbPrefix: string): Problem[] {
   const paths = listStateFiles(dbPrefix);
   return Object.entries(LOSSES).flatMap(([name, loss]) =>
-    paths
-      .filter((path) => new RegExp(`${name}\\.(damaged|unusable)-\\d+$`).test(path))
-      .map((path) =>
-        createWarning(
-          'state-damaged',
-          `router/${path}`,
-          `${dbPrefix}${name} was damaged, so the router started without ${loss}`,
-          `set them again, and then run 'rm -r ${path}'`,
-        ),
+    listCopies(paths, name).map((path) =>
+      createWarning(
+        'state-damaged',
+        `router/${path}`,
+        `${dbPrefix}${name} was damaged or deleted, so the router started without ${loss}`,
+        `set them again, and then run 'rm -r ${path}'`,
       ),
+    ),
   );
 }
 

@@ -4,12 +4,14 @@
  * durable-file.ts.
  */
 
+import { existsSync } from 'node:fs';
 import * as z from 'zod';
 import { StateFileName } from '../../api/host-resources.js';
 import { errorText } from '../../core/errors.js';
 import type { HealthTracker } from '../../core/health.js';
 import { DebouncedSaver } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
+import { replaceFile } from '../../core/io/replace-file.js';
 import type { Logger } from '../../core/log.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { dashboardStateSchema } from '../../dashboard/state.js';
@@ -52,8 +54,12 @@ export class StateStore implements StoredState<RouterState> {
       { path: `${options.dbPrefix}${StateFileName.router}`, content: stateSchema },
       deps,
     );
+    const marker = `${options.dbPrefix}${StateFileName.routerMarker}`;
     this.#save = new DebouncedSaver('peers and settings', {
-      save: () => this.#file.replace(this.#state),
+      save: async () => {
+        await this.#file.replace(this.#state);
+        if (!existsSync(marker)) await replaceFile(marker, '');
+      },
       health: deps.health,
     });
   }

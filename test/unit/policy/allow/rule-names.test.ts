@@ -13,6 +13,7 @@ import { formatCanonicalRule, parseRule } from '../../../../policy/allow/rule.js
 import { createRuleFault } from '../../../../policy/allow/rule-faults.js';
 import { RuleNames } from '../../../../policy/allow/rule-names.js';
 import { RuleService } from '../../../../policy/allow/rule-service.js';
+import { ALLOW_RULE_NFT_TABLE_REFS } from '../../../../policy/allow/rule-tables.js';
 import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../policy/allow/state.js';
 import { isTargetMatched } from '../../../../policy/allow/unmatched-rules.js';
 import { MemoryState } from '../../../support/policy-authority.js';
@@ -246,6 +247,17 @@ test('the preview of a removal says that a host that enforces no rules cannot li
   await service.start();
   assert.match(service.describeRemoval(new Set([ADMIN])).join(), /cannot list the names/);
   assert.deepEqual(service.describeRemoval(new Set()), []);
+});
+
+test("a router that starts without saved rules keeps the previous router's tables", async () => {
+  const scripts: string[] = [];
+  const listChains = () => [{ table: ALLOW_RULE_NFT_TABLE_REFS[0].name }];
+  const hostDeps = { nft: { watch: () => null, listChains }, ip: { change: () => {} }, netns: {} };
+  const host = { filter: { apply: (script: string) => scripts.push(script) } };
+  const store = new MemoryState(allowRulesStateSchema.parse({}));
+  const options = { bridge: 'weave', dnsPort: null, exemption: null };
+  await new RuleService(options, { store, host, hostDeps, env: {} } as never).start();
+  assert.deepEqual(scripts, []);
 });
 
 test('the preview of a removal lists a VM that keeps a name that it did not ask for', () => {

@@ -21,6 +21,7 @@ import { MembersStore } from '../../../../router/peers/members-store.js';
 import {
   checkStateFiles,
   findDamagedStateFiles,
+  recordDeletedState,
 } from '../../../../router/state/check-state-files.js';
 import { StateStore } from '../../../../router/state/state-store.js';
 import { systemRandom as random } from '../../../../sys/random.js';
@@ -32,6 +33,7 @@ type FileKind = keyof typeof StateFileName;
 /** State files that have no schema version, with the reason why they need none. */
 const UNVERSIONED: Readonly<Partial<Record<FileKind, string>>> = {
   lock: 'nothing is written to it',
+  routerMarker: 'it is empty',
   exitNodeMarker: 'it is empty',
   hostKey: '32 bytes in every version',
   exitReason: 'of one process; the refusal itself is written to it',
@@ -130,4 +132,21 @@ test('lost settings are a problem until the copy of the damaged file is deleted'
   assert.match(problem?.message ?? '', /weavestate\.json was damaged.* exit node/);
   rmSync(/rm -r (.*)'/.exec(problem?.fix?.text ?? '')?.[1] ?? '');
   assert.deepEqual(findDamagedStateFiles(dbPrefix), []);
+});
+
+test('a deleted state file is reported once, but a first start is not', async (t) => {
+  const directory = mkdtempSync(join(tmpdir(), 'deleted-'));
+  t.after(() => rmSync(directory, { recursive: true }));
+  const dbPrefix = join(directory, 'weave');
+  const countProblemsAtStart = (): number => {
+    recordDeletedState(dbPrefix, log);
+    return findDamagedStateFiles(dbPrefix).length;
+  };
+  assert.equal(countProblemsAtStart(), 0);
+  const store = new StateStore({ dbPrefix }, { log, health: newHealth() });
+  store.update({});
+  await store.flush();
+  assert.equal(countProblemsAtStart(), 0);
+  rmSync(store.path);
+  assert.deepEqual([countProblemsAtStart(), countProblemsAtStart()], [1, 1]);
 });
