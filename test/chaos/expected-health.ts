@@ -11,6 +11,7 @@ import {
   type Rule,
   reachableFrom,
   runningMembers,
+  workloadsOn,
 } from './model.js';
 
 export interface ExpectedHealth {
@@ -36,6 +37,9 @@ function listProblems(model: Model, host: Host): string[] {
     reachable.includes(gateway) && !gateway.brokenLans.includes(lan);
   return [
     ...(host.hasClosedPorts ? ['the firewall blocks the ports of the router'] : []),
+    ...workloadsOn(model, host)
+      .filter(({ isPortDown }) => isPortDown)
+      .map(({ id }) => `the port of ${id} is down`),
     // A router that was shut down on purpose is not a problem for the other hosts.
     ...members(model)
       .filter((other) => !reachable.includes(other) && other.router !== 'stopped')
@@ -63,6 +67,7 @@ export function expectHealth(model: Model, host: Host): ExpectedHealth {
     ['narrowPath', all.some(({ mtu }) => mtu < 1500), /MTU/],
     ['badLink', true, /avoided|packet loss/],
     ['portTaken', host.takenPort !== null, /another program|in use/],
+    ['operatorFirewall', all.some(({ blocksInternet }) => blocksInternet), /198\.51\.100\.80/],
     ['oldPassword', host.hasOldPassword, /not the current network password/],
     ['diskFull', all.some(({ isDiskFull }) => isDiskFull), /space|disk|save/],
     ['natNeedsRelay', reachableFrom(model, host).length < runningMembers(model).length, /./],

@@ -220,6 +220,17 @@ export function expectInternet(model: Model, host: Host): Expectation {
   return link.result === 'open' ? { result: 'open', source: publicAddress(exit) } : link;
 }
 
+/** Applies the operator's own firewall rules to Internet traffic that leaves through `host`. */
+function expectFirewalls(model: Model, host: Host, isFromWorkload: boolean): Expectation {
+  const exit = model.hosts.find(({ id }) => id === host.exit);
+  return (isFromWorkload && host.blocksInternet) || exit?.blocksInternet
+    ? blocked("the operator's firewall drops it")
+    : OPEN;
+}
+
+export const isCutOff = (model: Model, { id }: Endpoint): boolean =>
+  model.workloads.some((workload) => workload.id === id && workload.isPortDown);
+
 /**
  * Returns what should happen when `from` connects to `to`, or null if Weave Net has no part in
  * that connection.
@@ -232,6 +243,7 @@ export function expectTraffic(
   forwarders: Forwarders,
 ): Expectation | null {
   if (from.id === to.id || from.kind === 'internet' || to.kind === 'outsider') return null;
+  if (isCutOff(model, from) || isCutOff(model, to)) return broken('a bridge port is down');
   if (from.kind === 'outsider') {
     if (to.kind === 'internet') return null;
     if (to.kind === 'printer') {
@@ -251,10 +263,12 @@ export function expectTraffic(
     const route = approvedRoutes(model, from.lan).find(({ masquerades }) => !masquerades);
     const gateway = route && hostById(model, route.gateway);
     if (gateway === undefined || gateway.exit === null) return null;
-    return all(expectInternet(model, gateway), expectLanPort(gateway, from.lan));
+    const firewalls = expectFirewalls(model, gateway, false);
+    return all(expectInternet(model, gateway), expectLanPort(gateway, from.lan), firewalls);
   }
   if (to.kind === 'internet') {
-    return all(expectInternet(model, from.host), expectForwarding(from, forwarders));
+    const firewalls = expectFirewalls(model, from.host, from.kind !== 'host');
+    return all(expectInternet(model, from.host), expectForwarding(from, forwarders), firewalls);
   }
   if (to.kind === 'printer') {
     const path = expectToLan(model, from, from.host, to, protocol);

@@ -19,10 +19,13 @@ export interface Scenario {
 
 /** Operations that others depend on, which are therefore chosen more often. */
 const WEIGHTS: Readonly<Record<string, number>> = {
-  ...{ attach: 3, join: 2, allow: 3, 'create-vm': 3 },
-  ...{ 'offer-lan': 4, 'approve-route': 8, 'offer-exit': 2, 'use-exit': 6, 'break-lan-port': 2 },
-  ...Object.fromEntries(Object.keys(REPAIRS).map((name) => [name, 3])),
+  ...{ attach: 2, join: 2, allow: 3, 'create-vm': 3 },
+  ...{ 'offer-lan': 4, 'approve-route': 8, 'offer-exit': 2, 'use-exit': 6 },
+  ...Object.fromEntries(Object.keys(REPAIRS).map((name) => [name, 2])),
 };
+
+/** Steps that build the chosen features up before the first fault. */
+const BUILD_UP_STEPS = 6;
 
 /** Returns the step that a reference means in the model's current state, if it is possible. */
 export function findStep(model: Model, { operation, title }: StepReference): Step | undefined {
@@ -30,19 +33,19 @@ export function findStep(model: Model, { operation, title }: StepReference): Ste
 }
 
 /**
- * Chooses the operations of one scenario. Leaving most of them out lets the rest repeat and meet
+ * Chooses some operations from some groups. Leaving most of them out lets the rest repeat and meet
  * each other (Groce et al., "Swarm Testing", ISSTA 2012).
  */
-function chooseOperations(random: Random): string[] {
-  const some = (groups: object[], share: number): string[] => {
-    const chosen = groups.filter(() => random.chance(share));
-    return (chosen.length > 0 ? chosen : [random.pick(groups)]).flatMap(Object.keys);
-  };
-  const names = [...some(Object.values(FEATURES), 0.45), ...some(Object.values(FAULTS), 0.5)];
-  return [...names, ...Object.keys(REPAIRS)].flatMap((name) =>
-    Array<string>(WEIGHTS[name] ?? 1).fill(name),
-  );
+function chooseOperations(random: Random, groups: readonly object[], share: number): string[] {
+  const first = random.pick(groups);
+  return groups
+    .filter((group) => group === first || random.chance(share))
+    .flatMap(Object.keys)
+    .filter((name) => name in WEIGHTS || random.chance(0.6));
 }
+
+const weighted = (names: readonly string[]): string[] =>
+  names.flatMap((name) => Array<string>(WEIGHTS[name] ?? 1).fill(name));
 
 export function generateScenario(seed: number, length: number): Scenario {
   const random = createRandom(seed);
@@ -65,7 +68,11 @@ export function generateScenario(seed: number, length: number): Scenario {
   };
   for (let count = 1; count < environment.initialMembers; count++) addStep(['join']);
   for (let count = 0; count < 2; count++) addStep(['attach']);
-  const operations = chooseOperations(random);
+  const features = chooseOperations(random, Object.values(FEATURES), 0.3);
+  const faults = chooseOperations(random, Object.values(FAULTS), 0.3);
+  const builders = weighted(features.filter((name) => name in WEIGHTS));
+  for (let count = 0; count < BUILD_UP_STEPS; count++) addStep(builders);
+  const operations = weighted([...features, ...faults, ...faults, ...Object.keys(REPAIRS)]);
   while (steps.length < length && addStep(operations));
   while (addStep(Object.keys(REPAIRS)));
   return { seed, environment, steps };

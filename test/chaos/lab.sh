@@ -170,6 +170,9 @@ router_pid() { on "$1" "pgrep --oldest --full '^(\S*/)?(weaver|node \S*router/ma
 # Prints the IPv4 address of a workload: HOST WORKLOAD
 address_of() { on "$1" ip -n "$2" -4 -o address show ethwe | sed -n 's/.* inet \([^ ]*\).*/\1/p;q'; }
 
+# Prints the name of a workload's bridge port: HOST WORKLOAD
+port_of() { on "$1" ip -o link | sed -n "s/^[0-9]*: \([^@]*\)@.* link-netns $2\b.*/\1/p"; }
+
 delete_workload() { on "$1" "ip netns pids $2 | xargs -r kill -KILL; ip netns del $2"; }
 
 # Starts a VM, which is a namespace with a DHCP client: HOST VM HOSTNAME MAC dhcp-mtu|ignore-mtu

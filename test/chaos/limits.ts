@@ -15,6 +15,7 @@ export const LIMITS = {
     'traffic is unprotected until the router has started',
   ],
   flushedFirewall: ['docs/security.md', 'While nftables is flushed'],
+  operatorFirewall: ['docs/manual.md', 'that block particular addresses or ports'],
   udpBlocked: ['docs/manual.md', '`weave doctor` names the port to open'],
   narrowPath: ['docs/manual.md', 'If a path between hosts is too narrow for that MTU'],
   badLink: ['docs/manual.md', 'fails twice within two minutes'],

@@ -32,6 +32,8 @@ export interface Host extends HostEnvironment {
   hasClosedPorts: boolean;
   isUdpBlocked: boolean;
   isDiskFull: boolean;
+  /** Whether the operator's firewall drops what the host forwards from the overlay to the Internet. */
+  blocksInternet: boolean;
   /** Whether the host has its second public address. */
   hasMoved: boolean;
   /** Whether `weave expose` has opened the overlay to other machines. */
@@ -52,6 +54,8 @@ export interface Workload {
   names: string[];
   /** False for a VM that is shut down. */
   isRunning: boolean;
+  /** Whether the operator has set the workload's bridge port down. */
+  isPortDown?: boolean;
   /** The MAC address of a VM, and whether its guest applies the MTU from DHCP. */
   readonly guest?: { readonly mac: string; readonly usesDhcpMtu: boolean };
 }
@@ -99,6 +103,7 @@ export function createModel(environment: Environment): Model {
       hasClosedPorts: host.firewall === 'closed',
       isUdpBlocked: false,
       isDiskFull: false,
+      blocksInternet: false,
       hasMoved: false,
       brokenLans: [],
     }),

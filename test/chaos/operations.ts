@@ -57,7 +57,7 @@ function withAdmin(model: Model, hosts: Host[], steps: (host: Host, admin: Host)
   return hosts.flatMap((host) => admins.flatMap((admin) => steps(host, admin)));
 }
 
-/** Calls `steps` for each workload of a kind whose host can save a change. */
+/** Calls `steps` for each connected workload of a kind whose host can save a change. */
 function withWorkloads(
   model: Model,
   kind: Workload['kind'],
@@ -65,7 +65,7 @@ function withWorkloads(
 ): Step[] {
   return usableHosts(model).flatMap((host) =>
     workloadsOn(model, host)
-      .filter((workload) => workload.kind === kind)
+      .filter((workload) => workload.kind === kind && !workload.isPortDown)
       .flatMap((workload) => steps(workload, host)),
   );
 }
@@ -276,6 +276,9 @@ const MEMBERSHIP: Record<string, Operation> = {
 
 // Workloads and the host's own address
 
+const attachCommand = ({ id, names }: Workload): string =>
+  `weave attach ${names.map((name) => `--name ${name} `).join('')}${id}`;
+
 const WORKLOADS: Record<string, Operation> = {
   attach: (model) =>
     runningMembers(model).flatMap((host) =>
@@ -301,13 +304,8 @@ const WORKLOADS: Record<string, Operation> = {
       ),
     ),
   'attach-again': (model) =>
-    withWorkloads(model, 'namespace', ({ id, names }, host) => [
-      {
-        title: id,
-        commands: [
-          on(host, `weave attach ${names.map((name) => `--name ${name} `).join('')}${id}`),
-        ],
-      },
+    withWorkloads(model, 'namespace', (workload, host) => [
+      { title: workload.id, commands: [on(host, attachCommand(workload))] },
     ]),
   'attach-with-taken-address': (model) =>
     withWorkloads(model, 'namespace', (workload, host) =>
@@ -456,12 +454,14 @@ const VMS: Record<string, Operation> = {
     withWorkloads(model, 'vm', (vm, host) => {
       // The name of a protected VM stays reserved until the VM is detached.
       if (isProtected(vm, host)) return [];
-      const step = createVm(model, vm.id, host, true);
-      const apply = (): void => {
-        step.apply?.();
-        model.hasAbandonedLeases = true;
-      };
-      return [{ ...step, apply }];
+      return [host, ...hostsIfHealthy(model)].map((newHost) => {
+        const step = createVm(model, vm.id, newHost, true);
+        const apply = (): void => {
+          step.apply?.();
+          model.hasAbandonedLeases = true;
+        };
+        return { ...step, apply };
+      });
     }),
   'stop-vm': (model) =>
     withWorkloads(model, 'vm', (vm) => [
@@ -651,6 +651,8 @@ const EXIT_NODES: Record<string, Operation> = {
   'offer-exit': (model) =>
     hostsIfHealthy(model)
       .filter(({ exit }) => exit === null && !model.environment.usesKernelPath)
+      // At least one host must be left to use the exit nodes.
+      .filter((host) => members(model).some((other) => other !== host && !other.offersExit))
       .map((host) => ({
         title: host.id,
         commands: [on(host, 'weave route add default'), 'renew_leases'],
@@ -695,7 +697,8 @@ function loseMemory(model: Model, host: Host): void {
 
 function boot(host: Host): void {
   const hasClosedPorts = host.firewall === 'closed';
-  Object.assign(host, { isPowered: true, router: 'running', hasClosedPorts, brokenLans: [] });
+  Object.assign(host, { isPowered: true, router: 'running', hasClosedPorts });
+  Object.assign(host, { brokenLans: [], blocksInternet: false });
 }
 
 const powerOff = (model: Model, host: Host): string[] => [
@@ -750,9 +753,77 @@ const RESTARTS: Record<string, Operation> = {
   })),
 };
 
+/**
+ * Returns the state files that a host can lose, each with the commands that an operator would use
+ * to restore its contents.
+ */
+function listRestorableFiles(model: Model, host: Host): [string, string[]][] {
+  const workloads = workloadsOn(model, host);
+  // Nothing on the host could tell the router again about a stopped VM or a former name.
+  const isVisible = workloads.every(({ isRunning, isPortDown }) => isRunning && !isPortDown);
+  if (!isVisible || host.formerNames.length > 0 || host.exit === 'gone') return [];
+  const exit = host.exit === null ? null : hostById(model, host.exit);
+  if (members(model).length < 2 || exit?.offersExit === false) return [];
+  const settings = [
+    ...(host.isOpen ? ['weave expose'] : []),
+    ...model.routes
+      .filter(({ gateway }) => gateway === host.id)
+      .map(
+        ({ lan, masquerades }) =>
+          `weave route add ${subnetOf(lan)}${masquerades ? '' : ' --no-masquerade'}`,
+      ),
+    ...host.declinedLans.map((lan) => `weave route decline ${subnetOf(lan)}`),
+    ...(host.offersExit ? ['weave route add default'] : []),
+    ...(exit === null ? [] : [`weave route use ${exit.name}`]),
+  ];
+  return [
+    ['ipam.json', []],
+    ['ipam.journal', []],
+    ['workloads.json', workloads.filter(({ kind }) => kind === 'namespace').map(attachCommand)],
+    ['state.json', settings],
+  ];
+}
+
+const BLOCK_INTERNET = 'FORWARD -i weave -d 198.51.100.80 -j DROP';
+
+const setPort = (host: Host, { id }: Workload, state: 'up' | 'down'): string =>
+  on(host, `ip link set $(port_of ${host.id} ${id}) ${state}`);
+
 const HOST_FAULTS: Record<string, Operation> = {
+  'damage-state': (model) =>
+    hostsIfHealthy(model).flatMap((host) =>
+      listRestorableFiles(model, host).map(([file, restore]) => ({
+        title: `${file} on ${host.id}`,
+        commands: [
+          killRouter(host),
+          on(host, `truncate --no-create --size=20 /var/lib/weave/weave${file}`),
+          // The pause gives unprotected traffic time to arrive.
+          on(host, 'weave launch; sleep 2'),
+          ...restore.map((command) => on(host, command)),
+          on(host, 'rm -f /var/lib/weave/*.damaged-*'),
+          'renew_leases',
+        ],
+      })),
+    ),
+  'set-port-down': (model) =>
+    withWorkloads(model, 'namespace', (workload, host) => [
+      {
+        title: workload.id,
+        commands: [setPort(host, workload, 'down')],
+        apply: () => Object.assign(workload, { isPortDown: true }),
+      },
+    ]),
+  'block-internet': (model) =>
+    usableHosts(model)
+      .filter(({ blocksInternet }) => !blocksInternet)
+      .map((host) => ({
+        title: host.id,
+        commands: [on(host, `iptables -I ${BLOCK_INTERNET}`)],
+        apply: () => Object.assign(host, { blocksInternet: true }),
+      })),
   'flush-firewall': onAnyHost((host) => ({
     commands: [on(host, 'nft flush ruleset')],
+    apply: () => Object.assign(host, { blocksInternet: false }),
     suspendsProtection: true,
   })),
   'flush-routing-rules': onAnyHost((host) => ({
@@ -841,6 +912,14 @@ export const REPAIRS: Record<string, Operation> = {
         title: host.id,
         commands: [`unblock_udp ${host.id}`],
         apply: () => Object.assign(host, { isUdpBlocked: false }),
+      })),
+  'set-port-up': (model) =>
+    model.workloads
+      .filter(({ isPortDown }) => isPortDown)
+      .map((workload) => ({
+        title: workload.id,
+        commands: [setPort(hostById(model, workload.host), workload, 'up')],
+        apply: () => Object.assign(workload, { isPortDown: false }),
       })),
   'free-disk': (model) =>
     model.hosts

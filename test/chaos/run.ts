@@ -17,7 +17,7 @@ const HELP = `npm run chaos [-- OPTION...]
   --minutes N          Start no step after this time (default: 10).
   --seed N             The seed of the first scenario; the next has N+1 (default: random).
   --scenarios N        Stop after this many scenarios.
-  --steps N            Steps in each scenario (default: 30).
+  --steps N            Steps in each scenario (default: 35).
   --jobs N             Scenarios that run at the same time (default: 2).
   --reduce-minutes N   Further time for shortening a failure (default: 10).
   --keep-going         Continue with the next seed after a failure, and don't shorten it.
@@ -31,7 +31,7 @@ const { values } = parseProgramOptions({
     minutes: { type: 'string', default: '10' },
     seed: { type: 'string', default: `${randomInt(1e9)}` },
     scenarios: { type: 'string', default: 'Infinity' },
-    steps: { type: 'string', default: '30' },
+    steps: { type: 'string', default: '35' },
     jobs: { type: 'string', default: '2' },
     'reduce-minutes': { type: 'string', default: '10' },
     'keep-going': { type: 'boolean' },

@@ -7,6 +7,7 @@ import {
   expectInternet,
   expectName,
   expectTraffic,
+  isCutOff,
   isOnOverlay,
   listEndpoints,
   listOverlayEndpoints,
@@ -145,7 +146,9 @@ export function listTrafficChecks(sandbox: Sandbox, model: Model, seen: Observat
 
 export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation): Check[] {
   const endpoints = listOverlayEndpoints(model);
-  const clients = endpoints.filter(({ host }) => isRunning(host) && host.role !== 'removed');
+  const clients = endpoints
+    .filter(({ host }) => isRunning(host) && host.role !== 'removed')
+    .filter((client) => !isCutOff(model, client));
   const addresses = (owners: readonly Endpoint[]): string[] =>
     owners.flatMap((owner) => addressOf(owner, seen) ?? []);
   return clients.flatMap((client) => {
