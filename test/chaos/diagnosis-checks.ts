@@ -1,10 +1,12 @@
 /** Compares what `weave status`, `doctor`, `trace`, `ping` and `ps` say with the model. */
 
+import { isDeepStrictEqual } from 'node:util';
 import { OPEN_PORTS } from './environment.js';
 import { expectHealth, targetExists } from './expected-health.js';
 import { expectTraffic, listOverlayEndpoints } from './expected-traffic.js';
 import {
   type Host,
+  hostById,
   isCut,
   isMember,
   isRunning,
@@ -183,16 +185,26 @@ function checkWorkloadList(sandbox: Sandbox, model: Model, host: Host, seen: Obs
   };
 }
 
-/** Returns the status check for every host, and a random sample of the slower checks. */
+/**
+ * Returns the status check for every host, and a random sample of the slower checks.
+ * @param before The model before the step. The sample prefers the hosts that the step changed.
+ */
 export function listDiagnosisChecks(
   sandbox: Sandbox,
-  model: Model,
+  [before, model]: readonly [Model, Model],
   seen: Observation,
   random: Random,
 ): Check[] {
   const hosts = model.hosts.filter(isRunning);
   if (hosts.length === 0) return [];
-  const sample = random.pick(hosts);
+  const stateOf = (state: Model, { id }: Host) => {
+    const host = hostById(state, id);
+    return [host, workloadsOn(state, host), state.hosts.find(({ id }) => id === host.exit)];
+  };
+  const changed = hosts.filter(
+    (host) => !isDeepStrictEqual(stateOf(before, host), stateOf(model, host)),
+  );
+  const sample = random.pick(changed.length > 0 && random.chance(0.7) ? changed : hosts);
   return [
     ...hosts.map(
       (host) => async () => judge('status', model, host, await runStatus(sandbox, host)),

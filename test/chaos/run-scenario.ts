@@ -168,7 +168,7 @@ class ScenarioRun {
       ({ role }, index) => role === null && before.hosts[index]?.role !== null,
     );
     await this.#settle([
-      ...listDiagnosisChecks(sandbox, model, seen, random),
+      ...listDiagnosisChecks(sandbox, [before, model], seen, random),
       ...justReset.map((host) => checkLeftovers(sandbox, host)),
     ]);
   }
