@@ -116,8 +116,8 @@ export const trace: Command = {
 };
 
 /**
- * Resolves a name or address, and finds out which host it is on. If the router does not know the
- * host, the address is pinged and the reply identifies the host.
+ * Resolves a name or address, and finds out which host it is on. An overlay address is pinged, and
+ * the reply identifies the host. Without a reply, `peer` is null, unless the host is absent.
  * @param hasRoutes Whether to treat an address in an advertised network as being on its gateway.
  */
 async function locate(
@@ -136,10 +136,10 @@ async function locate(
     .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength);
   const route = routes.find(({ activeGateway }) => activeGateway !== null);
   if (route !== undefined) return { ...found, peer: route.activeGateway };
-  if (found.peer !== null) return found;
+  if (found.peer !== null && found.peer !== report.Router.Name) return found;
   if (routes.length === 0) await assertOnOverlay(found, report, context);
-  const { peer } = await router.call(PING_ENDPOINT, { address: found.address });
-  return { ...found, peer };
+  const { peer, milliseconds } = await router.call(PING_ENDPOINT, { address: found.address });
+  return { ...found, peer: milliseconds === null ? null : (found.peer ?? peer) };
 }
 
 /**

@@ -24,6 +24,7 @@ import { type Check, type Violation, violation } from './violation.js';
 
 /** Bytes that the encrypted data path adds to a packet, as the manual's MTU of 1412 shows. */
 const OVERHEAD_BYTES = 88;
+const OPEN_KERNEL_PATH_PORT = 'iptables -A INPUT -p udp --dport 6784 -j ACCEPT';
 const FIREWALL_COMMAND = /^(nft|iptables|ip6tables)\S* /;
 /** More than enough rounds of `weave doctor` and its fixes to open all of the router's ports. */
 const MAX_FIX_ROUNDS = 6;
@@ -109,7 +110,9 @@ export async function openFirewall(
     for (const fix of fixes) await paste(`on ${host.id} '${fix.replaceAll("'", "'\\''")}'`);
     pasted.push(...fixes);
   }
-  if (members(model).length > 1) await paste(`on ${host.id} '${OPEN_PORTS.join('; ')}'`);
+  // A lone host has no peer for the kernel path, so doctor cannot test its port yet.
+  const fromManual = members(model).length > 1 ? OPEN_PORTS : [OPEN_KERNEL_PATH_PORT];
+  await paste(`on ${host.id} '${fromManual.join('; ')}'`);
   host.hasClosedPorts = false;
   return [];
 }

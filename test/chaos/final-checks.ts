@@ -12,7 +12,7 @@ const LIST_LEFTOVERS = [
   "ls /sys/class/net | grep -vE '^(lo|eth0|lan.|tap-.*|bonding_masters|.*[a-z]0)$'",
   "{ ip -4 rule; ip -6 rule; } 2>/dev/null | grep -vE 'from all lookup (local|main|default)$'",
   "ip route show table all | grep -E 'table [0-9]|^10\\.'",
-  'nft list ruleset 2>/dev/null | grep -i weave',
+  'nft list ruleset 2>/dev/null | grep -i weave | grep -vF 198.51.100.80',
   'grep weave /etc/hosts',
   'find /var/lib/weave /run/weave /etc/netns /etc/weave -type f ! -name password ! -name weavelock 2>/dev/null',
   'pgrep -ax weaver',

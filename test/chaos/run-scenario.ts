@@ -25,6 +25,7 @@ import { type Check, type Violation, violation } from './violation.js';
  * minute each.
  */
 const SETTLE_MS = 75_000;
+const SLOW_MS = 15_000;
 const RETRY_INTERVAL_MS = 500;
 const STACK_TRACE = /^\s+at .*\.js:\d+/m;
 
@@ -35,7 +36,8 @@ export interface RunOptions {
   readonly shouldStop?: () => boolean;
   /** Matches known violations, as `KIND: SUBJECT: DETAIL`, which then don't end the scenario. */
   readonly ignore?: RegExp | undefined;
-  readonly onStep?: (step: StepReference, elapsedMs: number) => void;
+  /** @param slowest The last violation that took long to disappear, if there was one. */
+  readonly onStep?: (step: StepReference, elapsedMs: number, slowest?: Violation) => void;
   /** Called while the hosts still exist, so that they can be inspected. */
   readonly onViolation?: (sandbox: Sandbox, failure: RunResult) => void;
 }
@@ -64,6 +66,7 @@ class ScenarioRun {
   readonly #scenario: Scenario;
   readonly #options: RunOptions;
   readonly #model: Model;
+  #slowest: Violation | undefined;
   #seen: Observation = { ipv4: new Map(), ipv6: new Map(), forwarders: new Set() };
 
   constructor(sandbox: Sandbox, scenario: Scenario, options: RunOptions) {
@@ -91,7 +94,8 @@ class ScenarioRun {
       this.steps.push(reference);
       this.commands.push(`# ${reference.operation} ${reference.title}`);
       await this.#runStep(step, next);
-      onStep?.(reference, performance.now() - startedMs);
+      onStep?.(reference, performance.now() - startedMs, this.#slowest);
+      this.#slowest = undefined;
     }
     if (isWhole(model)) await this.#finish();
   }
@@ -112,6 +116,7 @@ class ScenarioRun {
       const waitedMs = performance.now() - startedMs;
       const results = await Promise.all(failing.map((check) => check()));
       if (waitedMs > SETTLE_MS) this.#assertNone(results.flat());
+      if (waitedMs > SLOW_MS) this.#slowest = results.flat()[0] ?? this.#slowest;
       failing = failing.filter((_, index) => results[index]?.some((one) => this.#isReported(one)));
       if (failing.length > 0) await delay(RETRY_INTERVAL_MS + waitedMs / 6);
     }

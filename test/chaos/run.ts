@@ -80,8 +80,11 @@ async function runScenarios(): Promise<void> {
       checkout,
       ignore,
       shouldStop: () => performance.now() > deadlineMs,
-      onStep: ({ operation, title }, elapsedMs) =>
-        printProgress(`seed ${seed}: ${operation} ${title} (${(elapsedMs / 1000).toFixed(1)} s)`),
+      onStep({ operation, title }, elapsedMs, slowest) {
+        const wait = slowest ? `, waited for ${slowest.kind} on ${slowest.subject}` : '';
+        const seconds = (elapsedMs / 1000).toFixed(1);
+        printProgress(`seed ${seed}: ${operation} ${title}${wait} (${seconds} s)`);
+      },
       onViolation(sandbox, failure) {
         console.log(formatFailure(seed, failure));
         if (values.inspect) sandbox.runInteractiveShell();

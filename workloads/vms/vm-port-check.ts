@@ -123,7 +123,7 @@ async function checkPort(
     return createWarning(
       'vm-without-address',
       subject,
-      'the VM has sent a DHCP request, but has no address yet',
+      'the VM has not yet received an address by DHCP, or sent traffic from a static one',
     );
   }
   const result =

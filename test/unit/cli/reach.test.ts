@@ -77,16 +77,17 @@ function meshReport(): RouterStatusReport {
   };
 }
 
+const answer = (milliseconds: number, peer: string) => ({ milliseconds, mac: null, peer });
+
 async function mesh(t: Parameters<typeof fixture>[0], running = true): Promise<CliFixture> {
   const made = await fixture(t, running);
   made.control.reporter.base = meshReport();
   made.control.attachments.attached = [
     { target: 'blue', container: null, mac: '02:00:00:00:00:01', cidrs: ['10.32.0.1/12'] },
   ];
+  made.control.peers.pings.set('10.32.0.1', answer(0.1, H1));
   return made;
 }
-
-const answer = (milliseconds: number, peer: string) => ({ milliseconds, mac: null, peer });
 
 test('weave ping shows the path, each reply and the packet loss', async (t) => {
   const { control, weave } = await mesh(t);
@@ -202,10 +203,17 @@ test('weave trace shows each host and connection along the path', async (t) => {
   assert.equal(lines[4], 'web (10.32.0.9) on host3');
   const json = JSON.parse((await weave(['trace', 'host3', 'host1', '--output=json'])).stdout);
   assert.deepEqual(json.hops, [H3, H2, H1]);
-  control.peers.pings.clear();
   const lost = await weave(['trace', 'blue', '10.32.7.7']);
   assert.equal(lost.code, 1);
   assert.match(lost.stdout, /FAULT: no reply from 10\.32\.7\.7/);
+});
+
+test('weave trace reports a local workload that does not answer', async (t) => {
+  const { control, weave } = await mesh(t);
+  control.peers.pings.clear();
+  const { code, stdout } = await weave(['trace', 'host1', 'blue']);
+  assert.equal(code, 1);
+  assert.match(stdout, /FAULT: no reply from blue/);
 });
 
 test('weave trace says whether access rules apply to a host', async (t) => {
