@@ -208,6 +208,7 @@ export class RouterInstance {
       ...shared,
       mesh,
       authority,
+      enableForwarding: () => lans.check(),
       setPeerLookup: (lookUp) => peering.unresolved.setPreferredLookup(lookUp),
     });
     this.#use('exit node', exitNode);

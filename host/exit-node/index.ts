@@ -19,14 +19,18 @@ const useRequest = z.strictObject({ host: z.string().min(1).max(300) });
  */
 export async function startExitNodeFeature(
   config: ExitNodeConfig,
-  deps: ExitNodeDeps,
+  deps: ExitNodeDeps & { readonly enableForwarding: () => Promise<void> },
 ): Promise<ExitNodeFeature> {
   const service = new ExitNodeService(config, deps);
   await service.check();
   const { use, check } = ExitNodeEndpoints;
   return {
     routes: [
-      createPostRoute(use, useRequest, async ({ host }) => ({ summary: await service.use(host) })),
+      createPostRoute(use, useRequest, async ({ host }) => {
+        const summary = await service.use(host);
+        await deps.enableForwarding();
+        return { summary };
+      }),
       createGetRoute(check, async () => ({ checks: await service.diagnose() }), {
         mayBlock: true,
       }),

@@ -28,6 +28,8 @@ export interface LanGateway
    * can remove the routes.
    */
   stopChecks(): Promise<void>;
+  /** Applies changed settings now, instead of at the next periodic check. */
+  check(): Promise<void>;
 }
 
 /**
@@ -65,6 +67,7 @@ export function createLanGateway(config: LanGatewayConfig, deps: LanRouteService
     listRouted: () => service.listRouted(),
     isGatewayFor: (gateway, address) => service.isGatewayFor(gateway, address),
     clusterDns: () => service.clusterDns(),
+    check: () => service.check(),
     stopChecks: () => service.stop(),
   };
 }

@@ -15,6 +15,8 @@ const MIN_INTERVAL_MS = 1000;
 const MAX_INTERVAL_MS = 30_000;
 /** Maximum number of LAN addresses to ping in one discovery round. */
 const MAX_CANDIDATES = 16;
+/** How long every ARP request must go unanswered before the LAN counts as silent. */
+export const SILENCE_MS = 8000;
 
 interface SurveyState {
   /** The inputs of the last LAN survey as JSON. A change triggers a new survey immediately. */
@@ -28,6 +30,8 @@ export class LanSurvey {
   readonly #prober: LanProber;
   readonly #nowMs: () => number;
   readonly #states = new Map<string, SurveyState>();
+  /** For each network, since when the interface has had neighbours, but none that is resolved. */
+  readonly #unansweredSinceMs = new Map<string, number>();
 
   constructor(prober: LanProber, nowMs: () => number) {
     this.#prober = prober;
@@ -36,6 +40,11 @@ export class LanSurvey {
 
   probeTargets(network: string): Ip[] {
     return this.#states.get(network)?.probeTargets ?? [];
+  }
+
+  /** Returns whether this host asks for machines on the network's interface, and none answers. */
+  isSilent(network: string): boolean {
+    return this.#nowMs() - (this.#unansweredSinceMs.get(network) ?? Infinity) >= SILENCE_MS;
   }
 
   /**
@@ -53,9 +62,13 @@ export class LanSurvey {
     const last = this.#states.get(network);
     const gatewayAddresses = others.flatMap(({ offer }) => offer.nic?.address ?? []);
     const known = this.probeTargets(network);
-    const neighbours = this.#prober
-      .neighbours(device)
-      .flatMap(({ address, isResolved }) => (isResolved ? address : []));
+    const cached = this.#prober.neighbours(device);
+    const resolved = cached.filter(({ isResolved }) => isResolved);
+    if (resolved.length > 0 || cached.length === 0) this.#unansweredSinceMs.delete(network);
+    else if (!this.#unansweredSinceMs.has(network))
+      this.#unansweredSinceMs.set(network, this.#nowMs());
+    // Keep asking a silent LAN, to notice when it answers again.
+    const neighbours = (this.isSilent(network) ? cached : resolved).map(({ address }) => address);
     const candidates = [...new Set([...known, ...(suggested ?? []), ...neighbours])]
       .filter((one) => cidrContains(parseCidr(network), one) && !gatewayAddresses.includes(one))
       .slice(0, MAX_CANDIDATES);

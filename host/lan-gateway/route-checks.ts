@@ -22,6 +22,8 @@ interface RoutedStatus {
   /** The gateway's overlay address. */
   readonly via: Ip;
   readonly probeTargets: readonly Ip[];
+  /** Whether no machine on the LAN answers the gateway. */
+  readonly isSilent: boolean;
   /**
    * The static route that LAN machines need in order to reply to overlay addresses, or null if none
    * is needed because the gateway masquerades.
@@ -77,6 +79,10 @@ export function findRouteProblems(status: LanRouteStatus, isForwarding: boolean)
     ),
   );
   if (kind === 'blocked') return [createFault('route-blocked', subject, text), ...problems];
+  if (status.kind === 'routed' && status.isSilent) {
+    const fix = `check the cable, switch port and VLAN of ${status.gateway}`;
+    problems.push(createWarning('lan-silent', subject, `${text}, which no machine answers`, fix));
+  }
   if (kind !== 'routed' || isForwarding) return problems;
   const effect = `workloads on this host cannot reach ${network}, because IP forwarding is disabled`;
   return [

@@ -52,6 +52,8 @@ const offerSchema = savedOfferSchema.extend({
   probeTargets: z.array(addressSchema).max(MAX_PROBE_TARGETS),
   /** Whether the gateway's interface has a carrier, but nothing on the LAN answers it. */
   isCutOff: z.boolean().default(false),
+  /** Whether every ARP request that the gateway's kernel sends on the LAN goes unanswered. */
+  isSilent: z.boolean().default(false),
   /** Addresses from the gateway's ARP cache, listed while a gateway of its site does not answer. */
   neighbours: z.array(addressSchema).max(MAX_NEIGHBOURS).default([]),
 });

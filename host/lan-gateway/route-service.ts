@@ -202,7 +202,7 @@ export class LanRouteService {
     this.#workloadRoutes = new WorkloadLanRoutes(bridge, this.#routeStatuses.length > 0, deps);
     this.#endChecks = [
       env.scheduler.every(500, 'workload LAN routes', () => this.#syncWorkloadRoutes()),
-      env.scheduler.every(500, 'LAN route check', () => this.#check()),
+      env.scheduler.every(500, 'LAN route check', () => this.check()),
       env.scheduler.every(1000, 'LAN survey', () => this.#surveyLans()),
     ];
   }
@@ -223,7 +223,7 @@ export class LanRouteService {
   async change(request: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
     const { store, authority } = this.#deps;
     const isSigned = this.#change(request);
-    await this.#check();
+    await this.check();
     await Promise.all([store.flush(), authority?.flush()]);
     return { isSigned };
   }
@@ -438,7 +438,8 @@ export class LanRouteService {
     return [...new Set([...selections.keys(), ...approved])].slice(0, MAX_ROUTES);
   }
 
-  async #check(): Promise<void> {
+  /** Applies the routes, if anything that they depend on has changed. */
+  async check(): Promise<void> {
     const { store, isSynced } = this.#deps;
     const { routes, routeChoices, isExitNode } = store.state;
     const selections = this.#select();
@@ -514,10 +515,10 @@ export class LanRouteService {
       for (const candidate of available) {
         const { name, addresses, offer } = candidate;
         const via = addresses.find(isOnLink);
-        const [gateway, { probeTargets }] = [this.#nicknameOf(name), offer];
+        const [gateway, { probeTargets, isSilent }] = [this.#nicknameOf(name), offer];
         if (via === undefined) continue;
         const returnRoute = this.#returnRoute(candidate);
-        return { ...common, kind: 'routed', gateway, via, probeTargets, returnRoute };
+        return { ...common, kind: 'routed', gateway, via, probeTargets, isSilent, returnRoute };
       }
       return { ...common, kind: available.length === 0 ? 'blocked' : 'no-address' };
     });
@@ -704,12 +705,13 @@ export class LanRouteService {
       const addresses = link?.addresses.map((one) => one.address).filter((one) => !isIpv6(one));
       const address = addresses?.find((one) => cidrContains(network, one)) ?? addresses?.[0];
       const { isCutOff = false, neighbours = [] } = this.#monitors.get(saved.network)?.status ?? {};
-      if (isCutOff && link !== null && this.#hasOtherGateway(saved.network)) {
+      const isSilent = this.#survey.isSilent(saved.network);
+      if (link !== null && (isSilent || (isCutOff && this.#hasOtherGateway(saved.network)))) {
         warnings.push(
           createWarning(
             'gateway-cut-off',
             `routes/${saved.network}`,
-            `this host is cut off from ${saved.network}, because neither the other gateways nor any machine answers on ${link.name}`,
+            `this host seems to be cut off from ${saved.network}, because no machine answers on ${link.name}`,
             'check its cable, switch port and VLAN',
           ),
         );
@@ -717,6 +719,7 @@ export class LanRouteService {
       return {
         ...saved,
         isCutOff,
+        isSilent,
         neighbours,
         isActive: obstacle === null,
         nic: link === null || address === undefined ? null : { address, mac: link.mac },
@@ -764,7 +767,11 @@ export class LanRouteService {
         monitor.suggestedTargets,
       );
       // Make the next check publish the results.
-      if (hasProbed || JSON.stringify(monitor.status) !== before) this.#lastInputs = '';
+      const published = this.#records.get(self)?.offers.find((one) => one.network === network);
+      const hasChanged =
+        JSON.stringify(monitor.status) !== before ||
+        published?.isSilent !== this.#survey.isSilent(network);
+      if (hasProbed || hasChanged) this.#lastInputs = '';
     }
   }
 

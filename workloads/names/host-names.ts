@@ -61,8 +61,10 @@ export class HostDnsNameRegistrar {
     const { names, addresses: find, isSynced: knowsOthers, log } = this.#deps;
     const addresses = find();
     const present = [...names.table.entriesOfContainer(HOST_DNS_PSEUDO_CONTAINER_ID)];
-    if (addresses.length > 0 && present.length === 0 && !knowsOthers()) return;
     const hostname = addresses.length === 0 ? null : this.#choose(present[0]?.hostname ?? null);
+    const isCertified =
+      hostname !== null && names.table.guard?.ownerOf(hostname) === this.#localPeer;
+    if (present.length === 0 && !isCertified && !knowsOthers()) return;
     const isRight = ({ hostname: one, data }: DnsNameEntry): boolean =>
       canonicalizeDomainName(one) === hostname && addresses.includes(data);
     for (const { hostname: former, data } of present.filter((entry) => !isRight(entry))) {

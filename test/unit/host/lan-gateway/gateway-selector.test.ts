@@ -47,6 +47,7 @@ class Client {
       nic: null,
       probeTargets: [],
       isCutOff: false,
+      isSilent: false,
       neighbours: [],
     };
     const offers = [{ network: LAN, isActive: true, ...defaults, ...details }];

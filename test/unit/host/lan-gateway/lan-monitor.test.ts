@@ -44,7 +44,15 @@ class TestGateway {
     const nic = { address: addressOf(this.#id), mac: formatMac(this.#id as Mac) };
     const saved = { network: '192.168.1.0/24', rank: 1, site: null, masquerade: true };
     const { sameLan, probeTargets, monitor } = this;
-    const offer = { ...saved, sameLan, nic, isActive: true, probeTargets, ...monitor.status };
+    const offer = {
+      ...saved,
+      sameLan,
+      nic,
+      isActive: true,
+      isSilent: false,
+      probeTargets,
+      ...monitor.status,
+    };
     return { name: this.#id as PeerName, addresses: [], isAvailable: true, offer };
   }
 

@@ -6,6 +6,7 @@ import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../core/containers.js';
 import { toDnsLabel } from '../../../../core/domain-name.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
+import { HostNameGuard } from '../../../../dns/host-name-guard.js';
 import { DnsNameRegistry } from '../../../../dns/names.js';
 import { parseAddressRecord } from '../../../../dns/record-data.js';
 import { HostDnsNameRegistrar } from '../../../../workloads/names/host-names.js';
@@ -16,10 +17,15 @@ const DOMAIN = 'weave.local.';
 class Mesh {
   readonly #tables: DnsNameRegistry[] = [];
 
-  host(peer: number, nickname: string, former: string | null = null) {
+  host(peer: number, nickname: string, former: string | null = null, guard?: HostNameGuard) {
     const names = new DnsNameRegistry(
       { localPeer: peer as PeerName, domain: DOMAIN },
-      { clock: { nowMs: () => 0, wallMs: () => 1.7e12 }, isKnownPeer: () => true, warn: () => {} },
+      {
+        clock: { nowMs: () => 0, wallMs: () => 1.7e12 },
+        isKnownPeer: () => true,
+        warn: () => {},
+        guard: guard ?? null,
+      },
     );
     this.#tables.push(names);
     const host = { nickname, addresses: [`10.32.0.${peer}`], knowsOthers: true };
@@ -136,4 +142,12 @@ test('a dual-stack host gets A and AAAA records under one name', () => {
   host.addresses = ['10.32.0.7', 'fd00::a20:7'];
   host.check();
   assert.deepEqual(records(), ['p1.weave.local. A 10.32.0.7', 'p1.weave.local. AAAA fd00::a20:7']);
+});
+
+test('a host registers its certified name without waiting for absent hosts', () => {
+  const owners = { nameOf: () => 'db1', ownerOf: () => 1 as PeerName };
+  const host = new Mesh().host(1, 'db1', null, new HostNameGuard(DOMAIN, () => owners));
+  host.knowsOthers = false;
+  host.check();
+  assert.equal(host.name(), 'db1.weave.local.');
 });
