@@ -70,8 +70,12 @@ const TRIES_PER_SIZE = 3;
  * default overlay MTU and the IPv6 minimum MTU, each plus a 14-byte Ethernet header.
  */
 const SHORTER_FRAMES = [1376 + 14, 1280 + 14];
-/** Interval for retrying full-size heartbeats on a path that only carries smaller frames. */
-const RETRY_FULL_MS = 5 * 60_000;
+/**
+ * Bounds of the doubling interval for retrying full-size heartbeats after only a smaller one was
+ * acknowledged. It starts short, because an outage may have ended during a smaller size's turn.
+ */
+const MIN_RETRY_FULL_MS = 1000;
+const MAX_RETRY_FULL_MS = 5 * 60_000;
 
 export type VxlanTunnelState = 'prepared' | 'probing' | 'in-use';
 
@@ -102,6 +106,7 @@ export class VxlanTunnelStateMachine {
   #state: VxlanTunnelState = 'prepared';
   #heartbeatAtMs: number | null = null;
   #retryFullAtMs: number | null = null;
+  #retryFullMs = MIN_RETRY_FULL_MS;
   #heartbeatRequestAtMs: number | null = null;
   /** Deadline for the next heartbeat, after which the peer is considered silent. */
   #silentAtMs: number | null = null;
@@ -323,7 +328,8 @@ export class VxlanTunnelStateMachine {
     }
     if (this.#leaveAtMs !== null && nowMs >= this.#leaveAtMs) this.#leaveSilent(nowMs);
     if (this.#retryFullAtMs !== null && nowMs >= this.#retryFullAtMs) {
-      this.#retryFullAtMs = nowMs + RETRY_FULL_MS;
+      this.#retryFullMs = Math.min(2 * this.#retryFullMs, MAX_RETRY_FULL_MS);
+      this.#retryFullAtMs = nowMs + this.#retryFullMs;
       this.#actions.push({ type: 'send-heartbeat', frameBytes: this.#fullBytes });
     }
     if (this.#heartbeatAtMs !== null && nowMs >= this.#heartbeatAtMs) this.#sendHeartbeat(nowMs);
@@ -407,7 +413,8 @@ export class VxlanTunnelStateMachine {
   #tryUse(nowMs: number): void {
     if (this.#state !== 'probing' || this.#ackedBytes === 0 || !this.#isReceivingHeartbeats) return;
     this.#state = 'in-use';
-    this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? nowMs + RETRY_FULL_MS : null;
+    this.#retryFullMs = MIN_RETRY_FULL_MS;
+    this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? nowMs + this.#retryFullMs : null;
     this.#echoSentMs = nowMs;
     if (this.#isV3Peer) this.#sendControl(FastPathControlMessageType.echo);
     const { remoteIp } = this;

@@ -30,8 +30,8 @@ export class LanSurvey {
   readonly #prober: LanProber;
   readonly #nowMs: () => number;
   readonly #states = new Map<string, SurveyState>();
-  /** For each network, since when the interface has had neighbours, but none that is resolved. */
-  readonly #unansweredSinceMs = new Map<string, number>();
+  /** The addresses that each network's interface has failed to resolve since it last had a reply. */
+  readonly #unanswered = new Map<string, { sinceMs: number; addresses: Ip[] }>();
 
   constructor(prober: LanProber, nowMs: () => number) {
     this.#prober = prober;
@@ -44,7 +44,7 @@ export class LanSurvey {
 
   /** Returns whether this host asks for machines on the network's interface, and none answers. */
   isSilent(network: string): boolean {
-    return this.#nowMs() - (this.#unansweredSinceMs.get(network) ?? Infinity) >= SILENCE_MS;
+    return this.#nowMs() - (this.#unanswered.get(network)?.sinceMs ?? Infinity) >= SILENCE_MS;
   }
 
   /**
@@ -62,13 +62,7 @@ export class LanSurvey {
     const last = this.#states.get(network);
     const gatewayAddresses = others.flatMap(({ offer }) => offer.nic?.address ?? []);
     const known = this.probeTargets(network);
-    const cached = this.#prober.neighbours(device);
-    const resolved = cached.filter(({ isResolved }) => isResolved);
-    if (resolved.length > 0 || cached.length === 0) this.#unansweredSinceMs.delete(network);
-    else if (!this.#unansweredSinceMs.has(network))
-      this.#unansweredSinceMs.set(network, this.#nowMs());
-    // Keep asking a silent LAN, to notice when it answers again.
-    const neighbours = (this.isSilent(network) ? cached : resolved).map(({ address }) => address);
+    const neighbours = this.#readNeighbours(network, device);
     const candidates = [...new Set([...known, ...(suggested ?? []), ...neighbours])]
       .filter((one) => cidrContains(parseCidr(network), one) && !gatewayAddresses.includes(one))
       .slice(0, MAX_CANDIDATES);
@@ -87,5 +81,21 @@ export class LanSurvey {
     const dueMs = this.#nowMs() + intervalMs;
     this.#states.set(network, { inputs, intervalMs, dueMs, probeTargets });
     return true;
+  }
+
+  /** Returns the neighbours to ping. Those of a silent LAN are kept, to notice when it recovers. */
+  #readNeighbours(network: string, device: string): Ip[] {
+    const cached = this.#prober.neighbours(device);
+    const resolved = cached.flatMap(({ address, isResolved }) => (isResolved ? address : []));
+    if (resolved.length > 0) {
+      this.#unanswered.delete(network);
+      return resolved;
+    }
+    // The kernel soon deletes failed entries, so an empty cache does not mean that the LAN is back.
+    const { sinceMs = this.#nowMs(), addresses = [] } = this.#unanswered.get(network) ?? {};
+    const asked = [...new Set([...addresses, ...cached.map(({ address }) => address)])];
+    if (asked.length > 0)
+      this.#unanswered.set(network, { sinceMs, addresses: asked.slice(0, MAX_CANDIDATES) });
+    return this.isSilent(network) ? asked : [];
   }
 }

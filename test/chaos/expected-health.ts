@@ -25,7 +25,9 @@ export interface ExpectedHealth {
 export function targetExists(model: Model, { to }: Rule): boolean {
   return (
     members(model).some(({ name, formerNames }) => [name, ...formerNames].includes(to)) ||
-    model.workloads.some(({ names }) => names.includes(to)) ||
+    members(model).some((host) =>
+      workloadsOn(model, host).some(({ names }) => names.includes(to)),
+    ) ||
     model.routes.some(({ lan }) => subnetOf(lan) === to)
   );
 }

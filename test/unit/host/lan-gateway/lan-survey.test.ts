@@ -34,6 +34,8 @@ test('a LAN is silent while no ARP request is answered, and is probed until it a
   assert.equal(await isSilentAfter(60_000), false);
   lan.isWorking = false;
   assert.equal(await isSilentAfter(31_000 + SILENCE_MS), true);
+  lan.cache = [];
+  assert.equal(await isSilentAfter(1000), true, 'the kernel has deleted the failed entry');
   lan.isWorking = true;
   assert.equal(await isSilentAfter(32_000), false);
 });

@@ -1,4 +1,4 @@
-/** Tests a VXLAN path whose control messages arrive late, because TCP is still backing off. */
+/** Tests how a VXLAN path recovers after an outage. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
@@ -17,4 +17,21 @@ test('an idle VXLAN tunnel sends a heartbeat when a delayed liveness reply arriv
   path.handleControl(FastPathControlMessageType.alive, new Uint8Array(0), 300);
   path.handleTimeout(300);
   assert.deepEqual(path.pollAction(), { type: 'send-heartbeat', frameBytes: 1280 });
+});
+
+test('a path that came up with a smaller heartbeat tries the full size within seconds', () => {
+  const remoteIp = parseIp('192.0.2.2');
+  const path = new VxlanTunnelStateMachine({ remoteIp, maxFrameBytes: 1464 });
+  path.confirm(0);
+  path.handleHeartbeat(remoteIp, 1464, true, 0);
+  path.handleControl(FastPathControlMessageType.heard, Uint8Array.of(5, 14), 0);
+  const triedAtSeconds: number[] = [];
+  for (let seconds = 0; seconds < 20; seconds++) {
+    path.handleTimeout(seconds * 1000);
+    for (let action = path.pollAction(); action !== null; action = path.pollAction()) {
+      if (action.type === 'send-heartbeat' && action.frameBytes === 1464)
+        triedAtSeconds.push(seconds);
+    }
+  }
+  assert.deepEqual(triedAtSeconds, [1, 3, 7, 15]);
 });
