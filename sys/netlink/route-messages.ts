@@ -33,6 +33,7 @@ export const BUILTIN_ROUTING_TABLE_IDS: readonly number[] = [253, RT_TABLE_MAIN,
 const RT_TABLE_COMPAT = 252;
 /** Treats the gateway as directly reachable, even if no route covers it. */
 const RTNH_F_ONLINK = 4;
+const RTM_F_CLONED = 0x200;
 const FRA = {
   destination: 1,
   source: 2,
@@ -121,10 +122,11 @@ const cidrOf = (family: Family, bytes: Buffer | undefined, prefixLength: number)
 
 /**
  * Parses a route message into one route per next hop. Returns an empty list if it belongs to
- * another family or table.
+ * another family or table, or is only a cached path MTU or redirect, which cannot be deleted.
  */
 export function parseRoutes(body: Buffer, family: Family, table: number): KernelRouteEntry[] {
   if (!hasAddressFamily(body, family)) return [];
+  if ((body.readUInt32LE(8) & RTM_F_CLONED) !== 0) return [];
   // Check the table ID in the header before parsing any attributes. This is a cheap way to skip the
   // routes of the `local` table, which is often large.
   if (body.readUInt8(4) !== (table > 255 ? RT_TABLE_COMPAT : table)) return [];

@@ -1,5 +1,6 @@
 /** Tests managing links, addresses, routes and rules over rtnetlink against the real kernel. */
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
 import { formatCidr, isLinkLocal, networkOf, parseCidr, parseIp } from '../../../../core/ip.js';
 import { parseIpv4 } from '../../../../core/ipv4.js';
@@ -119,3 +120,39 @@ for (const { family, own, gateway, far, any } of [
     assert.deepEqual(addressesOnLink(), []);
   });
 }
+
+test('a cached path MTU is not listed as a route', (t) => {
+  if (!requireNetns(t)) return;
+  const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
+  addVethPair(left, 'e0', null, right, 'e0', null);
+  left.ip('addr', 'add', '192.0.2.1/24', 'dev', 'e0');
+  // A tunnel records the MTU of its underlay as an exception when a packet does not fit.
+  left.ip(
+    'link',
+    'add',
+    'v0',
+    'up',
+    'type',
+    'vxlan',
+    'id',
+    '1',
+    'remote',
+    '192.0.2.2',
+    'dstport',
+    '4789',
+    'df',
+    'set',
+  );
+  left.ip('link', 'set', 'v0', 'mtu', '1500', 'arp', 'off');
+  left.ip('addr', 'add', '198.51.100.1/24', 'dev', 'v0');
+  const send =
+    "const s = require('dgram').createSocket('udp4'); s.send(Buffer.alloc(1472), 9, '198.51.100.2', () => s.close())";
+  withNetns(left.path, () => execFileSync(process.execPath, ['-e', send]));
+  assert.match(left.ip('route', 'show', 'cache'), /mtu/);
+  const netlink = withNetns(left.path, () => new RouteNetlink());
+  t.after(() => netlink.close());
+  assert.deepEqual(
+    netlink.routes(4).map(({ destination }) => formatCidr(destination)),
+    ['192.0.2.0/24', '198.51.100.0/24'],
+  );
+});
