@@ -195,13 +195,13 @@ export function isDisabledWorkloadPort(link: LinkState): boolean {
   return isWorkloadPort(link) && !up && (group === WORKLOAD_INTERFACE_GROUP || isLegacy);
 }
 
-/** Returns the change that reattaches a veth to the bridge and restores its port options. */
-export const planPortReattachment = (
-  { name, alias }: LinkState,
-  bridge: string,
-): NetworkConfigChange => ({
-  setLink: name,
+/**
+ * Returns the change that reattaches a veth to the bridge and restores its port options. A port
+ * that an operator has set down stays down.
+ */
+export const planPortReattachment = (link: LinkState, bridge: string): NetworkConfigChange => ({
+  setLink: link.name,
   master: bridge,
-  hairpin: alias.startsWith(CNI_ATTACHMENT_ID_PREFIX),
-  up: true,
+  hairpin: link.alias.startsWith(CNI_ATTACHMENT_ID_PREFIX),
+  ...(!isDisabledWorkloadPort(link) && { up: true }),
 });

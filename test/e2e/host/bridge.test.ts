@@ -328,6 +328,9 @@ test("a workload's port that is set down is a problem until its fix is run", asy
   await rig.ip('link', 'add', 'vethwed1', 'master', 'weave', 'type', 'veth');
   // The port goes down before the router has first checked it, as while the router is stopped.
   await rig.ip('link', 'set', /vethwepl\w+/.exec(await rig.ip('link'))?.[0] ?? '', 'down');
+  await rig.ip('link', 'del', 'weave');
+  await network.reconcile();
+  assert.notEqual(await findProblem(), undefined, 'the repair of the bridge leaves the port down');
   await rig.inside(rig.host, 'sh', '-c', (await findProblem())?.fix?.command ?? 'false');
   assert.equal(await findProblem(), undefined);
 });
