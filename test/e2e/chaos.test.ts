@@ -12,8 +12,8 @@ import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../suppor
 import { searchSize } from '../support/thoroughness.js';
 import { projectRoot } from '../support/vectors.js';
 
-/** Seeds that together cover membership, workloads, VMs, rules, routes and restarts. */
-const SEEDS = [22, 27];
+/** Seeds that together cover membership, workloads, VMs, rules, routes, exit nodes and faults. */
+const SEEDS = [3032, 3035];
 const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
 
 test('the network matches the model after every step', { concurrency: true }, async (t) => {
