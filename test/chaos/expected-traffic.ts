@@ -280,6 +280,17 @@ export function expectTraffic(
   );
 }
 
+/** Returns the limit that leaves the answer for a name unspecified, if there is one. */
+export function findNameLimit(model: Model, name: string): Limit | null {
+  const isReserved = model.workloads.some(
+    ({ isRunning, names, host }) =>
+      !isRunning &&
+      names.includes(name) &&
+      hostById(model, host).ruleSet.rules.some(({ to }) => to === name),
+  );
+  return isReserved ? 'protectedVmName' : null;
+}
+
 /**
  * Returns the endpoints that a name must resolve to for clients of a host's DNS server, and those
  * that it may resolve to.

@@ -28,6 +28,7 @@ export const LIMITS = {
   ],
   staleLease: ['docs/rules.md', "Renew the VM's DHCP lease after a migration"],
   leaseReserved: ['docs/manual.md', "A VM's address stays reserved"],
+  protectedVmName: ['docs/manual.md', "A stopped VM's name is reserved only if an [access rule]"],
   oldPassword: ['docs/manual.md', '`weave status` warns on each of them'],
   diskFull: ['workloads/README.md', 'If the disk is full or read-only, allocation fails'],
 } as const;

@@ -7,6 +7,7 @@ import {
   expectInternet,
   expectName,
   expectTraffic,
+  findNameLimit,
   isCutOff,
   isOnOverlay,
   listEndpoints,
@@ -151,6 +152,7 @@ export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation
     .filter((client) => !isCutOff(model, client));
   const addresses = (owners: readonly Endpoint[]): string[] =>
     owners.flatMap((owner) => addressOf(owner, seen) ?? []);
+  const workloadNames = ALL_NAMES.filter((name) => findNameLimit(model, name) === null);
   return clients.flatMap((client) => {
     const { id, kind, host } = client;
     const resolvConf = {
@@ -173,7 +175,7 @@ export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation
     const hostNames = reachableFrom(model, host).map(({ name }) => name);
     const usesRouter = kind !== 'host' || (host.hasLocalResolver && host.takenPort === null);
     return [
-      ...(usesRouter ? [...ALL_NAMES, ...hostNames] : []).map((name) => {
+      ...(usesRouter ? [...workloadNames, ...hostNames] : []).map((name) => {
         const { required, permitted } = expectName(model, host, name);
         return check(
           'wrong-name',
