@@ -47,6 +47,12 @@ export class LanSurvey {
     return this.#nowMs() - (this.#unanswered.get(network)?.sinceMs ?? Infinity) >= SILENCE_MS;
   }
 
+  /** Discards the results for a network that this host no longer offers. */
+  forget(network: string): void {
+    this.#states.delete(network);
+    this.#unanswered.delete(network);
+  }
+
   /**
    * Probes a LAN. Returns false without probing if the next probe is not due yet.
    * @param device The interface through which this host reaches the network.

@@ -81,7 +81,8 @@ export function findRouteProblems(status: LanRouteStatus, isForwarding: boolean)
   if (kind === 'blocked') return [createFault('route-blocked', subject, text), ...problems];
   if (status.kind === 'routed' && status.isSilent) {
     const fix = `check the cable, switch port and VLAN of ${status.gateway}`;
-    problems.push(createWarning('lan-silent', subject, `${text}, which no machine answers`, fix));
+    const message = `${text}, but no machine in that network answers the gateway`;
+    problems.push(createWarning('lan-silent', subject, message, fix));
   }
   if (kind !== 'routed' || isForwarding) return problems;
   const effect = `workloads on this host cannot reach ${network}, because IP forwarding is disabled`;

@@ -743,6 +743,7 @@ export class LanRouteService {
       if (store.state.routes.some((one) => one.network === network)) continue;
       monitor.close();
       this.#monitors.delete(network);
+      this.#survey.forget(network);
     }
     for (const offer of isSynced() ? store.state.routes : []) {
       const { network } = offer;

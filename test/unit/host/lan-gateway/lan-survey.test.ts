@@ -38,6 +38,10 @@ test('a LAN is silent while no ARP request is answered, and is probed until it a
   assert.equal(await isSilentAfter(1000), true, 'the kernel has deleted the failed entry');
   lan.isWorking = true;
   assert.equal(await isSilentAfter(32_000), false);
+  lan.isWorking = false;
+  assert.equal(await isSilentAfter(31_000 + SILENCE_MS), true);
+  survey.forget(NETWORK);
+  assert.equal(survey.isSilent(NETWORK), false, 'a route that is offered again starts afresh');
 });
 
 test('a host warns if no machine answers the gateway that it uses', () => {
