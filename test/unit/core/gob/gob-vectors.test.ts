@@ -138,7 +138,7 @@ for (const item of vectors.cases) {
     for (const hex of [item.hex, item.hex_other_type_ids]) {
       if (hex === undefined) continue;
       const decoder = new GobDecoder(fromHex(hex));
-      const values = schemas.map((schema) => decoder.next(schema));
+      const values: unknown[] = schemas.map((schema) => decoder.next(schema));
       assert.deepEqual(
         values.map((value, i) => describe(value, schemas[i]!.node)),
         item.values,

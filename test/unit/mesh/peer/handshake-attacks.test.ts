@@ -105,8 +105,8 @@ function intercept(
   for (;;) {
     const [fromA, fromB] = [a.writes.splice(0), b.writes.splice(0)];
     if (fromA.length + fromB.length === 0) return;
-    for (const bytes of fromA) b.feed(alter(bytes, counts[0]++));
-    for (const bytes of fromB) a.feed(alter(bytes, counts[1]++));
+    for (const bytes of fromA) b.feed(alter(bytes, counts[0]!++));
+    for (const bytes of fromB) a.feed(alter(bytes, counts[1]!++));
   }
 }
 

@@ -6,7 +6,10 @@ import type { Mac } from '../../../../core/mac.js';
 import { type DhcpMessage, DhcpMessageType } from '../../../../workloads/vms/dhcp-message.js';
 import { DhcpServer } from '../../../../workloads/vms/dhcp-server.js';
 
-const [OWN, OTHER, A, B] = ['10.32.0.1', '10.32.0.2', '10.32.0.7', '10.32.0.8'] as Ip[];
+const OWN = '10.32.0.1' as Ip;
+const OTHER = '10.32.0.2' as Ip;
+const A = '10.32.0.7' as Ip;
+const B = '10.32.0.8' as Ip;
 const VM_MAC = 0x525400112233 as Mac;
 
 /**

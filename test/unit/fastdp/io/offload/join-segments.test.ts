@@ -127,7 +127,7 @@ test('a segment with a bad checksum is passed through unchanged and not coalesce
     assert.deepEqual(hexList(frames), hexList(inputs));
   }
   const badIp = flow([500, 500]);
-  (badIp[1] as Uint8Array)[24] ^= 0x55;
+  badIp[1]![24]! ^= 0x55;
   assert.deepEqual(join(badIp).writes, [1, 1]);
 });
 
