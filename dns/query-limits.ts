@@ -4,9 +4,11 @@
  * Queries above a client's rate limit are dropped, so that a DNS flood cannot use up the router's
  * CPU time.
  */
+
+import { LRUCache } from 'lru-cache';
 import { TokenBucket } from '../core/rate-limit.js';
 
-/** Maximum number of clients to track. When it is exceeded, all rate limiters are reset. */
+/** Maximum number of clients to track. The client that has been silent longest is evicted. */
 const MAX_SOURCES = 4096;
 /** Per-client query rate limit: a burst of 10,000, then 10,000 per second. */
 const QUERY_BURST = 10_000;
@@ -26,8 +28,8 @@ interface Source {
 
 export class DnsQueryLimiter {
   readonly #isServed: (address: string) => boolean;
-  /** Rate limiter state by client address. The map holds at most MAX_SOURCES entries. */
-  readonly #sources = new Map<string, Source>();
+  /** Rate limiter state by client address. */
+  readonly #sources = new LRUCache<string, Source>({ max: MAX_SOURCES });
 
   /**
    * Creates the limiter.
@@ -62,7 +64,6 @@ export class DnsQueryLimiter {
   #sourceOf(address: string, nowMs: number): Source {
     let source = this.#sources.get(address);
     if (source === undefined) {
-      if (this.#sources.size >= MAX_SOURCES) this.#sources.clear();
       const queries = new TokenBucket({ capacity: QUERY_BURST, refillMs: QUERY_REFILL_MS }, nowMs);
       source = { isServed: this.#isServed(address), queries, errors: null };
       this.#sources.set(address, source);

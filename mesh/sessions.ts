@@ -9,6 +9,7 @@
  *                                                └> refused ───────────────────────────> onEnded
  */
 
+import { LRUCache } from 'lru-cache';
 import { wipeBytes } from '../core/bytes.js';
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DecodeError } from '../core/errors.js';
@@ -118,11 +119,10 @@ export class SessionManager {
   readonly #gate = new AcceptRateLimiter();
   readonly #refusals = new RefusedConnectionLog();
   readonly admission: AdmissionControl;
-  /**
-   * The last close reason for each peer, oldest first. The map holds at most MAX_REMEMBERED_ENDS
-   * entries.
-   */
-  readonly #lastEnds = new Map<PeerName, { readonly code: string; readonly text: string }>();
+  /** The last close reason for each peer. */
+  readonly #lastEnds = new LRUCache<PeerName, { readonly code: string; readonly text: string }>({
+    max: MAX_REMEMBERED_ENDS,
+  });
   #terminationCount = 0;
   #stopping = false;
 
@@ -151,7 +151,7 @@ export class SessionManager {
 
   /** Returns the error that ended the last session with a peer, unless a newer session works. */
   lastErrorOf(peer: PeerName): { readonly code: string; readonly text: string } | null {
-    return this.#lastEnds.get(peer) ?? null;
+    return this.#lastEnds.peek(peer) ?? null;
   }
 
   /** Returns the recently refused inbound connections. */
@@ -475,7 +475,7 @@ export class SessionManager {
     // Close the old session with this peer only after the new one is in the table. In the opposite
     // order, the peer would briefly drop out of the topology.
     if (replaced !== undefined && replaces !== null) this.close(replaced, replaces, nowMs);
-    session.lastTransportError = this.#lastEnds.get(introduction.name) ?? null;
+    session.lastTransportError = this.#lastEnds.peek(introduction.name) ?? null;
     this.#refusals.forget(computeRateLimitKey(session.remoteAddr));
     this.admission.handleAdmitted(introduction);
     onAdmitted(admitted, cipher, nowMs);
@@ -538,12 +538,7 @@ export class SessionManager {
   }
 
   #rememberEnd(peer: PeerName, { code, text }: CloseReason): void {
-    if (BENIGN_CODES.has(code)) return;
-    this.#lastEnds.delete(peer);
-    this.#lastEnds.set(peer, { code, text });
-    if (this.#lastEnds.size <= MAX_REMEMBERED_ENDS) return;
-    const [oldest] = this.#lastEnds.keys();
-    if (oldest !== undefined) this.#lastEnds.delete(oldest);
+    if (!BENIGN_CODES.has(code)) this.#lastEnds.set(peer, { code, text });
   }
 
   #noteRefusal(session: Session, reason: CloseReason, nowMs: number): void {

@@ -1,5 +1,6 @@
 /** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
 
+import { LRUCache } from 'lru-cache';
 import { errorText } from '../../core/errors.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/host-cidr.js';
 import {
@@ -53,8 +54,8 @@ export class HostRouteManager {
   #isStopped = false;
   /** The remote ports on which this router connects to its peers. Holds at most MAX_PEER_PORTS. */
   #peerPorts: readonly number[] = [];
-  /** The endpoints that `handleDial` has recorded, least recently dialled first. */
-  readonly #peerEndpoints = new Map<string, Endpoint>();
+  /** The endpoints that `handleDial` has recorded most recently. */
+  readonly #peerEndpoints = new LRUCache<string, Endpoint>({ max: MAX_PEER_ENDPOINTS });
   /** Called before the router dials an endpoint that was not in `peerEndpoints`. */
   onNewPeerEndpoint: () => void = () => {};
 
@@ -84,9 +85,8 @@ export class HostRouteManager {
     // The kernel rejects a routing rule for port 65535.
     if (endpoint.port === DEFAULT_MESH_PORT || endpoint.port === 65_535) return;
     const key = formatEndpoint(endpoint);
-    const isKnown = this.#peerEndpoints.delete(key);
-    const [oldest = key] = this.#peerEndpoints.set(key, endpoint).keys();
-    if (this.#peerEndpoints.size > MAX_PEER_ENDPOINTS) this.#peerEndpoints.delete(oldest);
+    const isKnown = this.#peerEndpoints.has(key);
+    this.#peerEndpoints.set(key, endpoint);
     if (!isKnown) this.onNewPeerEndpoint();
   }
 

@@ -4,6 +4,8 @@
  * records by comparing per-record digests. Weave Net 2 routers relay these messages without parsing
  * them.
  */
+
+import { LRUCache } from 'lru-cache';
 import type { TimerDeadline } from '../../core/clock.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -55,7 +57,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
   readonly #members: NetworkMembership;
   readonly #legacyNeighbours: () => readonly PeerName[];
   readonly #digests = new Map<number, bigint>();
-  readonly #forgeries = new Map<PeerName, TokenBucket>();
+  readonly #forgeries = new LRUCache<PeerName, TokenBucket>({ max: MAX_LIMITED_NEIGHBOURS });
   /**
    * The new trust records that `settle` still has to send to the neighbours. Records received by
    * gossip are not included, because the gossip layer relays them.
@@ -132,7 +134,6 @@ export class TrustRecordChannel implements PartialGossipChannel {
     if ((this.#forgeries.get(sender)?.nextTokenMs(nowMs) ?? nowMs) > nowMs) return null;
     const { added, isForged } = this.#members.receive(decodeTrustRecordList(payload), 'gossip');
     if (isForged) {
-      if (this.#forgeries.size >= MAX_LIMITED_NEIGHBOURS) this.#forgeries.clear();
       const bucket = this.#forgeries.get(sender) ?? new TokenBucket(FORGERY_RATE, nowMs);
       this.#forgeries.set(sender, bucket);
       bucket.tryTake(nowMs);

@@ -20,6 +20,8 @@
  * A relay sends an MTU report to the source of an encrypted frame that is too large for the next
  * hop.
  */
+
+import { LRUCache } from 'lru-cache';
 import { ByteReader, ByteWriter, concatBytes, encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { computeHostId, extractX25519PublicKey } from '../../core/crypto/host-key.js';
 import { KeyDerivationLabel, NOISE_KK_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
@@ -135,8 +137,8 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
   readonly #hasAegis: boolean;
   readonly #deps: EndToEndKeyExchangeDeps;
   readonly #checks = new TokenBucket(HANDSHAKE_RATE, 0);
-  /** Exchange state by peer, least recently used first. The map holds at most MAX_PEERS entries. */
-  readonly #exchanges = new Map<PeerName, Exchange>();
+  /** Exchange state by peer. Only `#exchangeWith` marks an entry as recently used. */
+  readonly #exchanges = new LRUCache<PeerName, Exchange>({ max: MAX_PEERS });
 
   constructor(
     options: { readonly name: PeerName; readonly ciphers: readonly Cipher[] },
@@ -173,7 +175,7 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
    * failed path.
    */
   handleRoutes(before: NextHops, now: NextHops, nowMs: number): void {
-    for (const [peer, { answered }] of this.#exchanges) {
+    for (const [peer, { answered }] of [...this.#exchanges].reverse()) {
       if (answered === null || nowMs - answered.atMs > FAST_RETRY_PERIOD_MS) continue;
       if (now.has(peer) && now.get(peer) !== before.get(peer)) {
         this.sender.unicast(peer, answered.response);
@@ -184,7 +186,7 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
   /** Discards the exchanges with host keys that are no longer valid, and returns their peers. */
   forgetRevoked(): readonly PeerName[] {
     const revoked: PeerName[] = [];
-    for (const [peer, { peerKey }] of this.#exchanges) {
+    for (const [peer, { peerKey }] of [...this.#exchanges].reverse()) {
       const current = this.#deps.keys.keyOf(peer);
       if (current !== null && equalBytes(current, peerKey)) continue;
       this.forget(peer);
@@ -296,7 +298,7 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
 
   #handleResponse(response: Uint8Array, peer: PeerName, nowMs: number): void {
     const { keys, count, onKey } = this.#deps;
-    const exchange = this.#exchanges.get(peer);
+    const exchange = this.#exchanges.peek(peer);
     const request = exchange?.request ?? null;
     const peerKey = keys.keyOf(peer);
     // Ignore duplicate responses, which retransmitted requests can cause.
@@ -345,9 +347,7 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
   }
 
   #exchangeWith(peer: PeerName, peerKey: Uint8Array, nowMs: number): Exchange {
-    const known = this.#exchanges.get(peer);
-    this.#exchanges.delete(peer);
-    const exchange = known ?? {
+    const exchange = this.#exchanges.get(peer) ?? {
       peerKey,
       request: null,
       answered: null,
@@ -357,9 +357,6 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
       epoch: this.#deps.random.bytes(1)[0] as number,
     };
     this.#exchanges.set(peer, exchange);
-    if (this.#exchanges.size > MAX_PEERS) {
-      this.#exchanges.delete(this.#exchanges.keys().next().value as PeerName);
-    }
     return exchange;
   }
 }

@@ -7,6 +7,8 @@
  * A queued connection has an open socket but no session. Its first bytes, usually the protocol
  * header, are buffered until the session starts.
  */
+
+import { LRUCache } from 'lru-cache';
 import { concatBytes } from '../../core/bytes.js';
 import type { TimerDeadline } from '../../core/clock.js';
 import { isIpv6, networkOf, parseEndpoint } from '../../core/ip.js';
@@ -62,8 +64,8 @@ export class AcceptRateLimiter {
   );
   /** Queued connections in arrival order. The list holds at most MAX_QUEUED_CONNECTIONS entries. */
   readonly #waiting: Waiting[] = [];
-  /** Source hosts, least recently served first. The set holds at most MAX_SERVED entries. */
-  readonly #served = new Set<string>();
+  /** The source hosts that were served most recently. */
+  readonly #served = new LRUCache<string, true>({ max: MAX_SERVED });
   #useRoundRobin = false;
   /**
    * The time at which each host was last refunded a rate limit token, oldest first. The map holds
@@ -132,11 +134,7 @@ export class AcceptRateLimiter {
     const next = this.#useRoundRobin ? this.#nextIndex() : 0;
     const [waiting] = this.#waiting.splice(next, 1);
     if (waiting === undefined) return null;
-    const host = computeRateLimitKey(waiting.caller.remoteAddr);
-    this.#served.delete(host);
-    this.#served.add(host);
-    const [oldest] = this.#served;
-    if (oldest !== undefined && this.#served.size > MAX_SERVED) this.#served.delete(oldest);
+    this.#served.set(computeRateLimitKey(waiting.caller.remoteAddr), true);
     return waiting;
   }
 
@@ -148,7 +146,7 @@ export class AcceptRateLimiter {
       if (!this.#served.has(host)) return index;
       if (!first.has(host)) first.set(host, index);
     }
-    for (const host of this.#served) {
+    for (const host of this.#served.rkeys()) {
       const index = first.get(host);
       if (index !== undefined) return index;
     }

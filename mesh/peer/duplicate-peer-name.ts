@@ -16,6 +16,7 @@
  * whether this host takes a new name. If it does not, it warns and stops allocating addresses.
  */
 
+import { LRUCache } from 'lru-cache';
 import {
   ByteReader,
   ByteWriter,
@@ -257,14 +258,14 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   readonly #pendingQueries = new Map<bigint, { untilMs: number; newcomer: ConnectingHost }>();
   /**
    * Router processes that are known to have exited. Maps each UID to the time at which the exit was
-   * noticed, oldest first. The map holds at most MAX_REMEMBERED entries.
+   * noticed.
    */
-  readonly #gone = new Map<bigint, number>();
+  readonly #gone = new LRUCache<bigint, number>({ max: MAX_REMEMBERED });
   /**
    * Recent peer name conflicts that this host has won. Maps the UID of the competing host to the
-   * time of the decision. The map holds at most MAX_REMEMBERED entries.
+   * time of the decision.
    */
-  readonly #keptAgainst = new Map<bigint, number>();
+  readonly #keptAgainst = new LRUCache<bigint, number>({ max: MAX_REMEMBERED });
   readonly #claims = new TokenBucket(CLAIM_RATE, 0);
   #startedMs = 0;
   #isMember = false;
@@ -322,7 +323,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
 
   /** Records that the router with this UID has terminated. */
   handleEnded(uid: bigint, nowMs: number): void {
-    remember(this.#gone, uid, nowMs);
+    this.#gone.set(uid, nowMs);
   }
 
   isGone(uid: bigint, nowMs: number): boolean {
@@ -566,7 +567,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     if (sharesKey && (isOriginal(own) || isOriginal(other))) return isOriginal(own);
     if (isFresh(this.#keptAgainst, other.uid, nowMs, VERDICT_MS)) return true;
     if (yieldsTo(own, other)) return false;
-    remember(this.#keptAgainst, other.uid, nowMs);
+    this.#keptAgainst.set(other.uid, nowMs);
     return true;
   }
 
@@ -604,15 +605,9 @@ const isSameKey = (a: Uint8Array | null, b: Uint8Array | null): boolean =>
 const isFrom = (key: Uint8Array, message: PeerNameMessage): boolean =>
   isSignedBy(key, message.proof, PROOF_LABEL, encodeClaim(message));
 
-function remember(times: Map<bigint, number>, uid: bigint, nowMs: number): void {
-  times.delete(uid);
-  times.set(uid, nowMs);
-  if (times.size > MAX_REMEMBERED) times.delete(times.keys().next().value as bigint);
-}
-
 const isFresh = (
-  times: ReadonlyMap<bigint, number>,
+  times: LRUCache<bigint, number>,
   uid: bigint,
   nowMs: number,
   memoryMs: number,
-): boolean => nowMs - (times.get(uid) ?? Number.NEGATIVE_INFINITY) < memoryMs;
+): boolean => nowMs - (times.peek(uid) ?? Number.NEGATIVE_INFINITY) < memoryMs;

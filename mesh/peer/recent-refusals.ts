@@ -3,6 +3,7 @@
  * also appear in the responder's status. Failed outbound attempts are tracked separately, by the
  * dialer.
  */
+import { LRUCache } from 'lru-cache';
 
 /** Maximum number of source addresses remembered. The oldest is evicted first. */
 export const MAX_REMEMBERED_REFUSALS = 64;
@@ -16,17 +17,13 @@ export interface RefusedConnection {
 }
 
 export class RefusedConnectionLog {
-  /**
-   * The latest refusal for each source IPv4 address or IPv6 /64 prefix, oldest first. The map holds
-   * at most MAX_REMEMBERED_REFUSALS entries.
-   */
-  readonly #bySource = new Map<string, RefusedConnection & { readonly atMs: number }>();
+  /** The latest refusal for each source IPv4 address or IPv6 /64 prefix. */
+  readonly #bySource = new LRUCache<string, RefusedConnection & { readonly atMs: number }>({
+    max: MAX_REMEMBERED_REFUSALS,
+  });
 
   note(source: string, refusal: RefusedConnection, nowMs: number): void {
-    this.#bySource.delete(source);
     this.#bySource.set(source, { ...refusal, atMs: nowMs });
-    if (this.#bySource.size > MAX_REMEMBERED_REFUSALS)
-      this.#bySource.delete(this.#bySource.keys().next().value as string);
   }
 
   /** Clears the refusal recorded for this source after a successful connection. */
@@ -36,9 +33,9 @@ export class RefusedConnectionLog {
 
   /** Returns the unexpired refusals, oldest first. */
   list(nowMs: number): RefusedConnection[] {
-    for (const [source, { atMs }] of this.#bySource) {
-      if (nowMs - atMs > REFUSAL_RETENTION_MS) this.#bySource.delete(source);
-    }
-    return [...this.#bySource.values()].map(({ address, code, text }) => ({ address, code, text }));
+    return [...this.#bySource.values()]
+      .reverse()
+      .filter(({ atMs }) => nowMs - atMs <= REFUSAL_RETENTION_MS)
+      .map(({ address, code, text }) => ({ address, code, text }));
   }
 }

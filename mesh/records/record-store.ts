@@ -9,6 +9,7 @@
  * After a restart, peers send back our old records, and we republish them with a higher version.
  */
 import { strict as assert } from 'node:assert';
+import { LRUCache } from 'lru-cache';
 import { equalBytes, toHex } from '../../core/bytes.js';
 import type { TimerDeadline } from '../../core/clock.js';
 import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../core/crypto/host-key.js';
@@ -203,8 +204,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #retryPass: RetryPass | null = null;
   /** The time at which the next pass over `#waiting` starts. */
   #retryAtMs: number | null = null;
-  /** Signature check rate limiters, by neighbour. The map holds at most MAX_NEIGHBOURS entries. */
-  readonly #checks = new Map<PeerName, TokenBucket>();
+  /** Signature check rate limiters, by neighbour. */
+  readonly #checks = new LRUCache<PeerName, TokenBucket>({ max: MAX_NEIGHBOURS });
   #reviewAtMs: number | null = null;
   #repeatAtMs: number | null = null;
   #fullMessageRelays: TokenBucket | null = null;
@@ -594,7 +595,6 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #rateLimiterFor(sender: PeerName, nowMs: number): TokenBucket {
     let checks = this.#checks.get(sender);
     if (checks === undefined) {
-      if (this.#checks.size >= MAX_NEIGHBOURS) this.#checks.clear();
       checks = new TokenBucket(SIGNATURE_CHECK_RATE, nowMs);
       this.#checks.set(sender, checks);
     }

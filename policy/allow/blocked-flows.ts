@@ -2,6 +2,8 @@
  * Summarises the connections that `weave allow` rules recently blocked on this host, from the
  * packets that the kernel logs.
  */
+
+import { LRUCache } from 'lru-cache';
 import type { AllowRulesReport } from '../../api/rules.js';
 import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
 import { isFirewallProbePacket } from '../../host/firewall/probe-packet.js';
@@ -15,9 +17,11 @@ const RETENTION_MS = 3600_000;
 export class BlockedFlowHistory {
   /**
    * The number of blocked packets for each flow, keyed by a description such as `web -> db
-   * tcp/5432`. Holds at most MAX_LINES entries, with the least recently seen flow first.
+   * tcp/5432`.
    */
-  readonly #lines = new Map<string, { readonly packets: number; readonly atMs: number }>();
+  readonly #lines = new LRUCache<string, { readonly packets: number; readonly atMs: number }>({
+    max: MAX_LINES,
+  });
 
   handlePacket(payload: Buffer, prefix: string, evaluator: RuleEvaluator, nowMs: number): void {
     const flow = parseFlow(payload);
@@ -34,14 +38,11 @@ export class BlockedFlowHistory {
     const service = `${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;
     const text = `${sender} -> ${evaluator.displayName(destination)} ${service}`;
     const packets = (this.#lines.get(text)?.packets ?? 0) + 1;
-    this.#lines.delete(text);
     this.#lines.set(text, { packets, atMs: nowMs });
-    const [oldest = ''] = this.#lines.keys();
-    if (this.#lines.size > MAX_LINES) this.#lines.delete(oldest);
   }
 
   list(nowMs: number): AllowRulesReport['Denied'] {
     const recent = [...this.#lines].filter(([, { atMs }]) => nowMs - atMs < RETENTION_MS);
-    return recent.reverse().map(([text, { packets }]) => ({ Text: text, Packets: packets }));
+    return recent.map(([text, { packets }]) => ({ Text: text, Packets: packets }));
   }
 }

@@ -12,6 +12,7 @@
  *   (CVE-2024-7598).
  */
 import { isDeepStrictEqual } from 'node:util';
+import { LRUCache } from 'lru-cache';
 import type { Ip } from '../../core/ip.js';
 import {
   type ClusterPolicy,
@@ -84,11 +85,8 @@ export class ClusterState {
    */
   readonly #deletedPods = new Set<string>();
   readonly #retainedPolicies = new Set<Policy>();
-  /**
-   * Recently deleted network policies, each with the resource version of its deletion. Holds at
-   * most MAX_GONE_POLICIES entries.
-   */
-  readonly #recentlyDeletedPolicies = new Map<Policy, number>();
+  /** Recently deleted network policies, each with the resource version of its deletion. */
+  readonly #recentlyDeletedPolicies = new LRUCache<Policy, number>({ max: MAX_GONE_POLICIES });
   #ports: PortIndex | null = null;
   /** The names of the pod bridge ports that were already unblocked when this process started. */
   #openBefore: ReadonlySet<string> | null = null;
@@ -258,9 +256,6 @@ export class ClusterState {
     }
     if (version === 0) return;
     this.#recentlyDeletedPolicies.set(policy, version);
-    const [oldest] = this.#recentlyDeletedPolicies.keys();
-    if (this.#recentlyDeletedPolicies.size > MAX_GONE_POLICIES)
-      this.#recentlyDeletedPolicies.delete(oldest as Policy);
   }
 
   #isNamespaceTerminating(policy: Policy): boolean {
@@ -280,7 +275,7 @@ export class ClusterState {
    * longer terminating.
    */
   #reconcileDeletedPolicies(): void {
-    for (const [policy, version] of this.#recentlyDeletedPolicies) {
+    for (const [policy, version] of [...this.#recentlyDeletedPolicies].reverse()) {
       const namespace = this.#namespaceOf(policy);
       if (namespace?.isTerminating !== true) continue;
       this.#recentlyDeletedPolicies.delete(policy);

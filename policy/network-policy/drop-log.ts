@@ -4,6 +4,8 @@
  * message matches that of Weave Net 2, because users search their logs for it.
  * Source: docs/reference/network-policy.md 7, docs/reference/metrics.md 3.
  */
+
+import { LRUCache } from 'lru-cache';
 import { formatEndpoint, type Ip } from '../../core/ip.js';
 import type { LogFields, Logger } from '../../core/log.js';
 import { TokenBucket } from '../../core/rate-limit.js';
@@ -65,9 +67,11 @@ export class DropLog {
   readonly #bucket: TokenBucket;
   /**
    * For each flow, the earliest time at which it may be logged again, and the number of drops since
-   * it was last logged. Holds at most MAX_FLOWS entries, and evicts the oldest first.
+   * it was last logged.
    */
-  readonly #flows = new Map<string, { nextMs: number; suppressed: number }>();
+  readonly #flows = new LRUCache<string, { nextMs: number; suppressed: number }>({
+    max: MAX_FLOWS,
+  });
   /**
    * The number of blocked connections for each protocol and port. Holds at most MAX_SERIES entries,
    * plus one `other` entry per protocol.
@@ -134,12 +138,7 @@ export class DropLog {
       this.#suppressed += 1;
       return null;
     }
-    this.#flows.delete(key);
     this.#flows.set(key, { nextMs: nowMs + REPEAT_MS, suppressed: 0 });
-    if (this.#flows.size > MAX_FLOWS) {
-      const [oldest] = this.#flows.keys();
-      if (oldest !== undefined) this.#flows.delete(oldest);
-    }
     return flowState?.suppressed ?? 0;
   }
 

@@ -7,6 +7,7 @@
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
+import { LRUCache } from 'lru-cache';
 import { explainLocalMemberStatus } from '../../api/connection-problems.js';
 import { joinLabels } from '../../api/host-labels.js';
 import type {
@@ -68,8 +69,10 @@ interface OwnCertificateChange {
 
 export class MemberService {
   readonly #deps: MemberServiceDeps;
-  /** The entries that each pending preview listed. The value is null if it showed no rotation. */
-  readonly #previews = new Map<string, KeptEntries | null>();
+  /** The entries that each pending preview listed. `kept` is null if it showed no rotation. */
+  readonly #previews = new LRUCache<string, { readonly kept: KeptEntries | null }>({
+    max: MAX_PREVIEWS,
+  });
   /** This host's name at the time of each preview, whose entries list only the other hosts. */
   readonly #previewedOwnNames = new WeakMap<KeptEntries, string | null>();
   /** The removed Weave Net 2 hosts that still own addresses. No revocation records them. */
@@ -174,18 +177,16 @@ export class MemberService {
 
   #preview({ summary, kept }: ChangePlan): MembersChangePreview {
     const previewId = toHex(this.#deps.env.random.bytes(8));
-    this.#previews.set(previewId, summary.rotation === null ? null : kept);
+    this.#previews.set(previewId, { kept: summary.rotation === null ? null : kept });
     const { hostNames, name } = this.#deps.members;
     this.#previewedOwnNames.set(kept, hostNames.nameOf(name));
-    const [oldest = ''] = this.#previews.keys();
-    if (this.#previews.size > MAX_PREVIEWS) this.#previews.delete(oldest);
     return { ...summary, isApplied: false, previewId };
   }
 
   #takePreview(previewId: string): KeptEntries | null {
-    const kept = this.#previews.get(previewId);
+    const preview = this.#previews.get(previewId);
     this.#previews.delete(previewId);
-    if (kept !== undefined) return kept;
+    if (preview !== undefined) return preview.kept;
     const text =
       'nothing was changed, because the router no longer has the preview of this change; run the command again';
     throw new RequestError('preview-expired', text, 409);

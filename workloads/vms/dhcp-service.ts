@@ -10,6 +10,7 @@
  */
 
 import { setTimeout as delay } from 'node:timers/promises';
+import { LRUCache } from 'lru-cache';
 import { DHCP_NFLOG_GROUP } from '../../api/host-resources.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import type { Env } from '../../core/env.js';
@@ -113,9 +114,9 @@ export class DhcpService {
   readonly #startedMs: number;
   readonly #requests = new PortFrameReader(DHCP_NFLOG_GROUP);
   /** The transaction ID of each client's last DHCPREQUEST for an address that was unavailable. */
-  readonly #failedRequests = new Map<Mac, number>();
+  readonly #failedRequests = new LRUCache<Mac, number>({ max: MAX_REMEMBERED });
   /** The MAC address that was most recently rejected on each bridge port, keyed by port index. */
-  readonly #rejectedMacs = new Map<number, Mac>();
+  readonly #rejectedMacs = new LRUCache<number, Mac>({ max: MAX_REMEMBERED });
   /** The transaction IDs of the port probes that have not arrived yet. */
   readonly #portProbes = new Set<number>();
   #isUsed = false;
@@ -285,7 +286,7 @@ export class DhcpService {
     const { clientMac, type, hostName } = message;
     this.#isUsed = true;
     if (!vms.mayUsePort(clientMac, port)) {
-      setBounded(this.#rejectedMacs, port, clientMac);
+      this.#rejectedMacs.set(port, clientMac);
       return;
     }
     if (INTRODUCTIONS.includes(type) && !vms.admit(clientMac, port, toDnsLabel(hostName))) return;
@@ -379,7 +380,7 @@ export class DhcpService {
     if (!cidrContains(this.#options.range, address)) return true;
     if (this.#deps.runner.findOwner(address) !== null) return true;
     const isRepeated = this.#failedRequests.get(clientMac) === transaction;
-    setBounded(this.#failedRequests, clientMac, transaction);
+    this.#failedRequests.set(clientMac, transaction);
     return isRepeated;
   }
 
@@ -445,14 +446,6 @@ export class DhcpService {
     if (bridge === undefined) throw new Error(`the bridge ${this.#options.bridge} does not exist`);
     return bridge;
   }
-}
-
-/** Sets a map entry, and drops the oldest entry if the map has more than MAX_REMEMBERED. */
-function setBounded<Key, Value>(map: Map<Key, Value>, key: Key, value: Value): void {
-  map.delete(key);
-  map.set(key, value);
-  const [oldest = key] = map.keys();
-  if (map.size > MAX_REMEMBERED) map.delete(oldest);
 }
 
 const EMPTY_CONFIGURATION: WorkloadNetworkConfig = { routes: [], resolver: null };

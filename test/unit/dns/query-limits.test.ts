@@ -33,14 +33,22 @@ test('DNS error responses are limited to 10 per second per client, with a burst 
   assert.deepEqual([allowedErrors(1000), allowedErrors(1000), allowedErrors(2000)], [20, 0, 10]);
 });
 
-test('the DNS server caches the access check results of 10,000 different clients', () => {
-  let asked = 0;
-  const limits = new DnsQueryLimiter(() => {
-    asked++;
-    return true;
-  });
-  for (let i = 0; i < 10_000; i++) limits.admit(`10.0.${i >> 8}.${i & 255}`, 0);
-  assert.equal(asked, 10_000);
+test('queries from many other addresses do not reset the rate limit of an active client', () => {
+  const limits = new DnsQueryLimiter(() => true);
+  let allowedErrors = 0;
+  for (let i = 0; i < 10_000; i++) {
+    limits.admit(`10.0.${i >> 8}.${i & 255}`, 0);
+    if (limits.allowErrorResponse('victim', 0)) allowedErrors++;
+  }
+  assert.equal(allowedErrors, 20);
+});
+
+test('the DNS server forgets the client that has been silent longest', () => {
+  const asked: string[] = [];
+  const limits = new DnsQueryLimiter((address) => asked.push(address) > 0);
+  const clients = Array.from({ length: 10_000 }, (_, i) => `10.0.${i >> 8}.${i & 255}`);
+  for (const client of [...clients, '10.0.39.0', '10.0.0.0']) limits.admit(client, 0);
+  assert.deepEqual(asked, [...clients, '10.0.0.0']);
 });
 
 function upstreamsWith(...addresses: string[]) {
