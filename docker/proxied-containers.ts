@@ -7,6 +7,7 @@
  * registry then attaches it on every start, as it does after `weave attach`.
  */
 import { setTimeout as delay } from 'node:timers/promises';
+import { nextBackoffMs } from '../core/backoff.js';
 import { WeaveError } from '../core/errors.js';
 import { type Cidr, cidrContains, parseCidr } from '../core/ip.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
@@ -16,8 +17,7 @@ import type { DockerContainerConfig, DockerEngineClient } from './docker-engines
 import type { DockerConfig } from './options.js';
 import { parseWeaveCidrVariable, WAIT_ENTRY_POINT, WAIT_MOUNT_POINT } from './proxy-rules.js';
 
-const MIN_POLL_MS = 30;
-const MAX_POLL_MS = 1000;
+const POLL_BACKOFF = { firstMs: 30, maxMs: 1000, factor: 1.5 };
 
 export interface ProxiedContainersDeps {
   readonly engines: Pick<DockerEngineClient, 'container' | 'kill' | 'responsiveSockets'>;
@@ -73,7 +73,7 @@ export class ProxiedContainers {
    */
   async waitUntilAttached(socket: string, name: string, signal: AbortSignal): Promise<void> {
     const { engines, workloads } = this.#deps;
-    for (let ms = MIN_POLL_MS; !signal.aborted; ms = Math.min(ms * 1.5, MAX_POLL_MS)) {
+    for (let ms = POLL_BACKOFF.firstMs; !signal.aborted; ms = nextBackoffMs(POLL_BACKOFF, ms)) {
       const container = await engines.container(socket, name);
       if (!container?.isRunning || this.#specFor(container) === null) return;
       const { id } = container;

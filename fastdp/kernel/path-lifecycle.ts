@@ -18,6 +18,8 @@
  *   forwarding. To rule that out, this host contacts the remote router over TCP, and stops using
  *   the path only if the router responds.
  */
+
+import { nextBackoffMs } from '../../core/backoff.js';
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import { FastPathControlMessageType, LIVENESS_PROBE_FRAME_BYTES } from './heartbeat-frame.js';
@@ -74,8 +76,7 @@ const SHORTER_FRAMES = [1376 + 14, 1280 + 14];
  * Bounds of the doubling interval for retrying full-size heartbeats after only a smaller one was
  * acknowledged. It starts short, because an outage may have ended during a smaller size's turn.
  */
-const MIN_RETRY_FULL_MS = 1000;
-const MAX_RETRY_FULL_MS = 5 * 60_000;
+const RETRY_FULL_BACKOFF = { firstMs: 1000, maxMs: 5 * 60_000 };
 
 export type VxlanTunnelState = 'prepared' | 'probing' | 'in-use';
 
@@ -106,7 +107,7 @@ export class VxlanTunnelStateMachine {
   #state: VxlanTunnelState = 'prepared';
   #heartbeatAtMs: number | null = null;
   #retryFullAtMs: number | null = null;
-  #retryFullMs = MIN_RETRY_FULL_MS;
+  #retryFullMs = RETRY_FULL_BACKOFF.firstMs;
   #heartbeatRequestAtMs: number | null = null;
   /** Deadline for the next heartbeat, after which the peer is considered silent. */
   #silentAtMs: number | null = null;
@@ -328,7 +329,7 @@ export class VxlanTunnelStateMachine {
     }
     if (this.#leaveAtMs !== null && nowMs >= this.#leaveAtMs) this.#leaveSilent(nowMs);
     if (this.#retryFullAtMs !== null && nowMs >= this.#retryFullAtMs) {
-      this.#retryFullMs = Math.min(2 * this.#retryFullMs, MAX_RETRY_FULL_MS);
+      this.#retryFullMs = nextBackoffMs(RETRY_FULL_BACKOFF, this.#retryFullMs);
       this.#retryFullAtMs = nowMs + this.#retryFullMs;
       this.#actions.push({ type: 'send-heartbeat', frameBytes: this.#fullBytes });
     }
@@ -413,7 +414,7 @@ export class VxlanTunnelStateMachine {
   #tryUse(nowMs: number): void {
     if (this.#state !== 'probing' || this.#ackedBytes === 0 || !this.#isReceivingHeartbeats) return;
     this.#state = 'in-use';
-    this.#retryFullMs = MIN_RETRY_FULL_MS;
+    this.#retryFullMs = RETRY_FULL_BACKOFF.firstMs;
     this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? nowMs + this.#retryFullMs : null;
     this.#echoSentMs = nowMs;
     if (this.#isV3Peer) this.#sendControl(FastPathControlMessageType.echo);

@@ -11,6 +11,8 @@
  * packet loss. Loss is ignored while the overlay's own traffic congests the link, because rerouting
  * that traffic would only move the congestion.
  */
+
+import { nextBackoffMs } from '../../core/backoff.js';
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkTraffic } from '../../mesh/overlay.js';
 import { DelayEstimator } from './delay-estimator.js';
 
@@ -65,11 +67,10 @@ const REPORT_RATIO = 1.25;
 const FLAP_WINDOW_MS = 120_000;
 /**
  * Bounds for the hold-down time, during which a degraded link must stay almost free of loss before
- * it is considered healthy. The hold-down applies if the link degrades again within MAX_HOLD_MS of
+ * it is considered healthy. The hold-down applies if the link degrades again within `maxMs` of
  * recovering. It doubles each time this happens, as in route flap damping (RFC 2439).
  */
-const MIN_HOLD_MS = 30_000;
-const MAX_HOLD_MS = 600_000;
+const HOLD_DOWN = { firstMs: 30_000, maxMs: 600_000 };
 
 /** How long a link stays classified as active, loaded or saturated after its traffic drops. */
 const ACTIVITY_MS = 3_000;
@@ -321,8 +322,8 @@ export class LinkQuality {
   #degrade(nowMs: number): void {
     if (this.#state === 'degraded') return;
     this.#state = 'degraded';
-    const isRelapse = nowMs < this.#lastMs.recovered + MAX_HOLD_MS;
-    this.#holdMs = isRelapse ? Math.min(Math.max(2 * this.#holdMs, MIN_HOLD_MS), MAX_HOLD_MS) : 0;
+    const isRelapse = nowMs < this.#lastMs.recovered + HOLD_DOWN.maxMs;
+    this.#holdMs = isRelapse ? nextBackoffMs(HOLD_DOWN, this.#holdMs) : 0;
   }
 
   #markGood(): void {

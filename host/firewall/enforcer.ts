@@ -17,6 +17,8 @@
  * (hash). The fingerprint is saved when the tables are first read after a transaction. While there
  * is no saved fingerprint, every change notification triggers a repair.
  */
+
+import { nextBackoffMs } from '../../core/backoff.js';
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
@@ -83,8 +85,7 @@ const CHECK_INTERVAL_MS = 30_000;
  * modification.
  */
 const QUIET_MS = 1000;
-const FIRST_RETRY_MS = 50;
-const LAST_RETRY_MS = 10_000;
+const RETRY_BACKOFF = { firstMs: 50, maxMs: 10_000 };
 /**
  * Minimum interval between repairs. It limits CPU usage if another program keeps overwriting the
  * tables.
@@ -134,7 +135,7 @@ export class NftRuleEnforcer<State> {
   #damagedMs: number | null = null;
   #inFlight: Run<State> | Reading | null = null;
   #lastError: unknown = null;
-  #failures = 0;
+  #backoffMs = 0;
   #notBeforeMs = 0;
   #checkMs = 0;
   #lastRepairMs = Number.NEGATIVE_INFINITY;
@@ -218,7 +219,7 @@ export class NftRuleEnforcer<State> {
     this.#kernel = state;
     this.#fingerprint = null;
     this.#lastError = null;
-    this.#failures = 0;
+    this.#backoffMs = 0;
     this.#observer.applied?.({ state, full, waitedMs: nowMs - sinceMs });
     if (damagedMs !== null) this.#observer.repaired?.({ sinceMs: nowMs - damagedMs });
   }
@@ -338,9 +339,8 @@ export class NftRuleEnforcer<State> {
     this.#kernel = null;
     this.#fingerprint = null;
     this.#changedMs ??= nowMs;
-    const waitMs = Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(this.#failures, 20));
-    this.#failures += 1;
-    this.#notBeforeMs = nowMs + waitMs;
+    this.#backoffMs = nextBackoffMs(RETRY_BACKOFF, this.#backoffMs);
+    this.#notBeforeMs = nowMs + this.#backoffMs;
     this.#observer.failed?.({ code: errorCode(error), error: errorText(error) });
   }
 

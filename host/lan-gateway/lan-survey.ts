@@ -2,6 +2,8 @@
  * Periodically pings (surveys) each LAN for which this host is a gateway, to find a few machines
  * that reply. Other hosts ping these machines to test the route end to end.
  */
+
+import { nextBackoffMs } from '../../core/backoff.js';
 import { cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import type { LanProber } from '../linux/lan-prober.js';
 import type { Gateway } from './gateway-selector.js';
@@ -11,8 +13,7 @@ import { MAX_PROBE_TARGETS } from './route-record.js';
  * The bounds of the interval between LAN probes. The interval doubles after each round, and is
  * reset to the minimum when the inputs, such as the list of other gateways, change.
  */
-const MIN_INTERVAL_MS = 1000;
-const MAX_INTERVAL_MS = 30_000;
+const PROBE_BACKOFF = { firstMs: 1000, maxMs: 30_000 };
 /** Maximum number of LAN addresses to ping in one discovery round. */
 const MAX_CANDIDATES = 16;
 /** How long every ARP request must go unanswered before the LAN counts as silent. */
@@ -81,9 +82,7 @@ export class LanSurvey {
     if (isUnchanged && this.#nowMs() < last.dueMs) return false;
 
     const probeTargets = (await this.#prober.ping(candidates)).slice(0, MAX_PROBE_TARGETS);
-    const intervalMs = isUnchanged
-      ? Math.min(2 * last.intervalMs, MAX_INTERVAL_MS)
-      : MIN_INTERVAL_MS;
+    const intervalMs = nextBackoffMs(PROBE_BACKOFF, isUnchanged ? last.intervalMs : 0);
     const dueMs = this.#nowMs() + intervalMs;
     this.#states.set(network, { inputs, intervalMs, dueMs, probeTargets });
     return true;

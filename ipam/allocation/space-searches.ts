@@ -6,11 +6,13 @@
  * A request can be lost, or can arrive before the peer has a route back to this host. Requests are
  * therefore resent with exponential backoff, from 500 ms up to IPAM_TICK_INTERVAL_MS.
  */
+
+import { nextBackoffMs } from '../../core/backoff.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { type AddressRange, formatRangeAsCidr } from '../space/range.js';
 import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
 
-const FIRST_REPEAT_MS = 500;
+const REPEAT_BACKOFF = { firstMs: 500, maxMs: IPAM_TICK_INTERVAL_MS };
 
 interface Search {
   readonly range: AddressRange;
@@ -61,12 +63,11 @@ export class FreeSpaceRequestTracker {
     // Keep asking the same peer until the backoff reaches IPAM_TICK_INTERVAL_MS. After that, prefer
     // another candidate, so that one unresponsive peer cannot hold up the search.
     const again =
-      isThere && asked.pauseMs < IPAM_TICK_INTERVAL_MS && left.includes(asked.peer as PeerName);
+      isThere && asked.pauseMs < REPEAT_BACKOFF.maxMs && left.includes(asked.peer as PeerName);
     const peer = again ? asked.peer : (left.find((p) => p !== asked?.peer) ?? left[0] ?? null);
     const isWaiting = asked !== null && nowMs < asked.atMs + asked.pauseMs;
     if (peer === null && asked?.peer === null && isWaiting) return null;
-    const pauseMs =
-      peer === asked?.peer ? Math.min(2 * asked.pauseMs, IPAM_TICK_INTERVAL_MS) : FIRST_REPEAT_MS;
+    const pauseMs = nextBackoffMs(REPEAT_BACKOFF, peer === asked?.peer ? asked.pauseMs : 0);
     search.asked = { peer, atMs: nowMs, pauseMs };
     return peer;
   }

@@ -9,6 +9,7 @@
 
 import { strict as assert } from 'node:assert';
 import { setTimeout as delay } from 'node:timers/promises';
+import { nextBackoffMs } from '../../core/backoff.js';
 import type { Clock } from '../../core/clock.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { assertAssignableAddress } from '../../core/host-cidr.js';
@@ -45,15 +46,14 @@ const UNREACHABLE_OWNER_ADVICE =
 
 /** Maximum duration of a single timer. Longer waits are split into several timers. */
 const MAX_SLEEP_MS = 24 * 3600 * 1000;
-/** Initial backoff between attempts to save state after a write error. */
-const FIRST_RETRY_MS = 500;
-const MAX_RETRY_MS = 5_000;
+/** Backoff between attempts to save state after a write error. */
+const RETRY_BACKOFF = { firstMs: 500, maxMs: 5_000 };
 /**
  * Failed disk writes are retried with exponential backoff. When the retry delay reaches this value,
  * all pending address requests are rejected. That happens on the third failure, 1.5 seconds after
  * the first.
  */
-const REFUSE_FROM_MS = 4 * FIRST_RETRY_MS;
+const REFUSE_FROM_MS = 4 * RETRY_BACKOFF.firstMs;
 
 export interface IpamStore {
   /** Returns the stored snapshot, or null if there is no usable one. */
@@ -651,7 +651,7 @@ export class IpamRunner {
    */
   async #saveOne(change: IpamStateDelta): Promise<boolean> {
     const { store, log } = this.#deps;
-    for (let waitMs = FIRST_RETRY_MS; ; waitMs = Math.min(waitMs * 2, MAX_RETRY_MS)) {
+    for (let waitMs = RETRY_BACKOFF.firstMs; ; waitMs = nextBackoffMs(RETRY_BACKOFF, waitMs)) {
       try {
         await store.save(change);
         this.#saves += 1;

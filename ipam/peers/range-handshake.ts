@@ -23,6 +23,8 @@
  * This file decides when to send, reply and wait. range-claims.ts evaluates the replies, and
  * shared-addresses.ts tracks addresses that are in use on several peers.
  */
+
+import { nextBackoffMs } from '../../core/backoff.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { type AddressRange, isSameRange } from '../space/range.js';
@@ -62,8 +64,7 @@ const UNKNOWN_PEER_GRACE_MS = 5_000;
  * blocking allocation with fake peer names.
  */
 const UNKNOWN_PEER_QUIET_MS = 60_000;
-const FIRST_PAUSE_MS = 50;
-const MAX_PAUSE_MS = 2_000;
+const BACKOFF = { firstMs: 50, maxMs: 2_000 };
 /** A paced handshake's minimum retransmission timeout is this value times the number of peers. */
 const PAUSE_PER_PEER_MS = 2;
 /**
@@ -252,7 +253,7 @@ export class RangeHandshakeManager {
     const isQuiet = nowMs >= atMs + QUIET_MS;
     this.#renewal = {
       atMs: nowMs,
-      pauseMs: isQuiet ? FIRST_PAUSE_MS : Math.min(2 * pauseMs, MAX_PAUSE_MS),
+      pauseMs: nextBackoffMs(BACKOFF, isQuiet ? 0 : pauseMs),
       isDue: false,
     };
     this.#epoch = newEpoch(this.#deps.random);
@@ -399,7 +400,7 @@ export class RangeHandshakeManager {
     }
     if (this.#isWindowFull) return;
     // Replies take longer in a larger network, because they cross more hops and longer queues.
-    const minPauseMs = Math.min(this.claims.known.size * PAUSE_PER_PEER_MS, MAX_PAUSE_MS);
+    const minPauseMs = Math.min(this.claims.known.size * PAUSE_PER_PEER_MS, BACKOFF.maxMs);
     for (const peer of this.#queue.nextBatch(this.#donation.missing, nowMs)) {
       const peerState = this.claims.get(peer) as PeerHandshakeState;
       // A reply may have arrived while a retransmission was queued.
@@ -506,7 +507,7 @@ export class RangeHandshakeManager {
       const peerState = this.claims.get(peer);
       if (peerState === undefined || !this.#isAnswerable(peer)) continue;
       const isOpen = !this.claims.hasVoted(peerState);
-      if (isOpen && nowMs - peerState.saidMs >= FIRST_PAUSE_MS)
+      if (isOpen && nowMs - peerState.saidMs >= BACKOFF.firstMs)
         this.#sendPaced(peer, peerState, nowMs, true);
     }
   }
@@ -524,7 +525,7 @@ export class RangeHandshakeManager {
   /** Requests another peer's IPAM ring if that ring has been chosen to replace the local ring. */
   #askForRing(nowMs: number): void {
     const { ring } = this.#deps.localState();
-    if (nowMs - this.#ringAskedMs < FIRST_PAUSE_MS || !this.claims.hasOtherRings) return;
+    if (nowMs - this.#ringAskedMs < BACKOFF.firstMs || !this.claims.hasOtherRings) return;
     const preferred = this.claims.preferredRing(nowMs);
     if (preferred === null || preferred === ring) return;
     const owner = [...this.claims.all].find(([, peerState]) => peerState.ring === preferred);
@@ -711,7 +712,7 @@ export class RangeHandshakeManager {
 
   /** Resets the backoff and duplicate suppression, so that the next message is sent promptly. */
   #resetBackoff(peerState: PeerHandshakeState): void {
-    peerState.pauseMs = FIRST_PAUSE_MS;
+    peerState.pauseMs = BACKOFF.firstMs;
     peerState.summary = '';
   }
 
@@ -747,7 +748,7 @@ export class RangeHandshakeManager {
 
   #reply(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): Reply {
     // A large ring is expensive to decode, so it is not requested from many peers together.
-    const mayAskForRing = !this.isLargeNetwork || nowMs - this.#ringAskedMs >= FIRST_PAUSE_MS;
+    const mayAskForRing = !this.isLargeNetwork || nowMs - this.#ringAskedMs >= BACKOFF.firstMs;
     return {
       shared: this.shared.with(peer, peerState),
       confirms: this.claims.confirms(peer, peerState),
@@ -782,7 +783,7 @@ export class RangeHandshakeManager {
     if (this.#awaited.has(peer)) this.#inFlight.add(peer);
     peerState.sinceMs = Math.min(peerState.sinceMs, nowMs);
     peerState.repeatAtMs = nowMs + peerState.pauseMs;
-    peerState.pauseMs = Math.min(2 * peerState.pauseMs, MAX_PAUSE_MS);
+    peerState.pauseMs = nextBackoffMs(BACKOFF, peerState.pauseMs);
     peerState.saidMs = nowMs;
     if (!isV3Peer(peer)) {
       ping(peer);

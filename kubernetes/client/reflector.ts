@@ -11,6 +11,8 @@
  * keeps its objects until a list succeeds.
  * Source: Kubernetes API concepts, "Efficient detection of changes".
  */
+
+import { nextBackoffMs, withJitter } from '../../core/backoff.js';
 import type { TimerDeadline } from '../../core/clock.js';
 
 /** The fields that all Kubernetes objects share. */
@@ -49,8 +51,7 @@ export type ReflectorAction =
 
 /** The timeout that each watch request asks the API server to apply, in seconds. */
 export const WATCH_TIMEOUT_SECONDS = 300;
-const FIRST_RETRY_MS = 200;
-const MAX_RETRY_MS = 30_000;
+const RETRY_BACKOFF = { firstMs: 200, maxMs: 30_000 };
 /**
  * Delay before resuming a watch. It prevents a busy loop if the server ends every watch
  * immediately.
@@ -89,12 +90,8 @@ export class Reflector {
   #state: State;
   #pages: unknown[] = [];
   #version = '';
-  /**
-   * The number of consecutive failed list requests. `#brokenWatches` likewise counts consecutive
-   * watches that ended early. Both counters determine the retry backoff.
-   */
-  #failedLists = 0;
-  #brokenWatches = 0;
+  /** The backoff after consecutive failed list requests, and after consecutive broken watches. */
+  readonly #backoffMs = { list: 0, watch: 0 };
   #isFailing = false;
   #synced = false;
   /** Whether the sink has been given the empty list of a resource type that is not installed. */
@@ -147,7 +144,7 @@ export class Reflector {
     }
     const objects = this.#pages;
     this.#pages = [];
-    this.#failedLists = 0;
+    this.#backoffMs.list = 0;
     this.#synced = true;
     this.#isMissing = false;
     this.#version = page.resourceVersion;
@@ -161,8 +158,8 @@ export class Reflector {
    */
   handleMissingKind(nowMs: number): void {
     this.#pages = [];
-    this.#failedLists = 0;
-    this.#brokenWatches = 0;
+    this.#backoffMs.list = 0;
+    this.#backoffMs.watch = 0;
     this.#synced = true;
     this.#listAt(nowMs + MISSING_KIND_RETRY_MS);
     if (!this.#isMissing) this.#sink.replaceAll([]);
@@ -202,7 +199,7 @@ export class Reflector {
       this.handleFailure('the API server ended the watch early', nowMs);
       return;
     }
-    this.#brokenWatches = 0;
+    this.#backoffMs.watch = 0;
     this.#watchAt(nowMs + REWATCH_MS);
   }
 
@@ -210,14 +207,15 @@ export class Reflector {
   handleFailure(reason: string, nowMs: number): void {
     this.#pages = [];
     const isWatch = this.#state.kind === 'watching';
-    if (this.#watchedMs(nowMs) >= HEALTHY_MS) this.#brokenWatches = 0;
-    const before = isWatch ? this.#brokenWatches++ : this.#failedLists++;
-    const limitMs = Math.min(MAX_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(before, 20));
-    this.#listAt(nowMs + limitMs * (0.5 + this.#random() / 2));
+    if (this.#watchedMs(nowMs) >= HEALTHY_MS) this.#backoffMs.watch = 0;
+    const request = isWatch ? 'watch' : 'list';
+    const previousMs = this.#backoffMs[request];
+    this.#backoffMs[request] = nextBackoffMs(RETRY_BACKOFF, previousMs);
+    this.#listAt(nowMs + withJitter(this.#backoffMs[request], this.#random()));
     // Don't report the first broken watch as a failure. Load balancers routinely drop connections,
     // and resource versions routinely expire. If there is a real outage, the next list request will
     // fail.
-    if (isWatch && before === 0) return;
+    if (isWatch && previousMs === 0) return;
     this.#isFailing = true;
     this.#sink.failing(reason);
   }

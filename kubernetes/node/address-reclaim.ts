@@ -19,6 +19,8 @@
  * removed, it is checked again in case it has acquired more ranges.
  * Source: docs/reference/kubernetes.md 7.
  */
+
+import { nextBackoffMs, withJitter } from '../../core/backoff.js';
 import type { TimerDeadline } from '../../core/clock.js';
 import {
   type Annotations,
@@ -108,8 +110,7 @@ const RESYNC_MS = 10 * 60_000;
  * not exceed the shortest interval between reads.
  */
 const RECHECK_DELAY_MS = RESYNC_MS / 2;
-const FIRST_RETRY_MS = 1_000;
-const MAX_RETRY_MS = 60_000;
+const RETRY_BACKOFF = { firstMs: 1_000, maxMs: 60_000 };
 
 type State =
   | { readonly kind: 'resting'; readonly atMs: number }
@@ -153,7 +154,7 @@ export class AddressRangeReclaimer {
    * address ranges. Holds at most one entry for each removed peer in the `weave-net` ConfigMap.
    */
   readonly #clearAtMs = new Map<string, number>();
-  #failures = 0;
+  #backoffMs = 0;
   #listedIn: string | null = null;
   #problem: string | null = null;
   #nameConflict: string | null = null;
@@ -164,7 +165,7 @@ export class AddressRangeReclaimer {
     this.#isReady = deps.isReady ?? (() => true);
     this.#isEncrypted = deps.isEncrypted ?? false;
     this.#isMember = deps.isMember ?? (() => false);
-    this.#state = { kind: 'resting', atMs: nowMs + this.#random() * FIRST_RETRY_MS };
+    this.#state = { kind: 'resting', atMs: nowMs + this.#random() * RETRY_BACKOFF.firstMs };
   }
 
   /**
@@ -255,7 +256,7 @@ export class AddressRangeReclaimer {
    * ConfigMap is read again after a short random delay.
    */
   handleConflict(nowMs: number): void {
-    const waitMs = FIRST_RETRY_MS * (0.5 + this.#random() / 2);
+    const waitMs = withJitter(RETRY_BACKOFF.firstMs, this.#random());
     this.#state = { kind: 'resting', atMs: nowMs + waitMs };
   }
 
@@ -264,7 +265,11 @@ export class AddressRangeReclaimer {
     if (action.kind !== 'look-up') return;
     // If the node still exists, the cached node list is stale. Try again later.
     if (exists)
-      this.#idle(null, nowMs, this.#hasReservedTakeover(action.node) ? MAX_RETRY_MS : RESYNC_MS);
+      this.#idle(
+        null,
+        nowMs,
+        this.#hasReservedTakeover(action.node) ? RETRY_BACKOFF.maxMs : RESYNC_MS,
+      );
     else {
       this.#confirmed = action.node;
       this.#decide(nowMs);
@@ -280,7 +285,7 @@ export class AddressRangeReclaimer {
     if (action.kind !== 'remove') return;
     this.#removed = action.peer;
     this.#write(removePeerFromClusterRecord(this.#record, action.peer));
-    this.#failures = 0;
+    this.#backoffMs = 0;
     this.#problem = null;
   }
 
@@ -310,10 +315,9 @@ export class AddressRangeReclaimer {
     // attempt. Otherwise, one deleted node that is still running would prevent all other addresses
     // from being reclaimed.
     if (action.kind === 'remove') this.#refusedMs.set(action.peer, nowMs);
-    const limitMs = Math.min(MAX_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(this.#failures, 20));
-    this.#failures += 1;
+    this.#backoffMs = nextBackoffMs(RETRY_BACKOFF, this.#backoffMs);
     this.#problem = reason;
-    this.#state = { kind: 'resting', atMs: nowMs + limitMs * (0.5 + this.#random() / 2) };
+    this.#state = { kind: 'resting', atMs: nowMs + withJitter(this.#backoffMs, this.#random()) };
   }
 
   #decide(nowMs: number): void {
@@ -342,7 +346,7 @@ export class AddressRangeReclaimer {
       const renamed = `node "${localEntry.node}" has the same peer name ${self.peer}; if that is this node's former name, delete the node "${localEntry.node}"`;
       // If another node has the same peer name, check again soon. The conflict may not be real,
       // because a node that has shut down continues to be reported as Ready for a while.
-      const pauseMs = this.#nameConflict === null ? RESYNC_MS : MAX_RETRY_MS;
+      const pauseMs = this.#nameConflict === null ? RESYNC_MS : RETRY_BACKOFF.maxMs;
       this.#idle(this.#nameConflict ?? renamed, nowMs, pauseMs);
     } else if (localEntry?.node !== self.node || (this.#isEncrypted && !this.#record.isEncrypted)) {
       const isEncrypted = this.#isEncrypted || this.#record.isEncrypted;
@@ -395,7 +399,7 @@ export class AddressRangeReclaimer {
     this.#removed = null;
     const former = this.#nextFormer(nowMs);
     if (former !== null) this.#state = { kind: 'ready', action: { kind: 'clear', peer: former } };
-    else this.#idle(null, nowMs, isAwaited ? MAX_RETRY_MS : RESYNC_MS);
+    else this.#idle(null, nowMs, isAwaited ? RETRY_BACKOFF.maxMs : RESYNC_MS);
   }
 
   /**
@@ -448,7 +452,7 @@ export class AddressRangeReclaimer {
 
   #idle(problem: string | null, nowMs: number, pauseMs = RESYNC_MS): void {
     this.#problem = problem;
-    this.#failures = 0;
+    this.#backoffMs = 0;
     // Schedule the next read of the ConfigMap. If the node list has not been received yet,
     // `handleNodes` brings the read forward when the list arrives.
     this.#state = { kind: 'resting', atMs: nowMs + pauseMs * (0.5 + this.#random() / 2) };

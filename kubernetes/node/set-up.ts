@@ -7,6 +7,7 @@
  * pods wait.
  */
 import type { IpamStatusReport } from '../../api/report.js';
+import { nextBackoffMs } from '../../core/backoff.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 
@@ -61,12 +62,11 @@ export interface NodeSetupDeps {
   readonly sleep: (ms: number) => Promise<void>;
 }
 
-const FIRST_WAIT_MS = 250;
 /**
- * Maximum retry delay for a failed setup step. It limits a node whose setup keeps failing to two
- * API server requests per minute.
+ * Backoff for a failed setup step. It limits a node whose setup keeps failing to two API server
+ * requests per minute.
  */
-const MAX_WAIT_MS = 30_000;
+const RETRY_BACKOFF = { firstMs: 250, maxMs: 30_000 };
 const CONDITION_WAIT_MS = 500;
 /**
  * Maximum number of times to check whether this node has been added to the `weave-net` ConfigMap.
@@ -173,7 +173,7 @@ async function retryStep<T>(
   step: () => Promise<T>,
 ): Promise<T> {
   let last = '';
-  for (let waitMs = FIRST_WAIT_MS; ; waitMs = Math.min(waitMs * 2, MAX_WAIT_MS)) {
+  for (let waitMs = RETRY_BACKOFF.firstMs; ; waitMs = nextBackoffMs(RETRY_BACKOFF, waitMs)) {
     try {
       return await step();
     } catch (error) {

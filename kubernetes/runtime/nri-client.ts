@@ -4,13 +4,13 @@
  */
 
 import { connect, type Socket } from 'node:net';
+import { nextBackoffMs } from '../../core/backoff.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { type NriAction, NriSession } from './nri-session.js';
 import type { Sandbox } from './sandbox.js';
 
-const FIRST_RETRY_MS = 200;
-const MAX_RETRY_MS = 10_000;
+const RETRY_BACKOFF = { firstMs: 200, maxMs: 10_000 };
 
 export interface NriListener {
   /**
@@ -39,7 +39,7 @@ export class NriClient {
   readonly #listener: NriListener;
   #socket: Socket | null = null;
   #timer: NodeJS.Timeout | undefined;
-  #retryMs = FIRST_RETRY_MS;
+  #retryMs = RETRY_BACKOFF.firstMs;
   #isStopped = false;
   /** The name and version of the connected runtime, or null while disconnected. */
   runtime: string | null = null;
@@ -107,7 +107,7 @@ export class NriClient {
           runtime: action.runtime,
         });
         this.runtime = action.runtime;
-        this.#retryMs = FIRST_RETRY_MS;
+        this.#retryMs = RETRY_BACKOFF.firstMs;
         this.#listener.handlePods(action.pods);
         return;
       case 'run':
@@ -138,6 +138,6 @@ export class NriClient {
     }
     this.runtime = null;
     this.#timer = setTimeout(() => this.start(), this.#retryMs);
-    this.#retryMs = Math.min(this.#retryMs * 2, MAX_RETRY_MS);
+    this.#retryMs = nextBackoffMs(RETRY_BACKOFF, this.#retryMs);
   }
 }

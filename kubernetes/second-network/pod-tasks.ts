@@ -4,6 +4,8 @@
  * pod's status, whether it was created through NRI, by Multus or during reconciliation. This module
  * does no I/O.
  */
+
+import { nextBackoffMs } from '../../core/backoff.js';
 import { errorText } from '../../core/errors.js';
 import {
   buildPodConnectedCondition,
@@ -14,8 +16,7 @@ import {
 import type { LocalPod } from './node-pods.js';
 import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
 
-const FIRST_RETRY_MS = 1_000;
-const MAX_RETRY_MS = 30_000;
+const RETRY_BACKOFF = { firstMs: 1_000, maxMs: 30_000 };
 /**
  * How long to wait for a pod status update to appear in the API server watch before writing the
  * update again.
@@ -113,7 +114,7 @@ export class PodReconciler {
    */
   handleFailure(uid: string, fault: string, nowMs: number): boolean {
     const before = this.#failures.get(uid);
-    const waitMs = Math.min((before?.waitMs ?? FIRST_RETRY_MS / 2) * 2, MAX_RETRY_MS);
+    const waitMs = nextBackoffMs(RETRY_BACKOFF, before?.waitMs ?? 0);
     this.#failures.set(uid, { fault, waitMs, untilMs: nowMs + waitMs });
     return before?.fault !== fault;
   }

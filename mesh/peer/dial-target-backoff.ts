@@ -1,11 +1,13 @@
 /** The connection state and retry backoff of one dial target. */
+
+import { nextBackoffMs } from '../../core/backoff.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 /** Backoff before the second attempt, before jitter is applied. */
 export const INITIAL_DIAL_BACKOFF_MS = 2_000;
-const INTERVAL_FACTOR = 1.5;
 /** Maximum backoff for hosts that respond but refuse the session. */
 export const MAX_DIAL_BACKOFF_MS = 6 * 60_000;
+const BACKOFF = { firstMs: INITIAL_DIAL_BACKOFF_MS, maxMs: MAX_DIAL_BACKOFF_MS, factor: 1.5 };
 
 /** Minimum delay before redialling an address at which this router connected to itself. */
 export const SELF_DIAL_BACKOFF_MS = 30_000;
@@ -74,6 +76,6 @@ export class DialTarget {
     this.state = 'waiting';
     this.lastError = { code, text };
     this.tryAtMs = nowMs + this.intervalMs * (0.5 + jitter);
-    this.intervalMs = Math.min(this.intervalMs * INTERVAL_FACTOR, MAX_DIAL_BACKOFF_MS);
+    this.intervalMs = nextBackoffMs(BACKOFF, this.intervalMs);
   }
 }

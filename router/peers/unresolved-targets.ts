@@ -3,6 +3,8 @@
  * boot, are retried until they succeed or the target is removed. Resolved names are looked up again
  * every minute in case their address changes.
  */
+
+import { nextBackoffMs } from '../../core/backoff.js';
 import { systemClock } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
@@ -11,8 +13,7 @@ import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.js'
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { ConnectionStatus } from '../../mesh/status.js';
 
-const FIRST_RETRY_MS = 5_000;
-const MAX_RETRY_MS = 60_000;
+const RETRY_BACKOFF = { firstMs: 5_000, maxMs: 60_000 };
 /** How long `add` waits for slow lookups before it returns the targets resolved so far. */
 const LOOKUP_WAIT_MS = 500;
 
@@ -49,7 +50,7 @@ export class PeerHostnameResolver {
   readonly #inProgress = new Set<string>();
   #timer: NodeJS.Timeout | null = null;
   #retryAtMs = 0;
-  #retryMs = FIRST_RETRY_MS;
+  #retryMs = RETRY_BACKOFF.firstMs;
 
   constructor(deps: PeerHostnameResolverDeps) {
     this.#deps = deps;
@@ -127,7 +128,7 @@ export class PeerHostnameResolver {
 
   /** Resets the backoff and retries immediately. Call it when the host's network changes. */
   retryNow(): void {
-    this.#retryMs = FIRST_RETRY_MS;
+    this.#retryMs = RETRY_BACKOFF.firstMs;
     this.#schedule(0);
   }
 
@@ -212,11 +213,11 @@ export class PeerHostnameResolver {
     if (this.#waiting.size + this.#resolved.size === 0) return;
     this.#retryAtMs = systemClock.wallMs() + delayMs;
     this.#timer = setTimeout(async () => {
-      this.#retryMs = Math.min(this.#retryMs * 2, MAX_RETRY_MS);
+      this.#retryMs = nextBackoffMs(RETRY_BACKOFF, this.#retryMs);
       const texts = [...this.#waiting.keys(), ...this.#resolved.keys()];
       for (const item of await this.#attempt(texts)) this.#deps.onResolved(item);
       const isUrgent = this.#waiting.size > 0 || this.#preferredLookup !== null;
-      this.#schedule(isUrgent ? this.#retryMs : MAX_RETRY_MS);
+      this.#schedule(isUrgent ? this.#retryMs : RETRY_BACKOFF.maxMs);
     }, delayMs);
     this.#timer.unref();
   }

@@ -5,16 +5,15 @@
  */
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
+import { nextBackoffMs } from '../../core/backoff.js';
 import type { ContainerState } from '../../core/containers.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { type ContainerEvent, getContainerEngineJson, watchContainerEvents } from './engine-api.js';
 import { isContainerEngineReady } from './engine-presence.js';
 
-/** The initial backoff between attempts to connect to an engine. */
-const FIRST_DELAY_MS = 1000;
-const DELAY_GROWTH = 1.5;
-const MAX_DELAY_MS = 20_000;
+/** The backoff between attempts to connect to an engine. */
+const RETRY_BACKOFF = { firstMs: 1000, maxMs: 20_000, factor: 1.5 };
 /**
  * The maximum delay between checks for whether a stopped container engine has started. It is short
  * because the engine's containers have no overlay addresses until the router has reconnected.
@@ -99,7 +98,7 @@ class Engine {
    * is the timeout of that request.
    */
   #early: ContainerEvent[] = [];
-  #delayMs = FIRST_DELAY_MS;
+  #delayMs = RETRY_BACKOFF.firstMs;
   #timer: NodeJS.Timeout | null = null;
   #endStream: (() => void) | null = null;
   #wasConnected = false;
@@ -129,7 +128,7 @@ class Engine {
     this.#timer = null;
     this.#run++;
     if (existsSync(this.socketPath)) void this.#connect(this.#run);
-    else this.#startLater(MAX_DELAY_MS);
+    else this.#startLater(RETRY_BACKOFF.maxMs);
   }
 
   async #connect(run: number): Promise<void> {
@@ -176,7 +175,7 @@ class Engine {
       if (this.#endStream === stream) this.#handleEnd(errorText(error));
       return;
     }
-    this.#delayMs = FIRST_DELAY_MS;
+    this.#delayMs = RETRY_BACKOFF.firstMs;
     this.#log.info('watching container engine events', {
       socket: this.socketPath,
       containers: this.isRunning.size,
@@ -209,9 +208,9 @@ class Engine {
     this.#tryLater();
   }
 
-  #tryLater(maxDelayMs = MAX_DELAY_MS): void {
+  #tryLater(maxMs = RETRY_BACKOFF.maxMs): void {
     this.#startLater(this.#delayMs);
-    this.#delayMs = Math.min(this.#delayMs * DELAY_GROWTH, maxDelayMs);
+    this.#delayMs = nextBackoffMs({ ...RETRY_BACKOFF, maxMs }, this.#delayMs);
   }
 
   #startLater(delayMs: number): void {
