@@ -2,8 +2,9 @@
  * Sends one query to one resolver, over UDP or TCP. Each query uses a new socket, so an attacker
  * who forges responses must guess the source port as well as the random query ID (RFC 5452).
  */
-import { createSocket } from 'node:dgram';
+import { once } from 'node:events';
 import { connect } from 'node:net';
+import { DgramAsPromised } from 'dgram-as-promised';
 import { WeaveError } from '../../core/errors.js';
 import { DNS_HEADER_BYTES } from '../parse-query.js';
 
@@ -62,23 +63,21 @@ function overUdp(
   { address, port, fd }: QueryUpstreamOptions,
   finish: Finish,
 ): () => void {
-  const socket = createSocket(address.includes(':') ? 'udp6' : 'udp4');
-  socket.on('error', (error) => finish(unreachable(error)));
-  socket.on('message', (answer) => {
-    if (isResponseTo(query, answer)) finish(answer);
-  });
-  // Listen for the `connect` event instead of passing a callback, because Node.js also calls the
-  // callback on failure.
-  socket.once('connect', () => {
-    socket.send(query, (error) => {
+  const udp = DgramAsPromised.createSocket(address.includes(':') ? 'udp6' : 'udp4');
+  const exchange = async (): Promise<void> => {
+    await udp.bind(fd === undefined ? {} : { fd });
+    // Connect the UDP socket, so that it only accepts datagrams from this resolver. A connected
+    // socket also reports ICMP errors such as "port unreachable". This needs the raw socket: the
+    // library has no `connect`, and its `send` throws on a connected socket.
+    udp.socket.connect(port, address);
+    await once(udp.socket, 'connect');
+    udp.socket.send(query, (error) => {
       if (error !== null) finish(unreachable(error));
     });
-  });
-  if (fd !== undefined) socket.bind({ fd });
-  // Connect the UDP socket, so that it only accepts datagrams from this resolver. A connected
-  // socket also reports ICMP errors such as "port unreachable".
-  socket.connect(port, address);
-  return () => socket.close();
+    for await (const { msg } of udp) if (isResponseTo(query, msg)) finish(msg);
+  };
+  exchange().catch((error: Error) => finish(unreachable(error)));
+  return () => void udp.close();
 }
 
 /** Sends the query over TCP. Returns a function that closes the socket. */

@@ -26,31 +26,31 @@ export async function listenForDnsOverUdp(
   handle: DnsUdpQueryHandler,
   onLost: (error: Error) => void,
 ): Promise<DnsSocketListener> {
-  const promised = DgramAsPromised.createSocket({
+  const socket = DgramAsPromised.createSocket({
     ...(address.includes(':') ? { type: 'udp6', ipv6Only: true } : { type: 'udp4' }),
     recvBufferSize: RECEIVE_BUFFER_BYTES,
   });
-  const bound = await promised.bind({ address, port });
-  const { socket } = promised;
-  let isOpen = true;
-  const close = async (): Promise<void> => {
-    if (!isOpen) return;
-    isOpen = false;
-    await promised.close();
+  // Closing fails only if the socket is already closed.
+  const close = (): Promise<void> => socket.close().catch(() => {});
+  const bound = await socket.bind({ address, port }).catch(async (error: unknown) => {
+    await close();
+    throw error;
+  });
+  const serve = async (): Promise<void> => {
+    // The loop must not await anything else. The library has no queue, so it drops the datagrams
+    // that arrive while the loop is not waiting for one.
+    for await (const { msg, rinfo } of socket) {
+      // Drop queries from port 0, which cannot be answered.
+      if (rinfo.port === 0) continue;
+      handle(msg, rinfo.address, (answer) => {
+        // Ignore send errors. The client will retry, as it would after packet loss.
+        socket.send(answer, rinfo.port, rinfo.address).catch(() => {});
+      });
+    }
   };
-  socket.on('error', (error) => {
+  serve().catch((error: Error) => {
     void close();
     onLost(error);
-  });
-  // Use the `message` event instead of the library's `recv` method, which drops datagrams that
-  // arrive between calls.
-  socket.on('message', (message, source) => {
-    // Drop queries from port 0, because `send` would throw when replying.
-    if (source.port === 0) return;
-    handle(message, source.address, (answer) => {
-      // Ignore send errors. The client will retry, as it would after packet loss.
-      if (isOpen) socket.send(answer, source.port, source.address, () => {});
-    });
   });
   return { port: bound.port, close };
 }

@@ -2,7 +2,7 @@
  * Sends and receives discovery announcements by link-local UDP multicast. There is one sending
  * socket per local address, because receivers dial the source address of an announcement.
  */
-import { createSocket, type Socket } from 'node:dgram';
+import { DgramAsPromised } from 'dgram-as-promised';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { type Ip, isIpv6, parseIpOrNull } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
@@ -16,6 +16,14 @@ const GROUP = '239.192.67.83';
 /** A link-local IPv6 multicast group with a group ID specific to Weave Net (RFC 3307). */
 const GROUP6 = 'ff12::8057:6e4c';
 const LAN_PORT = 6785;
+
+type Socket = ReturnType<typeof DgramAsPromised.createSocket>;
+
+interface Sender {
+  readonly socket: Socket;
+  /** Resolves when the socket is bound and configured, or to false if that has failed. */
+  readonly isReady: Promise<boolean>;
+}
 
 export interface LanDiscoverySocketsDeps {
   readonly onDatagram: (bytes: Uint8Array, source: Ip) => void;
@@ -40,7 +48,7 @@ export class LanDiscoverySockets {
    * Sending sockets by local address. The size of the map is limited by the number of local
    * addresses.
    */
-  readonly #senders = new Map<Ip, Socket>();
+  readonly #senders = new Map<Ip, Sender>();
 
   constructor(deps: LanDiscoverySocketsDeps) {
     this.#deps = deps;
@@ -52,14 +60,13 @@ export class LanDiscoverySockets {
    */
   async open(): Promise<void> {
     const receiver = this.#makeReceiver('udp4');
-    await new Promise<void>((resolve, reject) => {
-      receiver.once('error', (error) => {
-        receiver.close();
-        const text = `failed to listen on UDP port ${LAN_PORT} for LAN discovery: ${errorText(error)}`;
-        reject(new WeaveError('lan-listen-failed', text));
-      });
-      receiver.bind(LAN_PORT, GROUP, resolve);
-    });
+    try {
+      await receiver.bind(LAN_PORT, GROUP);
+    } catch (error) {
+      await receiver.close();
+      const text = `failed to listen on UDP port ${LAN_PORT} for LAN discovery: ${errorText(error)}`;
+      throw new WeaveError('lan-listen-failed', text);
+    }
     this.#receiver = receiver;
     this.#syncSockets();
   }
@@ -72,31 +79,44 @@ export class LanDiscoverySockets {
       // If this fails (for example, with EMFILE), keep using the existing sockets.
       this.#logFailure('failed to list local addresses', error);
     }
-    for (const [ip, sender] of this.#senders) {
-      sender.send(bytes, LAN_PORT, isIpv6(ip) ? GROUP6 : GROUP, (error) => {
-        if (error !== null)
-          this.#logFailure('failed to send multicast discovery announcement', error, ip);
-      });
-    }
+    for (const [ip, sender] of this.#senders) void this.#sendFrom(ip, sender, bytes);
   }
 
   close(): void {
-    this.#receiver?.close();
+    void this.#receiver?.close();
     this.#receiver = null;
-    for (const sockets of [this.#receivers6, this.#senders]) {
-      for (const socket of sockets.values()) socket.close();
-      sockets.clear();
+    this.#closeOthers(new Set(), new Set());
+  }
+
+  async #sendFrom(ip: Ip, { socket, isReady }: Sender, bytes: Uint8Array): Promise<void> {
+    try {
+      if (await isReady) await socket.send(bytes, LAN_PORT, isIpv6(ip) ? GROUP6 : GROUP);
+    } catch (error) {
+      this.#logFailure('failed to send multicast discovery announcement', error, ip);
     }
   }
 
   #makeReceiver(type: 'udp4' | 'udp6'): Socket {
-    const receiver = createSocket({ type, reuseAddr: true });
-    receiver.on('error', (error) => this.#logFailure('multicast discovery socket failed', error));
-    receiver.on('message', (bytes: Buffer, { address }) => {
-      const source = parseIpOrNull(address);
-      if (source !== null) this.#deps.onDatagram(bytes, source);
-    });
+    const receiver = DgramAsPromised.createSocket({ type, reuseAddr: true });
+    void this.#receive(receiver);
     return receiver;
+  }
+
+  /**
+   * Delivers datagrams until the socket is closed. The loop must not await anything else, because
+   * the library drops the datagrams that arrive between two calls of `recv`.
+   */
+  async #receive(receiver: Socket): Promise<void> {
+    for (;;) {
+      const datagram = await receiver.recv().catch((error: unknown) => {
+        this.#logFailure('multicast discovery socket failed', error);
+        return null;
+      });
+      if (datagram === undefined) return;
+      if (datagram === null) continue;
+      const source = parseIpOrNull(datagram.rinfo.address);
+      if (source !== null) this.#deps.onDatagram(datagram.msg, source);
+    }
   }
 
   /** Opens and closes sockets to match the host's current addresses. */
@@ -107,42 +127,54 @@ export class LanDiscoverySockets {
       ips.add(ip);
       if (isIpv6(ip)) links6.add(device);
     }
-    closeOthers(this.#senders, ips);
-    closeOthers(this.#receivers6, links6);
+    this.#closeOthers(ips, links6);
     for (const address of addresses) if (!this.#senders.has(address.ip)) this.#add(address);
   }
 
-  #add({ ip, device }: LocalIpv6Address): void {
+  /** Closes the senders whose address is not in `ips`, and the IPv6 receivers not in `links6`. */
+  #closeOthers(ips: ReadonlySet<Ip>, links6: ReadonlySet<string>): void {
+    for (const [ip, { socket }] of this.#senders) {
+      if (!ips.has(ip) && this.#senders.delete(ip)) void socket.close();
+    }
+    for (const [device, socket] of this.#receivers6) {
+      if (!links6.has(device) && this.#receivers6.delete(device)) void socket.close();
+    }
+  }
+
+  #add(address: LocalIpv6Address): void {
+    const { ip, device } = address;
     if (isIpv6(ip)) this.#listenOn(device);
     else this.#join(this.#receiver, GROUP, ip);
-    const sender = createSocket(isIpv6(ip) ? 'udp6' : 'udp4');
-    sender.on('error', (error) => {
-      this.#logFailure('failed to send multicast discovery announcement', error, ip);
+    const socket = DgramAsPromised.createSocket(isIpv6(ip) ? 'udp6' : 'udp4').unref();
+    this.#senders.set(ip, { socket, isReady: this.#bindSender(socket, address) });
+  }
+
+  async #bindSender(socket: Socket, { ip, device }: LocalIpv6Address): Promise<boolean> {
+    try {
+      await socket.bind(0, ip);
+      socket.setMulticastInterface(isIpv6(ip) ? `::%${device}` : ip).setMulticastTTL(1);
+      return true;
+    } catch (error) {
+      this.#logFailure('failed to configure multicast discovery socket', error, ip);
       // Close the failed socket, unless it has already been replaced. A new socket is created when
       // the next announcement is sent.
-      if (this.#senders.get(ip) !== sender) return;
-      this.#senders.delete(ip);
-      sender.close();
-    });
-    sender.bind(0, ip, () => {
-      try {
-        sender.setMulticastInterface(isIpv6(ip) ? `::%${device}` : ip);
-        sender.setMulticastTTL(1);
-      } catch (error) {
-        this.#logFailure('failed to configure multicast discovery socket', error, ip);
+      if (this.#senders.get(ip)?.socket === socket) {
+        this.#senders.delete(ip);
+        await socket.close();
       }
-    });
-    sender.unref();
-    this.#senders.set(ip, sender);
+      return false;
+    }
   }
 
   #listenOn(device: string): void {
     if (this.#receivers6.has(device)) return;
-    const receiver = this.#makeReceiver('udp6');
+    const receiver = this.#makeReceiver('udp6').unref();
     this.#receivers6.set(device, receiver);
-    const group = `${GROUP6}%${device}`;
-    receiver.bind(LAN_PORT, group, () => this.#join(receiver, GROUP6, `::%${device}`));
-    receiver.unref();
+    receiver.bind(LAN_PORT, `${GROUP6}%${device}`).then(
+      () => this.#join(receiver, GROUP6, `::%${device}`),
+      // The receive loop logs the error.
+      () => {},
+    );
   }
 
   #join(receiver: Socket | null, group: string, link: string): void {
@@ -165,13 +197,5 @@ export class LanDiscoverySockets {
 
   #logFailure(what: string, error: unknown, address?: string): void {
     this.#deps.log.debug(what, { address, code: errorCode(error), error: errorText(error) });
-  }
-}
-
-function closeOthers<Key>(sockets: Map<Key, Socket>, wanted: ReadonlySet<Key>): void {
-  for (const [key, socket] of sockets) {
-    if (wanted.has(key)) continue;
-    socket.close();
-    sockets.delete(key);
   }
 }

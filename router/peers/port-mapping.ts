@@ -98,23 +98,31 @@ export class NatPmpPortMapper {
     const wanted = seconds === 0 ? 0 : this.#port;
     const request = new ByteWriter(12).u8(0).u8(operation).u16be(0).u16be(this.#port);
     const bytes = request.u16be(wanted).u32be(seconds).finish();
-    const promised = DgramAsPromised.createSocket('udp4');
-    const { socket } = promised;
-    let port: number | null | undefined;
-    socket.on('error', () => {
-      port = null;
-    });
-    socket.on('message', (response, { address }) => {
-      if (address === router) port ??= parseResponse(response, operation);
-    });
-    for (const waitMs of WAITS_MS) {
-      if (port !== undefined) break;
-      // Ignore send errors. They have the same effect as a request that gets no response.
-      socket.send(bytes, PORT, router, () => {});
-      await delay(waitMs, undefined, { ref: false });
+    const socket = DgramAsPromised.createSocket('udp4');
+    const receive = async (): Promise<number | null> => {
+      for await (const { msg, rinfo } of socket) {
+        const port = rinfo.address === router ? parseResponse(msg, operation) : undefined;
+        if (port !== undefined) return port;
+      }
+      return null;
+    };
+    try {
+      await socket.bind();
+      const response = receive().catch(() => null);
+      for (const waitMs of WAITS_MS) {
+        // Ignore send errors. They have the same effect as a request that gets no response.
+        await socket.send(bytes, PORT, router).catch(() => {});
+        // The library's `setTimeout` is unsuitable: after a timeout, the next `send` fails too.
+        const port = await Promise.race([response, delay(waitMs, undefined, { ref: false })]);
+        if (port !== undefined) return port;
+      }
+      return null;
+    } catch {
+      // The socket could not be bound. The next renewal tries again.
+      return null;
+    } finally {
+      await socket.close();
     }
-    await promised.close().catch(() => {});
-    return port ?? null;
   }
 }
 
