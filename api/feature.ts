@@ -6,8 +6,9 @@
  * so they know nothing about any particular feature.
  */
 
+import type { Registry } from 'prom-client';
 import type { Route } from '../core/io/route-helpers.js';
-import type { MetricFamily } from '../core/metrics.js';
+import type { CollectorFactory } from '../core/metrics.js';
 import type { Problem } from '../core/problem.js';
 import type { NetworkEvent } from './overview.js';
 import type { ExtendedStatusReport, RouterStatusReport } from './report.js';
@@ -18,10 +19,10 @@ export interface RouterFeature {
   /** Returns the feature's part of `GET /report`. */
   report?(): ReportSection | Promise<ReportSection>;
   /**
-   * The feature's Prometheus metrics. Each scrape builds one status report and reads all metric
-   * values from it.
+   * Adds the feature's Prometheus metrics to the router's registry. It is called once, before the
+   * first scrape. Each scrape builds one status report for the collectors from `fromReport`.
    */
-  readonly metrics?: readonly MetricFamily<RouterStatusReport>[];
+  registerMetrics?(registry: Registry, fromReport: CollectorFactory<RouterStatusReport>): void;
   /**
    * Returns the feature's new entries for `weave events`, oldest first. It is polled every second.
    */

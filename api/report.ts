@@ -143,14 +143,6 @@ export interface ExtendedDnsReport {
   readonly UpstreamFailures: Readonly<Record<string, number>>;
   /** Event counters of the DNS record table, keyed by event name. */
   readonly Events: Readonly<Record<string, number>>;
-  /**
-   * The upper bound of each bucket in the query latency histogram, in seconds. `DurationCounts`
-   * holds the number of queries in each bucket, and is not cumulative. It has one extra element for
-   * queries that exceeded the last bound.
-   */
-  readonly DurationBuckets: readonly number[];
-  readonly DurationCounts: readonly number[];
-  readonly DurationSum: number;
 }
 
 /** The IP address allocation (IPAM) status that Weave Net 3 adds to the status report. */

@@ -1,90 +1,56 @@
-/** Helpers for declaring Prometheus metrics as tables and rendering them in the text format. */
-import { Gauge, type MetricType, Registry } from 'prom-client';
+/**
+ * Builds `collect()` functions for prom-client metrics whose values come from a status report.
+ * Most totals are counted by other threads or by the kernel, so they are read during a scrape.
+ */
+import type { Counter, Gauge } from 'prom-client';
+import { errorText } from './errors.js';
+import type { Logger } from './log.js';
+
+/** The labels and the value of one series. Samples with identical labels are summed. */
+export type MetricSample = readonly [labels: Readonly<Record<string, string>>, value: number];
 
 /**
- * One Prometheus sample: its labels, its value, and an optional suffix for the metric name.
- * Histograms use the suffixes `_bucket`, `_sum` and `_count`.
+ * Creates a metric's `collect()` function.
+ * @param read Returns the samples, a single unlabelled value, or null or undefined for no series.
  */
-export type MetricSample = readonly [
-  labels: Readonly<Record<string, string>>,
-  value: number,
-  suffix?: string | undefined,
-];
-
-/** A metric definition, with a function that reads its samples during a scrape. */
-export type MetricFamily<Input> = readonly [
-  kind: 'counter' | 'gauge' | 'histogram',
-  name: string,
-  help: string,
-  /** Returns the samples, a single unlabelled value, or null or undefined to omit the metric. */
-  read: (input: Input) => readonly MetricSample[] | number | boolean | null | undefined,
-];
-
-type Reader<Input> = MetricFamily<Input>[3];
-
-export const counter = <Input>(
-  name: string,
-  help: string,
-  read: Reader<Input>,
-): MetricFamily<Input> => ['counter', ...([name, help, read] as const)];
-
-export const gauge = <Input>(
-  name: string,
-  help: string,
-  read: Reader<Input>,
-): MetricFamily<Input> => ['gauge', ...([name, help, read] as const)];
+export type CollectorFactory<Report> = (
+  read: (report: Report) => readonly MetricSample[] | number | boolean | null | undefined,
+) => (this: Counter | Gauge) => Promise<void>;
 
 /**
- * A Prometheus metric that reports a fixed list of samples. The client library's own metric classes
- * keep running totals, which is unsuitable here because all values are read from the status report
- * on each scrape.
+ * Returns a factory for collectors that share one report per scrape. If `buildReport` fails, the
+ * scrape fails. If one collector fails, the error is logged and only its metric has no series.
  */
-class ReadMetric extends Gauge {
-  readonly #text: Awaited<ReturnType<Gauge['get']>>;
-
-  constructor(
-    [kind, name, help]: readonly [string, string, string, unknown],
-    samples: readonly MetricSample[],
-    registry: Registry,
-  ) {
-    super({ name, help, registers: [registry] });
-    const values = samples.map(([labels, value, suffix = '']) => {
-      return { labels, value, metricName: name + suffix };
-    });
-    // The library declares MetricType as a numeric enum, but uses strings at runtime.
-    const type = kind as unknown as MetricType;
-    this.#text = { name, help, type, values, aggregator: 'sum', collect: () => {} };
-  }
-
-  override async get() {
-    return this.#text;
-  }
+export function collectFrom<Report>(
+  buildReport: () => Promise<Report>,
+  log: Logger,
+): CollectorFactory<Report> {
+  let pending: Promise<Report> | null = null;
+  return (read) =>
+    async function collect() {
+      // The registry starts all collectors before it awaits any, so they all find this promise.
+      pending ??= buildReport().finally(() => {
+        pending = null;
+      });
+      const report = await pending;
+      // Replace all series, so that those of departed peers and workloads disappear.
+      removeAllSeries(this);
+      try {
+        const values = read(report) ?? [];
+        if (typeof values !== 'object') this.inc(Number(values));
+        else for (const [labels, value] of values) this.inc(labels, value);
+      } catch (error) {
+        removeAllSeries(this);
+        const name = 'name' in this ? String(this.name) : undefined;
+        log.error('failed to collect metric', { name, error: errorText(error) });
+      }
+    };
 }
 
-/**
- * Renders metrics in the Prometheus text format. Samples with identical labels are summed, and
- * metrics without samples are omitted.
- */
-export async function renderMetrics<Input>(
-  families: readonly MetricFamily<Input>[],
-  input: Input,
-): Promise<string> {
-  const registry = new Registry();
-  for (const family of families) {
-    const values = family[3](input) ?? [];
-    const samples = typeof values === 'object' ? values : ([[{}, Number(values)]] as const);
-    if (samples.length > 0) new ReadMetric(family, addUp(samples), registry);
-  }
-  return await registry.metrics();
-}
-
-function addUp(samples: readonly MetricSample[]): MetricSample[] {
-  const series = new Map<string, MetricSample>();
-  for (const [labels, value, suffix] of samples) {
-    const key = JSON.stringify([labels, suffix]);
-    series.set(key, [labels, (series.get(key)?.[1] ?? 0) + value, suffix]);
-  }
-  return [...series.values()];
+function removeAllSeries(metric: Counter | Gauge): void {
+  metric.reset();
+  // An unlabelled metric is 0 after a reset, which would be a false value if it is unknown.
+  metric.remove({});
 }
 
 /** Returns one sample per entry of `values`, using the entry's key as the label value. */
@@ -93,21 +59,4 @@ export function buildLabelledSamples(
   values: Readonly<Record<string, number>> | null | undefined,
 ): readonly MetricSample[] {
   return Object.entries(values ?? {}).map(([key, value]) => [{ [label]: key }, value]);
-}
-
-/**
- * Returns the samples of a histogram.
- * @param counts Non-cumulative bucket counts. The last entry counts values above all bounds.
- */
-export function buildHistogramSamples(
-  bounds: readonly number[],
-  counts: readonly number[],
-  sum: number,
-): readonly MetricSample[] {
-  let below = 0;
-  const buckets = counts.map((count, i): MetricSample => {
-    below += count;
-    return [{ le: String(bounds[i] ?? '+Inf') }, below, '_bucket'];
-  });
-  return [...buckets, [{}, sum, '_sum'], [{}, below, '_count']];
 }

@@ -1,4 +1,4 @@
-/** Collects DNS server metrics: queries by type and response code, latencies and drops. */
+/** Collects DNS server metrics: queries by type and response code, and drops. */
 
 /**
  * Query types that have their own counter. All other types share one counter, so that clients
@@ -8,15 +8,6 @@ const COUNTED_TYPES: ReadonlySet<string> = new Set([
   ...['A', 'AAAA', 'PTR', 'SRV', 'CNAME', 'SOA', 'NS', 'TXT', 'MX', 'DS', 'ANY'],
 ]);
 const OTHER_TYPES = 'other';
-
-/**
- * Upper bounds of the latency histogram buckets, in seconds. Local answers take microseconds, and
- * forwarded queries can take seconds.
- */
-export const DNS_LATENCY_BUCKETS_SECONDS: readonly number[] = [
-  ...[0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05],
-  ...[0.1, 0.25, 0.5, 1, 2.5, 5],
-];
 
 export type DnsDropReason =
   | 'short'
@@ -57,19 +48,14 @@ export class DnsCounters {
     loop: 0,
     overload: 0,
   };
-  readonly #durations: number[] = new Array(DNS_LATENCY_BUCKETS_SECONDS.length + 1).fill(
-    0,
-  ) as number[];
-  #durationSumMs = 0;
   #forwarded = 0;
 
-  /** Records an answered query and its latency. */
-  answered(type: string, rcode: string, durationMs: number): void {
+  /** Records an answered query. */
+  answered(type: string, rcode: string): void {
     const counted = COUNTED_TYPES.has(type) ? type : OTHER_TYPES;
     const key = `${counted} ${rcode}`;
     const count = (this.#queries.get(key)?.count ?? 0) + 1;
     this.#queries.set(key, { type: counted, rcode, count });
-    this.#observe(durationMs);
   }
 
   drop(reason: DnsDropReason): void {
@@ -84,25 +70,11 @@ export class DnsCounters {
     this.#forwarded++;
   }
 
-  #observe(durationMs: number): void {
-    this.#durationSumMs += durationMs;
-    const seconds = durationMs / 1000;
-    let bucket = 0;
-    while (
-      bucket < DNS_LATENCY_BUCKETS_SECONDS.length &&
-      seconds > (DNS_LATENCY_BUCKETS_SECONDS[bucket] ?? 0)
-    )
-      bucket++;
-    (this.#durations[bucket] as number)++;
-  }
-
   read(): DnsCounterSnapshot {
     return {
       queries: [...this.#queries.values()],
       drops: { ...this.#drops },
       upstreamFailures: { ...this.#upstreamFailures },
-      durationCounts: [...this.#durations],
-      durationSumS: this.#durationSumMs / 1000,
       forwarded: this.#forwarded,
     };
   }
@@ -112,11 +84,5 @@ export interface DnsCounterSnapshot {
   readonly queries: readonly DnsQueryCount[];
   readonly drops: Readonly<Record<DnsDropReason, number>>;
   readonly upstreamFailures: Readonly<Record<DnsUpstreamFailure, number>>;
-  /**
-   * Number of queries in each latency bucket of DNS_LATENCY_BUCKETS_SECONDS. The counts are not
-   * cumulative. An extra last element counts the queries that exceeded the highest bound.
-   */
-  readonly durationCounts: readonly number[];
-  readonly durationSumS: number;
   readonly forwarded: number;
 }

@@ -17,7 +17,7 @@ import { HostNetwork, type HostNetworkOptions } from './host-network.js';
 import { createFirewallProbeRoutes } from './http-routes.js';
 import type { HostDeps } from './linux/host-deps.js';
 import { DEFAULT_TAP_NAME } from './linux/interface-names.js';
-import { hostMetrics } from './metrics.js';
+import { registerHostMetrics } from './metrics.js';
 import type { HostNetworkSettings } from './options.js';
 import type { StoredHostState } from './state.js';
 
@@ -92,7 +92,7 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
       extras: { Ports: host.portSecurity.report(), BridgeMtu: host.bridgeMtu },
       diagnostics: { Host: host.counters() },
     }),
-    metrics: hostMetrics,
+    registerMetrics: registerHostMetrics,
     hasBridge: () => readBridgeMac(bridge, hostDeps) !== null,
     watch: (onChecked) => {
       env.scheduler.every(5000, 'host network reconciliation', async () => {

@@ -7,7 +7,7 @@ import type { PortSecurityReport } from '../api/report.js';
 import { cacheResult } from '../core/cache-result.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { DataPlaneStatus } from '../fastdp/status.js';
-import { multicastMetrics } from './metrics.js';
+import { registerMulticastMetrics } from './metrics.js';
 import { MulticastService, type MulticastServiceDeps } from './multicast-service.js';
 import { buildMulticastReport } from './report.js';
 
@@ -64,7 +64,7 @@ export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps)
       const section = buildMulticastReport({ status, workloads }, streams, ports, nicknameOf);
       return { extras: { Multicast: section } };
     },
-    metrics: multicastMetrics,
+    registerMetrics: registerMulticastMetrics,
     needEverything: (component, reason) => service.needEverything(component, reason),
     stop: () => service.stop(),
   };

@@ -1,34 +1,50 @@
 /** Prometheus metrics for multicast. */
-import type { MulticastStatusReport, RouterStatusReport } from '../api/report.js';
-import { counter, gauge, type MetricFamily, type MetricSample } from '../core/metrics.js';
 
-export const multicastMetrics: readonly MetricFamily<RouterStatusReport>[] = [
-  gauge(
-    'weave_multicast_groups',
-    'Number of multicast groups that have listeners.',
-    (report) => groupsOf(report).filter(({ Listeners }) => Listeners.length > 0).length,
-  ),
-  gauge(
-    'weave_multicast_flooded_hosts',
-    'Number of hosts that receive all multicast groups.',
-    (report) => report.WeaveNet?.Multicast?.FloodedHosts.length ?? 0,
-  ),
-  counter(
-    'weave_multicast_frames_total',
-    'Multicast frames sent by local workloads, by workload and group.',
-    perStream(({ Frames }) => Frames),
-  ),
-  counter(
-    'weave_multicast_copies_total',
-    'Copies of multicast frames sent to other hosts, by workload and group.',
-    perStream(({ Copies }) => Copies),
-  ),
-  counter(
-    'weave_multicast_copies_dropped_total',
-    'Multicast frame copies dropped by the flooding rate limit, by workload and group.',
-    perStream(({ DroppedCopies }) => DroppedCopies),
-  ),
-];
+import { Counter, Gauge, type Registry } from 'prom-client';
+import type { MulticastStatusReport, RouterStatusReport } from '../api/report.js';
+import type { CollectorFactory, MetricSample } from '../core/metrics.js';
+
+export function registerMulticastMetrics(
+  registry: Registry,
+  fromReport: CollectorFactory<RouterStatusReport>,
+): void {
+  const registers = [registry];
+  new Gauge({
+    name: 'weave_multicast_groups',
+    help: 'Number of multicast groups that have listeners.',
+    registers,
+    collect: fromReport(
+      (report) => groupsOf(report).filter(({ Listeners }) => Listeners.length > 0).length,
+    ),
+  });
+  new Gauge({
+    name: 'weave_multicast_flooded_hosts',
+    help: 'Number of hosts that receive all multicast groups.',
+    registers,
+    collect: fromReport((report) => report.WeaveNet?.Multicast?.FloodedHosts.length ?? 0),
+  });
+  new Counter({
+    name: 'weave_multicast_frames_total',
+    help: 'Multicast frames sent by local workloads, by workload and group.',
+    labelNames: ['workload', 'group'],
+    registers,
+    collect: fromReport(perStream(({ Frames }) => Frames)),
+  });
+  new Counter({
+    name: 'weave_multicast_copies_total',
+    help: 'Copies of multicast frames sent to other hosts, by workload and group.',
+    labelNames: ['workload', 'group'],
+    registers,
+    collect: fromReport(perStream(({ Copies }) => Copies)),
+  });
+  new Counter({
+    name: 'weave_multicast_copies_dropped_total',
+    help: 'Multicast frame copies dropped by the flooding rate limit, by workload and group.',
+    labelNames: ['workload', 'group'],
+    registers,
+    collect: fromReport(perStream(({ DroppedCopies }) => DroppedCopies)),
+  });
+}
 
 type Sender = MulticastStatusReport['Groups'][number]['Senders'][number];
 

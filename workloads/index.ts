@@ -25,7 +25,7 @@ import type { Mesh } from '../mesh/mesh.js';
 import { ArpAddressProber } from './addresses/address-probes.js';
 import { AddressService, type AddressServiceDeps } from './addresses/address-service.js';
 import { HostAddressAssigner } from './addresses/host-address.js';
-import { ipamMetrics } from './addresses/metrics.js';
+import { registerIpamMetrics } from './addresses/metrics.js';
 import type { IpamConfig } from './addresses/options.js';
 import { listActiveRemoteAddresses } from './addresses/remote-addresses.js';
 import { WorkloadRenumberer, type WorkloadRenumbererDeps } from './addresses/renumber.js';
@@ -36,7 +36,7 @@ import {
   type AttachServiceConfig,
   type StoredHostOverlayAddresses,
 } from './attach.js';
-import { dnsMetrics } from './names/metrics.js';
+import { registerDnsMetrics } from './names/metrics.js';
 import type { NameService, NameServiceDeps } from './names/name-service.js';
 import type { DnsConfig } from './names/options.js';
 import { updateDnsWarnings } from './names/warnings.js';
@@ -203,7 +203,11 @@ export async function startWorkloads(
         vms === null ? [] : checkVmPorts(config.bridge, { ...deps, vms, dhcp, probes }),
       ),
     ],
-    metrics: [...ipamMetrics, ...dnsMetrics],
+    registerMetrics: (registry, fromReport) => {
+      if (ipam !== null) registerIpamMetrics(registry, fromReport);
+      registerDnsMetrics(registry, fromReport);
+      if (names !== null) registry.registerMetric(names.queryDurations);
+    },
     report: () =>
       buildWorkloadsReport({
         ...refreshStatus(),

@@ -69,6 +69,8 @@ export interface DnsServerDeps {
   readonly log: Logger;
   /** Called when the listening addresses or the listening port change. */
   readonly onAddresses?: (addresses: readonly string[]) => void;
+  /** Called for each answered query, with the time from receiving it to sending the response. */
+  readonly onAnswered?: (durationMs: number) => void;
 }
 
 export interface DnsServerStatus {
@@ -282,7 +284,8 @@ export class DnsServer {
     client.reply(
       encodeDnsResponse(query, content, getMaxDnsResponseBytes(query, client.transport), random),
     );
-    this.#counters.answered(query.type, content.rcode, clock.nowMs() - startedMs);
+    this.#counters.answered(query.type, content.rcode);
+    this.#deps.onAnswered?.(clock.nowMs() - startedMs);
   }
 
   /**
@@ -320,7 +323,8 @@ export class DnsServer {
     }
     client.reply(answer);
     const rcode = rcodeText((answer[3] as number) & 15);
-    this.#counters.answered(query.type, rcode, this.#deps.clock.nowMs() - startedMs);
+    this.#counters.answered(query.type, rcode);
+    this.#deps.onAnswered?.(this.#deps.clock.nowMs() - startedMs);
   }
 
   #forwarderFor({ name }: DnsQuery): DnsForwarder {

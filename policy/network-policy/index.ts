@@ -64,7 +64,6 @@ export async function createNetworkPolicyFeature(
     return null;
   }
   const { PolicyService } = await import('./policy-service.js');
-  const { createPolicyMetrics } = await import('./metrics.js');
   const nodeName = processEnv['HOSTNAME'] || nickname;
   const isSecond = kubernetes?.isSecond ?? false;
   const { ipv6Mapping } = hostDeps;
@@ -75,7 +74,7 @@ export async function createNetworkPolicyFeature(
   );
   return {
     routes: createPolicyRoutes(service, findEndpoint),
-    metrics: createPolicyMetrics(() => service.report()),
+    registerMetrics: (registry) => service.registerMetrics(registry),
     kinds: service.kinds,
     fault: () => service.fault(),
     podAddresses: (pod) => service.podAddresses(pod),

@@ -10,12 +10,14 @@
  * remain in force until the cluster state has been loaded again.
  */
 
+import { Registry } from 'prom-client';
 import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
 import type { PolicyExplanationReply } from '../../api/policies.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { type Cidr, type Ip, ipFromBytes } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import { collectFrom } from '../../core/metrics.js';
 import { createWarning } from '../../core/problem.js';
 import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
 import { deriveLinkLocalAddress, type PodBridgePort } from '../../host/firewall/port-elements.js';
@@ -46,7 +48,7 @@ import { PRIMARY_NETWORK_RESOURCES, SECONDARY_NETWORK_RESOURCES } from './cluste
 import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
 import { ClusterObjectLoader } from './intake.js';
-import { renderPolicyMetrics } from './metrics.js';
+import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
 import { type PolicyWarning, PolicyWarningReporter } from './policy-warnings.js';
 import {
   explainWhyNotEnforcing,
@@ -95,13 +97,15 @@ export class PolicyService {
   /** The resource kinds to watch for the lifetime of the process. */
   readonly kinds: readonly WatchedResource[];
   /**
-   * Returns the metrics in Prometheus text format 0.0.4. The result is cached for up to a second.
+   * Returns only the policy metrics, for the port that Weave Net 2's policy controller used. The
+   * result is cached for up to a second.
    */
   readonly metrics: () => Promise<string>;
   readonly #options: PolicyOptions;
   readonly #env: Env;
   readonly #cluster = new ClusterState();
   readonly #counters = new NetworkPolicyCounters();
+  readonly #enforcementDelays = createEnforcementDelayHistogram();
   readonly #intake: ClusterObjectLoader;
   readonly #warnings: PolicyWarningReporter;
   /** The policies of unsupported kinds that the last successful scan found. */
@@ -151,11 +155,15 @@ export class PolicyService {
       onLost: (what) => this.#counters.addLost(what),
     });
     this.#conntrackFlusher = new ConntrackFlusher(env);
-    this.metrics = cacheResult(
-      async () => renderPolicyMetrics(this.report()),
-      METRICS_CACHE_TTL_MS,
-      clock,
-    );
+    const registry = new Registry();
+    this.registerMetrics(registry);
+    this.metrics = cacheResult(() => registry.metrics(), METRICS_CACHE_TTL_MS, clock);
+  }
+
+  registerMetrics(registry: Registry): void {
+    const fromReport = collectFrom(async () => this.report(), this.#env.log);
+    registerPolicyMetrics(registry, fromReport);
+    registry.registerMetric(this.#enforcementDelays);
   }
 
   /**
@@ -178,7 +186,10 @@ export class PolicyService {
       },
       observer: {
         applied: ({ state, full, waitedMs }) => {
-          if (full !== null) this.#counters.addApply(full, waitedMs);
+          if (full !== null) {
+            this.#counters.addApply(full);
+            this.#enforcementDelays.observe(waitedMs / 1000);
+          }
           this.#setLastError(null);
           this.#handleApplied(state);
         },
@@ -401,7 +412,6 @@ export class PolicyService {
         repairs: counters.repairs,
         failures: Object.fromEntries(counters.failures()),
         lastError: this.#lastError,
-        delays: counters.delays(),
       },
       problems: this.#intake.problems(),
       unenforced: this.#unenforced.map(({ message }) => message),

@@ -39,7 +39,6 @@ export interface NetworkPolicyReport {
     readonly failures: Readonly<Record<string, number>>;
     /** The error from the last run of nft, or null if it succeeded. */
     readonly lastError: string | null;
-    readonly delays: { readonly counts: readonly number[]; readonly sum: number };
   };
   /** The invalid Kubernetes objects that are currently being skipped or used with corrections. */
   readonly problems: readonly InvalidKubernetesObjectReport[];

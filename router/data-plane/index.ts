@@ -32,7 +32,7 @@ import type { RouterConfig } from '../options/router-config.js';
 import { FlowSampler } from './flow-sampler.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
 import { KernelSelfTestCache } from './kernel-tests.js';
-import { dataPlaneMetrics } from './metrics.js';
+import { registerDataPlaneMetrics } from './metrics.js';
 import { probeTapDevice } from './probe-device.js';
 import {
   buildFlowReport,
@@ -138,7 +138,7 @@ export async function loadDataPlane(
       await deps.host.attachTap(kernel.overlay === null ? null : VXLAN_DEVICE_NAME);
       sampler = createFlowSampler(kernel, env);
     },
-    metrics: dataPlaneMetrics,
+    registerMetrics: registerDataPlaneMetrics,
     report: () => {
       const { flows } = sampler;
       return { extras: { Flows: flows && buildFlowReport(flows) } };

@@ -1,97 +1,132 @@
 /** The Prometheus metrics of the data plane. Source: docs/reference/metrics.md 4. */
+
+import { Counter, Gauge, type Registry } from 'prom-client';
 import type { ExtendedStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
   buildLabelledSamples,
-  counter,
-  gauge,
-  type MetricFamily,
+  type CollectorFactory,
   type MetricSample,
 } from '../../core/metrics.js';
 
-export const dataPlaneMetrics: readonly MetricFamily<RouterStatusReport>[] = [
-  counter(
-    'weave_frames_total',
-    'Ethernet frames exchanged with a neighbour, including relayed frames.',
-    perPeer(({ FramesSent, FramesReceived }) => [FramesSent, FramesReceived]),
-  ),
-  counter(
-    'weave_bytes_total',
-    'Bytes of Ethernet frames exchanged with a neighbour.',
-    perPeer(({ BytesSent, BytesReceived }) => [BytesSent, BytesReceived]),
-  ),
-  counter(
-    'weave_datagrams_total',
-    'UDP datagrams exchanged with a neighbour.',
-    perPeer(({ DatagramsSent, DatagramsReceived }) => [DatagramsSent, DatagramsReceived]),
-  ),
-  counter(
-    'weave_frames_captured_total',
-    'Frames received from the local bridge.',
-    ({ WeaveNet: extras }) => extras?.DataPlane?.FramesCaptured,
-  ),
-  counter(
-    'weave_frames_injected_total',
-    'Frames delivered to the local bridge.',
-    ({ WeaveNet: extras }) => extras?.DataPlane?.FramesInjected,
-  ),
-  counter(
-    'weave_datagrams_encrypted_total',
-    'Total number of datagrams encrypted.',
-    ({ WeaveNet: extras }) => extras?.DataPlane?.DatagramsSealed,
-  ),
-  counter(
-    'weave_datagrams_decrypted_total',
-    'Total number of datagrams decrypted.',
-    ({ WeaveNet: extras }) => extras?.DataPlane?.DatagramsOpened,
-  ),
-  counter(
-    'weave_rekeys_total',
-    'Total number of data plane key rotations.',
-    ({ WeaveNet: extras }) => extras?.DataPlane?.Rekeys,
-  ),
-  counter(
-    'weave_mss_clamped_total',
-    'TCP connections whose MSS was clamped to the path MTU.',
-    ({ WeaveNet: extras }) => extras?.DataPlane?.MssClamped,
-  ),
-  counter(
-    'weave_mac_moves_total',
-    'Number of times that a MAC address moved from one peer to another.',
-    ({ WeaveNet: extras }) => extras?.DataPlane?.MacMoves,
-  ),
-  counter(
-    'weave_macs_not_learnt_total',
-    'Frames whose source MAC address was not learnt because the sending peer introduced too many new MAC addresses.',
-    ({ WeaveNet: extras }) => extras?.DataPlane?.MacsNotLearnt,
-  ),
-  counter(
-    'weave_arp_unicast_requests_total',
-    'ARP requests and IPv6 neighbour solicitations that were sent as unicast instead of being flooded.',
-    ({ WeaveNet: extras }) => extras?.DataPlane?.UnicastArpRequests,
-  ),
-  counter('weave_drops_total', 'Frames and datagrams dropped, by reason.', ({ WeaveNet: extras }) =>
-    buildLabelledSamples('reason', extras?.DataPlane?.Drops),
-  ),
-  gauge(
-    'weave_offload_enabled',
-    'Whether a data plane offload feature is enabled (1) or disabled (0), by feature.',
-    ({ WeaveNet: extras }) =>
+export function registerDataPlaneMetrics(
+  registry: Registry,
+  fromReport: CollectorFactory<RouterStatusReport>,
+): void {
+  const registers = [registry];
+  new Counter({
+    name: 'weave_frames_total',
+    help: 'Ethernet frames exchanged with a neighbour, including relayed frames.',
+    labelNames: ['peer', 'direction'],
+    registers,
+    collect: fromReport(perPeer(({ FramesSent, FramesReceived }) => [FramesSent, FramesReceived])),
+  });
+  new Counter({
+    name: 'weave_bytes_total',
+    help: 'Bytes of Ethernet frames exchanged with a neighbour.',
+    labelNames: ['peer', 'direction'],
+    registers,
+    collect: fromReport(perPeer(({ BytesSent, BytesReceived }) => [BytesSent, BytesReceived])),
+  });
+  new Counter({
+    name: 'weave_datagrams_total',
+    help: 'UDP datagrams exchanged with a neighbour.',
+    labelNames: ['peer', 'direction'],
+    registers,
+    collect: fromReport(
+      perPeer(({ DatagramsSent, DatagramsReceived }) => [DatagramsSent, DatagramsReceived]),
+    ),
+  });
+  new Counter({
+    name: 'weave_frames_captured_total',
+    help: 'Frames received from the local bridge.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.DataPlane?.FramesCaptured),
+  });
+  new Counter({
+    name: 'weave_frames_injected_total',
+    help: 'Frames delivered to the local bridge.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.DataPlane?.FramesInjected),
+  });
+  new Counter({
+    name: 'weave_datagrams_encrypted_total',
+    help: 'Total number of datagrams encrypted.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.DataPlane?.DatagramsSealed),
+  });
+  new Counter({
+    name: 'weave_datagrams_decrypted_total',
+    help: 'Total number of datagrams decrypted.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.DataPlane?.DatagramsOpened),
+  });
+  new Counter({
+    name: 'weave_rekeys_total',
+    help: 'Total number of data plane key rotations.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.DataPlane?.Rekeys),
+  });
+  new Counter({
+    name: 'weave_mss_clamped_total',
+    help: 'TCP connections whose MSS was clamped to the path MTU.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.DataPlane?.MssClamped),
+  });
+  new Counter({
+    name: 'weave_mac_moves_total',
+    help: 'Number of times that a MAC address moved from one peer to another.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.DataPlane?.MacMoves),
+  });
+  new Counter({
+    name: 'weave_macs_not_learnt_total',
+    help: 'Frames whose source MAC address was not learnt because the sending peer introduced too many new MAC addresses.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.DataPlane?.MacsNotLearnt),
+  });
+  new Counter({
+    name: 'weave_arp_unicast_requests_total',
+    help: 'ARP requests and IPv6 neighbour solicitations that were sent as unicast instead of being flooded.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.DataPlane?.UnicastArpRequests),
+  });
+  new Counter({
+    name: 'weave_drops_total',
+    help: 'Frames and datagrams dropped, by reason.',
+    labelNames: ['reason'],
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) =>
+      buildLabelledSamples('reason', extras?.DataPlane?.Drops),
+    ),
+  });
+  new Gauge({
+    name: 'weave_offload_enabled',
+    help: 'Whether a data plane offload feature is enabled (1) or disabled (0), by feature.',
+    labelNames: ['offload'],
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) =>
       (extras?.DataPlane?.Offloads ?? []).map(({ Name: offload, Enabled }) => [
         { offload },
         Enabled ? 1 : 0,
       ]),
-  ),
-  gauge(
-    'weave_fastdp_enabled',
-    'Whether kernel forwarding is enabled for unencrypted connections.',
-    ({ WeaveNet: extras }) => extras?.Fastdp?.Enabled === true,
-  ),
-  counter(
-    'weave_fastdp_drops_total',
-    'Received VXLAN frames that were dropped, by reason.',
-    ({ WeaveNet: extras }) => buildLabelledSamples('reason', extras?.Fastdp?.Refused),
-  ),
-];
+    ),
+  });
+  new Gauge({
+    name: 'weave_fastdp_enabled',
+    help: 'Whether kernel forwarding is enabled for unencrypted connections.',
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) => extras?.Fastdp?.Enabled === true),
+  });
+  new Counter({
+    name: 'weave_fastdp_drops_total',
+    help: 'Received VXLAN frames that were dropped, by reason.',
+    labelNames: ['reason'],
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) =>
+      buildLabelledSamples('reason', extras?.Fastdp?.Refused),
+    ),
+  });
+}
 
 type Traffic = NonNullable<ExtendedStatusReport['DataPlane']>['Traffic'][number];
 

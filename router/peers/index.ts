@@ -18,7 +18,7 @@ import { LivenessChecker } from './liveness.js';
 import { readMemberDirectory } from './member-directory.js';
 import { MembershipMonitor } from './member-monitor.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
-import { peerMetrics } from './metrics.js';
+import { registerPeerMetrics } from './metrics.js';
 import { findPeerNameChangeWarning } from './name-taken.js';
 import { collectNetworkOptions } from './network-options.js';
 import { createNodeMembership } from './node-membership.js';
@@ -107,7 +107,7 @@ export function createPeerManagementFeature(
     join,
     naming,
     routes: [createGetRoute(LIVENESS_ENDPOINT, () => liveness.check(), { mayBlock: true })],
-    metrics: peerMetrics,
+    registerMetrics: registerPeerMetrics,
     report: () => ({ extras: { Routers: routerInfo.report() } }),
     checkMesh: () => {
       const { clock, health } = env;

@@ -1,12 +1,12 @@
 /** The Prometheus metrics of the mesh. Source: docs/reference/metrics.md 2, 4. */
+
+import { Counter, Gauge, type Registry } from 'prom-client';
 import { isConnectionOverTcp } from '../../api/connection-problems.js';
 import { assessHostHealth, HOST_STATES, levelOf } from '../../api/host-health.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
   buildLabelledSamples,
-  counter,
-  gauge,
-  type MetricFamily,
+  type CollectorFactory,
   type MetricSample,
 } from '../../core/metrics.js';
 
@@ -17,49 +17,74 @@ import {
 const HANDSHAKE = /^handshakes?-(.+)$/;
 const STATES = ['established', 'pending', 'retrying', 'failed', 'connecting'];
 
-export const peerMetrics: readonly MetricFamily<RouterStatusReport>[] = [
-  gauge(
-    'weave_connections',
-    'Number of peer connections and connection attempts, by state, transport and encryption.',
-    (report) => (report.Router.Connections ?? []).flatMap(connectionSamples),
-  ),
-  gauge(
-    'weave_connections_over_tcp',
-    'Number of peer connections that have fallen back to TCP because UDP is blocked.',
-    ({ WeaveNet: extras }) => extras?.Connections.filter(isConnectionOverTcp).length,
-  ),
-  counter(
-    'weave_connection_terminations_total',
-    'Total number of peer connections that were terminated.',
-    (report) => report.Router.TerminationCount,
-  ),
-  gauge(
-    'weave_peers',
-    'Number of peers in the topology, including the local peer.',
-    (report) => report.Router.Peers?.length ?? 0,
-  ),
-  gauge('weave_hosts', 'Number of hosts by state, as shown by weave top.', (report) => [
-    ...HOST_STATES.map((state): MetricSample => [{ state }, 0]),
-    ...assessHostHealth(report).map(({ state }): MetricSample => [{ state }, 1]),
-  ]),
-  gauge(
-    'weave_unreachable_hosts',
-    'Number of hosts that are unexpectedly unreachable, as reported by weave doctor.',
-    (report) => assessHostHealth(report).filter((host) => levelOf(host) === 'fault').length,
-  ),
-  gauge(
-    'weave_peer_round_trip_seconds',
-    'Median round-trip time to a neighbour over recent probes.',
-    ({ WeaveNet: extras }) =>
+export function registerPeerMetrics(
+  registry: Registry,
+  fromReport: CollectorFactory<RouterStatusReport>,
+): void {
+  const registers = [registry];
+  new Gauge({
+    name: 'weave_connections',
+    help: 'Number of peer connections and connection attempts, by state, transport and encryption.',
+    labelNames: ['encryption', 'state', 'type'],
+    registers,
+    collect: fromReport((report) => (report.Router.Connections ?? []).flatMap(connectionSamples)),
+  });
+  new Gauge({
+    name: 'weave_connections_over_tcp',
+    help: 'Number of peer connections that have fallen back to TCP because UDP is blocked.',
+    registers,
+    collect: fromReport(
+      ({ WeaveNet: extras }) => extras?.Connections.filter(isConnectionOverTcp).length,
+    ),
+  });
+  new Counter({
+    name: 'weave_connection_terminations_total',
+    help: 'Total number of peer connections that were terminated.',
+    registers,
+    collect: fromReport((report) => report.Router.TerminationCount),
+  });
+  new Gauge({
+    name: 'weave_peers',
+    help: 'Number of peers in the topology, including the local peer.',
+    registers,
+    collect: fromReport((report) => report.Router.Peers?.length ?? 0),
+  });
+  new Gauge({
+    name: 'weave_hosts',
+    help: 'Number of hosts by state, as shown by weave top.',
+    labelNames: ['state'],
+    registers,
+    collect: fromReport((report) => [
+      ...HOST_STATES.map((state): MetricSample => [{ state }, 0]),
+      ...assessHostHealth(report).map(({ state }): MetricSample => [{ state }, 1]),
+    ]),
+  });
+  new Gauge({
+    name: 'weave_unreachable_hosts',
+    help: 'Number of hosts that are unexpectedly unreachable, as reported by weave doctor.',
+    registers,
+    collect: fromReport(
+      (report) => assessHostHealth(report).filter((host) => levelOf(host) === 'fault').length,
+    ),
+  });
+  new Gauge({
+    name: 'weave_peer_round_trip_seconds',
+    help: 'Median round-trip time to a neighbour over recent probes.',
+    labelNames: ['peer'],
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) =>
       (extras?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
         const known = peer !== null && measured?.Milliseconds != null;
         return known ? [[{ peer }, measured.Milliseconds / 1000]] : [];
       }),
-  ),
-  counter(
-    'weave_peer_probes_total',
-    'Latency probes sent to a neighbour, by result.',
-    ({ WeaveNet: extras }) =>
+    ),
+  });
+  new Counter({
+    name: 'weave_peer_probes_total',
+    help: 'Latency probes sent to a neighbour, by result.',
+    labelNames: ['peer', 'result'],
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) =>
       (extras?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
         if (peer === null || measured === null) return [];
         const { TotalProbes: all, TotalLost: lost } = measured;
@@ -68,25 +93,32 @@ export const peerMetrics: readonly MetricFamily<RouterStatusReport>[] = [
           [{ peer, result: 'lost' }, lost],
         ];
       }),
-  ),
-  counter(
-    'weave_handshakes_total',
-    'Completed peer handshakes, by result.',
-    ({ WeaveNet: extras }) =>
+    ),
+  });
+  new Counter({
+    name: 'weave_handshakes_total',
+    help: 'Completed peer handshakes, by result.',
+    labelNames: ['result'],
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) =>
       Object.entries(extras?.Counters ?? {}).flatMap(([event, count]): MetricSample[] => {
         const result = HANDSHAKE.exec(event)?.[1];
         return result === undefined ? [] : [[{ result }, count]];
       }),
-  ),
-  counter(
-    'weave_mesh_events_total',
-    'Number of control plane events, by event name.',
-    ({ WeaveNet: extras }) =>
+    ),
+  });
+  new Counter({
+    name: 'weave_mesh_events_total',
+    help: 'Number of control plane events, by event name.',
+    labelNames: ['event'],
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) =>
       buildLabelledSamples('event', extras?.Counters).filter(
         ([{ event = '' }]) => !HANDSHAKE.test(event),
       ),
-  ),
-];
+    ),
+  });
+}
 
 /**
  * Returns two `weave_connections` samples for a connection: one labelled as encrypted and one as

@@ -1,121 +1,84 @@
 /**
- * Generates the Prometheus metrics from the router's status report on each scrape. Metric names,
- * labels and units are the same as in Weave Net 2, because existing dashboards and alerts depend on
- * them. The metrics of a disabled service are omitted rather than set to 0, which could trigger an
- * alert.
+ * The router's Prometheus registry. Metric names, labels and units are the same as in Weave Net 2,
+ * because existing dashboards and alerts depend on them. The metrics of a disabled service are
+ * omitted rather than set to 0, which could trigger an alert.
  * Source: docs/reference/metrics.md 2, 4.
  */
-import type { ExtendedStatusReport, RouterStatusReport } from '../../api/report.js';
-import {
-  buildLabelledSamples,
-  counter,
-  gauge,
-  type MetricFamily,
-  type MetricSample,
-  renderMetrics,
-} from '../../core/metrics.js';
+import { Counter, Gauge, Registry } from 'prom-client';
+import type { RouterFeature } from '../../api/feature.js';
+import type { RouterStatusReport } from '../../api/report.js';
+import type { Logger } from '../../core/log.js';
+import { buildLabelledSamples, type CollectorFactory, collectFrom } from '../../core/metrics.js';
+import { registerProcessMetrics, startEventLoopDelayGauge } from './process-metrics.js';
 
-export interface ProcessStats {
-  /** The event loop delay since the last reading, in seconds. */
-  readonly eventLoopDelay: { readonly median: number; readonly p99: number; readonly max: number };
-  readonly cpuSeconds: { readonly user: number; readonly system: number };
-  readonly residentBytes: number;
-  readonly virtualBytes: number;
-  readonly openFiles: number;
-  readonly maxFiles: number;
-  /** The process start time, in Unix seconds. */
-  readonly startSeconds: number;
+export class RouterMetrics {
+  readonly #registry = new Registry();
+  readonly #features: readonly RouterFeature[];
+  readonly #fromReport: CollectorFactory<RouterStatusReport>;
+  readonly #registered = new Set<RouterFeature>();
+
+  /** @param features The running features. The array may grow during startup. */
+  constructor(
+    features: readonly RouterFeature[],
+    buildReport: () => Promise<RouterStatusReport>,
+    log: Logger,
+  ) {
+    this.#features = features;
+    this.#fromReport = collectFrom(buildReport, log);
+    this.#registry.registerMetric(startEventLoopDelayGauge());
+  }
+
+  /**
+   * Returns all metrics in the Prometheus text format, version 0.0.4. The first call registers
+   * them, so that they cost nothing on a router that is never scraped.
+   */
+  scrape(): Promise<string> {
+    for (const feature of [DAEMON, ...this.#features]) {
+      if (this.#registered.has(feature)) continue;
+      this.#registered.add(feature);
+      feature.registerMetrics?.(this.#registry, this.#fromReport);
+    }
+    return this.#registry.metrics();
+  }
 }
 
-interface Scrape {
-  readonly report: RouterStatusReport;
-  readonly extras: Partial<ExtendedStatusReport>;
-  readonly process: ProcessStats;
-}
+const DAEMON: RouterFeature = { registerMetrics: registerDaemonMetrics };
 
-const PROCESS: readonly MetricFamily<Scrape>[] = [
-  counter(
-    'process_cpu_user_seconds_total',
-    'Total user CPU time spent, in seconds.',
-    ({ process }) => process.cpuSeconds.user,
-  ),
-  counter(
-    'process_cpu_system_seconds_total',
-    'Total system CPU time spent, in seconds.',
-    ({ process }) => process.cpuSeconds.system,
-  ),
-  counter(
-    'process_cpu_seconds_total',
-    'Total user and system CPU time spent, in seconds.',
-    ({ process: { cpuSeconds } }) => cpuSeconds.user + cpuSeconds.system,
-  ),
-  gauge(
-    'process_resident_memory_bytes',
-    'Resident memory size in bytes.',
-    ({ process }) => process.residentBytes,
-  ),
-  gauge(
-    'process_virtual_memory_bytes',
-    'Virtual memory size in bytes.',
-    ({ process }) => process.virtualBytes,
-  ),
-  gauge('process_open_fds', 'Number of open file descriptors.', ({ process }) => process.openFiles),
-  gauge(
-    'process_max_fds',
-    'Maximum number of open file descriptors.',
-    ({ process }) => process.maxFiles,
-  ),
-  gauge(
-    'process_start_time_seconds',
-    'Start time of the process, in seconds since the Unix epoch.',
-    ({ process }) => process.startSeconds,
-  ),
-  gauge(
-    'weave_event_loop_delay_seconds',
-    'Event loop delay of the control thread since the last scrape.',
-    ({ process }) => buildLabelledSamples('statistic', process.eventLoopDelay),
-  ),
-];
-
-const DAEMON: readonly MetricFamily<Scrape>[] = [
-  gauge(
-    'weave_build_info',
-    'Build information, with the router version as a label. The value is always 1.',
-    ({ report }) => buildLabelledSamples('version', { [report.Version]: 1 }),
-  ),
-  gauge(
-    'weave_ready',
-    'Whether this host is ready to carry traffic, as reported by /readyz.',
-    ({ report }) => report.Ready,
-  ),
-  gauge(
-    'weave_problems',
-    'Number of problems shown by weave status, by code and severity.',
-    ({ extras }) =>
-      (extras.Problems ?? []).map(({ code, severity }): MetricSample => [{ code, severity }, 1]),
-  ),
-  counter(
-    'weave_api_rejections_total',
-    'Number of rejected API requests, by reason.',
-    ({ extras }) => buildLabelledSamples('reason', extras.ApiRejections),
-  ),
-];
-
-const FAMILIES = [...PROCESS, ...DAEMON];
-
-/**
- * Renders all metrics in the Prometheus text format, version 0.0.4.
- * @param featureMetrics The metrics of the started features.
- */
-export function renderRouterMetrics(
-  report: RouterStatusReport,
-  process: ProcessStats,
-  featureMetrics: readonly MetricFamily<RouterStatusReport>[] = [],
-): Promise<string> {
-  const extras: Partial<ExtendedStatusReport> = report.WeaveNet ?? {};
-  const families = featureMetrics.map(
-    ([kind, name, help, read]): MetricFamily<Scrape> => [kind, name, help, () => read(report)],
-  );
-  const scrape = { report, extras, process };
-  return renderMetrics([...FAMILIES, ...families], scrape);
+function registerDaemonMetrics(
+  registry: Registry,
+  fromReport: CollectorFactory<RouterStatusReport>,
+): void {
+  const registers = [registry];
+  registerProcessMetrics(registry);
+  new Gauge({
+    name: 'weave_build_info',
+    help: 'Build information, with the router version as a label. The value is always 1.',
+    labelNames: ['version'],
+    registers,
+    collect: fromReport(({ Version: version }) => [[{ version }, 1]]),
+  });
+  new Gauge({
+    name: 'weave_ready',
+    help: 'Whether this host is ready to carry traffic, as reported by /readyz.',
+    registers,
+    collect: fromReport((report) => report.Ready),
+  });
+  new Gauge({
+    name: 'weave_problems',
+    help: 'Number of problems shown by weave status, by code and severity.',
+    labelNames: ['code', 'severity'],
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) =>
+      extras?.Problems?.map(({ code, severity }) => [{ code, severity }, 1]),
+    ),
+  });
+  new Counter({
+    name: 'weave_api_rejections_total',
+    help: 'Number of rejected API requests, by reason.',
+    labelNames: ['reason'],
+    registers,
+    collect: fromReport(({ WeaveNet: extras }) =>
+      buildLabelledSamples('reason', extras?.ApiRejections),
+    ),
+  });
 }

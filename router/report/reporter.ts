@@ -15,8 +15,7 @@ import type { WorkloadsFeature } from '../../workloads/index.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterHttpApi } from '../http/index.js';
 import type { PeerManagementFeature } from '../peers/index.js';
-import { renderRouterMetrics } from './metrics.js';
-import { startProcessStatsMonitor } from './process-stats.js';
+import { RouterMetrics } from './metrics.js';
 import { HealthProbeHandler } from './readiness.js';
 import { buildReport } from './report.js';
 
@@ -50,14 +49,14 @@ export interface ReportSources {
 export class Reporter {
   readonly #context: ReporterContext;
   readonly #sources: ReportSources;
-  readonly #measureProcess = startProcessStatsMonitor();
+  readonly #metrics: RouterMetrics;
   /**
    * Builds the status report. Concurrent calls share a single result, so that local users cannot
    * overload the router with requests.
    */
   readonly report = singleFlight(() => this.#makeReport());
   /** Returns the metrics in the Prometheus text format, version 0.0.4. */
-  readonly metrics = singleFlight(() => this.#makeMetrics());
+  readonly metrics = singleFlight(() => this.#metrics.scrape());
   /**
    * Returns the metrics from a short-lived cache. It serves `--metrics-addr`, where the cache stops
    * remote clients from overloading the router.
@@ -69,11 +68,12 @@ export class Reporter {
   readonly ready: () => boolean;
 
   constructor(context: ReporterContext, sources: ReportSources) {
-    const { clock, scheduler } = context.env;
+    const { clock, log, scheduler } = context.env;
     const { dataPlane, peers, workloads, policies, api, isReady } = sources;
     this.#context = context;
     this.#sources = sources;
     this.ready = isReady;
+    this.#metrics = new RouterMetrics(sources.features, () => this.#makeProbedReport(), log);
     // Update the health warnings periodically, so that problems are logged even if no client asks
     // for the router's status.
     scheduler.every(REVIEW_INTERVAL_MS, 'router health', () => this.#review());
@@ -123,10 +123,9 @@ export class Reporter {
     return { status, mesh };
   }
 
-  async #makeMetrics(): Promise<string> {
+  /** Builds a status report whose `Ready` field is the result of the `/readyz` probe. */
+  async #makeProbedReport(): Promise<RouterStatusReport> {
     const { ok } = await this.health.ready();
-    const report = await this.report();
-    const families = this.#sources.features.flatMap(({ metrics = [] }) => metrics);
-    return renderRouterMetrics({ ...report, Ready: ok }, this.#measureProcess(), families);
+    return { ...(await this.report()), Ready: ok };
   }
 }

@@ -48,6 +48,7 @@ import { inspectContainer } from '../registry/container-inspector.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
 import { HostDnsNameRegistrar } from './host-names.js';
+import { createQueryDurationHistogram } from './metrics.js';
 import type { AddDnsNameOptions, DnsNameOperations } from './names-control.js';
 import type { DnsConfig } from './options.js';
 import type { DnsReportInput, HostDnsNameEntry } from './report.js';
@@ -111,6 +112,7 @@ export class NameService implements DnsNameOperations {
   onRemove: (filter: DnsEntryFilter) => void = () => {};
   /** Returns the name that a VM must keep because allow rules protect it, or else null. */
   pinnedVmLabel: (id: string) => string | null = () => null;
+  readonly queryDurations = createQueryDurationHistogram();
   readonly #options: NameServiceOptions;
   readonly #deps: NameServiceDeps;
   readonly #names: DnsNameRegistry;
@@ -161,6 +163,7 @@ export class NameService implements DnsNameOperations {
       },
       {
         table: this.#names.table,
+        onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
         forwardZone: () => deps.lans.clusterDns(),
         clock,

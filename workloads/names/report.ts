@@ -7,7 +7,6 @@ import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
 import { toSortedDictionary } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
-import { DNS_LATENCY_BUCKETS_SECONDS } from '../../dns/dns-counters.js';
 import type { DnsServerStatus } from '../../dns/io/dns-server.js';
 import {
   compareNameEntriesForDisplay,
@@ -96,8 +95,5 @@ export function buildExtendedDnsReport(input: DnsReportInput): ExtendedDnsReport
     Drops: toSortedDictionary(counts.drops),
     UpstreamFailures: toSortedDictionary(counts.upstreamFailures),
     Events: toSortedDictionary(input.counters),
-    DurationBuckets: [...DNS_LATENCY_BUCKETS_SECONDS],
-    DurationCounts: [...counts.durationCounts],
-    DurationSum: counts.durationSumS,
   };
 }

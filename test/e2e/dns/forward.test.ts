@@ -139,6 +139,8 @@ e2e(
       const metrics = await h1.api('GET', '/metrics');
       return /^weave_dns_drops_total\{reason="stranger"\} 1$/m.test(metrics.body);
     });
+    const { body } = await h1.api('GET', '/metrics');
+    assert.match(body, /^weave_dns_query_duration_seconds_bucket\{le="5"\} [1-9]/m);
     await h1.stopRouter();
     await h1.startRouter({ args: [LISTEN, '--resolv-conf=', '--dns-allow', '203.0.113.0/24'] });
     assert.equal((await queryFromRemoteNetwork()).status, 'NOERROR');

@@ -67,6 +67,7 @@ e2e(
     await becomes({ 80: true, 81: false });
     const metrics = (await lab.exec(host.netns, [process.execPath, '-e', METRICS])).stdout;
     assert.match(metrics, /^weavenpc_repairs_total [1-9]/m);
+    assert.match(metrics, /^weavenpc_enforcement_delay_seconds_count [1-9]/m);
     assert.match(metrics, /^weavenpc_blocked_connections_total\{[^}]*\} [1-9]/m);
 
     // An invalid policy is reported, and the others stay enforced.

@@ -62,7 +62,7 @@ e2e(
     // Metrics must pass promtool's lint, except for two names inherited from Weave Net 2.
     const { body: input } = await h1.api('GET', '/metrics');
     const { stderr } = await run(['promtool', 'check', 'metrics'], { input });
-    const faults = stderr.split('\n').filter((line) => /^weave/.test(line));
+    const faults = stderr.split('\n').filter((line) => /^(weave|process|nodejs)/.test(line));
     assert.deepEqual(
       faults.filter((line) => !/^weave_ipam_unreachable_(count|percentage) /.test(line)),
       [],

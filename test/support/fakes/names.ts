@@ -60,8 +60,6 @@ export class FakeNames implements DnsNameOperations {
       queries: [],
       drops: {} as never,
       upstreamFailures: {} as never,
-      durationCounts: [],
-      durationSumS: 0,
       forwarded: 0,
     };
     return buildDnsReport({

@@ -7,14 +7,14 @@ import { test } from 'node:test';
 import type { PortSecurityReport, RouterStatusReport } from '../../../api/report.js';
 import { stringifyReportJson } from '../../../core/exact-json.js';
 import { parseMac } from '../../../core/mac.js';
-import { renderMetrics } from '../../../core/metrics.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { buildDashboardOverview } from '../../../dashboard/build-overview.js';
 import type { MulticastStreamStats } from '../../../fastdp/status.js';
-import { multicastMetrics } from '../../../multicast/metrics.js';
+import { registerMulticastMetrics } from '../../../multicast/metrics.js';
 import { buildMulticastReport } from '../../../multicast/report.js';
 import { buildReport } from '../../../router/report/report.js';
 import { statusViewRenderers } from '../../../router/report/status-views.js';
+import { scrapeReport } from '../../support/metrics.js';
 import { HOST1_PEER, HOST2_PEER, sampleReportInput } from '../router/report/report-rig.js';
 
 const [camera, viewer] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parseMac) as [
@@ -88,7 +88,7 @@ test('status, dashboard and metrics show the senders and listeners of each multi
     from: ['camera, 25000 frames/s'],
     to: ['host1 (02:00:00:00:00:02)', 'host2'],
   });
-  const text = await renderMetrics(multicastMetrics, report);
+  const text = await scrapeReport(report, registerMulticastMetrics);
   assert.match(text, /^weave_multicast_groups 1$/m);
   assert.match(text, /^weave_multicast_flooded_hosts 1$/m);
   const copies = `weave_multicast_copies_total{workload="camera",group="${GROUP}"} 200`;

@@ -4,15 +4,14 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { DnsStatusReport, RouterStatusReport } from '../../../api/report.js';
 import { parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
-import { renderMetrics } from '../../../core/metrics.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { createFault } from '../../../core/problem.js';
 import { DnsCounters } from '../../../dns/dns-counters.js';
 import type { IpamStatus } from '../../../ipam/interfaces.js';
 import { buildReport } from '../../../router/report/report.js';
-import { ipamMetrics } from '../../../workloads/addresses/metrics.js';
+import { registerIpamMetrics } from '../../../workloads/addresses/metrics.js';
 import { updateIpamWarnings } from '../../../workloads/addresses/warnings.js';
-import { dnsMetrics } from '../../../workloads/names/metrics.js';
+import { registerDnsMetrics } from '../../../workloads/names/metrics.js';
 import type { DnsReportInput } from '../../../workloads/names/report.js';
 import { updateDnsWarnings } from '../../../workloads/names/warnings.js';
 import {
@@ -21,6 +20,7 @@ import {
   type WorkloadsStatus,
 } from '../../../workloads/report.js';
 import { newHealth } from '../../support/env.js';
+import { scrapeReport } from '../../support/metrics.js';
 import { problemLines } from '../../support/problems.js';
 import { loadVectors } from '../../support/vectors.js';
 import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.js';
@@ -42,13 +42,13 @@ const metrics = (
   changed: Partial<WorkloadsStatus>,
   parts: Partial<RouterStatusReport> = {},
 ): Promise<string> =>
-  renderMetrics([...ipamMetrics, ...dnsMetrics], { ...reportOf(changed), ...parts });
+  scrapeReport({ ...reportOf(changed), ...parts }, registerIpamMetrics, registerDnsMetrics);
 
 /** Reconstructs the name service state that would produce the given report. */
 function dnsInput(dns: DnsStatusReport): DnsReportInput {
   const counters = new DnsCounters();
-  counters.answered('A', 'NOERROR', 0.2);
-  counters.answered('A', 'NOERROR', 7000);
+  counters.answered('A', 'NOERROR');
+  counters.answered('A', 'NOERROR');
   counters.drop('flood');
   return {
     domain: dns.Domain,
@@ -102,12 +102,6 @@ test('IPAM and DNS metrics are omitted while those services are disabled, except
     'weave_dns_drops_total{reason="flood"} 1',
     'weave_dns_upstream_failures_total{reason="timeout"} 0',
     'weave_dns_events_total{event="names-corrected"} 2',
-    '# TYPE weave_dns_query_duration_seconds histogram',
-    'weave_dns_query_duration_seconds_bucket{le="0.0001"} 0',
-    'weave_dns_query_duration_seconds_bucket{le="0.00025"} 1',
-    'weave_dns_query_duration_seconds_bucket{le="5"} 1',
-    'weave_dns_query_duration_seconds_bucket{le="+Inf"} 2',
-    'weave_dns_query_duration_seconds_count 2',
   ]) {
     assert.ok(text.split('\n').includes(expected), `${expected}\nis not in\n${text}`);
   }

@@ -4,11 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { renderPolicyMetrics } from '../../../../policy/network-policy/metrics.js';
+import { registerPolicyMetrics } from '../../../../policy/network-policy/metrics.js';
 import {
   formatNetworkPolicyReport,
   type NetworkPolicyReport,
 } from '../../../../policy/network-policy/report.js';
+import { scrapeReport } from '../../../support/metrics.js';
 
 const REPORT: NetworkPolicyReport = {
   version: '3.0.0',
@@ -25,7 +26,6 @@ const REPORT: NetworkPolicyReport = {
     repairs: 2,
     failures: { 'nft-failed': 3 },
     lastError: null,
-    delays: { counts: [1, 2, 0, 0, 0, 0, 0, 0, 0, 5], sum: 0.5 },
   },
   problems: [
     {
@@ -47,7 +47,7 @@ const REPORT: NetworkPolicyReport = {
 };
 
 test('the network policy metrics include all those that Weave Net 2 exported', async () => {
-  const text = await renderPolicyMetrics(REPORT);
+  const text = await scrapeReport(REPORT, registerPolicyMetrics);
   for (const line of [
     'weavenpc_blocked_connections_total{protocol="tcp",dport="80"} 11',
     'weavenpc_blocked_connections_total{protocol="udp",dport="other"} 2',
@@ -57,16 +57,16 @@ test('the network policy metrics include all those that Weave Net 2 exported', a
     'weavenpc_invalid_objects{kind="policies",code="selector-invalid"} 1',
     'weavenpc_transactions_total{kind="change"} 7',
     'weavenpc_repairs_total 2',
-    'weavenpc_enforcement_delay_seconds_bucket{le="0.025"} 3',
-    'weavenpc_enforcement_delay_seconds_bucket{le="+Inf"} 8',
-    'weavenpc_enforcement_delay_seconds_count 8',
   ]) {
     assert.ok(text.includes(`\n${line}\n`), line);
   }
 });
 
 test('the counter of blocked connections exists before a connection is blocked', async () => {
-  const text = await renderPolicyMetrics({ ...REPORT, blocked: [] });
+  const text = await scrapeReport<NetworkPolicyReport>(
+    { ...REPORT, blocked: [] },
+    registerPolicyMetrics,
+  );
   assert.match(text, /^weavenpc_blocked_connections_total\{protocol="tcp",dport="other"\} 0$/m);
 });
 

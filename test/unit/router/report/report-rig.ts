@@ -6,10 +6,11 @@ import { parsePeerName } from '../../../../core/peer-name.js';
 import { createWarning } from '../../../../core/problem.js';
 import type { DataPlaneStatus } from '../../../../fastdp/status.js';
 import type { ConnectionStatus, MeshStatus } from '../../../../mesh/status.js';
-import { dataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
-import { peerMetrics } from '../../../../router/peers/metrics.js';
-import { type ProcessStats, renderRouterMetrics } from '../../../../router/report/metrics.js';
+import { registerDataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
+import { registerPeerMetrics } from '../../../../router/peers/metrics.js';
+import { RouterMetrics } from '../../../../router/report/metrics.js';
 import { buildReport, type ReportInput } from '../../../../router/report/report.js';
+import { failingLogger } from '../../../support/metrics.js';
 
 export const HOST1_PEER = parsePeerName('82:00:00:00:00:01');
 export const HOST2_PEER = parsePeerName('82:00:00:00:00:02');
@@ -125,22 +126,14 @@ export function sampleReportInput(changed: Partial<ReportInput> = {}): ReportInp
   };
 }
 
-export const PROCESS: ProcessStats = {
-  eventLoopDelay: { median: 0.001, p99: 0.002, max: 0.003 },
-  cpuSeconds: { user: 7000, system: 5000 },
-  residentBytes: 1e8,
-  virtualBytes: 1e9,
-  openFiles: 30,
-  maxFiles: 1024,
-  startSeconds: 1.7e9,
-};
-
 export function renderSampleMetrics(
   changed: Partial<ReportInput> = {},
   parts: Partial<RouterStatusReport> = {},
 ): Promise<string> {
-  return renderRouterMetrics({ ...buildReport(sampleReportInput(changed)), ...parts }, PROCESS, [
-    ...peerMetrics,
-    ...dataPlaneMetrics,
-  ]);
+  const report = { ...buildReport(sampleReportInput(changed)), ...parts };
+  const features = [
+    { registerMetrics: registerPeerMetrics },
+    { registerMetrics: registerDataPlaneMetrics },
+  ];
+  return new RouterMetrics(features, async () => report, failingLogger).scrape();
 }

@@ -9,7 +9,6 @@ import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { createWarning, fixByCommand } from '../../../../core/problem.js';
 import type { ConnectionStatus } from '../../../../mesh/status.js';
 import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
-import { startProcessStatsMonitor } from '../../../../router/report/process-stats.js';
 import { buildReport } from '../../../../router/report/report.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { newHealth } from '../../../support/env.js';
@@ -203,8 +202,6 @@ test('the router metrics include all those that Weave Net 2 exported', async () 
     'weave_handshakes_total{result="accepted"} 2',
     'weave_mesh_events_total{event="gossip-sent"} 7',
     'weave_api_rejections_total{reason="foreign-origin"} 1',
-    'weave_event_loop_delay_seconds{statistic="p99"} 0.002',
-    'process_cpu_seconds_total 12000',
   ]) {
     assert.ok(text.split('\n').includes(expected), `${expected}\nis not in\n${text}`);
   }
@@ -266,11 +263,16 @@ test('control characters in peer nicknames are escaped in weave status and weave
   );
 });
 
-test('the router reports its CPU time, memory usage and start time', () => {
-  const { eventLoopDelay, cpuSeconds, ...others } = startProcessStatsMonitor()();
-  assert.deepEqual(eventLoopDelay, { median: 0, p99: 0, max: 0 });
-  const { user } = process.cpuUsage();
-  assert.ok(cpuSeconds.user > 0 && cpuSeconds.user <= user / 1e6);
-  for (const [name, value] of Object.entries(others)) assert.ok(value > 0, `${name}: ${value}`);
-  assert.ok(Math.abs(Date.now() / 1e3 - process.uptime() - others.startSeconds) < 2);
+test('the process metrics cover the time before the first scrape', async () => {
+  const { user, system } = process.cpuUsage();
+  const text = await renderSampleMetrics();
+  const read = (name: string) => Number(new RegExp(`^${name} (.+)$`, 'm').exec(text)?.[1]);
+  assert.ok(read('process_cpu_user_seconds_total') >= user / 1e6);
+  assert.ok(read('process_cpu_seconds_total') >= (user + system) / 1e6);
+  for (const name of ['resident_memory_bytes', 'virtual_memory_bytes', 'open_fds', 'max_fds'])
+    assert.ok(read(`process_${name}`) > 0, name);
+  assert.ok(Math.abs(Date.now() / 1e3 - process.uptime() - read('process_start_time_seconds')) < 2);
+  assert.match(text, /^weave_event_loop_delay_seconds\{statistic="p99"\} \d/m);
+  assert.match(text, /^nodejs_heap_size_used_bytes \d/m);
+  assert.doesNotMatch(text, /^# TYPE \w+_total gauge$|nodejs_eventloop/m);
 });

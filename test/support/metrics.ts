@@ -1,0 +1,22 @@
+/** Scrapes the metrics of single features. */
+import assert from 'node:assert/strict';
+import { Registry } from 'prom-client';
+import { type Logger, silentLogger } from '../../core/log.js';
+import { type CollectorFactory, collectFrom } from '../../core/metrics.js';
+
+/** A logger that makes a scrape fail if a collector fails. */
+export const failingLogger: Logger = {
+  ...silentLogger,
+  error: (text, fields) => assert.fail(`${text}: ${JSON.stringify(fields)}`),
+};
+
+/** Returns the metrics that the given functions register, with the values of `report`. */
+export function scrapeReport<Report>(
+  report: Report,
+  ...features: ((registry: Registry, fromReport: CollectorFactory<Report>) => void)[]
+): Promise<string> {
+  const registry = new Registry();
+  const fromReport = collectFrom(async () => report, failingLogger);
+  for (const register of features) register(registry, fromReport);
+  return registry.metrics();
+}
