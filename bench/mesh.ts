@@ -5,9 +5,9 @@
  *
  *   node dist/bench/mesh.js [--seconds 10] [--rounds 3] [--real PATH] [--json FILE] [--check]
  */
-import { spawnSync } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
 import { availableParallelism, cpus } from 'node:os';
+import { findProgram } from '../core/io/find-program.js';
 import { parseProgramOptions } from '../core/io/program-options.js';
 import { type Host, ownRouter, type RouterKind } from '../test/support/lab/host.js';
 import { Lab } from '../test/support/lab/lab.js';
@@ -15,6 +15,7 @@ import { legacyRouter } from '../test/support/lab/real-router.js';
 import { switchedHosts } from '../test/support/lab/topologies.js';
 import { Workload } from '../test/support/lab/workload.js';
 import { FINE_INTERVAL_MS, holdFor, waitFor } from '../test/support/wait.js';
+import { median } from './report/statistics.js';
 
 const WORKLOAD_MTU = 1376;
 const IDLE_MS = 5_000;
@@ -54,7 +55,7 @@ const { values: options } = parseProgramOptions({
 
 function missingRequirements(): string[] {
   const missing = ['ip', 'nft', 'iperf3', 'ping', 'ethtool'].filter(
-    (tool) => spawnSync('sh', ['-c', `command -v ${tool}`]).status !== 0,
+    (tool) => findProgram(tool) === null,
   );
   if (process.getuid?.() !== 0) missing.push('root');
   return missing;
@@ -136,11 +137,6 @@ async function measure(contender: Contender, sealed: boolean, seconds: number): 
   }
 }
 
-function median(values: readonly number[]): number {
-  const sorted = [...values].sort((a, b) => a - b);
-  return sorted[Math.floor(sorted.length / 2)] ?? Number.NaN;
-}
-
 type Measure = 'startMs' | 'handshakeMs' | 'idleMegabytes' | 'megabits' | 'routerCpus';
 const ROWS: readonly { key: Measure; label: string; digits: number; sealed: boolean }[] = [
   { key: 'startMs', label: 'startup until the API is ready, ms', digits: 0, sealed: true },
@@ -159,7 +155,7 @@ function printTable(rounds: readonly Round[], labels: readonly string[]): void {
   for (const { key, label, digits, sealed } of ROWS) {
     const cells = labels.map((contender) => {
       const values = rounds.filter((r) => r.contender === contender && r.sealed === sealed);
-      return median(values.map((round) => round[key])).toFixed(digits);
+      return median(values.map((round) => round[key]))?.toFixed(digits) ?? '-';
     });
     console.log(`${label.padEnd(36)}${cells.map((cell) => cell.padStart(12)).join('')}`);
   }
@@ -168,7 +164,8 @@ function printTable(rounds: readonly Round[], labels: readonly string[]): void {
 /** Returns a message for each performance target that Weave Net misses. */
 function listMissedTargets(rounds: readonly Round[]): string[] {
   const medianFor = (contender: string, key: Measure): number =>
-    median(rounds.filter((r) => r.contender === contender && r.sealed).map((r) => r[key]));
+    median(rounds.filter((r) => r.contender === contender && r.sealed).map((r) => r[key])) ??
+    Number.NaN;
   const over = (Object.keys(LIMITS) as (keyof typeof LIMITS)[])
     .filter((key) => medianFor('Weave Net 3', key) >= LIMITS[key])
     .map(

@@ -1,6 +1,5 @@
 /** Lists all benchmarked systems in table order, and selects the systems for a run. */
-import { existsSync } from 'node:fs';
-import { join } from 'node:path';
+import { findProgram } from '../core/io/find-program.js';
 import type { BenchOptions } from './options.js';
 import type { SystemUnderTest } from './system.js';
 import { bareVeth } from './systems/bare.js';
@@ -38,10 +37,10 @@ export function selectSystemsUnderTest(options: BenchOptions): SystemUnderTest[]
 
 /** Returns a message that lists the system's missing binaries, or null if all are installed. */
 export function describeMissingPrograms(system: SystemUnderTest): string | null {
-  const directories = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin`.split(':');
-  const isInstalled = (program: string): boolean =>
-    directories.some((directory) => directory !== '' && existsSync(join(directory, program)));
-  const missing = Object.entries(system.needs).filter(([program]) => !isInstalled(program));
+  const searchPath = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin`;
+  const missing = Object.entries(system.needs).filter(
+    ([program]) => findProgram(program, searchPath) === null,
+  );
   if (missing.length === 0) return null;
   const list = missing.map(([program, name]) => `${program} (Debian package ${name})`);
   return `required programs are not installed: ${list.join(', ')}`;

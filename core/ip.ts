@@ -100,6 +100,9 @@ export function formatCidr(cidr: Cidr): string {
   return `${cidr.address}/${cidr.prefixLength}`;
 }
 
+/** Returns the address part of text such as `10.32.0.1/12`, without validating it. */
+export const stripPrefixLength = (cidr: string): string => cidr.replace(/\/.*/, '');
+
 /** Returns the network of a CIDR by clearing its host bits. */
 export function networkOf({ address, prefixLength }: Cidr): Cidr {
   const bytes = ipBytes(address);

@@ -4,9 +4,9 @@
  * Source: Docker Engine API.
  */
 import { existsSync } from 'node:fs';
-import { setTimeout as delay } from 'node:timers/promises';
 import * as z from 'zod';
 import { WeaveError } from '../core/errors.js';
+import { waitAtMost } from '../core/io/wait-at-most.js';
 import { sendContainerEngineRequest } from '../workloads/registry/engine-api.js';
 import { isContainerEngineAvailable } from '../workloads/registry/engine-presence.js';
 
@@ -359,7 +359,7 @@ export class DockerEngineClient {
       await Promise.any(replies).catch(() => {});
       unanswered.delete(id);
     };
-    await Promise.race([Promise.all(ids.map(inspect)), delay(waitMs)]);
+    await waitAtMost(Promise.all(ids.map(inspect)), waitMs);
     return new Set(unanswered);
   }
 }

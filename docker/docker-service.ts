@@ -9,7 +9,7 @@
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
 import { openOptionalListener } from '../core/io/optional-listeners.js';
-import { formatCidr, type Ip, parseCidr } from '../core/ip.js';
+import { formatCidr, type Ip, parseCidr, stripPrefixLength } from '../core/ip.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
@@ -17,7 +17,6 @@ import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { AttachOperations } from '../workloads/attach-control.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
-import { stripPrefixLength } from '../workloads/names/workload-names.js';
 import type { WorkloadConnector } from '../workloads/registry/connect.js';
 import type { ContainerEvent } from '../workloads/registry/engine-api.js';
 import type {

@@ -5,6 +5,7 @@
  * `CniDriverInput` as JSON from stdin, and writes an array of `CniCallTiming` as JSON to stdout.
  */
 import { spawn } from 'node:child_process';
+import { json } from 'node:stream/consumers';
 
 export interface CniPluginUnderTest {
   readonly label: string;
@@ -88,6 +89,5 @@ async function measure({ contenders, pods, rounds }: CniDriverInput): Promise<Cn
   return samples;
 }
 
-let input = '';
-for await (const chunk of process.stdin.setEncoding('utf8')) input += chunk;
-process.stdout.write(JSON.stringify(await measure(JSON.parse(input) as CniDriverInput)));
+const input = (await json(process.stdin)) as CniDriverInput;
+process.stdout.write(JSON.stringify(await measure(input)));

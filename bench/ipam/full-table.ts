@@ -15,6 +15,7 @@ import { IpamRunner } from '../../ipam/io/runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
 import { systemRandom } from '../../sys/random.js';
 import { IpamFileStore } from '../../workloads/addresses/ipam-store.js';
+import { median } from '../report/statistics.js';
 
 const UNIVERSE = parseIpv4Cidr('10.32.0.0/12');
 const SIZES = [500, 10_000, 100_000];
@@ -62,8 +63,8 @@ export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
     for (const { runner } of tables) await runner.stop();
     return tables.map(({ size, allocateMs, releaseMs }) => ({
       addresses: size,
-      allocateMs: medianOfSamples(allocateMs),
-      releaseMs: medianOfSamples(releaseMs),
+      allocateMs: median(allocateMs) ?? Number.NaN,
+      releaseMs: median(releaseMs) ?? Number.NaN,
     }));
   } finally {
     rmSync(directory, { recursive: true });
@@ -110,9 +111,4 @@ async function fill(runner: IpamRunner, addresses: number): Promise<void> {
     }
     await Promise.all(batch);
   }
-}
-
-export function medianOfSamples(values: readonly number[]): number {
-  const sorted = [...values].sort((a, b) => a - b);
-  return sorted[Math.floor(sorted.length / 2)] ?? Number.NaN;
 }

@@ -6,10 +6,12 @@
  *
  *    node dist/bench/ipam/hosts.js [--rounds 3] [--count 1000] [--real PATH] [--json FILE]
  */
-import { spawnSync } from 'node:child_process';
+import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
-import { Agent, request } from 'node:http';
+import { Agent, type IncomingMessage, request } from 'node:http';
 import { availableParallelism, cpus } from 'node:os';
+import { text } from 'node:stream/consumers';
+import { findProgram } from '../../core/io/find-program.js';
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { waitFullMesh } from '../../test/support/e2e.js';
 import { type Host, ownRouter, type RouterKind } from '../../test/support/lab/host.js';
@@ -17,7 +19,8 @@ import { Lab } from '../../test/support/lab/lab.js';
 import { legacyRouter } from '../../test/support/lab/real-router.js';
 import { switchedHosts } from '../../test/support/lab/topologies.js';
 import { FINE_INTERVAL_MS, waitFor } from '../../test/support/wait.js';
-import { type AllocationLatency, measureAllocationLatency, medianOfSamples } from './full-table.js';
+import { median } from '../report/statistics.js';
+import { type AllocationLatency, measureAllocationLatency } from './full-table.js';
 
 const HOSTS = 3;
 const CONCURRENCY = 32;
@@ -49,32 +52,22 @@ const { values: options } = parseProgramOptions({
 });
 
 function missingRequirements(): string[] {
-  const missing = ['ip', 'nft', 'unshare'].filter(
-    (tool) => spawnSync('sh', ['-c', `command -v ${tool}`]).status !== 0,
-  );
+  const missing = ['ip', 'nft', 'unshare'].filter((tool) => findProgram(tool) === null);
   if (process.getuid?.() !== 0) missing.push('root');
   return missing;
 }
 
-function allocate(host: Host, ident: string, agent: Agent): Promise<string> {
-  return new Promise((resolve, reject) => {
-    const path = `/ip/${ident}`;
-    const call = request(
-      { socketPath: host.socketPath, method: 'POST', path, agent },
-      (response) => {
-        let body = '';
-        response.setEncoding('utf8').on('data', (chunk: string) => {
-          body += chunk;
-        });
-        response.on('end', () => {
-          if (response.statusCode === 200) resolve(body);
-          else reject(new Error(`${host.label}: ${response.statusCode} ${body}`));
-        });
-      },
-    );
-    call.on('error', reject);
-    call.end();
+async function allocate(host: Host, ident: string, agent: Agent): Promise<string> {
+  const call = request({
+    socketPath: host.socketPath,
+    method: 'POST',
+    path: `/ip/${ident}`,
+    agent,
   });
+  const [response] = (await once(call.end(), 'response')) as [IncomingMessage];
+  const body = await text(response);
+  if (response.statusCode !== 200) throw new Error(`${host.label}: ${response.statusCode} ${body}`);
+  return body;
 }
 
 /** Allocates `count` addresses over keep-alive connections and returns them. */
@@ -167,7 +160,7 @@ function printTable(rounds: readonly Round[], labels: readonly string[]): void {
   for (const { key, label } of ROWS) {
     const cells = labels.map((contender) => {
       const values = rounds.filter((round) => round.contender === contender);
-      return medianOfSamples(values.map((round) => round[key])).toFixed(0);
+      return median(values.map((round) => round[key]))?.toFixed(0) ?? '-';
     });
     console.log(`${label.padEnd(40)}${cells.map((cell) => cell.padStart(12)).join('')}`);
   }

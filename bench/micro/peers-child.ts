@@ -5,6 +5,7 @@
  *
  *   peers-child ROUTER_IP NETWORK COUNT    peers have the addresses NETWORK.1 to NETWORK.COUNT
  */
+import { setTimeout as delay } from 'node:timers/promises';
 import { HostKey } from '../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -29,5 +30,5 @@ for (let index = 1; index <= Number(count); index++) {
     { random: systemRandom, wallMs: () => 0 },
   );
   await startBenchmarkPeer({ index, host: `${network}.${index}`, router, members });
-  await new Promise((resolve) => setTimeout(resolve, START_INTERVAL_MS));
+  await delay(START_INTERVAL_MS);
 }

@@ -8,7 +8,7 @@
  * - After each period of changes, the nftables table matches a freshly compiled ruleset.
  * - Connections that were established before the first policy was created stay open.
  */
-import { setTimeout as delay } from 'node:timers/promises';
+import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promises';
 import { parseIp } from '../../core/ip.js';
 import { ClusterState } from '../../policy/compiler/cluster.js';
 import { compileNodeRuleset, PolicyCompiler } from '../../policy/compiler/compiler.js';
@@ -215,7 +215,7 @@ export class PolicyChurnTest {
       const waitMs = dueMs - performance.now();
       if (waitMs > 0) await delay(waitMs);
       // Yield to the event loop even when behind schedule, so that I/O is still processed.
-      else await new Promise((resolve) => setImmediate(resolve));
+      else await nextTurn();
       this.#change();
       this.#changes += 1;
     }

@@ -9,6 +9,7 @@
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { stripPrefixLength } from '../../core/ip.js';
 import {
   type Cluster,
   isReady,
@@ -230,7 +231,7 @@ export class ClusterSoakTest {
       };
       for (const { containerid, addrs } of owned ?? []) {
         if (containerid === 'weave:expose') continue;
-        held.push(...addrs.map((cidr) => cidr.split('/')[0] as string));
+        held.push(...addrs.map(stripPrefixLength));
       }
     }
     return held.sort();

@@ -27,6 +27,7 @@ import {
   parseCidr,
   parseEndpoint,
   parseIp,
+  stripPrefixLength,
 } from '../../core/ip.js';
 import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
 import { getExtraThreadUdpPort } from '../../core/ports.js';
@@ -160,8 +161,6 @@ const findHostCidr = (
   attachments
     .find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)
     ?.cidrs.find(hasFamily(family));
-
-const stripPrefixLength = (cidr: string): string => cidr.replace(/\/.*$/, '');
 
 /** Returns the highest address in a subnet that no local workload uses. */
 function findUnusedAddress(cidr: string, inUse: readonly string[]): string | null {

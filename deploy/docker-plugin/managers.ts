@@ -5,6 +5,7 @@
  * Source: Docker Engine API, "Get system information".
  */
 import { request } from 'node:http';
+import { json } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { RouterClient } from '../../api/router-client.js';
@@ -20,13 +21,10 @@ interface Info {
   };
 }
 
-function fetchEngineInfo(): Promise<Info> {
+function fetchEngineInfo(socketPath: string): Promise<Info> {
   return new Promise((resolve, reject) => {
-    const options = { socketPath: '/var/run/docker.sock', path: '/info' };
-    const call = request(options, async (response) => {
-      let text = '';
-      for await (const chunk of response) text += chunk;
-      resolve(JSON.parse(text));
+    const call = request({ socketPath, path: '/info' }, (response) => {
+      (json(response) as Promise<Info>).then(resolve, reject);
     });
     call.setTimeout(TIMEOUT_MS, () => call.destroy(new Error('the Docker engine did not respond')));
     call.on('error', reject);
@@ -34,12 +32,12 @@ function fetchEngineInfo(): Promise<Info> {
   });
 }
 
-const [path = ''] = process.argv.slice(2);
+const [path = '', engineSocket = '/var/run/docker.sock'] = process.argv.slice(2);
 const router = new RouterClient(createHttpTransport([{ kind: 'unix', path }]));
 for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
   try {
     const { NodeAddr: localAddress = '', RemoteManagers: managers } =
-      (await fetchEngineInfo()).Swarm ?? {};
+      (await fetchEngineInfo(engineSocket)).Swarm ?? {};
     const addresses = (managers ?? []).map(({ Addr }) => Addr.replace(/:\d+$/, ''));
     const others = addresses.filter(
       (address) => /^[\d.]+$/.test(address) && address !== localAddress,

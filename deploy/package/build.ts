@@ -8,17 +8,14 @@
  *
  * By default, it builds for this machine's architecture.
  */
-import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, statSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { findProgram } from '../../core/io/find-program.js';
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { buildDebianPackage } from './debian-package.js';
 import { buildNodePrograms } from './node-programs.js';
 import { buildRpmPackage } from './rpm-package.js';
-
-const hasTool = (name: string): boolean =>
-  spawnSync('sh', ['-c', `command -v ${name}`]).status === 0;
 
 /** The package formats, each with its required tool and its build function. */
 const PACKAGES = [
@@ -60,7 +57,7 @@ for (const architecture of architectures) {
   built.push(programs);
   for (const [format, tool, buildPackage] of PACKAGES) {
     const target = { architecture, compressed: !values.uncompressed };
-    if (hasTool(tool)) built.push(buildPackage(root, programs, out, target));
+    if (findProgram(tool) !== null) built.push(buildPackage(root, programs, out, target));
     else console.error(`Skipping the .${format} package, because ${tool} is not installed.`);
   }
 }

@@ -2,6 +2,8 @@
  * The main thread's interface to the data plane. Implements Overlay by sending commands to the data
  * plane thread and relaying its events, and detects when that thread hangs or exits.
  */
+
+import { setTimeout as delay } from 'node:timers/promises';
 import { WeaveError } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
@@ -131,7 +133,7 @@ export class SleeveOverlay implements OverlayTransport {
   async loaded(): Promise<void> {
     while (!this.#thread.gate.arrived) {
       if (this.#state !== 'starting') return await this.#started;
-      await new Promise((resolve) => setTimeout(resolve, LOADED_POLL_MS));
+      await delay(LOADED_POLL_MS);
     }
   }
 

@@ -6,6 +6,7 @@
 
 import type { IncomingMessage } from 'node:http';
 import { createInterface } from 'node:readline';
+import { setTimeout as delay } from 'node:timers/promises';
 import * as z from 'zod';
 import type { Clock } from '../../core/clock.js';
 import type { Env } from '../../core/env.js';
@@ -103,7 +104,8 @@ export class ResourceWatcher {
       if (due === null)
         throw new Error(`internal error: no list or watch request is scheduled for ${kind.path}`);
       const nowMs = this.#clock.nowMs();
-      if (due.atMs > nowMs) await this.#sleep(due.atMs - nowMs);
+      const { signal } = this.#aborter;
+      if (due.atMs > nowMs) await delay(due.atMs - nowMs, undefined, { signal }).catch(() => {});
       const action = reflector.pollAction(this.#clock.nowMs());
       if (action === null) continue;
       try {
@@ -202,19 +204,6 @@ export class ResourceWatcher {
       reflector.handleEvent(type, object);
     }
     if (failure !== null) throw failure;
-  }
-
-  #sleep(ms: number): Promise<void> {
-    return new Promise((resolve) => {
-      const timer = setTimeout(done, ms);
-      const { signal } = this.#aborter;
-      function done(): void {
-        clearTimeout(timer);
-        signal.removeEventListener('abort', done);
-        resolve();
-      }
-      signal.addEventListener('abort', done);
-    });
   }
 }
 

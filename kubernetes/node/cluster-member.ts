@@ -14,6 +14,7 @@
 
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
+import { waitAtMost } from '../../core/io/wait-at-most.js';
 import { createWarning } from '../../core/problem.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { AddressRangeReclaimer, type AddressReclaimAction } from './address-reclaim.js';
@@ -125,13 +126,7 @@ export class ClusterMembershipController {
    */
   async peers(timeoutMs: number): Promise<readonly string[] | null> {
     if (!this.#nodes.isComplete) {
-      await new Promise<void>((resolve) => {
-        const timer = setTimeout(resolve, timeoutMs);
-        this.#onComplete.push(() => {
-          clearTimeout(timer);
-          resolve();
-        });
-      });
+      await waitAtMost(new Promise<void>((resolve) => this.#onComplete.push(resolve)), timeoutMs);
     }
     if (!this.#nodes.isComplete) return null;
     const peers = this.#nodes.peers(this.#options.nodeName);

@@ -5,6 +5,7 @@
 import { equalBytes } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
+import { waitAtMost } from '../../core/io/wait-at-most.js';
 import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Mesh } from '../mesh.js';
@@ -235,12 +236,7 @@ export class MeshRunner {
     const held = this.#heldActions ?? [];
     this.#heldActions = null;
     for (const action of held) this.#perform(action);
-    let grace: NodeJS.Timeout | undefined;
-    const late = new Promise<void>((resolve) => {
-      grace = setTimeout(resolve, STOP_GRACE_MS);
-    });
-    await Promise.race([tcp.shutDown(), late]);
-    clearTimeout(grace);
+    await waitAtMost(tcp.shutDown(), STOP_GRACE_MS);
   }
 
   /**

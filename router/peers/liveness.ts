@@ -12,6 +12,7 @@ import type { LivenessReply } from '../../api/liveness.js';
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
 import { singleFlight } from '../../core/io/single-flight.js';
+import { waitAtMost } from '../../core/io/wait-at-most.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
@@ -88,7 +89,7 @@ export class LivenessChecker {
         for (const peer of suspects) mesh.testLink(peer, clock.nowMs());
         this.#sender.broadcast(toGossip(suspects));
       }
-      await Promise.race([allReplied, delay(ROUND_MS)]);
+      await waitAtMost(allReplied, ROUND_MS);
     }
     const silent = listPending()
       .filter(canProbe)

@@ -7,6 +7,7 @@
 import { nextBackoffMs } from '../../core/backoff.js';
 import { systemClock } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
+import { waitAtMost } from '../../core/io/wait-at-most.js';
 import type { Logger } from '../../core/log.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.js';
@@ -150,12 +151,7 @@ export class PeerHostnameResolver {
       if (isLate) this.#deps.onResolved(item);
       else items.push(item);
     });
-    let timer: NodeJS.Timeout | undefined;
-    const timeout = new Promise<void>((resolve) => {
-      timer = setTimeout(resolve, LOOKUP_WAIT_MS);
-    });
-    await Promise.race([Promise.all(lookups), timeout]);
-    clearTimeout(timer);
+    await waitAtMost(Promise.all(lookups), LOOKUP_WAIT_MS);
     isLate = true;
     return items;
   }

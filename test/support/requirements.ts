@@ -4,8 +4,8 @@
  */
 import { spawnSync } from 'node:child_process';
 import { accessSync, constants, existsSync, readFileSync } from 'node:fs';
-import { resolve } from 'node:path';
 import type { TestContext } from 'node:test';
+import { findProgram } from '../../core/io/find-program.js';
 import type { Family } from '../../core/ip.js';
 import { BpfMap } from '../../sys/bpf/bpf.js';
 import { loadAegisBackend } from '../../sys/crypto/aegis.js';
@@ -75,8 +75,7 @@ export function requireIpv6(t: TestContext, family: Family = 6): boolean {
 /** Requires a program in PATH, or an absolute path. The test file must declare it with `@tools`. */
 export function requireTool(t: Skippable, name: string): boolean {
   assertDeclared(name);
-  const directories = (process.env['PATH'] ?? '').split(':');
-  const found = directories.some((directory) => existsSync(resolve(directory, name)));
+  const found = findProgram(name) !== null;
   if (!found) t.skip(`needs ${name.startsWith('/') ? name : `the program ${name}`}`);
   return found;
 }

@@ -14,7 +14,7 @@ import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import type { ContainerEngines } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import { formatCidr, type Ip, networkOf, parseCidr } from '../../core/ip.js';
+import { formatCidr, type Ip, networkOf, parseCidr, stripPrefixLength } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
@@ -234,8 +234,7 @@ export const formatRenumberedWorkload = ({
   before,
   after,
 }: RenumberedWorkload): string => {
-  const addressIn = (cidr: string): string => cidr.replace(/\/.*/, '');
   return after === null
-    ? `${workload}: ${addressIn(before)} -> none (another host uses this address, and no replacement was assigned); restart the workload`
-    : `${workload}: ${addressIn(before)} -> ${addressIn(after)}`;
+    ? `${workload}: ${stripPrefixLength(before)} -> none (another host uses this address, and no replacement was assigned); restart the workload`
+    : `${workload}: ${stripPrefixLength(before)} -> ${stripPrefixLength(after)}`;
 };

@@ -27,6 +27,7 @@ import {
   parseCidr,
   parseIp,
   parseIpOrNull,
+  stripPrefixLength,
 } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
@@ -54,11 +55,7 @@ import type { DnsConfig } from './options.js';
 import type { DnsReportInput, HostDnsNameEntry } from './report.js';
 import { SplitDns, type SystemResolver } from './split-dns.js';
 import { VmDnsNameRegistrar } from './vm-names.js';
-import {
-  type PreviousContainerNames,
-  stripPrefixLength,
-  WorkloadDnsNameRegistrar,
-} from './workload-names.js';
+import { type PreviousContainerNames, WorkloadDnsNameRegistrar } from './workload-names.js';
 import { HostsFile } from './write-etc-hosts.js';
 
 /**

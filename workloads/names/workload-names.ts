@@ -7,6 +7,7 @@
 import { type ContainerInfo, isContainerId } from '../../core/containers.js';
 import { canonicalizeDomainName, isSingleLabel } from '../../core/domain-name.js';
 import { errorText } from '../../core/errors.js';
+import { stripPrefixLength } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Logger } from '../../core/log.js';
 import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/names.js';
@@ -30,8 +31,6 @@ export interface WorkloadDnsNameRegistrarDeps {
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly log: Logger;
 }
-
-export const stripPrefixLength = (cidr: string): string => cidr.split('/')[0] as string;
 
 export class WorkloadDnsNameRegistrar {
   readonly #naming: ContainerNamingRules;

@@ -6,6 +6,7 @@ import type { EtcHostsSpec } from '../../api/workloads.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { addHostsFileEntries } from '../../core/etc-hosts-of-container.js';
 import { findContainerHostsFile } from '../../core/io/edit-container-hosts.js';
+import { stripPrefixLength } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { sendContainerEngineRequest } from './engine-api.js';
 
@@ -23,7 +24,7 @@ export async function restoreContainerEtcHosts(
     const hosts = await findContainerHostsFile(container, engineSockets, (socket, path) =>
       sendContainerEngineRequest(socket, { path }),
     );
-    const addresses = own ? cidrs.map((cidr) => cidr.replace(/\/.*/, '')) : [];
+    const addresses = own ? cidrs.map(stripPrefixLength) : [];
     hosts?.change((text) => addHostsFileEntries(text, { names: hosts.names, addresses, others }));
   } catch (error) {
     log.warn('failed to restore /etc/hosts entries in a restarted container', {

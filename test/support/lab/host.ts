@@ -5,6 +5,7 @@
 import { mkdirSync, readFileSync } from 'node:fs';
 import { request } from 'node:http';
 import { dirname, join } from 'node:path';
+import { text as readText } from 'node:stream/consumers';
 import { fileURLToPath } from 'node:url';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../../api/report.js';
@@ -244,11 +245,8 @@ export class Host {
           agent: false,
         },
         (response) => {
-          let text = '';
-          response.setEncoding('utf8').on('data', (chunk: string) => {
-            text += chunk;
-          });
-          response.on('end', () => resolve({ status: response.statusCode ?? 0, body: text }));
+          const status = response.statusCode ?? 0;
+          readText(response).then((text) => resolve({ status, body: text }), reject);
         },
       );
       call.on('timeout', () => call.destroy(new Error('no response from the API')));

@@ -31,7 +31,7 @@ export function markOf(frame: Uint8Array): number | null {
 
 const u16 = (value: number): Buffer => Buffer.from([(value >> 8) & 255, value & 255]);
 const u32 = (value: number): Buffer => Buffer.concat([u16(value >>> 16), u16(value)]);
-const macBytes = (mac: string): Buffer => Buffer.from(mac.replaceAll(':', ''), 'hex');
+export const macBytes = (mac: string): Buffer => Buffer.from(mac.replaceAll(':', ''), 'hex');
 
 export const ipBytes = (address: string): Buffer => Buffer.from(bytesOfIp(parseIp(address)));
 
@@ -51,7 +51,8 @@ export function ethernet(
   return Buffer.concat([macBytes(macs.to), macBytes(macs.from), ...tagged, u16(type), payload]);
 }
 
-function checksum(...parts: readonly Uint8Array[]): number {
+/** Computes the Internet checksum (RFC 1071). */
+export function checksum(...parts: readonly Uint8Array[]): number {
   const bytes = Buffer.concat(parts);
   let sum = 0;
   for (let at = 0; at < bytes.length; at += 2) {

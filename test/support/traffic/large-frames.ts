@@ -3,23 +3,17 @@
  * packet(7) PACKET_VNET_HDR, VIRTIO 1.2 5.1.6.
  */
 import { readFileSync } from 'node:fs';
-import { parseMac } from '../../../core/mac.js';
 import { checkSyscall, libc, sysError } from '../../../sys/libc.js';
 import { NativeMemory } from '../../../sys/memory.js';
 import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW, setIntSocketOption } from '../../../sys/socket.js';
 import { buildIpFrame, pseudoHeaderSum } from '../../unit/fastdp/io/offload/frames.js';
+import { macBytes } from './frames.js';
 
 const SOL_PACKET = 263;
 const PACKET_VNET_HDR = 15;
 const SOCKADDR_LL_BYTES = 20;
 const VNET_HEADER_BYTES = 10;
 const PAYLOAD_BYTES = 60_000;
-
-/** Converts a MAC address such as `02:00:00:00:00:01` to bytes. */
-function macBytes(address: string): Uint8Array {
-  const mac = parseMac(address.trim());
-  return Uint8Array.from({ length: 6 }, (_, i) => Math.floor(mac / 2 ** (40 - 8 * i)) & 0xff);
-}
 
 /**
  * Sends GSO frames with 60,000-byte payloads from a local interface, and returns how many the
@@ -36,7 +30,7 @@ export function sendLargeFrames(
     payload: new Uint8Array(PAYLOAD_BYTES),
   });
   bytes.set(macBytes(destination), 0);
-  bytes.set(macBytes(readFileSync(`/sys/class/net/${device}/address`, 'utf8')), 6);
+  bytes.set(macBytes(readFileSync(`/sys/class/net/${device}/address`, 'utf8').trim()), 6);
   const memory = new NativeMemory(VNET_HEADER_BYTES + bytes.length + SOCKADDR_LL_BYTES);
   memory.bytes.set(bytes, VNET_HEADER_BYTES);
   memory.view.setUint16(

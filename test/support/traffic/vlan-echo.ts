@@ -1,4 +1,5 @@
 /** Builds VLAN-tagged ICMP echo frames, for kernels without VLAN interfaces. */
+import { checksum, ipBytes, macBytes } from './frames.js';
 
 const ETHERTYPE_VLAN = 0x8100;
 const ETHERTYPE_IPV4 = 0x0800;
@@ -16,17 +17,6 @@ export interface VlanEcho {
   readonly id: number;
   readonly payload: string;
 }
-
-/** Computes the Internet checksum (RFC 1071). `bytes` must have an even length. */
-function checksum(bytes: Buffer): number {
-  let sum = 0;
-  for (let at = 0; at < bytes.length; at += 2) sum += bytes.readUInt16BE(at);
-  while (sum > 0xffff) sum = (sum & 0xffff) + (sum >>> 16);
-  return ~sum & 0xffff;
-}
-
-const macBytes = (mac: string): Buffer => Buffer.from(mac.replaceAll(':', ''), 'hex');
-const ipBytes = (ip: string): Buffer => Buffer.from(ip.split('.').map(Number));
 
 /**
  * Builds an 802.1Q-tagged Ethernet frame containing an ICMP echo. Source: RFC 792, IEEE 802.1Q 9.6.
@@ -51,6 +41,6 @@ export function vlanEchoFrame(echo: VlanEcho): Buffer {
   icmp.writeUInt8(echo.reply ? 0 : 8, 0);
   icmp.writeUInt16BE(echo.id, 4);
   icmp.writeUInt16BE(1, 6);
-  icmp.writeUInt16BE(checksum(Buffer.concat([icmp, payload])), 2);
+  icmp.writeUInt16BE(checksum(icmp, payload), 2);
   return Buffer.concat([ethernet, ip, icmp, payload]);
 }
