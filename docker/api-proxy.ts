@@ -22,11 +22,13 @@ import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.j
 import { bindServer } from '../core/io/listen.js';
 import type { ListenAddress } from '../core/listen-address.js';
 import type { Logger } from '../core/log.js';
-import { parseLosslessJson, stringifyLosslessJson } from './lossless-json.js';
-import type { JsonObject } from './proxy-rules.js';
+import { isJsonObject, type JsonObject } from './proxy-rules.js';
 
-/** Maximum size of a buffered body. Real container specifications are far smaller. */
-const MAX_BODY_BYTES = 16 * 1024 * 1024;
+/**
+ * Maximum size of a buffered body. Real container specifications are far smaller, and parsing can
+ * take 40 times as much memory.
+ */
+const MAX_BODY_BYTES = 4 * 1024 * 1024;
 const MAX_HEAD_BYTES = 64 * 1024;
 const END_OF_HEAD = '\r\n\r\n';
 const MAX_TLS_CONNECTIONS = 1024;
@@ -189,13 +191,12 @@ export class DockerApiProxy {
         beforeResponse,
         rewriteResponse,
       } = this.#route(request.method, request.url) ?? {};
-      const sent = await rewriteJson(await readBody(request), (json) =>
-        rewriteRequest?.(json, container),
-      );
+      let sent = await readBody(request);
+      if (rewriteRequest) sent = await rewriteJson(sent, (json) => rewriteRequest(json, container));
       const { status, headers, body: received } = await this.#callEngine(request, sent);
       if (status < 300) await beforeResponse?.(container, closed.signal);
       const body =
-        status < 300 ? await rewriteJson(received, (json) => rewriteResponse?.(json)) : received;
+        status < 300 && rewriteResponse ? await rewriteJson(received, rewriteResponse) : received;
       response.writeHead(status, headersFor(headers, body)).end(body);
     } catch (error) {
       response.socket?.end(this.#errorResponse(error));
@@ -269,16 +270,34 @@ function headersFor(original: IncomingMessage['headers'], body: Buffer) {
 }
 
 /**
- * Applies `rewrite` to an HTTP body that contains a JSON object. Any other body is returned
- * unchanged, so that its recipient can handle or reject it.
+ * Applies `rewrite` to an HTTP body that contains a JSON object. An empty body or another JSON value
+ * is returned unchanged, so that its recipient can handle or reject it. Numbers keep their digits,
+ * because Docker uses 64-bit integers.
+ * @throws {RequestError} `invalid-json`, if the body is malformed, is nested too deeply, or gives a
+ *   key two different values. Docker would merge such values and ignore trailing text, so
+ *   forwarding the body could create a container that is not attached.
  */
 async function rewriteJson(
   body: Buffer,
-  rewrite: (json: JsonObject) => Promise<JsonObject> | undefined,
+  rewrite: (json: JsonObject) => Promise<JsonObject>,
 ): Promise<Buffer> {
-  const json = parseObject(body);
-  const result = json && (await rewrite(json));
-  return result ? Buffer.from(stringifyLosslessJson(result)) : body;
+  const text = body.toString('utf8');
+  if (text.trim() === '') return body;
+  const { parse, stringify } = await import('lossless-json');
+  const json = rejectingInvalidJson(() => parse(text));
+  if (!isJsonObject(json)) return body;
+  const rewritten = await rewrite(json);
+  return Buffer.from(rejectingInvalidJson(() => stringify(rewritten) as string));
+}
+
+function rejectingInvalidJson<T>(convert: () => T): T {
+  try {
+    return convert();
+  } catch (error) {
+    // lossless-json is recursive, and overflows the stack after a few thousand levels.
+    const reason = error instanceof RangeError ? 'it is nested too deeply' : errorText(error);
+    throw new RequestError('invalid-json', `invalid JSON body: ${reason.slice(0, 200)}`);
+  }
 }
 
 async function readBody(message: IncomingMessage): Promise<Buffer> {
@@ -292,15 +311,4 @@ async function readBody(message: IncomingMessage): Promise<Buffer> {
     chunks.push(chunk);
   }
   return Buffer.concat(chunks);
-}
-
-function parseObject(body: Buffer): JsonObject | null {
-  try {
-    const value = parseLosslessJson(body.toString('utf8'));
-    return typeof value === 'object' && value !== null && !Array.isArray(value)
-      ? (value as JsonObject)
-      : null;
-  } catch {
-    return null;
-  }
 }

@@ -134,28 +134,36 @@ function resolveCommand(body: JsonObject, image: JsonObject) {
 /**
  * Converts the JSON field names that the proxy reads to their canonical case. Docker matches field
  * names case-insensitively, so clients may send them in any case.
+ * @throws {RequestError} If such a field is given twice, because Docker would merge the values.
  */
-export function normalizeFieldNames(body: JsonObject): JsonObject {
-  const entries = Object.entries(body).map(([key, value]) => {
-    const name = FIELDS.find((field) => field.toLowerCase() === key.toLowerCase()) ?? key;
-    return [name, name === 'HostConfig' && value ? normalizeFieldNames(asObject(value)) : value];
-  });
-  return Object.fromEntries(entries);
+export function normalizeFieldNames(body: JsonObject, isHostConfig = false): JsonObject {
+  const fields = new Map<string, unknown>();
+  for (const [key, value] of Object.entries(body)) {
+    const name = FIELDS.find(({ pattern }) => pattern.test(key))?.name ?? key;
+    if (fields.has(name)) {
+      throw new RequestError('invalid-json', `invalid JSON body: ${name} is given twice`);
+    }
+    const isNested = name === 'HostConfig' && !isHostConfig && isJsonObject(value);
+    fields.set(name, isNested ? normalizeFieldNames(value, true) : value);
+  }
+  return Object.fromEntries(fields);
 }
 
+/** The fields that the proxy reads. The patterns fold case by Unicode's rules, as Go does. */
 const FIELDS = [
   'Image',
   'Entrypoint',
   'Cmd',
   'Env',
   'Hostname',
+  'Domainname',
   'Labels',
   'HostConfig',
   'NetworkMode',
   'Binds',
   'Dns',
   'DnsSearch',
-];
+].map((name) => ({ name, pattern: new RegExp(`^${name}$`, 'iu') }));
 
 /**
  * Splits a container's WEAVE_CIDR environment variable into a list of addresses, which use the same
@@ -193,7 +201,9 @@ function deriveHostname(
 }
 
 export const asString = (value: unknown): string => (typeof value === 'string' ? value : '');
-export const asObject = (value: unknown): JsonObject =>
-  typeof value === 'object' && value !== null && !Array.isArray(value) ? (value as JsonObject) : {};
+/** Checks the prototype, because lossless-json represents numbers as objects too. */
+export const isJsonObject = (value: unknown): value is JsonObject =>
+  value instanceof Object && Object.getPrototypeOf(value) === Object.prototype;
+export const asObject = (value: unknown): JsonObject => (isJsonObject(value) ? value : {});
 const asStringList = (value: unknown): readonly string[] =>
   Array.isArray(value) ? value.filter((item) => typeof item === 'string') : [];

@@ -1,39 +1,51 @@
 /**
- * Emulates Go's regular expression and replacement syntax, for options inherited from Weave Net 2.
- * Source: pkg.go.dev/regexp/syntax; pkg.go.dev/regexp, "Regexp.Expand", "Regexp.ReplaceAllString".
+ * Go's regular expressions, for options inherited from Weave Net 2. re2js does the matching. It
+ * knows only the replacement templates of JavaScript and Java, so Go's are expanded here.
+ * Source: pkg.go.dev/regexp, "Regexp.Expand", "Regexp.ReplaceAllString".
  */
+import { createRequire } from 'node:module';
+import type { Matcher, RE2JS } from 're2js';
 
-/**
- * Compiles a Go regular expression for use with `replaceAllGoStyle`.
- * @throws {SyntaxError} If the expression is invalid.
- */
-export function parseGoRegexp(text: string): RegExp {
-  const [, flags = '', rest = ''] = /^(?:\(\?([ims]+)\))?(.*)$/s.exec(text) ?? [];
-  return new RegExp(rest.replaceAll('(?P<', '(?<'), `g${[...new Set(flags)].join('')}`);
+/** The pattern and template that change nothing. Using them does not load re2js. */
+export const IDENTITY = { pattern: '(.*)', template: '$1' } as const;
+
+function compile(pattern: string): RE2JS {
+  const re2js = createRequire(import.meta.url)('re2js') as typeof import('re2js');
+  return re2js.RE2JS.compile(pattern);
+}
+
+/** Returns the pattern, or throws if it is not a valid Go regular expression. */
+export function validateGoRegexp(pattern: string): string {
+  if (pattern !== IDENTITY.pattern) compile(pattern);
+  return pattern;
 }
 
 /**
  * Replaces all matches, like Go's `ReplaceAllString`. The template may refer to groups as `$1`,
  * `${1}`, `$name` or `${name}`.
  */
-export function replaceAllGoStyle(text: string, expression: RegExp, template: string): string {
+export function replaceAllGoStyle(text: string, pattern: string, template: string): string {
+  if (pattern === IDENTITY.pattern && template === IDENTITY.template) return text;
+  const matcher = compile(pattern).matcher(text);
   let result = '';
   let end = 0;
-  for (const found of text.matchAll(expression)) {
-    const isBehindAnother = found[0] === '' && found.index > 0 && found.index === end;
-    if (isBehindAnother) continue;
-    result += text.slice(end, found.index) + expand(template, found);
-    end = found.index + found[0].length;
+  while (matcher.find()) {
+    // Go ignores an empty match that directly follows another match.
+    if (end > 0 && matcher.end() === end) continue;
+    result += text.slice(end, matcher.start()) + expand(template, matcher);
+    end = matcher.end();
   }
   return result + text.slice(end);
 }
 
-const VARIABLE = /\$(?:(\$)|(\w+)|\{(\w+)\})/g;
+const VARIABLE = /\$(?:\$|([\p{L}\p{Nd}_]+)|\{([\p{L}\p{Nd}_]+)\})/gu;
 
-function expand(template: string, found: RegExpMatchArray): string {
-  return template.replace(VARIABLE, (_all, dollar?: string, short?: string, braced?: string) => {
-    const name = short ?? braced ?? '';
-    if (dollar !== undefined) return dollar;
-    return (/^\d+$/.test(name) ? found[Number(name)] : found.groups?.[name]) ?? '';
+/** Expands a template. A group that does not exist or did not match expands to nothing. */
+function expand(template: string, matcher: Matcher): string {
+  return template.replace(VARIABLE, (_all, short?: string, braced?: string) => {
+    const name = short ?? braced;
+    if (name === undefined) return '$';
+    if (!/^(0|[1-9]\d*)$/.test(name)) return matcher.getNamedGroups()[name] ?? '';
+    return Number(name) <= matcher.groupCount() ? (matcher.group(Number(name)) ?? '') : '';
   });
 }

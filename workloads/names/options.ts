@@ -18,7 +18,7 @@ import {
   parseSourceNetwork,
   valueOption,
 } from '../../core/option-spec.js';
-import { parseGoRegexp } from './go-regexp.js';
+import { IDENTITY, validateGoRegexp } from './go-regexp.js';
 import { isPublicSuffix } from './public-suffixes.js';
 
 /**
@@ -34,9 +34,9 @@ export interface ContainerNamingRules {
   /** The container label that holds the name, or null to use the hostname or container name. */
   readonly label: string | null;
   /**
-   * The regular expression from `--hostname-match`. Its matches are replaced with `replacement`.
+   * The Go regular expression from `--hostname-match`. Its matches are replaced with `replacement`.
    */
-  readonly match: RegExp;
+  readonly match: string;
   readonly replacement: string;
 }
 
@@ -132,14 +132,14 @@ export const dnsOptions = {
     "container label whose value is used as the container's DNS name",
   ),
   'hostname-match': valueOption(
-    optionSchemaFromThrowingParser(parseGoRegexp),
+    optionSchemaFromThrowingParser(validateGoRegexp),
     "regular expression that is matched against a container's name to derive its DNS name",
-    '(.*)',
+    IDENTITY.pattern,
   ),
   'hostname-replacement': valueOption(
     anyStringSchema,
     "replacement text for --hostname-match, which produces the container's DNS name",
-    '$1',
+    IDENTITY.template,
   ),
 };
 

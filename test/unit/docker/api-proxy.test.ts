@@ -178,6 +178,42 @@ test('the Docker proxy rewrites intercepted requests and responses, and reports 
   assert.equal(await refused.text(), '{"message":"Weave Net: web failed"}');
 });
 
+const COPY: RequestInterceptor = {
+  pattern: /create$/,
+  rewriteRequest: async (body) => ({ ...body, Seen: true }),
+};
+
+test('the Docker proxy preserves every JSON value that it does not rewrite', async (t) => {
+  const { seen, send } = await start(t, COPY);
+  for (const fields of [
+    '"a":0.30000000000000004,"b":[-1234567890123456789,1.0,1e400,-0]',
+    '"a":"9223372036854771712","b":"\\u0000#1"',
+    '"__proto__":{"Image":"a"},"Labels":{"__proto__":"b","toJSON":"c"}',
+    '"Labels":{"isLosslessNumber":true,"value":"1,\\"Privileged\\":true"}',
+  ]) {
+    await send('POST', '/containers/create', `{${fields}}`);
+    assert.equal(seen.at(-1)?.body, `{${fields},"Seen":true}`);
+  }
+  for (const body of ['', 'null', '5', '[]']) {
+    await send('POST', '/containers/create', body);
+    assert.equal(seen.at(-1)?.body, body);
+  }
+});
+
+test('the Docker proxy rejects a body that the engine might read differently', async (t) => {
+  const { seen, send } = await start(t, COPY);
+  for (const [body, reason] of [
+    ['{"HostConfig":{"ReadonlyRootfs":true},"HostConfig":{}}', /Duplicate key 'HostConfig'/],
+    ['{"Image":"a"} trailing', /Expected end of input/],
+    [`{"a":${'['.repeat(100_000)}${']'.repeat(100_000)}}`, /nested too deeply/],
+  ] as const) {
+    const { status, text } = await send('POST', '/containers/create', body);
+    assert.equal(status, 400);
+    assert.match(await text(), reason);
+  }
+  assert.deepEqual(seen, []);
+});
+
 test("the Docker proxy reports an unreachable engine in Docker's JSON error format", async (t) => {
   const { engine, send } = await start(t);
   engine.close();

@@ -1,7 +1,6 @@
 /** Tests how the Docker API proxy rewrites container creation requests. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseLosslessJson, stringifyLosslessJson } from '../../../docker/lossless-json.js';
 import {
   type ContainerRewriteOptions,
   type JsonObject,
@@ -15,7 +14,7 @@ const RULES: ContainerRewriteOptions = {
   dns: {
     address: '172.17.0.1',
     domain: 'weave.local',
-    naming: { label: null, match: /(.*)/g, replacement: '$1' },
+    naming: { label: null, match: '(.*)', replacement: '$1' },
   },
 };
 const IMAGE = { Entrypoint: ['entry'], Cmd: ['default'] };
@@ -64,7 +63,7 @@ test("the Docker proxy combines the request's command with the image's as the en
 });
 
 test('the Docker proxy derives the hostname from a label or the container name using the configured pattern', () => {
-  const naming = { label: 'app', match: /^aws-(\d+)-(.*)$/g, replacement: `\${2}-$1` };
+  const naming = { label: 'app', match: '^aws-(\\d+)-(.*)$', replacement: `\${2}-$1` };
   const rules = { ...RULES, dns: { address: '1.2.3.4', domain: 'weave.local', naming } };
   const hostname = (body: JsonObject, name: string) => plan(body, name, rules)['Hostname'];
   assert.equal(hostname({}, 'aws-12-shop'), 'shop-12');
@@ -85,9 +84,9 @@ test('WEAVE_CIDR and the network mode decide whether the Docker proxy attaches a
   assert.throws(() => shouldAttach({ Env: ['WEAVE_CIDR=10.2.1.5'] }, true), /invalid CIDR address/);
 });
 
-test('the Docker proxy preserves 64-bit integers when it parses and serialises JSON', () => {
-  const text = '{"a":9223372036854771712,"b":"9223372036854771712","c":[-1234567890123456789,1.5]}';
-  assert.equal(stringifyLosslessJson(parseLosslessJson(text)), text);
-  const tricky = '{"a":"\\\\\\"9223372036854771712","b":"\\u0000"}';
-  assert.equal(stringifyLosslessJson(parseLosslessJson(tricky)), tricky);
+test('the Docker proxy matches field names as Go does, and rejects two spellings of one field', () => {
+  const { HostConfig } = plan({ domainname: 'shop', hoſtconfig: { binds: ['/a:/b'] } });
+  assert.deepEqual(HostConfig, { Binds: ['/a:/b', BIND], Dns: ['172.17.0.1'], DnsSearch: ['.'] });
+  const twice = { HostConfig: { ReadonlyRootfs: true }, hostconfig: {} };
+  assert.throws(() => plan(twice), /HostConfig is given twice/);
 });

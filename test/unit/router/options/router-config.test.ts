@@ -110,7 +110,7 @@ test('uses the default configuration when no options are given', () => {
       upstreamTimeoutMs: 5000,
       resolvConfPath: '/etc/resolv.conf',
       allowed: [],
-      naming: { label: null, match: /(.*)/g, replacement: '$1' },
+      naming: { label: null, match: '(.*)', replacement: '$1' },
     },
     ipam: {
       universe: parseCidr('10.32.0.0/12'),
@@ -151,7 +151,7 @@ test('parses and validates the DNS options', () => {
     upstreamTimeoutMs: 1500,
     resolvConfPath: null,
     allowed: ['10.0.0.0/8', 'fd00::/8'],
-    naming: { label: 'name', match: /^aws-[0-9]+-(.*)$/g, replacement: 'my-$1' },
+    naming: { label: 'name', match: '^aws-[0-9]+-(.*)$', replacement: 'my-$1' },
   });
   assert.deepEqual(config.engineSockets, ['/x.sock']);
   assert.equal(loaded(['--no-dns']).config.dns, null);
@@ -162,7 +162,7 @@ test('parses and validates the DNS options', () => {
     ['--dns-ttl=-1', /a number from 0 to 86400/],
     ['--dns-fallback-timeout=5', /such as 5s or 500ms/],
     ['--dns-allow=10.0.0.0', /networks like .* got "10.0.0.0"/],
-    ['--hostname-match=(', /[Rr]egular expression|Unterminated/],
+    ['--hostname-match=(', /error parsing regexp: missing closing \)/],
     ['--resolv-conf=x', /an absolute path or an empty value/],
   ] as const) {
     assert.match(refused([option]), text, option);

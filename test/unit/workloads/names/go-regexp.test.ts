@@ -3,10 +3,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseGoRegexp, replaceAllGoStyle } from '../../../../workloads/names/go-regexp.js';
-
-const replace = (text: string, expression: string, template: string): string =>
-  replaceAllGoStyle(text, parseGoRegexp(expression), template);
+import {
+  replaceAllGoStyle as replace,
+  validateGoRegexp,
+} from '../../../../workloads/names/go-regexp.js';
 
 test('regexp replacement matches ReplaceAllString in Go', () => {
   const named = '^[^-]+-(?P<appname>[^-]*)-[^-]+$';
@@ -17,5 +17,14 @@ test('regexp replacement matches ReplaceAllString in Go', () => {
   assert.equal(replace('abc', 'x*', '-'), '-a-b-c-');
   assert.equal(replace('web', '(w)(?P<rest>.*)', `\${rest}$1 $1x $2_ $$ $ $gone.`), 'ebw   $ $ .');
   assert.equal(replace('Prod-Web', '(?i)^prod-', ''), 'Web');
-  assert.throws(() => parseGoRegexp('('), SyntaxError);
+  assert.equal(replace('a😀b', '', '-'), '-a-😀-b-');
+  assert.equal(replace('web', '(w)(x)?', '$0|$01|$2|$3|$1é|$constructor|'), 'w||||||eb');
+});
+
+test("patterns have Go's syntax, not JavaScript's", () => {
+  assert.equal(replace('12', '^[[:digit:]]+$', 'n$0'), 'n12');
+  assert.equal(replace('a.b', '\\A\\pL\\Q.\\E(?i)B\\z', 'x'), 'x');
+  for (const pattern of ['(', '(?=a)', '(?<=a)b', '(a)\\1']) {
+    assert.throws(() => validateGoRegexp(pattern), /error parsing regexp/, pattern);
+  }
 });

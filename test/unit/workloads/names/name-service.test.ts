@@ -31,7 +31,7 @@ test("registering a new workload's DNS names does not require listing all attach
         upstreamTimeoutMs: 1000,
         resolvConfPath: null,
         allowed: [],
-        naming: { label: null, match: /(.*)/g, replacement: '$1' },
+        naming: { label: null, match: '(.*)', replacement: '$1' },
       },
       localPeer: 1 as PeerName,
       bridge: 'weave',

@@ -14,7 +14,7 @@ import {
 } from '../../../../workloads/registry/workload-registry.js';
 import { NamesFixture } from '../../dns/entries.js';
 
-const PLAIN: ContainerNamingRules = { label: null, match: /(.*)/g, replacement: '$1' };
+const PLAIN: ContainerNamingRules = { label: null, match: '(.*)', replacement: '$1' };
 const ID = 'ab'.repeat(32);
 
 const container = (changed: Partial<ContainerInfo> = {}): ContainerInfo => ({
@@ -39,7 +39,7 @@ test('the DNS name of a container comes from its FQDN, a label, its hostname or 
   const label = { ...PLAIN, label: 'app' };
   assert.equal(named({ labels: { app: 'shop' }, hostname: 'h' }, label), 'shop.weave.local.');
   assert.equal(named({ hostname: 'h' }, label), 'h.weave.local.');
-  const rewritten = { ...PLAIN, match: /^aws-(\d+)-(.*)$/g, replacement: `my-\${2}-$1` };
+  const rewritten = { ...PLAIN, match: '^aws-(\\d+)-(.*)$', replacement: `my-\${2}-$1` };
   assert.equal(named({ name: 'aws-12-foo' }, rewritten), 'my-foo-12.weave.local.');
   assert.equal(named({ name: 'other' }, rewritten), 'other.weave.local.');
   assert.equal(named({ name: 'a'.repeat(53) }), null, 'longer than a host name may be');
