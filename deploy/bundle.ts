@@ -24,16 +24,22 @@ const REQUIRE =
   'const require = requireOfBundle(import.meta.url);';
 
 /**
- * Loads Node's HTTP modules with `require`, when the code that uses them first runs. An `import`
- * statement would load them at startup and evaluate all their lazy exports, which on Node 24
+ * Loads Node's HTTP modules and the protobuf library with `require`, when the code that uses them
+ * first runs. esbuild would move their `import` statements to the top of the bundle, which loads
+ * them at startup. It would also evaluate all lazy exports of the HTTP modules, which on Node 24
  * include the whole fetch and WebSocket client.
  */
-const requireHttpModules: Plugin = {
-  name: 'require-http-modules',
+const requireOnFirstUse: Plugin = {
+  name: 'require-on-first-use',
   setup(bundler) {
     bundler.onResolve({ filter: /^node:http[s2]?$/ }, ({ path, kind }) =>
       kind === 'import-statement' ? { path, namespace: 'required' } : null,
     );
+    bundler.onResolve({ filter: /^@bufbuild\/protobuf(\/codegenv2)?$/ }, () => ({
+      path: './protobuf.cjs',
+      namespace: 'required',
+    }));
+    bundler.onResolve({ filter: /./, namespace: 'required' }, () => ({ external: true }));
     bundler.onLoad({ filter: /./, namespace: 'required' }, ({ path }) => ({
       contents: `module.exports = require('${path}');`,
     }));
@@ -58,17 +64,42 @@ for (const [outfile, entry] of Object.entries(PROGRAMS)) {
     format: 'esm',
     target: 'node20',
     banner: { js: REQUIRE },
-    plugins: [requireHttpModules],
+    plugins: [requireOnFirstUse],
     // V8 keeps the source in memory, and one non-ASCII character in a comment doubles its size.
     // Strip comments and indentation, but keep names and short lines for readable stack traces.
     minifyWhitespace: true,
     lineLimit: 200,
     // Leave these packages out of the bundle, because they load native code, WebAssembly or other
-    // files from their own directories.
-    external: ['koffi', 'sodium-native', 'libsodium-wrappers', 'pino', 'yaml'],
+    // files from their own directories, or because most routers never use them.
+    external: [
+      'koffi',
+      'sodium-native',
+      'libsodium-wrappers',
+      'pino',
+      'yaml',
+      'lossless-json',
+      're2js',
+    ],
     logLevel: 'warning',
   });
 }
+
+// Every Kubernetes node loads the protobuf library. As a bundle of its own, it needs less memory
+// than as separate modules, and costs other hosts nothing.
+await build({
+  stdin: {
+    contents: "export * from '@bufbuild/protobuf'; export * from '@bufbuild/protobuf/codegenv2';",
+    resolveDir: root,
+  },
+  outfile: join(dist, 'router/protobuf.cjs'),
+  bundle: true,
+  platform: 'node',
+  format: 'cjs',
+  target: 'node20',
+  minifyWhitespace: true,
+  lineLimit: 200,
+  logLevel: 'warning',
+});
 
 // Bundle the CNI plugin, which is copied to Kubernetes nodes as one file. Node starts a CommonJS
 // program faster than an ES module.

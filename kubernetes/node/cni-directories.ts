@@ -6,7 +6,6 @@
  * Source: the status response of containerd's `cri` plugin.
  */
 import { statSync } from 'node:fs';
-import { decodeUtf8 } from '../../core/bytes.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { CriClient } from '../runtime/cri-client.js';
@@ -27,7 +26,7 @@ export interface CniDirectories {
  */
 const ATTEMPTS = 10;
 const RETRY_MS = 1_000;
-/** Extracts the CNI directories from the JSON that is embedded in the status response. */
+/** Extracts the CNI directories from the runtime's CNI settings. */
 const CNI_SETTINGS = /"PluginDirs":(\[[^\]]*\]),"PluginConfDir":("[^"]*")/;
 
 /**
@@ -46,8 +45,8 @@ export async function findCniDirectories(
     const runtime = findContainerRuntime(procPath);
     if (runtime === null) return mounted;
     const { root, socketPath } = runtime;
-    const status = await withRetries(() => new CriClient(socketPath).status(), sleep);
-    const settings = CNI_SETTINGS.exec(decodeUtf8(status));
+    const json = await withRetries(() => new CriClient(socketPath).cniSettings(), sleep);
+    const settings = CNI_SETTINGS.exec(json);
     if (settings === null) return mounted;
     const plugins = JSON.parse(settings[1] ?? '') as readonly string[];
     const directories = {
@@ -94,9 +93,9 @@ function fileIdentity(path: string): string {
 }
 
 async function withRetries(
-  query: () => Promise<Uint8Array>,
+  query: () => Promise<string>,
   sleep: (ms: number) => Promise<void>,
-): Promise<Uint8Array> {
+): Promise<string> {
   for (let attempt = 1; ; attempt++) {
     try {
       return await query();

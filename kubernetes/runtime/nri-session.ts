@@ -10,23 +10,20 @@
  * that call.
  * Source: containerd/nri pkg/adaptation/plugin.go.
  */
+import { create, fromBinary, type MessageInitShape, toBinary } from '@bufbuild/protobuf';
 import type { TimerDeadline } from '../../core/clock.js';
 import { errorText } from '../../core/errors.js';
 import {
-  decodeConfigureRequest,
-  decodeNriPodSandbox,
-  decodeRpcRequest,
-  decodeRpcResponse,
-  decodeSynchronizeRequest,
-  encodeConfigureResponse,
-  encodeNriPluginRegistration,
-  encodeRpcError,
-  encodeRpcResponse,
-  encodeSynchronizeResponse,
-  PodEvent,
-  RpcCode,
-} from './nri-messages.js';
-import { ProtobufMessage } from './protobuf.js';
+  ConfigureRequestSchema,
+  ConfigureResponseSchema,
+  PodRequestSchema,
+  type PodSandbox,
+  RegisterPluginRequestSchema,
+  StateChangeEventSchema,
+  SynchronizeRequestSchema,
+  SynchronizeResponseSchema,
+} from './generated/nri_pb.js';
+import { RequestSchema, ResponseSchema } from './generated/ttrpc_pb.js';
 import type { Sandbox } from './sandbox.js';
 import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from './ttrpc.js';
 
@@ -62,12 +59,19 @@ const TIMEOUT_FRACTION = 0.7;
  */
 const MAX_OPEN_CALLS = 64;
 
-const EVENTS: Readonly<Record<string, number>> = {
-  RunPodSandbox: PodEvent.run,
-  StopPodSandbox: PodEvent.stop,
-  RemovePodSandbox: PodEvent.remove,
-  CreateContainer: PodEvent.create,
-};
+const RUNTIME_SERVICE = 'nri.pkg.api.v1alpha1.Runtime';
+/** gRPC status codes. */
+const RpcCode = { failedPrecondition: 9, unimplemented: 12 } as const;
+
+/** The IDs of the NRI events that this plugin subscribes to. */
+const PodEvent = { run: 1, stop: 2, remove: 3, create: 4 } as const;
+const EVENT_MASK = Object.values(PodEvent).reduce((mask, event) => mask | (1 << (event - 1)), 0);
+const EVENTS_BY_METHOD = new Map([
+  ['RunPodSandbox', PodEvent.run],
+  ['StopPodSandbox', PodEvent.stop],
+  ['RemovePodSandbox', PodEvent.remove],
+  ['CreateContainer', PodEvent.create],
+]);
 
 export type NriAction =
   | { readonly type: 'write'; readonly bytes: Uint8Array }
@@ -112,7 +116,13 @@ export class NriSession {
   /** Starts the session by registering the plugin under the given name. */
   constructor(name: string, nowMs: number) {
     this.#readyByMs = nowMs + REGISTRATION_MS;
-    const data = encodeNriPluginRegistration(name, INDEX);
+    const plugin = create(RegisterPluginRequestSchema, { pluginName: name, pluginIdx: INDEX });
+    const request = create(RequestSchema, {
+      service: RUNTIME_SERVICE,
+      method: 'RegisterPlugin',
+      payload: toBinary(RegisterPluginRequestSchema, plugin),
+    });
+    const data = toBinary(RequestSchema, request);
     this.#send({ stream: FROM_PLUGIN, call: REGISTRATION, type: TtrpcMessageType.request, data });
   }
 
@@ -147,7 +157,7 @@ export class NriSession {
         }
       }
     } catch (error) {
-      this.#close(errorText(error));
+      this.#close(`invalid NRI message from the container runtime: ${errorText(error)}`);
     }
   }
 
@@ -161,76 +171,87 @@ export class NriSession {
     const open = this.#open.get(call);
     if (open === undefined || this.#isClosed) return;
     this.#open.delete(call);
-    const isRefused = refusal !== null && open.isCreation;
-    this.#reply(
-      call,
-      isRefused
-        ? encodeRpcError(RpcCode.failedPrecondition, refusal)
-        : encodeRpcResponse(new Uint8Array()),
-    );
+    if (refusal !== null && open.isCreation) this.#fail(call, RpcCode.failedPrecondition, refusal);
+    else this.#succeed(call);
   }
 
   #handleReply(data: Uint8Array): void {
-    const { refusal } = decodeRpcResponse(data);
-    if (refusal !== null)
-      this.#close(`the container runtime rejected the Weave Net NRI plugin: ${refusal}`);
+    const { status } = fromBinary(ResponseSchema, data);
+    if (!status?.code) return;
+    const refusal = status.message || `code ${status.code}`;
+    this.#close(`the container runtime rejected the Weave Net NRI plugin: ${refusal}`);
   }
 
   #handleCall(call: number, data: Uint8Array, nowMs: number): void {
-    const { method, payload } = decodeRpcRequest(data);
+    const { method, payload } = fromBinary(RequestSchema, data);
     switch (method) {
-      case 'Configure': {
-        const { runtime, limitMs } = decodeConfigureRequest(payload);
-        this.#runtime = runtime;
-        this.#limitMs = (limitMs || DEFAULT_TIMEOUT_MS) * TIMEOUT_FRACTION;
-        this.#readyByMs = nowMs + SYNCHRONIZATION_MS;
-        this.#reply(call, encodeRpcResponse(encodeConfigureResponse()));
+      case 'Configure':
+        this.#configure(call, payload, nowMs);
         return;
-      }
       case 'Synchronize':
         this.#synchronize(call, payload);
         return;
       case 'Shutdown':
-        this.#reply(call, encodeRpcResponse(new Uint8Array()));
+        this.#succeed(call);
         this.#close('the container runtime is shutting down');
         return;
       case 'StateChange': {
-        // Before NRI 0.12, runtimes sent all pod events through the single StateChange method, with
-        // the event type in field 1.
-        const event = new ProtobufMessage(payload).number(1);
-        this.#handleEvent(call, event, () => decodeNriPodSandbox(payload, 2), nowMs);
+        const { event, pod } = fromBinary(StateChangeEventSchema, payload);
+        this.#handleEvent(call, event, toSandbox(pod), nowMs);
         return;
       }
       default: {
-        const event = EVENTS[method];
+        const event = EVENTS_BY_METHOD.get(method);
         if (event !== undefined) {
-          this.#handleEvent(call, event, () => decodeNriPodSandbox(payload, 1), nowMs);
-        } else
-          this.#reply(call, encodeRpcError(RpcCode.unimplemented, `no ${method.slice(0, 64)}`));
+          const { pod } = fromBinary(PodRequestSchema, payload);
+          this.#handleEvent(call, event, toSandbox(pod), nowMs);
+        } else this.#fail(call, RpcCode.unimplemented, `no ${method.slice(0, 64)}`);
       }
     }
   }
 
+  #configure(call: number, payload: Uint8Array, nowMs: number): void {
+    const request = fromBinary(ConfigureRequestSchema, payload);
+    this.#runtime = `${request.runtimeName} ${request.runtimeVersion}`.trim();
+    this.#limitMs = (Number(request.requestTimeoutMs) || DEFAULT_TIMEOUT_MS) * TIMEOUT_FRACTION;
+    this.#readyByMs = nowMs + SYNCHRONIZATION_MS;
+    const response = create(ConfigureResponseSchema, {
+      events: EVENT_MASK,
+      failurePolicy: { keepConnected: true },
+    });
+    this.#succeed(call, toBinary(ConfigureResponseSchema, response));
+  }
+
   #synchronize(call: number, payload: Uint8Array): void {
-    const { pods, isMore } = decodeSynchronizeRequest(payload);
-    this.#pods.push(...pods);
-    this.#reply(call, encodeRpcResponse(encodeSynchronizeResponse(isMore)));
-    if (isMore) return;
+    const { pods, more } = fromBinary(SynchronizeRequestSchema, payload);
+    this.#pods.push(...pods.map(toSandbox));
+    const response = create(SynchronizeResponseSchema, { more });
+    this.#succeed(call, toBinary(SynchronizeResponseSchema, response));
+    if (more) return;
     this.#readyByMs = null;
     this.#actions.push({ type: 'pods', pods: this.#pods, runtime: this.#runtime });
     this.#pods = [];
   }
 
-  #handleEvent(call: number, event: number, pod: () => Sandbox, nowMs: number): void {
+  #handleEvent(call: number, event: number, pod: Sandbox, nowMs: number): void {
     const isAwaited = event === PodEvent.run || event === PodEvent.create;
     const isCreation = event === PodEvent.create;
     this.#open.set(call, { isCreation, untilMs: nowMs + this.#limitMs });
     if (!isAwaited || this.#open.size > MAX_OPEN_CALLS) this.answer(call, null);
-    if (isAwaited) this.#actions.push({ type: isCreation ? 'create' : 'run', pod: pod(), call });
-    else if (event === PodEvent.stop) this.#actions.push({ type: 'stop', pod: pod() });
+    if (isAwaited) this.#actions.push({ type: isCreation ? 'create' : 'run', pod, call });
+    else if (event === PodEvent.stop) this.#actions.push({ type: 'stop', pod });
   }
 
-  #reply(call: number, data: Uint8Array): void {
+  #succeed(call: number, payload: Uint8Array = new Uint8Array()): void {
+    this.#reply(call, { payload });
+  }
+
+  #fail(call: number, code: number, message: string): void {
+    this.#reply(call, { status: { code, message } });
+  }
+
+  #reply(call: number, response: MessageInitShape<typeof ResponseSchema>): void {
+    const data = toBinary(ResponseSchema, create(ResponseSchema, response));
     this.#send({ stream: FROM_RUNTIME, call, type: TtrpcMessageType.response, data });
   }
 
@@ -243,4 +264,10 @@ export class NriSession {
     this.#isClosed = true;
     this.#actions.push({ type: 'closed', reason });
   }
+}
+
+function toSandbox(pod: PodSandbox | undefined): Sandbox {
+  const { id = '', name = '', uid = '', namespace = '', annotations = {}, linux } = pod ?? {};
+  const netns = linux?.namespaces.find(({ type }) => type === 'network')?.path || null;
+  return { id, name, uid, namespace, annotations: new Map(Object.entries(annotations)), netns };
 }

@@ -271,8 +271,6 @@ const EXEMPT = {
   ],
   'the text comes from root on this host': [
     'ipam/legacy/persisted-state.ts',
-    'kubernetes/node/cni-directories.ts',
-    'kubernetes/runtime/protobuf.ts',
     'router/options/router-config.ts',
     'router/process/dry-run.ts',
     'router/state/legacy/bolt.ts',

@@ -6,13 +6,27 @@
 import { createServer as createHttpServer } from 'node:http2';
 import { createServer, type Socket } from 'node:net';
 import { join } from 'node:path';
-import { encodeProtobuf, ProtobufMessage } from '../../../kubernetes/runtime/protobuf.js';
+import {
+  create,
+  type DescMessage,
+  fromBinary,
+  type MessageInitShape,
+  toBinary,
+} from '@bufbuild/protobuf';
+import * as cri from '../../../kubernetes/runtime/generated/cri_pb.js';
+import * as nri from '../../../kubernetes/runtime/generated/nri_pb.js';
+import { RequestSchema, ResponseSchema } from '../../../kubernetes/runtime/generated/ttrpc_pb.js';
 import type { Sandbox } from '../../../kubernetes/runtime/sandbox.js';
 import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from '../../../kubernetes/runtime/ttrpc.js';
 
 const TO_PLUGIN = 1;
 const TO_RUNTIME = 2;
 const PLUGIN_SERVICE = 'nri.pkg.api.v1alpha1.Plugin';
+
+export const encodeProtobuf = <Schema extends DescMessage>(
+  schema: Schema,
+  fields: MessageInitShape<Schema>,
+): Uint8Array => toBinary(schema, create(schema, fields));
 
 export interface StartAnswer {
   readonly ms: number;
@@ -62,18 +76,16 @@ export class ContainerRuntime {
   async #notifyPlugin(method: string, sandbox: Sandbox): Promise<StartAnswer> {
     if (this.#plugin === null) return { ms: 0, refusal: null };
     const startedMs = performance.now();
-    const reply = new ProtobufMessage(
-      await this.#callPlugin(method, encodeProtobuf([1, podOf(sandbox)])),
-    );
-    const status = reply.message(1);
-    const refusal = status.number(1) === 0 ? null : status.text(2);
+    const request = encodeProtobuf(nri.PodRequestSchema, { pod: podOf(sandbox) });
+    const { status } = fromBinary(ResponseSchema, await this.#callPlugin(method, request));
+    const refusal = status?.code ? status.message : null;
     return { ms: performance.now() - startedMs, refusal };
   }
 
   #callPlugin(method: string, payload: Uint8Array): Promise<Uint8Array> {
     this.#call += 2;
     const call = this.#call;
-    const data = encodeProtobuf([1, PLUGIN_SERVICE], [2, method], [3, payload]);
+    const data = encodeProtobuf(RequestSchema, { service: PLUGIN_SERVICE, method, payload });
     this.#plugin?.write(
       encodeTtrpc({ stream: TO_PLUGIN, call, type: TtrpcMessageType.request, data }),
     );
@@ -101,11 +113,12 @@ export class ContainerRuntime {
   }
 
   async #register(socket: Socket, call: number): Promise<void> {
-    const data = encodeProtobuf([2, new Uint8Array()]);
+    const data = encodeProtobuf(ResponseSchema, {});
     socket.write(encodeTtrpc({ stream: TO_RUNTIME, call, type: TtrpcMessageType.response, data }));
-    await this.#callPlugin('Configure', encodeProtobuf([2, 'fake'], [3, '1.0'], [5, 2000]));
-    const pods = [...this.sandboxes.values()].map((one) => [1, podOf(one)] as const);
-    await this.#callPlugin('Synchronize', encodeProtobuf(...pods));
+    const settings = { runtimeName: 'fake', runtimeVersion: '1.0', requestTimeoutMs: 2000n };
+    await this.#callPlugin('Configure', encodeProtobuf(nri.ConfigureRequestSchema, settings));
+    const pods = [...this.sandboxes.values()].map(podOf);
+    await this.#callPlugin('Synchronize', encodeProtobuf(nri.SynchronizeRequestSchema, { pods }));
     this.plugins += 1;
   }
 
@@ -116,10 +129,7 @@ export class ContainerRuntime {
       const parts: Buffer[] = [];
       stream.on('data', (part: Buffer) => parts.push(part));
       stream.on('end', () => {
-        const message = this.#handleCriRequest(
-          method ?? '',
-          new ProtobufMessage(Buffer.concat(parts).subarray(5)),
-        );
+        const message = this.#handleCriRequest(method ?? '', Buffer.concat(parts).subarray(5));
         const prefix = Buffer.alloc(5);
         prefix.writeUInt32BE(message.length, 1);
         stream.respond({ ':status': 200 }, { waitForTrailers: true });
@@ -131,31 +141,25 @@ export class ContainerRuntime {
     this.#close.push(() => server.close());
   }
 
-  #handleCriRequest(method: string, question: ProtobufMessage): Uint8Array {
+  #handleCriRequest(method: string, request: Uint8Array): Uint8Array {
     if (method === 'ListPodSandbox') {
-      const items = [...this.sandboxes.values()].map(({ id, uid, name, namespace }) => {
-        const metadata = encodeProtobuf([1, name], [2, uid], [3, namespace]);
-        return [1, encodeProtobuf([1, id], [2, metadata])] as const;
-      });
-      return encodeProtobuf(...items);
+      const items = [...this.sandboxes.values()].map(({ id, uid, name, namespace }) => ({
+        id,
+        metadata: { name, uid, namespace },
+      }));
+      return encodeProtobuf(cri.ListPodSandboxResponseSchema, { items });
     }
-    const path = this.sandboxes.get(question.text(1))?.netns;
-    const spec = { linux: { namespaces: [{ type: 'network', path }] } };
-    const info = encodeProtobuf([1, 'info'], [2, JSON.stringify({ runtimeSpec: spec })]);
-    return encodeProtobuf([2, info]);
+    if (method === 'Status') return encodeProtobuf(cri.StatusResponseSchema, {});
+    const { podSandboxId } = fromBinary(cri.PodSandboxStatusRequestSchema, request);
+    const path = this.sandboxes.get(podSandboxId)?.netns;
+    const runtimeSpec = { linux: { namespaces: [{ type: 'network', path }] } };
+    const info = { info: JSON.stringify({ runtimeSpec }) };
+    return encodeProtobuf(cri.PodSandboxStatusResponseSchema, { info });
   }
 }
 
-function podOf({ id, name, uid, namespace, annotations, netns }: Sandbox): Uint8Array {
-  const network = encodeProtobuf([1, 'network'], [2, netns ?? '']);
-  return encodeProtobuf(
-    ...([
-      [1, id],
-      [2, name],
-      [3, uid],
-      [4, namespace],
-    ] as const),
-    ...[...annotations].map(([key, value]) => [6, encodeProtobuf([1, key], [2, value])] as const),
-    [8, encodeProtobuf([5, network])],
-  );
-}
+const podOf = ({ annotations, netns, ...identity }: Sandbox) => ({
+  ...identity,
+  annotations: Object.fromEntries(annotations),
+  linux: { namespaces: [{ type: 'network', path: netns ?? '' }] },
+});

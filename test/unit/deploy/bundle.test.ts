@@ -15,4 +15,10 @@ for (const name of ['main.js', 'data-plane.worker.js']) {
   test(`${name} does not import node:http as an ES module, which would load the fetch client`, () => {
     assert.equal(/from\s*"node:http"/.exec(source)?.[0], undefined);
   });
+
+  test(`${name} neither contains the libraries of optional features nor imports them at startup`, () => {
+    // esbuild labels each lazily evaluated module with its path.
+    const pattern = /(node_modules\/|(from|import)\s*")(@bufbuild|lossless-json|re2js)/;
+    assert.equal(pattern.exec(source)?.[0], undefined);
+  });
 }

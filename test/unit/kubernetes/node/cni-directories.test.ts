@@ -10,6 +10,8 @@ import {
   type CniDirectories,
   findCniDirectories,
 } from '../../../../kubernetes/node/cni-directories.js';
+import { StatusResponseSchema } from '../../../../kubernetes/runtime/generated/cri_pb.js';
+import { encodeProtobuf } from '../../../support/fakes/container-runtime.js';
 
 const SETTINGS = { PluginDirs: ['/usr/lib/cni'], PluginConfDir: '/etc/cni/net.d', Prefix: 'eth' };
 
@@ -51,10 +53,11 @@ async function find(
   const server = createServer((request, response) => {
     assert.equal(request.url, '/runtime.v1.RuntimeService/Status');
     response.setHeader('content-type', 'application/grpc');
-    const info = settings === null ? '' : `cniconfig\u0012${JSON.stringify(settings)}`;
+    const info = settings === null ? {} : { cniconfig: JSON.stringify(settings) };
+    const message = encodeProtobuf(StatusResponseSchema, { info });
     const prefix = Buffer.alloc(5);
-    prefix.writeUInt32BE(Buffer.byteLength(info), 1);
-    response.end(Buffer.concat([prefix, Buffer.from(info)]));
+    prefix.writeUInt32BE(message.length, 1);
+    response.end(Buffer.concat([prefix, message]));
   });
   let calls = 0;
   server.on('session', (session) => ++calls <= cut && session.destroy());

@@ -5,16 +5,18 @@ import { createServer } from 'node:http2';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
+import { fromHex } from '../../../../core/bytes.js';
 import { CriClient } from '../../../../kubernetes/runtime/cri-client.js';
-import { encodeProtobuf } from '../../../../kubernetes/runtime/protobuf.js';
 
 /**
  * Starts a fake runtime with one handler per method. A handler that returns a string produces a
  * gRPC error.
+ * @param missingBytes The number of bytes that each response announces but does not contain.
  */
 async function runtime(
   t: TestContext,
   answers: Readonly<Record<string, (message: Buffer) => Uint8Array | string>>,
+  missingBytes = 0,
 ): Promise<CriClient> {
   const folder = mkdtempSync(join(tmpdir(), 'cri-'));
   t.after(() => rmSync(folder, { recursive: true }));
@@ -29,15 +31,13 @@ async function runtime(
       stream.respond({ ':status': 200 }, { waitForTrailers: true });
       stream.on('wantTrailers', () =>
         stream.sendTrailers(
-          isRefusal
-            ? { 'grpc-status': '5', 'grpc-message': encodeURIComponent(answer) }
-            : { 'grpc-status': '0' },
+          isRefusal ? { 'grpc-status': '5', 'grpc-message': answer } : { 'grpc-status': '0' },
         ),
       );
       if (isRefusal) stream.end();
       else {
         const prefix = Buffer.alloc(5);
-        prefix.writeUInt32BE(answer.length, 1);
+        prefix.writeUInt32BE(answer.length + missingBytes, 1);
         stream.end(Buffer.concat([prefix, answer]));
       }
     });
@@ -48,28 +48,26 @@ async function runtime(
   return new CriClient(path);
 }
 
+// The messages are written out, so that they check the field numbers in cri.proto.
+const POD_LIST = fromHex(
+  '0a3f0a0361626312140a0377656212057569642d311a0473686f7020022080d8c1a28c34321b0a1377656176652e' +
+    '776f726b732f6e6574776f726b120474727565',
+);
+
 test('the CRI client lists running pods and finds their network namespaces', async (t) => {
-  const metadata = encodeProtobuf([1, 'web'], [2, 'uid-1'], [3, 'shop'], [4, 2]);
-  const annotation = encodeProtobuf([1, 'weave.works/network'], [2, 'true']);
-  const sandbox = encodeProtobuf(
-    [1, 'abc'],
-    [2, metadata],
-    [4, 1_790_000_000_000],
-    [6, annotation],
-  );
   const info = (namespaces: object[]): Uint8Array => {
-    const spec = { pid: 7, runtimeSpec: { linux: { namespaces } } };
-    return encodeProtobuf([2, encodeProtobuf([1, 'info'], [2, JSON.stringify(spec)])]);
+    const json = JSON.stringify({ pid: 7, runtimeSpec: { linux: { namespaces } } }).padEnd(112);
+    return Buffer.concat([fromHex('12780a04696e666f1270'), Buffer.from(json)]);
   };
   const client = await runtime(t, {
     ListPodSandbox: (message) => {
       assert.equal(message.toString('hex'), '0a021200', 'the request filters on the ready state');
-      return encodeProtobuf([1, sandbox]);
+      return POD_LIST;
     },
     PodSandboxStatus: (message) => {
       const id = message.toString('latin1', 2, 5);
       if (id === 'abc') return info([{ type: 'pid' }, { type: 'network', path: '/run/netns/x' }]);
-      return id === 'own' ? info([{ type: 'pid' }]) : 'no such sandbox: "gone"';
+      return id === 'own' ? info([{ type: 'pid' }]) : 'no such sandbox: %22gone%22, 100%';
     },
   });
   assert.deepEqual(await client.sandboxes(), [
@@ -83,5 +81,12 @@ test('the CRI client lists running pods and finds their network namespaces', asy
   ]);
   assert.equal(await client.sandboxNetns('abc'), '/run/netns/x');
   assert.equal(await client.sandboxNetns('own'), null);
-  await assert.rejects(client.sandboxNetns('xyz'), /no such sandbox: "gone"/);
+  await assert.rejects(client.sandboxNetns('xyz'), /no such sandbox: "gone", 100%/);
+});
+
+test('the CRI client rejects a truncated or malformed pod list', async (t) => {
+  const truncated = await runtime(t, { ListPodSandbox: () => POD_LIST }, POD_LIST.length);
+  await assert.rejects(truncated.sandboxes(), /response has the wrong length/);
+  const malformed = await runtime(t, { ListPodSandbox: () => POD_LIST.subarray(0, -1) });
+  await assert.rejects(malformed.sandboxes(), /response is malformed/);
 });

@@ -144,6 +144,13 @@ test('the NRI plugin handles the StateChange call that runtimes used before NRI 
   );
 });
 
+test('the NRI plugin accepts a pod whose annotation is not valid UTF-8', () => {
+  const session = connected();
+  session.handleBytes(fromHex(RUNTIME.run.replace('77616974120130', '776169741201ff')), 1);
+  const annotations = new Map([...POD.annotations, ['wait', '\ufffd']]);
+  assert.deepEqual(take(session), [{ type: 'run', pod: { ...POD, annotations }, call: 5 }]);
+});
+
 test("the NRI plugin replies before the runtime's deadline and never rejects a pod sandbox", () => {
   const session = connected();
   session.handleBytes(fromHex(RUNTIME.run), 100);
@@ -176,7 +183,10 @@ test('closes the NRI connection on a malformed message or a registration timeout
     return typeof last === 'object' && last.type === 'closed' ? last.reason : '';
   };
   assert.match(reasonOf('00000001ffffffff'), /exceeds the size limit/);
-  assert.match(reasonOf('000000010000000c000000020000000501001205'), /past the end of its message/);
+  assert.match(
+    reasonOf('000000010000000c000000020000000501001205'),
+    /invalid NRI message.*premature EOF/,
+  );
   const late = new NriSession('weave-net', 0);
   take(late);
   late.handleTimeout(5000);
