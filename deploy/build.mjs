@@ -41,7 +41,7 @@ function sources() {
   const { include } = JSON.parse(readFileSync(join(projectRoot, 'tsconfig.json'), 'utf8'));
   const listDirectory = (directory) =>
     readdirSync(join(projectRoot, directory), { recursive: true, encoding: 'utf8' })
-      .filter((name) => /\.(ts|json|html|css)$/.test(name))
+      .filter((name) => /\.(tsx?|json|html|css)$/.test(name))
       .map((name) => join(directory, name));
   return include
     .filter((directory) => existsSync(join(projectRoot, directory)))
@@ -63,7 +63,7 @@ function computeDigest(files) {
  * @param files The source files, relative to the project root.
  */
 export function removeOrphans(directory, files) {
-  const known = new Set(files.map((file) => file.replace(/\.ts$/, '.js')));
+  const known = new Set(files.map((file) => file.replace(/\.tsx?$/, '.js')));
   for (const name of readdirSync(directory, { recursive: true, encoding: 'utf8' })) {
     const isCompiled = /\.(js|js\.map|json)$/.test(name);
     if (isCompiled && !known.has(name.replace(/\.map$/, ''))) rmSync(join(directory, name));

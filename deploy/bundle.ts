@@ -115,13 +115,15 @@ await build({
 
 // Bundle the dashboard; see dashboard/README.md.
 await build({
-  entryPoints: [join(root, 'dashboard/browser/app.ts')],
-  outfile: join(dist, 'dashboard/browser/app.js'),
+  entryPoints: ['app.tsx', 'style.css'].map((file) => join(root, 'dashboard/browser', file)),
+  outdir: join(dist, 'dashboard/browser'),
   bundle: true,
   format: 'esm',
   target: 'es2022',
   minify: true,
   logLevel: 'warning',
 });
-for (const file of ['index.html', 'style.css'])
-  copyFileSync(join(root, 'dashboard/browser', file), join(dist, 'dashboard/browser', file));
+copyFileSync(
+  join(root, 'dashboard/browser/index.html'),
+  join(dist, 'dashboard/browser/index.html'),
+);

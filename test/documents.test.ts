@@ -65,11 +65,11 @@ test('every link in the documentation points to an existing file and heading', (
 });
 
 test('every source file mentioned in a document or comment exists', () => {
-  const sources = filesIn(projectRoot, '.ts');
+  const sources = ['.ts', '.tsx'].flatMap((ending) => filesIn(projectRoot, ending));
   const wrong = [...documentsIn(projectRoot), ...sources].flatMap((path) => {
     const text = readFileSync(path, 'utf8');
     const prose = path.endsWith('.md') ? [text] : (text.match(/^ *(?:\/\/|\/?\*).*/gm) ?? []);
-    return [...prose.join('\n').matchAll(/(?<![\w./-])(?:\.+\/)*(\w[\w./-]*\.ts)\b/g)]
+    return [...prose.join('\n').matchAll(/(?<![\w./-])(?:\.+\/)*(\w[\w./-]*\.tsx?)\b/g)]
       .filter(([, name]) => !sources.some((source) => source.endsWith(`/${name}`)))
       .map(([name]) => `${relative(projectRoot, path)}: ${name}`);
   });

@@ -2,11 +2,7 @@
  * Combines the RTTs measured by this router with the RTTs published by other hosts, and identifies
  * slow hosts.
  */
-import {
-  decodeRoundTripTimes,
-  type HostStatusSummary,
-  type NetworkHistory,
-} from '../../api/overview.js';
+import type { HostStatusSummary } from '../../api/overview.js';
 
 /**
  * The thresholds for marking a host as slow. They apply to the host's median RTT to all other
@@ -18,25 +14,16 @@ const SLOW_FACTOR = 2;
 const SLOW_FROM_MS = 10;
 
 export class RttTable {
-  /**
-   * The RTT measurements that the other hosts have published, keyed by peer name. The values are
-   * still encoded; see `decodeRoundTripTimes`.
-   */
-  records: NetworkHistory['roundTrips'] = {};
+  /** The RTTs in milliseconds that the other hosts have published, keyed by both peer names. */
+  readonly published: ReadonlyMap<string, ReadonlyMap<string, number>>;
   /**
    * Maps the index of each slow host to its median RTT in milliseconds. The slowest host is first.
    */
-  slow: ReadonlyMap<number, number> = new Map();
-  #published = new Map<string, ReadonlyMap<string, number>>();
-  #hosts: readonly HostStatusSummary[] = [];
+  readonly slow: ReadonlyMap<number, number>;
+  readonly #hosts: readonly HostStatusSummary[];
 
-  update(hosts: readonly HostStatusSummary[], encodedRecords: NetworkHistory['roundTrips']): void {
-    if (encodedRecords !== this.records) {
-      this.#published = new Map(
-        Object.entries(encodedRecords).map(([from, one]) => [from, decodeRoundTripTimes(one)]),
-      );
-    }
-    this.records = encodedRecords;
+  constructor(hosts: readonly HostStatusSummary[], published: RttTable['published']) {
+    this.published = published;
     this.#hosts = hosts;
     // Compute each host's median RTT to all other hosts. The local router's own measurements are
     // not enough, because in a large network it is directly connected to only a few hosts.
@@ -66,7 +53,7 @@ export class RttTable {
     if (from === to) return null;
     const localRttMs = from === 0 || to === 0 ? this.#hosts[from + to]?.path?.milliseconds : null;
     const [a, b] = [this.#hosts[from]?.name ?? '', this.#hosts[to]?.name ?? ''];
-    return localRttMs ?? this.#published.get(a)?.get(b) ?? this.#published.get(b)?.get(a) ?? null;
+    return localRttMs ?? this.published.get(a)?.get(b) ?? this.published.get(b)?.get(a) ?? null;
   }
 }
 

@@ -39,6 +39,8 @@ const NOT_NEEDED = [
 ];
 /** esbuild is needed only when running from a source checkout, and is not packaged. */
 const BUILD_TOOL = 'esbuild';
+/** Matches the packages whose code is in the dashboard's bundle. Only their licences are copied. */
+const IN_DASHBOARD_BUNDLE = /^node_modules\/(preact|uplot)$/;
 
 /** Returns a shell script that runs `entry`, a path relative to `dist/`, with the bundled Node. */
 const launcherScript = (entry: string): string => `#!/bin/sh
@@ -92,7 +94,9 @@ export function copyRuntimeFiles(root: string, lib: string, architecture: Archit
     filter: (source) => !FOR_DEVELOPERS.test(relative(dist, source)) && !source.endsWith(others),
   });
   for (const needed of neededPackages(root)) {
-    copyPackage(join(root, needed), join(lib, needed), architecture);
+    const [from, to] = [join(root, needed), join(lib, needed)];
+    if (IN_DASHBOARD_BUNDLE.test(needed)) cpSync(join(from, 'LICENSE'), join(to, 'LICENSE'));
+    else copyPackage(from, to, architecture);
   }
 }
 

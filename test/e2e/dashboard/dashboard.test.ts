@@ -5,13 +5,14 @@
  * @tools chromium
  */
 import assert from 'node:assert/strict';
-import { mkdirSync } from 'node:fs';
-import { join, resolve } from 'node:path';
+import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
+import type { Page } from 'playwright-core';
+import type { NetworkOverview } from '../../../api/overview.js';
 import { silentLogger } from '../../../core/log.js';
 import { ApiRejectionCounters } from '../../../router/http/counters.js';
 import { ApiServer } from '../../../router/http/server.js';
-import { Browser, requireBrowser, type View } from '../../support/browser/browser.js';
+import { assertAccessible, openPage, requireBrowser } from '../../support/browser/browser.js';
 import {
   nicknameOf,
   type SimulatedFaults,
@@ -22,35 +23,23 @@ import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e
 import { FakeRouter } from '../../support/fakes/router.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { waitFor } from '../../support/wait.js';
 
 const screenshotDir = process.env['WEAVE_SCREENSHOTS'] ?? '';
-const WIDE: View = { width: 1280, height: 800, scheme: 'light' };
-const TRAFFIC = "document.querySelector('#hosts [data-label=traffic]:not(.none)')";
-const PHONE: View = { width: 390, height: 844, scheme: 'dark' };
+const WIDE = { width: 1280, height: 800 };
+const PHONE = { width: 390, height: 844 };
+const TRAFFIC = '#hosts [data-label=traffic]:not(.none)';
 
-/** Takes the screenshots for docs/status-page/, with simulated traffic. */
-async function takeScreenshots(
-  browser: Browser,
-  control: FakeRouter,
-  count: number,
-  faults: SimulatedFaults,
-): Promise<void> {
-  const views: readonly (readonly [string, number, View])[] = [
-    ['three-hosts', 3, { ...WIDE, height: 720 }],
-    ['30-hosts', 30, { ...WIDE, height: 1010 }],
-    ['300-hosts', 300, { ...WIDE, height: 880, scheme: 'dark' }],
-  ];
-  for (const [name, , view] of views.filter((one) => one[1] === count)) {
-    await browser.view(view);
-    control.reporter.base = syntheticReport(count, faults, 3);
-    await browser.waitFor('traffic', TRAFFIC);
-    mkdirSync(screenshotDir, { recursive: true });
-    await browser.screenshot(join(resolve(screenshotDir), `${name}.webp`));
-  }
-}
+/** The screenshots in docs/status-page/, keyed by the number of hosts. */
+const SCREENSHOTS = new Map([
+  [3, { name: 'three-hosts', height: 720, colorScheme: 'light' } as const],
+  [30, { name: '30-hosts', height: 1010, colorScheme: 'light' } as const],
+  [300, { name: '300-hosts', height: 880, colorScheme: 'dark' } as const],
+]);
 
-const summary = "document.getElementById('summary').textContent";
-const textOf = (id: string): string => `document.getElementById('${id}').textContent`;
+/** Waits until an element that matches the selector is visible and contains the text. */
+const waitForText = (page: Page, selector: string, hasText: string | RegExp): Promise<void> =>
+  page.locator(selector, { hasText }).first().waitFor();
 
 e2e(
   'the dashboard of a three-host network shows live traffic and reports a killed router',
@@ -64,36 +53,24 @@ e2e(
     const [w1, w2] = await attachWorkloadPerHost(hosts);
     const [h1, h2, h3] = hosts as [Host, Host, Host];
     const address = (await h1.weaveOk('expose')).trim();
-    const browser = await Browser.open(t, program, h1.netns, 'http://127.0.0.1:6782/');
-    await browser.view(WIDE);
-    await browser.waitFor('summary', `${summary} === 'All 3 hosts are connected'`);
-    await browser.waitFor('own address', `${textOf('own')}.includes('${address}')`);
-    await browser.waitFor('RTTs on the map', `/ ms/.test(${textOf('map')})`);
+    const { page, errors } = await openPage(t, program, h1.netns);
+    await page.goto('http://127.0.0.1:6782/');
+    await waitForText(page, 'h1', /^All 3 hosts are connected$/);
+    await waitForText(page, '#own', address);
+    await waitForText(page, '#map', / ms/);
     const ping = ['ping', '-n', '-i', '0.05', '-s', '1300', w2?.address ?? ''];
     lab.start(w1?.netns ?? '', ping, { label: 'ping' });
-    await browser.waitFor('throughput', TRAFFIC);
-    await browser.waitFor('flows', `/${w2?.address}icmp[\\d.]+ [kM]bit/.test(${textOf('flows')})`);
+    await waitForText(page, TRAFFIC, 'bit/s');
+    await waitForText(page, '#flows', new RegExp(`${w2?.address}icmp[\\d.]+ [kM]bit`));
     await h2.weaveOk('allow', 'web', 'db:5432');
-    await browser.waitFor(
-      'the rule',
-      `/^web -> db tcp.5432matches nothing.*added by host2$/.test(${textOf('rules')})`,
-    );
+    await waitForText(page, '#rules', /^web -> db tcp.5432matches nothing.*added by host2$/);
     await h2.weaveOk('allow', '--remove', 'web', 'db:5432');
     await h3.stopRouter('SIGKILL');
     // The host disappears from the topology, but the dashboard and other diagnostics still report
     // it.
-    await browser.waitFor(
-      'the summary to report host3 as unreachable',
-      `/^host3 can't be reached/.test(${summary})`,
-    );
-    await browser.waitFor(
-      'the reason why host3 is unreachable',
-      `/^host3: .*no router is running on that host/.test(${textOf('problems')})`,
-    );
-    await browser.waitFor(
-      'the event about host3',
-      `/host3: .*no router/.test(${textOf('events')})`,
-    );
+    await waitForText(page, 'h1', /^host3 can't be reached/);
+    await waitForText(page, '#problems', /^host3: .*no router is running on that host/);
+    await waitForText(page, '#events', /host3: .*no router/);
     assert.match(await h1.weaveOk('events'), /host3 has joined\n(.*\n)*.* host3: .*no router/);
     assert.match(
       await h1.weaveOk('top', '--interval', '0.2'),
@@ -105,15 +82,12 @@ e2e(
     );
     const metrics = (await h1.api('GET', '/metrics')).body;
     assert.match(metrics, /^weave_hosts\{state="stopped"\} 1$/m);
-    const uptimes = "[...document.querySelectorAll('#hosts [data-label=up]:not(.none)')]";
-    await browser.waitFor('the uptimes of two hosts', `${uptimes}.length === 2`);
-    assert.match(await browser.evaluate(`${uptimes}[1].textContent`), /^\d+ (s|min)$/);
+    const uptimes = page.locator('#hosts [data-label=up]:not(.none)');
+    await waitFor('the uptimes of two hosts', 30_000, async () => (await uptimes.count()) === 2);
+    assert.match((await uptimes.last().textContent()) ?? '', /^\d+ (s|min)$/);
     await h2.weaveOk('password', 'rotate', '--yes');
-    await browser.waitFor(
-      'the password rotation event',
-      `/host2 changed the network password/.test(${textOf('events')})`,
-    );
-    assert.deepEqual(browser.errors, [], 'no browser errors or CSP violations');
+    await waitForText(page, '#events', 'host2 changed the network password');
+    assert.deepEqual(errors, [], 'no browser errors or CSP violations');
   },
 );
 
@@ -143,8 +117,10 @@ async function openSyntheticNetwork(
   );
   await server.start();
   t.after(() => server.close());
-  const browser = await Browser.open(t, program, null, `http://${server.addresses[0]}/`);
-  return { control, browser };
+  const { page, errors } = await openPage(t, program);
+  await page.setViewportSize(WIDE);
+  await page.goto(`http://${server.addresses[0]}/`);
+  return { control, page, errors };
 }
 
 /** Browser script that lists map labels that overlap each other or extend outside the map. */
@@ -164,106 +140,114 @@ const COLLISIONS = `(() => {
   ];
 })()`;
 
-/** Browser script that lists text with a contrast ratio below the WCAG 2 AA minimum of 4.5:1. */
+/**
+ * Browser script that lists map labels with a contrast ratio below the WCAG 2 AA minimum of 4.5:1.
+ * axe-core does not check the fill colour of SVG text.
+ */
 const LOW_CONTRAST = `(() => {
   const rgb = (text) => text.match(/[\\d.]+/g).map(Number);
   const light = ([r, g, b]) => [r, g, b].map((c) => c / 255)
     .map((c) => c <= 0.04045 ? c / 12.92 : ((c + 0.055) / 1.055) ** 2.4)
     .reduce((sum, c, at) => sum + c * [0.2126, 0.7152, 0.0722][at], 0);
-  const behind = (node) => {
-    const colour = rgb(getComputedStyle(node).backgroundColor);
-    return colour[3] === 0 && node.parentElement ? behind(node.parentElement) : colour;
-  };
-  return [...document.querySelectorAll('body *')].filter((node) => node.checkVisibility()
-    && [...node.childNodes].some((child) => child.nodeType === 3 && child.data.trim() !== ''))
-    .flatMap((node) => {
-      const style = getComputedStyle(node);
-      const colour = node.closest('svg') ? style.fill : style.color;
-      const [a, b] = [light(rgb(colour)), light(behind(node))];
-      const ratio = (Math.max(a, b) + 0.05) / (Math.min(a, b) + 0.05);
-      return ratio < 4.5 ? [node.textContent + ' ' + ratio.toFixed(1)] : [];
-    });
+  return [...document.querySelectorAll('#map text')].flatMap((node) => {
+    const card = getComputedStyle(node.closest('section')).backgroundColor;
+    const [a, b] = [light(rgb(getComputedStyle(node).fill)), light(rgb(card))];
+    const ratio = (Math.max(a, b) + 0.05) / (Math.min(a, b) + 0.05);
+    return ratio < 4.5 ? [node.textContent + ' ' + ratio.toFixed(1)] : [];
+  });
 })()`;
 
 const OVERFLOW = 'document.documentElement.scrollWidth - document.documentElement.clientWidth';
 
-test('the dashboard is legible with 1 to 300 hosts, on phone and desktop, in light and dark themes', async (t) => {
+/** Browser script that returns whether the map or matrix has been drawn at its current width. */
+const IS_DRAWN = `(() => {
+  const { viewBox, width } = document.querySelector('#map, #matrix');
+  return (viewBox?.baseVal.width ?? width) === document.getElementById('map-place').clientWidth;
+})()`;
+
+async function resize(page: Page, size: typeof WIDE): Promise<void> {
+  await page.setViewportSize(size);
+  await waitFor('the map to fit its container', 30_000, () => page.evaluate<boolean>(IS_DRAWN));
+}
+
+test('the dashboard is legible and accessible with 1 to 300 hosts, on phone and desktop, in light and dark themes', async (t) => {
   const program = requireBrowser(t);
   if (program === null) return;
-  const { control, browser } = await openSyntheticNetwork(t, program, 1);
-  await browser.waitFor('the page', `/no other hosts/.test(${summary})`);
-  for (const count of [1, 3, 12, 30, 80, 300]) {
-    const faults = count < 30 ? {} : { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] as const };
+  const { control, page, errors } = await openSyntheticNetwork(t, program, 1);
+  await waitForText(page, 'h1', /^Ready; no other hosts have joined yet$/);
+  await waitForText(page, '#add button', 'weave join-token');
+  const faulty = { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] } as const;
+  const networks: readonly (readonly [number, SimulatedFaults, headline: string])[] = [
+    [1, {}, 'no other hosts'],
+    [3, {}, 'All 3 hosts are connected'],
+    [12, { stopped: 4, lossy: 6 }, `${nicknameOf(4)} can't be reached`],
+    ...[30, 80, 300].map((count) => [count, faulty, `${nicknameOf(17)} can't be reached`] as const),
+  ];
+  for (const [count, faults, headline] of networks) {
     control.reporter.base = syntheticReport(count, faults);
     Object.assign(control.recorder, syntheticHistory(count, faults, Date.now() / 1000));
     // Reload, because the dashboard fetches history only once a minute.
-    await browser.evaluate('window.isOld = true; location.reload()');
-    await browser.waitFor('the new page', '!window.isOld');
-    const isLarge = count > 12;
-    const headline =
-      count < 30 ? `${count} hosts|no other hosts` : `^${nicknameOf(17)} can.t be reached`;
-    await browser.waitFor(`${count} hosts`, `new RegExp('${headline}').test(${summary})`);
-    for (const view of [WIDE, PHONE]) {
-      await browser.view(view);
-      await browser.waitFor(
-        'the map to fit its container',
-        `document.getElementById('${isLarge ? 'matrix' : 'map'}').clientWidth ===
-          document.getElementById('map-place').clientWidth`,
-      );
-      const what = `${count} hosts, ${view.width} pixels`;
-      if (!isLarge) assert.deepEqual(await browser.evaluate(COLLISIONS), [], what);
-      assert.deepEqual(await browser.evaluate(LOW_CONTRAST), [], what);
-      assert.equal(await browser.evaluate(OVERFLOW), 0, `the page overflows horizontally: ${what}`);
+    await page.reload();
+    await waitForText(page, 'h1', headline);
+    const screenshot = screenshotDir === '' ? undefined : SCREENSHOTS.get(count);
+    if (screenshot !== undefined) {
+      const { name, height, colorScheme } = screenshot;
+      control.reporter.base = syntheticReport(count, faults, 3);
+      await page.emulateMedia({ colorScheme });
+      await resize(page, { ...WIDE, height });
+      await waitForText(page, TRAFFIC, 'bit/s');
+      await page.screenshot({ path: join(screenshotDir, `${name}.webp`), quality: 85 });
     }
-    if (screenshotDir !== '') await takeScreenshots(browser, control, count, faults);
-    if (count > 1) continue;
-    const invitation = "document.getElementById('add').innerText";
-    assert.match(await browser.evaluate(invitation), /weave join-token/);
-    assert.equal(await browser.evaluate(summary), 'Ready; no other hosts have joined yet');
+    if (count === 12) {
+      await page.getByRole('option', { name: nicknameOf(6) }).press('Enter');
+      await page.getByRole('img', { name: 'Loss, up to 12 %', exact: true }).waitFor();
+      await page.getByText('Dropped frames').press('Enter');
+    }
+    for (const size of [WIDE, PHONE]) {
+      await resize(page, size);
+      const what = `${count} hosts, ${size.width} pixels`;
+      if (count <= 12) assert.deepEqual(await page.evaluate(COLLISIONS), [], what);
+      assert.equal(await page.evaluate(OVERFLOW), 0, `the page overflows horizontally: ${what}`);
+      // Larger networks have the same elements as one of 30 hosts.
+      if (count > 30) continue;
+      for (const colorScheme of ['light', 'dark'] as const) {
+        await page.emulateMedia({ colorScheme });
+        assert.deepEqual(await page.evaluate(LOW_CONTRAST), [], `${what}, ${colorScheme}`);
+        await assertAccessible(page, `${what}, ${colorScheme}`);
+      }
+    }
   }
-  assert.deepEqual(browser.errors, []);
+  assert.deepEqual(errors, []);
 });
 
 test('the dashboard lists failing hosts first among 300, and supports search and keyboard navigation', async (t) => {
   const program = requireBrowser(t);
   if (program === null) return;
   const faults = { stopped: 42, lossy: 6, oneWay: [7, 123] } as const;
-  const { browser } = await openSyntheticNetwork(t, program, 300, faults);
-  await browser.view(WIDE);
-  await browser.waitFor('summary', `/can't be reached/.test(${summary})`);
-  assert.equal(await browser.evaluate(summary), `${nicknameOf(42)} can't be reached`);
-  const problems = await browser.evaluate<string>(textOf('problems'));
+  const { page, errors } = await openSyntheticNetwork(t, program, 300, faults);
   const [stopped, lossy] = [42, 6].map(nicknameOf);
-  assert.match(problems, new RegExp(`^${stopped}: .*${lossy}: 12 % `));
-  const rows = "[...document.querySelectorAll('#hosts tr')].map((row) => row.textContent)";
-  const [first, second] = await browser.evaluate<string[]>(rows);
+  await waitForText(page, 'h1', new RegExp(`^${stopped} can't be reached$`));
+  await waitForText(page, '#problems', new RegExp(`^${stopped}: .*${lossy}: 12 % `));
+  const rows = page.locator('#hosts tr');
+  const [first, second] = await rows.allTextContents();
   assert.match(`${first} ${second}`, new RegExp(`^${stopped}.*stopped.* ${lossy}.*lossy.*12 %`));
-  await browser.evaluate("document.querySelector('[data-all=hosts]').click()");
-  assert.equal((await browser.evaluate<string[]>(rows)).length, 300);
+  await rows.getByText('Show all 300').click();
+  assert.equal(await rows.count(), 300);
   // Using only the keyboard, search for a host, open its details, and select a pair in the matrix.
-  await browser.press('/');
-  for (const letter of 'shop-250') await browser.press(letter);
-  await browser.waitFor('the search result', `${rows}.length === 1`);
-  await browser.evaluate("document.querySelector('#hosts button').focus()");
-  await browser.press('Enter');
-  await browser.waitFor('details', `/Peer name7a:/.test(${textOf('details')})`);
-  const focus = "document.activeElement.getAttribute('data-key')";
-  assert.match(await browser.evaluate(focus), /^host-/, 'the focus stays');
-  await browser.evaluate("document.getElementById('matrix').focus()");
-  for (const key of ['ArrowDown', 'ArrowDown', 'ArrowRight']) await browser.press(key);
-  await browser.waitFor(
-    'the details of a host pair',
-    `/^(ams-\\S+) – (ams-\\S+): 0\\.\\d+ msweave trace \\1 \\2$/.test(${textOf('pair')})`,
-  );
-  await browser.evaluate(`document.addEventListener('copy', () => {
+  await page.keyboard.type('/shop-250');
+  assert.equal(await rows.count(), 1);
+  await rows.getByRole('button').first().press('Enter');
+  await waitForText(page, '#details', /Peer name7a:/);
+  assert.equal(await page.locator('#hosts :focus').textContent(), nicknameOf(250));
+  for (const key of ['ArrowDown', 'ArrowDown', 'ArrowRight'])
+    await page.locator('#matrix').press(key);
+  await waitForText(page, '#pair', /^(ams-\S+) – (ams-\S+): 0\.\d+ msweave trace \1 \2$/);
+  await page.evaluate(`document.addEventListener('copy', () => {
     window.copied = getSelection().toString();
-  }); document.querySelector('#pair button').focus()`);
-  await browser.press('Enter');
-  await browser.waitFor(
-    'the command to be copied',
-    '/^weave trace \\S+ \\S+\\s*$/.test(window.copied)',
-  );
-  assert.deepEqual(browser.errors, []);
+  })`);
+  await page.locator('#pair button').press('Enter');
+  assert.match(await page.evaluate('window.copied'), /^weave trace \S+ \S+\s*$/);
+  assert.deepEqual(errors, []);
 });
 
 /**
@@ -274,23 +258,102 @@ const visibleText = (selector: string): string =>
   `[...document.querySelectorAll('${selector}')]
     .filter((one) => one.getBoundingClientRect().bottom < innerHeight).map((one) => one.textContent)`;
 
+/** Browser script that lists the table rows whose sparkline has red pixels, by index. */
+const ROWS_WITH_FAULT_BAR = `[...document.querySelectorAll('#hosts tr')].flatMap((row, index) => {
+  const canvas = row.querySelector('canvas');
+  const pixels = canvas?.getContext('2d').getImageData(0, 0, canvas.width, 1).data ?? [];
+  return pixels.some((red, at) => at % 4 === 0 && red > 2 * pixels[at + 1]) ? [index] : [];
+})`;
+
 test('a newly opened dashboard highlights a slow host and a past outage in a 300-host network', async (t) => {
   const program = requireBrowser(t);
   if (program === null) return;
   // The slow host is relayed, so only other hosts have measured its latency.
-  const { browser } = await openSyntheticNetwork(t, program, 300, { slow: 211, relayed: 211 });
-  await browser.waitFor('summary', `${summary} === 'All 300 hosts are connected'`);
-  t.diagnostic(`shown after ${await browser.evaluate('Math.round(performance.now())')} ms`);
+  const { page, errors } = await openSyntheticNetwork(t, program, 300, { slow: 211, relayed: 211 });
+  await waitForText(page, 'h1', /^All 300 hosts are connected$/);
   const [slow, away] = [211, 224].map(nicknameOf);
-  for (const view of [PHONE, WIDE]) {
-    await browser.view(view);
-    const notes = (await browser.evaluate<string[]>(visibleText('#facts span'))).join('; ');
+  for (const size of [PHONE, WIDE]) {
+    await resize(page, size);
+    const notes = (await page.evaluate<string[]>(visibleText('#facts span'))).join('; ');
     assert.match(notes, new RegExp(`Slower than the rest: ${slow} \\(\\d{3} ms\\);`));
     assert.match(notes, new RegExp(`Recovered in the last hour: ${away};`));
     assert.match(notes, /Versions differ: 3.0.1 \(299 hosts\), 3.0.0 \(1 host\)$/);
   }
-  const rows = await browser.evaluate<string[]>(visibleText('#hosts tr'));
+  const rows = await page.evaluate<string[]>(visibleText('#hosts tr'));
   assert.match(rows[0] ?? '', new RegExp(`^${slow}3.0.0relayed`));
-  assert.match(rows[1] ?? '', new RegExp(`^${away}connectedProblems in 1 of the last 60 minutes`));
-  assert.equal((await browser.evaluate<string[]>(visibleText('#hosts rect.fault'))).length, 1);
+  assert.match(rows[1] ?? '', new RegExp(`^${away}connected`));
+  const sparkline = page
+    .locator('#hosts tr')
+    .nth(1)
+    .getByRole('img', { name: /^Problems in 1 of the last 60 minutes/ });
+  await sparkline.locator('canvas').waitFor();
+  assert.deepEqual(await page.evaluate(ROWS_WITH_FAULT_BAR), [1]);
+  assert.deepEqual(errors, []);
+});
+
+test('updates keep the focus, the selections and the scroll position, and never present old data as current', async (t) => {
+  const program = requireBrowser(t);
+  if (program === null) return;
+  const { control, page, errors } = await openSyntheticNetwork(t, program, 30);
+  const [moved, selected] = [20, 9].map(nicknameOf) as [string, string];
+  await page.locator('#hosts').getByText(selected).click();
+  await page.locator('#matrix').press('ArrowDown');
+  const pair = await page.locator('#pair').textContent();
+  await page.locator('#workloads').getByText('shop-3.weave.local').selectText();
+  // Imitate a browser in which moving an element drops its focus.
+  await page.evaluate('delete Element.prototype.moveBefore');
+  await page.locator('#hosts').getByText(moved).focus();
+  await page.evaluate('scrollTo(0, 40)');
+  control.reporter.base = syntheticReport(30, { lossy: 20 });
+  await waitForText(page, '#hosts tr:first-child', new RegExp(`^${moved}lossy`));
+  assert.deepEqual(await page.locator('#hosts :focus').allInnerTexts(), [moved]);
+  assert.equal(await page.evaluate('getSelection().toString()'), 'shop-3.weave.local');
+  assert.equal(await page.locator('#details h2').textContent(), selected);
+  assert.equal(await page.locator('#pair').textContent(), pair);
+  assert.equal(await page.evaluate('scrollY'), 40);
+
+  await page.route('**/overview', (route) => route.fulfill({ body: 'not JSON' }));
+  await waitForText(page, 'h1', 'The router is not responding');
+  await page.getByRole('searchbox').fill(selected);
+  assert.equal(await page.locator('#hosts tr').count(), 1);
+  assert.match((await page.locator('h1').textContent()) ?? '', /^The router is not responding/);
+  assert.match(await page.title(), /^The router is not responding/);
+  assert.deepEqual(errors, []);
+});
+
+test('the dashboard shows markup in names as text, and its policy blocks inline scripts', async (t) => {
+  const program = requireBrowser(t);
+  if (program === null) return;
+  const { page, errors } = await openSyntheticNetwork(t, program, 8, { lossy: 6 });
+  const name = '<img src=x onerror=alert(1)>';
+  await page.route('**/overview', async (route) => {
+    const original = await (await route.fetch()).text();
+    const json: NetworkOverview = {
+      ...JSON.parse(original.replaceAll(nicknameOf(6), name)),
+      rules: [{ rule: name, origin: name, unmatchedReason: name }],
+      routes: [{ network: '192.0.2.0/24', gateways: [name], notes: [name] }],
+      flows: [{ from: name, to: name, service: 'tcp/80', bytesPerSecond: 1 }],
+      groups: [{ group: '239.0.0.1', from: [name], to: [name] }],
+    };
+    await route.fulfill({ json });
+  });
+  await page.reload();
+  await page.locator('#hosts').getByText(name).click();
+  for (const id of [
+    'problems',
+    'map',
+    'details',
+    'workloads',
+    'rules',
+    'routes',
+    'flows',
+    'groups',
+  ]) {
+    await waitForText(page, `#${id}`, name);
+  }
+  assert.equal(await page.locator('img').count(), 0);
+  await assertAccessible(page, 'all tables');
+  assert.equal(errors.join('\n'), '');
+  await assert.rejects(page.addScriptTag({ content: 'window.hasRun = true' }));
+  assert.match(errors.join('\n'), /Content Security Policy/);
 });

@@ -1,0 +1,53 @@
+/** The card that shows the properties and the history of the selected host. */
+import { type ComponentChildren, Fragment } from 'preact';
+import type { HostStatusSummary } from '../../api/overview.js';
+import { formatBitRate } from '../../api/overview-format.js';
+import { formatDuration } from '../../core/duration.js';
+import { CopyButton } from './controls.js';
+import { HistoryCharts } from './history-charts.js';
+import { formatHostCount, type Network } from './network.js';
+
+const MAX_WORKLOADS = 25;
+
+export function HostDetails({ network, host }: { network: Network; host: HostStatusSummary }) {
+  const { name, address, dnsName, path, uptimeSeconds } = host;
+  const hour = network.history.hosts[name ?? ''];
+  const rate = network.rates.get(name);
+  const index = network.hosts.indexOf(host);
+  const workloads = network.workloads
+    .filter((workload) => workload.host === index)
+    .slice(0, MAX_WORKLOADS)
+    .map((workload) => `${workload.name} (${workload.address})`);
+  const mtu = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
+  const properties: Record<string, ComponentChildren> = {
+    Problem: host.problem || null,
+    Address: address && <CopyButton>{address}</CopyButton>,
+    'DNS name': dnsName && <CopyButton>{dnsName}</CopyButton>,
+    'Peer name': name && <CopyButton>{name}</CopyButton>,
+    Key: host.fingerprint,
+    Version: host.version,
+    Uptime: uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds),
+    Underlay: path && <CopyButton>{path.underlay}</CopyButton>,
+    Traffic: rate && `${formatBitRate(rate.sent)} sent, ${formatBitRate(rate.received)} received`,
+    Path: path && `${path.overlay}, ${path.encrypted ? '' : 'not '}encrypted${mtu}`,
+    Connections: formatHostCount(host.linkCount),
+    'Addresses in use': host.addressesInUse,
+    Workloads: workloads.join(', ') || 'no named workloads',
+  };
+  return (
+    <section id="details" aria-label="Selected host">
+      <h2>{host.nickname}</h2>
+      <dl>
+        {Object.entries(properties)
+          .filter(([, value]) => value != null)
+          .map(([term, value]) => (
+            <Fragment key={term}>
+              <dt>{term}</dt>
+              <dd>{value}</dd>
+            </Fragment>
+          ))}
+      </dl>
+      {hour && <HistoryCharts hour={hour} />}
+    </section>
+  );
+}

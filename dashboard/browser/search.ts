@@ -1,0 +1,27 @@
+/** Matches the text in the search box against hosts and table rows. */
+import type { NetworkOverview } from '../../api/overview.js';
+
+export interface Search {
+  /** Returns whether any of the texts contains the query, ignoring case. */
+  readonly matches: (...texts: readonly (string | null | undefined)[]) => boolean;
+  /**
+   * The indexes of the hosts that match or have a matching workload. If the search box is empty, it
+   * contains every host.
+   */
+  readonly hosts: ReadonlySet<number>;
+  readonly isEmpty: boolean;
+}
+
+export function createSearch({ hosts, workloads }: NetworkOverview, query: string): Search {
+  const wanted = query.trim().toLowerCase();
+  const matches: Search['matches'] = (...texts) =>
+    texts.some((text) => text?.toLowerCase().includes(wanted));
+  const found = new Set<number>();
+  for (const { host, name, address } of workloads) {
+    if (host !== null && matches(name, address)) found.add(host);
+  }
+  for (const [index, { nickname, name, address, dnsName, path }] of hosts.entries()) {
+    if (matches(nickname, name, address, dnsName, path?.underlay)) found.add(index);
+  }
+  return { matches, hosts: found, isEmpty: wanted === '' };
+}
