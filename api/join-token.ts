@@ -7,7 +7,7 @@
  * A token that replaces a member has 6 more bytes, which are that member's peer name.
  */
 import { concatBytes } from '../core/bytes.js';
-import { HOST_ID_BYTES } from '../core/crypto/host-key.js';
+import { HOST_ID_BYTES } from '../core/crypto/host-id-size.js';
 import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../core/peer-name.js';
 
 const PREFIX = 'weave-';

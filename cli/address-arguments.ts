@@ -9,16 +9,12 @@ import { ADDRESS_SPEC_PATTERN, type AddressSpec } from '../api/workloads.js';
 import { CommandUsageError } from './exit.js';
 
 /** Help text for the ADDRESS argument of the commands that assign IP addresses (attach, expose). */
-export const ADDRESS_HELP = [
-  'ADDRESS',
-  'an address such as 10.2.1.5/24, or net:10.2.1.0/24 for any free address in that subnet (default: allocate an address). If you give only IPv6 addresses or subnets, no IPv4 address is assigned',
-] as const;
+export const ADDRESS_HELP =
+  'an address such as 10.2.1.5/24, or net:10.2.1.0/24 for any free address in that subnet (default: allocate an address). If you give only IPv6 addresses or subnets, no IPv4 address is assigned';
 
 /** Help text for the ADDRESS argument of the commands that remove IP addresses (detach, hide). */
-export const REMOVE_ADDRESS_HELP = [
-  'ADDRESS',
-  'an address such as 10.2.1.5/24, or net:10.2.1.0/24 for all addresses in that subnet (default: all addresses in the default subnet)',
-] as const;
+export const REMOVE_ADDRESS_HELP =
+  'an address such as 10.2.1.5/24, or net:10.2.1.0/24 for all addresses in that subnet (default: all addresses in the default subnet)';
 
 export interface AddressArguments {
   readonly addresses: readonly AddressSpec[];

@@ -1,7 +1,5 @@
-/**
- * Defines the interface that each `weave` subcommand implements, and the context object that is
- * passed to it.
- */
+/** Defines the type of a `weave` command module, and the context that its handler receives. */
+import type { Argv, CommandModule } from 'yargs';
 import type { RouterClient } from '../api/router-client.js';
 import type { HostActions } from './host-actions.js';
 
@@ -27,27 +25,37 @@ export interface CommandContext {
   readonly socketOption: string | null;
 }
 
-export interface Command {
-  readonly name: string;
-  /** One-line description for the command list, in lower case and without a full stop. */
-  readonly summary: string;
-  /** Usage lines, without the leading `weave`. */
-  readonly usage: readonly string[];
-  /** Options and arguments with their descriptions, for `weave COMMAND --help`. */
-  readonly options?: readonly (readonly [option: string, meaning: string])[];
+/** The values that a yargs middleware adds to the parsed arguments of every command. */
+export interface HandlerArgs {
+  readonly context: CommandContext;
   /**
-   * Runs the command and returns its exit code.
-   * @param args The arguments after the command name.
-   * @throws {CliCommandError} If the command fails. The caller, `runCli`, prints the error message.
+   * The unparsed words after the command name, without the global options. Commands that accept
+   * another program's options turn off strict mode and read these.
    */
-  run(args: readonly string[], context: CommandContext): Promise<number>;
+  readonly rawArgs: readonly string[];
+  /** Sets the exit code of a command that fails without an error message. */
+  readonly setExitCode: (code: number) => void;
 }
 
-/**
- * A command's name and help texts, without its implementation. Used to generate the help output and
- * the shell completion scripts.
- */
-export type CommandDescription = Omit<Command, 'run'>;
+/** A yargs command module. `describe` is in lower case and has no full stop. */
+export type Command = CommandModule<HandlerArgs, HandlerArgs> & {
+  readonly command: string;
+  readonly describe: string;
+};
+
+/** The parsed arguments that a builder declares. */
+export type ArgsOf<Builder> = Builder extends (yargs: never) => Argv<infer Args> ? Args : never;
+
+/** Returns the command module unchanged. It only infers the handler's types from the builder. */
+export const defineCommand = <Args = HandlerArgs>(module: {
+  readonly command: string;
+  readonly aliases?: readonly string[];
+  readonly describe: string;
+  readonly builder?: (yargs: Argv<HandlerArgs>) => Argv<Args>;
+  readonly handler: (args: Args) => void | Promise<void>;
+}): Command => module as unknown as Command;
+
+export const commandName = ({ command }: Command): string => command.replace(/ .*/, '');
 
 /** The commands under one heading of `weave help --all`. */
 export type CommandGroup = readonly [title: string, commands: readonly Command[]];

@@ -1,5 +1,5 @@
 /** Lists all `weave` subcommands, in the order in which `weave help --all` prints them. */
-import type { Command, CommandGroup } from './command-interface.js';
+import { type Command, type CommandGroup, commandName } from './command-interface.js';
 import { allow } from './commands/allow.js';
 import { attach, detach } from './commands/attach.js';
 import { bugreport } from './commands/bugreport.js';
@@ -52,11 +52,12 @@ export const COMMON_COMMANDS: readonly Command[] = [
   reset,
 ];
 
-/** Maps alternative command names to the real names. The aliases keep existing scripts working. */
-export const COMMAND_ALIASES: ReadonlyMap<string, string> = new Map([
-  ['setup-cni', 'setup'],
-  ['--version', 'version'],
-]);
+export const COMMANDS: readonly Command[] = COMMAND_GROUPS.flatMap(([, commands]) => commands);
+
+export const findCommand = (name: string): Command | undefined =>
+  COMMANDS.find(
+    (command) => commandName(command) === name || [command.aliases].flat().includes(name),
+  );
 
 /** Commands that were removed in Weave Net 2.0. Running one of them prints an explanation. */
 export const REMOVED_COMMANDS: ReadonlySet<string> = new Set([

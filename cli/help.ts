@@ -1,35 +1,63 @@
-/** Formats the output of `weave help`, `weave help --all` and `weave COMMAND --help`. */
+/** `weave help` lists the commands. yargs formats the help for a single command. */
 import { formatHelpTable } from '../core/help-table.js';
-import type { Command, CommandDescription, CommandGroup } from './command-interface.js';
+import { flag, list } from './argument-types.js';
+import { type CommandContext, commandName, defineCommand } from './command-interface.js';
+import { COMMAND_GROUPS, COMMON_COMMANDS, findCommand } from './command-list.js';
+import { launch, parseLaunchRequest } from './commands/launch.js';
+import { describeCommand, describeOptions, describeSelectedCommand } from './describe-command.js';
+import { createParser, GLOBAL_OPTIONS } from './parser.js';
 
-/** Global options, which may appear before or after any command. */
-export const GLOBAL_OPTIONS = [
-  [
-    '--socket PATH',
-    "path of the router's control socket, or HOST:PORT (default: WEAVE_SOCKET, WEAVE_HTTP_ADDR, /run/weave/weave.sock, 127.0.0.1:6784, in that order)",
-  ],
-  ['--output text|json', 'output format for results and errors (default: text)'],
-  ['--local', 'act on this host even if DOCKER_HOST points to another'],
-  [
-    '-h, --help',
-    "show help for a command; 'weave help' lists the common commands, and 'weave help --all' lists every command",
-  ],
-] as const;
+export const help = defineCommand({
+  command: 'help [COMMAND..]',
+  describe: 'list the common commands, or show help for one command',
+  builder: (yargs) =>
+    yargs
+      .strict(false)
+      .positional('COMMAND', list('a command, optionally with a subcommand'))
+      .option('all', flag('list all commands and global options')),
+  handler: ({ context, rawArgs }) => printHelp(rawArgs, context),
+});
 
-export const HELP_COMMAND: CommandDescription = {
-  name: 'help',
-  summary: 'list the common commands, or show help for one command',
-  usage: ['help [--all | COMMAND]'],
-  options: [['--all', 'list all commands and global options']],
-};
+/** Prints the help for the command that `words` start with, or else a list of commands. */
+export async function printHelp(words: readonly string[], context: CommandContext): Promise<void> {
+  const { json, stdout, host } = context;
+  const [topic = ''] = words;
+  const command = findCommand(topic);
+  if (command === undefined) {
+    if (json) stdout(`${JSON.stringify(describeGroups())}\n`);
+    else stdout(['--all', 'completion'].includes(topic) ? formatFullHelp() : formatShortHelp());
+    return;
+  }
+  const description = describeSelectedCommand(command, words.slice(1));
+  if (json) return stdout(`${JSON.stringify(description)}\n`);
+  const { name, summary } = description;
+  const text = await createParser([...new Set([commandName(command), name])])
+    .command(command)
+    .usageConfiguration({ 'hide-types': true })
+    .wrap(HELP_COLUMNS)
+    .getHelp();
+  // yargs leaves out the summary if the command has its own usage line.
+  const hasSummary = text.replaceAll(/\s+/g, ' ').includes(summary);
+  stdout(`Usage: ${hasSummary ? text : text.replace('\n', `\n\n${summary}\n`)}\n`);
+  if (command === launch)
+    stdout(`\n${host.checkOptions(parseLaunchRequest(['--help'], context)).stdout}`);
+}
 
+const describeGroups = () =>
+  COMMAND_GROUPS.map(([title, commands]) => ({
+    title,
+    commands: commands.map((command) => describeCommand(command)),
+  }));
+
+const HELP_COLUMNS = 100;
 const USAGE = 'Usage: weave [OPTION...] COMMAND [ARGUMENT...]\n';
 
 /**
  * Formats the output of `weave help`, which lists only the common commands. The output must fit on
  * a terminal with 24 lines and 80 columns.
  */
-export function formatShortHelp(commands: readonly Command[]): string {
+function formatShortHelp(): string {
+  const commands = COMMON_COMMANDS.map((command) => describeCommand(command));
   const width = Math.max(...commands.map(({ name }) => name.length));
   const rows = commands.map(({ name, summary }) => `  ${name.padEnd(width)}  ${summary}\n`);
   return `${USAGE}
@@ -44,35 +72,16 @@ Example: connect two hosts, as root.
 `;
 }
 
-export function formatFullHelp(commandGroups: readonly CommandGroup[]): string {
-  const groups = commandGroups.map(
-    ([title, commands]) =>
+function formatFullHelp(): string {
+  const groups = describeGroups().map(
+    ({ title, commands }) =>
       `\n${title}:\n${formatHelpTable(commands.map(({ name, summary }) => [name, summary]))}`,
   );
+  const options = describeOptions(GLOBAL_OPTIONS).map(
+    ({ option, meaning }) => [option, meaning] as const,
+  );
   return (
-    `${USAGE}${groups.join('')}` +
-    `\nOptions:\n${formatHelpTable(GLOBAL_OPTIONS)}` +
+    `${USAGE}${groups.join('')}\nOptions:\n${formatHelpTable(options)}` +
     "\n'weave completion bash|zsh|fish' prints a script that completes commands in that shell.\n"
   );
-}
-
-export function formatCommandHelp({ usage, summary, options = [] }: CommandDescription): string {
-  const forms = usage.map((form, index) => `${index === 0 ? 'Usage:' : '      '} weave ${form}\n`);
-  const text = summary.charAt(0).toUpperCase() + summary.slice(1);
-  return `${forms.join('')}\n${text}.\n${options.length > 0 ? `\n${formatHelpTable(options)}` : ''}`;
-}
-
-/** Returns machine-readable help for one command, or for all commands. */
-export function buildJsonHelp(
-  groups: readonly CommandGroup[],
-  command: Command | undefined,
-): unknown {
-  const describe = ({ name, summary, usage, options = [] }: Command): object => ({
-    name,
-    summary,
-    usage: usage.map((form) => `weave ${form}`),
-    options: options.map(([option, meaning]) => ({ option, meaning })),
-  });
-  if (command !== undefined) return describe(command);
-  return groups.map(([title, commands]) => ({ title, commands: commands.map(describe) }));
 }

@@ -1,10 +1,11 @@
 /** Adapts printed advice to a clone of the repository, where `weave` is not on the PATH. */
-import { COMMAND_GROUPS } from './command-list.js';
+import { commandName } from './command-interface.js';
+import { COMMANDS } from './command-list.js';
 
 /** The path of the `weave` script, relative to the root of a clone. */
 export const CLONE_PROGRAM_PATH = './weave';
 
-const COMMAND_NAMES = COMMAND_GROUPS.flatMap(([, commands]) => commands.map(({ name }) => name));
+const COMMAND_NAMES = COMMANDS.map(commandName);
 /** Matches `weave` where it starts a suggested command, but not where it names the bridge. */
 const SUGGESTED_PROGRAM = new RegExp(
   `(?<=  |['"(]|[:;|&>] |sudo )weave(?= (?:help|--help|${COMMAND_NAMES.join('|')})\\b)`,

@@ -1,29 +1,25 @@
 /**
- * Dispatches a command line: extracts the global options, runs the command, and converts failures
- * to messages and exit codes.
+ * Runs a command line: extracts the global options, lets yargs dispatch the rest, and converts
+ * failures to messages and exit codes.
  * Source: docs/reference/cli.md 1, 2.
  */
 import { RouterClient } from '../api/router-client.js';
 import type { RouterApiTransport } from '../api/transport.js';
-import { findClosestWord } from '../core/did-you-mean.js';
 import { escapeTerminalOutput } from '../core/text.js';
-import type { Command, CommandContext } from './command-interface.js';
-import {
-  COMMAND_ALIASES,
-  COMMAND_GROUPS,
-  COMMON_COMMANDS,
-  REMOVED_COMMANDS,
-  UNSUPPORTED_COMMANDS,
-} from './command-list.js';
-import { REPORT_FIELD_BY_STATUS_VIEW } from './commands/status.js';
-import { generateCompletionScript, SHELLS } from './completion.js';
+import type { CommandContext } from './command-interface.js';
+import { COMMANDS, findCommand, REMOVED_COMMANDS, UNSUPPORTED_COMMANDS } from './command-list.js';
+import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
+import { describeCommand } from './describe-command.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from './exit.js';
-import { buildJsonHelp, formatCommandHelp, formatFullHelp, formatShortHelp } from './help.js';
+import { help, printHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
-import { findOptionValue } from './parse-args.js';
+import { SECRET } from './io/hide-arguments.js';
+import { dispatchCommand, type GlobalArgs, parseGlobalOptions } from './parser.js';
 import { withProgramPath } from './program-path.js';
 import { assertLocalDockerHost } from './remote-docker-host.js';
+import { findOptionValue } from './router-arguments.js';
 
+const ALL_COMMANDS = [...COMMANDS, help, completion];
 const CLEAR_SCREEN = '\u001b[H\u001b[2J';
 
 export interface CliDeps {
@@ -38,29 +34,26 @@ export interface CliDeps {
   readonly stderr: (text: string) => void;
 }
 
-interface GlobalArgs {
-  readonly words: readonly string[];
-  readonly socket: string | null;
-  readonly json: boolean;
-  /** Whether `--local` was given. */
-  readonly isLocal: boolean;
-}
-
 /**
  * Runs a `weave` command line and returns the exit code. Expected failures are printed to stderr,
  * so an exception from this function indicates a bug.
  */
 export async function runCli(argv: readonly string[], given: CliDeps): Promise<number> {
   let deps = given;
-  let globals: GlobalArgs = { words: [], socket: null, json: false, isLocal: false };
+  let globals: GlobalArgs = { words: [], socket: null, json: false, isLocal: false, help: false };
   try {
+    if (argv[0] === COMPLETION_REQUEST) {
+      given.stdout(listCompletions(argv, ALL_COMMANDS));
+      return EXIT_CODES.ok;
+    }
     globals = parseGlobalOptions(argv);
     deps = adaptAdviceToClone(globals, given);
     return await runCommand(globals, deps);
   } catch (error) {
     const failure = toCliCommandError(error);
     if (failure === null) throw error;
-    const { exitCode, message } = failure;
+    const { exitCode } = failure;
+    const message = hideSecrets(failure.message, argv);
     const text =
       failure instanceof CommandUsageError ? usageError(message, globals.words[0]) : message;
     const output = globals.json ? JSON.stringify({ error: text, exitCode }) : text;
@@ -86,25 +79,18 @@ function usageError(message: string, name: string | undefined): string {
   return `${command}: ${message}; see '${command} --help'`;
 }
 
-function findCommand(arg: string): Command | undefined {
-  const name = COMMAND_ALIASES.get(arg) ?? arg;
-  return COMMAND_GROUPS.flatMap(([, all]) => all).find((command) => command.name === name);
+/** Hides tokens and generated passwords that were typed in place of another argument. */
+function hideSecrets(message: string, argv: readonly string[]): string {
+  const secrets = argv.filter((arg) => arg.match(SECRET)?.[0] === arg);
+  return secrets.reduce((text, secret) => text.replaceAll(secret, '[secret]'), message);
 }
 
 async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
-  const [name = 'help', ...rest] = globals.words;
-  if (['help', '--help', '-h'].includes(name)) return printHelp(rest[0] ?? '', globals, deps);
-  const command = findCommand(name);
-  if (asksForHelp(name, rest)) {
-    // The `launch` command prints its help itself, because it also lists the router's options.
-    if (command?.name === 'launch')
-      return await command.run(['--help'], createContext(globals, deps));
-    return printHelp(name, globals, deps);
-  }
-  if (name === 'completion') {
-    const shell = SHELLS.find((one) => one === rest[0]);
-    if (shell === undefined) throw new CommandUsageError(`expected ${SHELLS.join(', ')}`);
-    deps.stdout(generateCompletionScript(shell, COMMAND_GROUPS));
+  const [first = 'help', ...rest] = globals.words;
+  const name = first === '--version' ? 'version' : first;
+  const context = createContext(globals, deps);
+  if (globals.help || asksForHelp(name, rest)) {
+    await printHelp(['help', '-h'].includes(name) ? rest : [name, ...rest], context);
     return EXIT_CODES.ok;
   }
   if (REMOVED_COMMANDS.has(name)) {
@@ -117,52 +103,30 @@ async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
   const reason = UNSUPPORTED_COMMANDS.get(name);
   if (reason !== undefined)
     throw new CliCommandError(EXIT_CODES.failed, `weave ${name}: ${reason}`);
-  // Scripts may match the "Unknown command" error, so its first part must stay the same as in Weave
-  // Net 2.
-  if (command === undefined) {
-    const near = findClosestWord(
-      name,
-      COMMAND_GROUPS.flatMap(([, all]) => all).map((one) => one.name),
-    );
-    const hint = REPORT_FIELD_BY_STATUS_VIEW.has(name)
-      ? `use 'weave status ${name}'`
-      : near === undefined
-        ? "see 'weave help --all'"
-        : `did you mean 'weave ${near}'?`;
-    throw new CliCommandError(EXIT_CODES.failed, `Unknown 'weave' command: ${name}; ${hint}`);
-  }
   // Reject a remote DOCKER_HOST, unless `--local` or `--socket` selects the router explicitly.
   // `weave env` is exempt, because it only saves and replaces the variable.
-  if (command.name !== 'env' && !globals.isLocal && globals.socket === null) {
+  if (
+    findCommand(name) !== undefined &&
+    name !== 'env' &&
+    !globals.isLocal &&
+    globals.socket === null
+  ) {
     assertLocalDockerHost(deps.env['DOCKER_HOST']);
   }
-  return await command.run(rest, createContext(globals, deps));
+  return await dispatchCommand(ALL_COMMANDS, [name, ...rest], context);
 }
 
-/** Reports whether the arguments before `--` request help for the named command. */
+/** Reports whether the arguments before `--` request help with `-h`. */
 function asksForHelp(name: string, words: readonly string[]): boolean {
+  if (name === '-h') return true;
   const args = words.includes('--') ? words.slice(0, words.indexOf('--')) : words;
-  if (args.includes('--help')) return true;
-  const command = findCommand(name);
-  if (command === undefined && name !== 'completion') return false;
+  const command = name === 'completion' ? completion : findCommand(name);
+  if (command === undefined || !args.includes('-h')) return false;
   // Some commands use `-h NAME` to pass a hostname, as in Weave Net 2. For those commands, `-h`
   // means "help" only if it is the sole argument. This makes `weave dns-add ADDRESS -h $NAME` fail
   // when $NAME is empty, instead of printing help and succeeding.
-  const takesName = command?.options?.some(([option]) => option.startsWith('-h ')) ?? false;
-  return args.includes('-h') && (!takesName || words.length === 1);
-}
-
-/**
- * Prints the help.
- * @param topic A command name, or `--all`. Any other value selects the short help.
- */
-function printHelp(topic: string, { json }: GlobalArgs, { stdout }: CliDeps): number {
-  const command = findCommand(topic);
-  if (json) stdout(`${JSON.stringify(buildJsonHelp(COMMAND_GROUPS, command))}\n`);
-  else if (command !== undefined) stdout(formatCommandHelp(command));
-  else if (topic === '--all' || topic === 'completion') stdout(formatFullHelp(COMMAND_GROUPS));
-  else stdout(formatShortHelp(COMMON_COMMANDS));
-  return EXIT_CODES.ok;
+  const takesName = describeCommand(command).options.some(({ option }) => option.startsWith('-h '));
+  return !takesName || words.length === 1;
 }
 
 function createContext({ words, socket, json }: GlobalArgs, deps: CliDeps): CommandContext {
@@ -187,39 +151,4 @@ function createContext({ words, socket, json }: GlobalArgs, deps: CliDeps): Comm
 function launchedEndpoint([name, ...words]: readonly string[]): string | null {
   const value = name === 'launch' ? findOptionValue('http-addr', words) : null;
   return value === '' ? null : value;
-}
-
-/** Extracts the global options. `--socket` and `--output` may appear anywhere before `--`. */
-function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
-  const words: string[] = [];
-  let socket: string | null = null;
-  let isLocal = false;
-  let output = 'text';
-  for (let i = 0; i < argv.length; i++) {
-    const arg = argv[i] as string;
-    if (arg === '--') {
-      words.push(...argv.slice(i));
-      break;
-    }
-    if (arg === '--local' && words.length === 0) {
-      isLocal = true;
-      continue;
-    }
-    const match = /^--(socket|output)(?:=(.*))?$/.exec(arg);
-    if (match === null) {
-      words.push(arg);
-      continue;
-    }
-    const value = match[2] ?? argv[++i];
-    if (value === undefined) throw new CommandUsageError(`${arg} needs a value`);
-    if (match[1] === 'socket') socket = value;
-    else output = value;
-  }
-  if (output !== 'text' && output !== 'json') {
-    throw new CliCommandError(
-      EXIT_CODES.badInput,
-      `--output: expected text or json, got "${output}"`,
-    );
-  }
-  return { words, socket, json: output === 'json', isLocal };
 }

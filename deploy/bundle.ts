@@ -1,7 +1,7 @@
 /**
  * The second build step. It creates one bundle for the router and another for its worker thread.
- * Bundling saves 20 MB of memory and a third of the startup CPU time. It also bundles the dashboard
- * for browsers. The CLI is not bundled, because it would not benefit.
+ * Bundling saves 20 MB of memory and a third of the startup CPU time. It also bundles the CLI,
+ * the CNI plugin, and the dashboard for browsers.
  *
  * The bundler reads the TypeScript sources rather than the compiled files. The compiled entry
  * points in `dist/` are not safe to use as input, because the previous build may have overwritten
@@ -98,6 +98,22 @@ await build({
   target: 'node20',
   minifyWhitespace: true,
   lineLimit: 200,
+  logLevel: 'warning',
+});
+
+// Bundle the CLI, which otherwise spends most of its time loading modules. Code that only
+// `weave join` needs goes into separate chunks.
+await build({
+  entryPoints: [join(root, 'cli/main.ts')],
+  outdir: join(dist, 'cli'),
+  chunkNames: 'chunk-[hash]',
+  bundle: true,
+  splitting: true,
+  platform: 'node',
+  format: 'esm',
+  target: 'node20',
+  // yargs looks for files relative to its own directory.
+  external: ['libsodium-wrappers', 'yargs'],
   logLevel: 'warning',
 });
 

@@ -5,6 +5,7 @@
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
+import { commandName } from '../cli/command-interface.js';
 import { COMMAND_GROUPS } from '../cli/command-list.js';
 import { optionGroups } from '../router/options/option-table.js';
 
@@ -27,7 +28,7 @@ const inCell = (text: string): string => text.replaceAll('|', '\\|');
 function commandRows(group: string): string[][] {
   const commands = COMMAND_GROUPS.find(([title]) => title === group)?.[1];
   if (commands === undefined) throw new Error(`unknown command group "${group}"`);
-  const rows = commands.map(({ name, summary }) => [`\`weave ${name}\``, summary]);
+  const rows = commands.map((one) => [`\`weave ${commandName(one)}\``, one.describe]);
   return [['command', 'what it does'], ['---', '---'], ...rows];
 }
 

@@ -9,14 +9,14 @@ import { dirname } from 'node:path';
 import { DEFAULT_PASSWORD_PATH } from '../api/defaults.js';
 import { hasStoredMembership } from '../api/io/pending-join.js';
 import { ApiResponseError } from '../api/transport.js';
-import { connect } from '../cli/commands/connect.js';
-import { join, joinToken } from '../cli/commands/join.js';
+import { COMMANDS } from '../cli/command-list.js';
 import { launchRouter } from '../cli/commands/launch.js';
 import { waitAndDescribeOverlayAddress } from '../cli/describe-this-host.js';
 import { CliCommandError, EXIT_CODES } from '../cli/exit.js';
 import { waitForFirstPeerConnection } from '../cli/first-connection.js';
 import { formatJoinCommand, requestJoinInvitation } from '../cli/issue-token.js';
-import { findOptionValue, removeOptionFromArgs } from '../cli/parse-args.js';
+import { dispatchCommand } from '../cli/parser.js';
+import { findOptionValue, removeOptionFromArgs } from '../cli/router-arguments.js';
 import { readLocalFile } from '../router/options/local-files.js';
 import { parseCommandLineSettings } from '../router/options/option-sources.js';
 import { parseStartupAction } from '../router/options/router-config.js';
@@ -137,9 +137,9 @@ function addPurgeAdvice(error: unknown): never {
 
 async function start(): Promise<number> {
   const [command, ...commandArgs] = args;
-  if (command === 'join-token') return await joinToken.run(commandArgs, context);
+  if (command === 'join-token') return await dispatchCommand(COMMANDS, args, context);
   if (command === 'join') {
-    const code = await join.run(commandArgs, quiet);
+    const code = await dispatchCommand(COMMANDS, args, quiet);
     return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', commandArgs) : code;
   }
   const { peers } = parseCommandLineSettings(args);
@@ -148,7 +148,7 @@ async function start(): Promise<number> {
       const text = "Weave Net is already running. To change its options, run 'npm stop' first.";
       throw new CliCommandError(EXIT_CODES.alreadyRunning, text);
     }
-    if (peers.length > 0) await connect.run(peers, context);
+    if (peers.length > 0) await dispatchCommand(COMMANDS, ['connect', ...peers], context);
     await reportConnection();
     return await printSummary('Weave Net is already running.', []);
   }

@@ -14,6 +14,7 @@ import {
 import { StateFileName } from '../api/host-resources.js';
 import { reset, stop } from '../cli/commands/stop.js';
 import { CliCommandError, EXIT_CODES } from '../cli/exit.js';
+import { dispatchCommand } from '../cli/parser.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout.js';
 
 const args = process.argv.slice(2);
@@ -42,7 +43,7 @@ async function purge(): Promise<number> {
     console.log(
       'The password file and log file were kept, because another copy of Weave Net is installed on this host.',
     );
-    return await reset.run(['--force'], context);
+    return await dispatchCommand([reset], ['reset', '--force'], context);
   }
   const removeLaunchSettings = (): null => {
     context.host.removeLaunchSettings();
@@ -50,7 +51,10 @@ async function purge(): Promise<number> {
     // file was kept.
     return null;
   };
-  await reset.run(['--force'], { ...context, host: { ...context.host, removeLaunchSettings } });
+  await dispatchCommand([reset], ['reset', '--force'], {
+    ...context,
+    host: { ...context.host, removeLaunchSettings },
+  });
   removeRemainingFiles();
   console.log('Removed the router with its bridge, nftables tables, state, password and log.');
   return EXIT_CODES.ok;
@@ -70,7 +74,7 @@ async function main(): Promise<number> {
     throw new CliCommandError(EXIT_CODES.failed, `This command needs root. Run:\n    ${command}`);
   }
   if (isPurge) return await purge();
-  await stop.run([], context);
+  await dispatchCommand([stop], ['stop'], context);
   console.log(
     "Weave Net has stopped. The bridge, addresses and password are kept for the next 'npm start'.\n" +
       'To remove them, run: npm stop -- --purge',

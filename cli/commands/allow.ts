@@ -15,10 +15,15 @@ import {
   type UnmatchedRule,
 } from '../../api/rules.js';
 import { errorText } from '../../core/errors.js';
+import { flag, optional, singleValue } from '../argument-types.js';
 import { checkLiveness } from '../check-liveness.js';
-import { type Command, type CommandContext, joinLines, printResult } from '../command-interface.js';
+import {
+  type CommandContext,
+  defineCommand,
+  joinLines,
+  printResult,
+} from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
-import { parseCommandArgs } from '../parse-args.js';
 
 /**
  * How long to wait after a rule or route is changed, so that the other hosts can receive the change
@@ -32,63 +37,68 @@ const indented = (lines: readonly string[]): string[] => lines.map((line) => `  
 const listed = (title: string, items: readonly string[]): string[] =>
   items.length === 0 ? [] : [`${title}: ${items.join(', ')}`];
 
-export const allow: Command = {
-  name: 'allow',
-  summary: 'restrict access to a workload or host, or list the rules',
-  usage: [
-    'allow',
-    'allow [--yes] FROM TO[:PORT]',
-    'allow [--yes] --remove FROM TO[:PORT]',
-    'allow [--yes] --file FILE',
-    'allow --check --file FILE',
-    'allow --export',
-  ],
-  options: [
-    ['FROM', "allowed source: a workload or host name, an address, a network, 'any' or 'nobody'"],
-    ['TO', 'destination name, address or network; a destination without rules accepts all traffic'],
-    [
-      'PORT',
-      'a port or range, such as 5432, 53/udp or 8000-8010 (default: all ports and protocols)',
-    ],
-    ['--remove', 'remove the rule'],
-    [
-      '--file FILE',
-      "make the rules equal to a file with one 'FROM TO[:PORT]' per line; - is stdin",
-    ],
-    ['--check', 'only print how the file differs from the rules, and exit with 1 if it does'],
-    ['--export', 'print the current rules in the format of --file'],
-    ['--yes', 'do not ask for confirmation before restricting access to a host'],
-  ],
-  async run(args, context) {
-    const { positionals, switches, values } = await parseCommandArgs(args, {
-      switches: ['remove', 'yes', 'check', 'export'],
-      values: ['file'],
-    });
-    if (args.length === 0) return await listRules(context);
-    if (switches.has('export')) {
-      if (args.length > 1) throw new CommandUsageError('--export takes no other arguments');
+export const allow = defineCommand({
+  command: 'allow [FROM] [TO]',
+  describe: 'restrict access to a workload or host, or list the rules',
+  builder: (yargs) =>
+    yargs
+      .positional(
+        'FROM',
+        optional(
+          "allowed source: a workload or host name, an address, a network, 'any' or 'nobody'",
+        ),
+      )
+      .positional(
+        'TO',
+        optional(
+          'destination name, address or network, optionally followed by a port or range, such as db:5432, dns:53/udp or web:8000-8010 (default: all ports and protocols); a destination without rules accepts all traffic',
+        ),
+      )
+      .option('remove', flag('remove the rule'))
+      .option(
+        'file',
+        singleValue(
+          '--file',
+          "FILE: make the rules equal to a file with one 'FROM TO[:PORT]' per line; - is stdin",
+        ),
+      )
+      .option(
+        'check',
+        flag('only print how the file differs from the rules, and exit with 1 if it does'),
+      )
+      .option('export', flag('print the current rules in the format of --file'))
+      .option('yes', flag('do not ask for confirmation before restricting access to a host'))
+      .conflicts('export', ['FROM', 'remove', 'file', 'check', 'yes'])
+      .conflicts('file', ['FROM', 'remove']),
+  async handler({
+    context,
+    setExitCode,
+    FROM: from,
+    TO: to,
+    file,
+    remove,
+    check,
+    yes = false,
+    export: isExport,
+  }) {
+    if (isExport) {
       const reply = await context.router.call(AllowRuleEndpoints.exportFile, {});
-      printResult(context, reply.text, reply);
-      return EXIT_CODES.ok;
+      return printResult(context, reply.text, reply);
     }
-    const [file, ...otherFiles] = values.get('file') ?? [];
     if (file !== undefined) {
-      if (positionals.length + otherFiles.length > 0 || switches.has('remove')) {
-        throw new CommandUsageError('--file takes one file, and cannot be combined with a rule');
-      }
       const text = await readRuleFile(file, context);
-      if (switches.has('check')) return await checkRuleFile(text, context);
-      return await applyRuleFile(text, switches.has('yes'), context);
+      return check
+        ? setExitCode(await checkRuleFile(text, context))
+        : await applyRuleFile(text, yes, context);
     }
-    if (switches.has('check')) throw new CommandUsageError('--check requires --file');
-    const [from, to, ...others] = positionals;
-    if (from === undefined || to === undefined || others.length > 0) {
+    if (check) throw new CommandUsageError('--check requires --file');
+    if (from === undefined && !remove && !yes) return await listRules(context);
+    if (from === undefined || to === undefined)
       throw new CommandUsageError('expected FROM TO[:PORT]');
-    }
     const { router } = context;
-    const isNew = !switches.has('remove');
+    const isNew = !remove;
     const request = { from, to, action: isNew ? 'add' : 'remove' } as const;
-    if (!switches.has('yes')) {
+    if (!yes) {
       await confirmRestriction(
         await router.call(AllowRuleEndpoints.change, { ...request, isDryRun: true }),
         context,
@@ -114,9 +124,8 @@ export const allow: Command = {
     ];
     const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
     printResult(context, joinLines(lines), { ...reply, unenforced });
-    return EXIT_CODES.ok;
   },
-};
+});
 
 async function readRuleFile(file: string, { host }: CommandContext): Promise<string> {
   const text = await host.readText(file === '-' ? null : file).catch((error: unknown) => {
@@ -182,7 +191,7 @@ async function applyRuleFile(
   text: string,
   isConfirmed: boolean,
   context: CommandContext,
-): Promise<number> {
+): Promise<void> {
   const { router } = context;
   if (!isConfirmed) {
     const preview = await router.call(AllowRuleEndpoints.applyFile, { text, mode: 'preview' });
@@ -206,7 +215,6 @@ async function applyRuleFile(
   ];
   const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
   printResult(context, joinLines(lines), { ...reply, unenforced });
-  return EXIT_CODES.ok;
 }
 
 export async function waitForGossipAndFetchReport({
@@ -272,7 +280,7 @@ async function requireConsent(question: string, { host }: CommandContext): Promi
   throw new CliCommandError(EXIT_CODES.failed, `nothing was changed${hint}`);
 }
 
-async function listRules(context: CommandContext): Promise<number> {
+async function listRules(context: CommandContext): Promise<void> {
   await checkLiveness(context);
   const report = await context.router.report();
   const {
@@ -293,5 +301,4 @@ async function listRules(context: CommandContext): Promise<number> {
     ...indented(refused.map(formatDeniedTraffic)),
   ];
   printResult(context, joinLines(lines), { rules, origins, unmatched, unenforced, refused });
-  return EXIT_CODES.ok;
 }

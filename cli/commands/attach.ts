@@ -18,58 +18,72 @@ import {
   REMOVE_ADDRESS_HELP,
   splitAddressArguments,
 } from '../address-arguments.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
+import { flag, list, repeatedValue } from '../argument-types.js';
+import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
-import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 import { assertDnsEnabled } from './dns.js';
 
 const WORKLOAD = 'a network namespace (name or path), a process id or a container';
-const WORKLOAD_HELP = [
-  'WORKLOAD',
-  'network namespace (name or path), process id, or container (id or name)',
-] as const;
 
-export const attach: Command = {
-  name: 'attach',
-  summary: 'connect a workload to the overlay network',
-  usage: [
-    'attach [ADDRESS...] [--name NAME]... [--anycast] [--no-gateway] [--no-multicast-route] WORKLOAD',
-    'attach [ADDRESS...] [--rewrite-hosts] [--add-host NAME:ADDRESS]... CONTAINER',
-  ],
-  options: [
-    ADDRESS_HELP,
-    WORKLOAD_HELP,
-    ['--name NAME', 'DNS name to register for the workload; may be given several times'],
-    ['--anycast', 'allow other workloads to use the same address'],
-    ['--no-gateway', 'do not configure a default route or DNS server in a network namespace'],
-    ['--no-multicast-route', 'do not route multicast (224.0.0.0/4) through the overlay'],
-    ['--without-dns', 'do not register DNS names for the workload'],
-    ['--rewrite-hosts', "write the container's overlay addresses to its /etc/hosts file"],
-    [
-      '--add-host NAME:ADDRESS',
-      "add an entry to the container's /etc/hosts; may be given several times",
-    ],
-  ],
-  async run(args, context) {
-    const { addresses: requested, rest } = splitAddressArguments(args);
-    const { positionals, switches, values } = await parseCommandArgs(rest, {
-      switches: ['anycast', 'no-gateway', 'no-multicast-route', 'without-dns', 'rewrite-hosts'],
-      values: ['add-host', 'name'],
-    });
-    const target = expectOneArg(positionals, WORKLOAD);
-    if (switches.has('without-dns') && values.has('name')) {
-      throw new CommandUsageError('--name cannot be combined with --without-dns; omit one of them');
-    }
-    if (values.has('name')) await assertDnsEnabled('--name', context);
-    const others = (values.get('add-host') ?? []).map(parseAddedHost);
-    const rewrites = switches.has('rewrite-hosts');
+/**
+ * Declares the arguments `[ADDRESS..] WORKLOAD` as one list, because yargs allows only the last
+ * positional argument to repeat.
+ */
+const addressesAndWorkload = (addressHelp: string) => ({
+  ...list(`each ADDRESS is ${addressHelp}. WORKLOAD is ${WORKLOAD}`),
+  coerce: (words: string[]) => {
+    const { addresses, rest } = splitAddressArguments(words);
+    const [target, ...others] = rest;
+    if (target === undefined) throw new CommandUsageError(`expected ${WORKLOAD}`);
+    if (others.length > 0)
+      throw new CommandUsageError(`expected only ${WORKLOAD}, got ${rest.join(' ')}`);
+    return { requested: addresses, target };
+  },
+});
+
+export const attach = defineCommand({
+  command: 'attach <ARGUMENTS..>',
+  describe: 'connect a workload to the overlay network',
+  builder: (yargs) =>
+    yargs
+      .usage('$0 attach [ADDRESS..] <WORKLOAD>')
+      .positional('ARGUMENTS', addressesAndWorkload(ADDRESS_HELP))
+      .option(
+        'name',
+        repeatedValue('NAME: DNS name to register for the workload; may be given several times'),
+      )
+      .option('anycast', flag('allow other workloads to use the same address'))
+      .option(
+        'no-gateway',
+        flag('do not configure a default route or DNS server in a network namespace'),
+      )
+      .option(
+        'no-multicast-route',
+        flag('do not route multicast (224.0.0.0/4) through the overlay'),
+      )
+      .option('without-dns', flag('do not register DNS names for the workload'))
+      .option(
+        'rewrite-hosts',
+        flag("write the container's overlay addresses to its /etc/hosts file"),
+      )
+      .option(
+        'add-host',
+        repeatedValue(
+          "NAME:ADDRESS: add an entry to the container's /etc/hosts; may be given several times",
+        ),
+      )
+      .conflicts('name', 'without-dns'),
+  async handler({ context, ARGUMENTS: { requested, target }, ...args }) {
+    if (args.name !== undefined) await assertDnsEnabled('--name', context);
+    const others = (args['add-host'] ?? []).map(parseAddedHost);
+    const rewrites = args['rewrite-hosts'] ?? false;
     const hosts = rewrites || others.length > 0 ? await findHosts(target, context) : null;
-    const names = switches.has('without-dns') ? null : (values.get('name') ?? []);
+    const names = args['without-dns'] ? null : (args.name ?? []);
     const options = {
-      multicastRoute: !switches.has('no-multicast-route'),
-      ...(switches.has('no-gateway') ? {} : { gateway: true }),
-      ...(switches.has('anycast') ? { anycast: true } : {}),
+      multicastRoute: !args['no-multicast-route'],
+      ...(args['no-gateway'] ? {} : { gateway: true }),
+      ...(args.anycast ? { anycast: true } : {}),
       names,
       ...(hosts === null ? {} : { hosts: { own: rewrites, others } }),
     };
@@ -85,9 +99,8 @@ export const attach: Command = {
     hosts?.change((text) =>
       addHostsFileEntries(text, { names: hosts.names, addresses: own, others }),
     );
-    return EXIT_CODES.ok;
   },
-};
+});
 
 /**
  * Converts `NAME:ADDRESS` to an /etc/hosts line.
@@ -134,20 +147,19 @@ async function cleanHosts(
   }
 }
 
-export const detach: Command = {
-  name: 'detach',
-  summary: 'disconnect a workload, or remove some of its addresses',
-  usage: ['detach [ADDRESS...] WORKLOAD'],
-  options: [REMOVE_ADDRESS_HELP, WORKLOAD_HELP],
-  async run(args, context) {
-    const { addresses: requested, rest } = splitAddressArguments(args);
-    const target = expectOneArg((await parseCommandArgs(rest)).positionals, WORKLOAD);
+export const detach = defineCommand({
+  command: 'detach <ARGUMENTS..>',
+  describe: 'disconnect a workload, or remove some of its addresses',
+  builder: (yargs) =>
+    yargs
+      .usage('$0 detach [ADDRESS..] <WORKLOAD>')
+      .positional('ARGUMENTS', addressesAndWorkload(REMOVE_ADDRESS_HELP)),
+  async handler({ context, ARGUMENTS: { requested, target } }) {
     const { addresses } = await context.router.call(WorkloadEndpoints.detach, {
       target,
       addresses: requested,
     });
     await cleanHosts(target, addresses, context);
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    return EXIT_CODES.ok;
   },
-};
+});

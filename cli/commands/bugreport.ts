@@ -2,26 +2,24 @@
 
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { formatProblem } from '../../core/problem.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { EXIT_CODES, toCliCommandError } from '../exit.js';
-import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
+import { value } from '../argument-types.js';
+import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
+import { toCliCommandError } from '../exit.js';
 import { redactMessage } from '../redact-bugreport.js';
-import { doctor } from './doctor.js';
+import { runDoctor } from './doctor.js';
 import { REPORT_FIELD_BY_STATUS_VIEW } from './status.js';
 
-export const bugreport: Command = {
-  name: 'bugreport',
-  summary: 'collect status, logs and network settings in one file, with secrets removed',
-  usage: ['bugreport [--file PATH]'],
-  options: [
-    [
-      '--file PATH',
-      'output file, or - for standard output (default: a new file in the current directory)',
-    ],
-  ],
-  async run(args, context) {
-    const { positionals, values } = await parseCommandArgs(args, { values: ['file'] });
-    expectNoArgs(positionals);
+export const bugreport = defineCommand({
+  command: 'bugreport',
+  describe: 'collect status, logs and network settings in one file, with secrets removed',
+  builder: (yargs) =>
+    yargs.option(
+      'file',
+      value(
+        'PATH: output file, or - for standard output (default: a new file in the current directory)',
+      ),
+    ),
+  async handler({ context, file = null }) {
     const { host } = context;
     if (!host.isRoot)
       context.note(
@@ -29,7 +27,6 @@ export const bugreport: Command = {
       );
     const all = [...(await collectRouterSections(context)), ...host.collect()];
     const text = all.map(([title, content]) => `===== ${title}\n${content.trimEnd()}\n\n`).join('');
-    const file = values.get('file')?.at(-1) ?? null;
     if (file === '-') context.stdout(text);
     else {
       const path = host.saveReport(text, file);
@@ -39,9 +36,8 @@ export const bugreport: Command = {
         'Review it before you share it.\n';
       printResult(context, note, { path });
     }
-    return EXIT_CODES.ok;
   },
-};
+});
 
 type Section = readonly [title: string, content: string];
 
@@ -76,7 +72,7 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
       const stdout = (more: string): void => {
         text += more;
       };
-      await doctor.run([], { ...context, host, json: false, stdout });
+      await runDoctor(null, { ...context, host, json: false, stdout });
       return text;
     }),
     await part('weave status', () => router.statusPage(null)),

@@ -3,14 +3,21 @@
  * Source: docs/reference/cli.md 3, 4; docs/reference/weavedns.md 10.
  */
 
+import type { Argv } from 'yargs';
 import { findAttachments } from '../../api/find-endpoint.js';
 import { type ContainerDnsRecord, isFeatureDisabledError } from '../../api/router-client.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
 import { parseHostName } from '../../core/domain-name.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
+import { list, required, singleValue } from '../argument-types.js';
+import {
+  type ArgsOf,
+  type CommandContext,
+  defineCommand,
+  type HandlerArgs,
+  printResult,
+} from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
-import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 
@@ -27,19 +34,43 @@ interface RecordArgs {
   readonly name: string | null;
 }
 
-/** Parses the arguments of `dns-add` and `dns-remove`: addresses, then an optional container. */
-async function parseRecordArgs(args: readonly string[]): Promise<RecordArgs> {
-  const { positionals, values } = await parseCommandArgs(args, { values: ['h', 'cname', 'srv'] });
-  const given = (option: string): readonly string[] => values.get(option) ?? [];
-  const names = given('h');
-  const records = [
-    ...given('cname').map((data) => ({ type: 'CNAME', data }) as const),
-    ...given('srv').map((data) => ({ type: 'SRV', data }) as const),
-  ];
-  if (names.length > 1) throw new CommandUsageError('-h may be given only once');
-  if (records.length > 1) throw new CommandUsageError('expected only one of --cname and --srv');
-  const [name = null] = names;
-  const [record = null] = records;
+/** Declares the arguments that `dns-add` and `dns-remove` share. */
+const declareRecordArgs = (yargs: Argv<HandlerArgs>) =>
+  yargs
+    .positional(
+      'ARGUMENTS',
+      list(
+        'each ADDRESS is an IPv4 or IPv6 address without a prefix length (default: all addresses of the container). CONTAINER is the container or other attached workload that owns the record',
+      ),
+    )
+    .option(
+      'h',
+      singleValue(
+        '-h',
+        "NAME: DNS name, such as web.weave.local; required without a container (default: the container's name)",
+      ),
+    )
+    .option(
+      'cname',
+      singleValue('--cname', 'TARGET: a CNAME record that points to TARGET, in place of addresses'),
+    )
+    .option(
+      'srv',
+      singleValue('--srv', "'PRIORITY WEIGHT PORT TARGET': an SRV record, in place of addresses"),
+    )
+    .conflicts('cname', 'srv');
+
+/** Interprets the arguments of `dns-add` and `dns-remove`: addresses, then an optional container. */
+function readRecordArgs({
+  ARGUMENTS: positionals,
+  h,
+  cname,
+  srv,
+}: ArgsOf<typeof declareRecordArgs>): RecordArgs {
+  const name = h ?? null;
+  const data = cname ?? srv;
+  const record =
+    data === undefined ? null : ({ type: cname === undefined ? 'SRV' : 'CNAME', data } as const);
   const end = positionals.findIndex((arg) => !isAddress(arg));
   const addresses = end < 0 ? positionals : positionals.slice(0, end);
   const rest = end < 0 ? [] : positionals.slice(end);
@@ -108,87 +139,68 @@ export async function assertDnsEnabled(option: string, { router }: CommandContex
   }
 }
 
-const NAME_HELP = [
-  [
-    'ADDRESS',
-    'IPv4 or IPv6 address without a prefix length (default: all addresses of the container)',
-  ],
-  ['CONTAINER', 'container or other attached workload that owns the record'],
-  ['-h NAME', "DNS name, e.g. web.weave.local (default: the container's name)"],
-] as const;
-const RECORD_HELP = [
-  ['--cname TARGET', 'a CNAME record that points to TARGET'],
-  ["--srv 'PRIORITY WEIGHT PORT TARGET'", 'an SRV record'],
-] as const;
-
-export const dnsAdd: Command = {
-  name: 'dns-add',
-  summary: 'add an address, CNAME or SRV record to DNS',
-  usage: [
-    'dns-add [ADDRESS...] CONTAINER [-h NAME]',
-    'dns-add ADDRESS... -h NAME',
-    "dns-add --cname TARGET | --srv 'PRIORITY WEIGHT PORT TARGET' -h NAME [CONTAINER]",
-  ],
-  options: [...NAME_HELP, ...RECORD_HELP],
-  async run(args, context) {
-    const recordArgs = await parseRecordArgs(args);
+export const dnsAdd = defineCommand({
+  command: 'dns-add [ARGUMENTS..]',
+  describe: 'add an address, CNAME or SRV record to DNS',
+  builder: (yargs) => declareRecordArgs(yargs).usage('$0 dns-add [ADDRESS..] [CONTAINER]'),
+  async handler(args) {
+    const { context } = args;
+    const recordArgs = readRecordArgs(args);
     const records = await buildRecords(recordArgs, context);
     const checkAlive = recordArgs.container !== null && recordArgs.record === null;
     for (const record of records) await context.router.addName(record, { checkAlive });
     printResult(context, '', { ...recordArgs, changed: records.length });
-    return EXIT_CODES.ok;
   },
-};
+});
 
-export const dnsRemove: Command = {
-  name: 'dns-remove',
-  summary: 'remove DNS names',
-  usage: [
-    'dns-remove [ADDRESS...] CONTAINER [-h NAME]',
-    'dns-remove ADDRESS... -h NAME',
-    "dns-remove --cname TARGET | --srv 'PRIORITY WEIGHT PORT TARGET' -h NAME [CONTAINER]",
-  ],
-  options: [...NAME_HELP, ...RECORD_HELP],
-  async run(args, context) {
-    const recordArgs = await parseRecordArgs(args);
+export const dnsRemove = defineCommand({
+  command: 'dns-remove [ARGUMENTS..]',
+  describe: 'remove DNS names',
+  builder: (yargs) => declareRecordArgs(yargs).usage('$0 dns-remove [ADDRESS..] [CONTAINER]'),
+  async handler(args) {
+    const { context } = args;
+    const recordArgs = readRecordArgs(args);
     const records = await buildRecords(recordArgs, context);
     for (const record of records) await context.router.removeName(record);
     printResult(context, '', { ...recordArgs, changed: records.length });
-    return EXIT_CODES.ok;
   },
-};
+});
 
-export const dnsLookup: Command = {
-  name: 'dns-lookup',
-  summary: "look up a name in the router's DNS",
-  usage: ['dns-lookup NAME'],
-  async run(args, context) {
-    const name = expectOneArg((await parseCommandArgs(args)).positionals, 'a name');
+export const dnsLookup = defineCommand({
+  command: 'dns-lookup <NAME>',
+  describe: "look up a name in the router's DNS",
+  builder: (yargs) => yargs.positional('NAME', required('a DNS name, such as web.weave.local')),
+  async handler({ context, NAME: name }) {
     parseHostName(name);
     const server = await context.router.dnsAddressAndPort();
     const addresses = await context.host.lookUp(name, server);
     printResult(context, addresses.map((address) => `${address}\n`).join(''), { name, addresses });
-    return EXIT_CODES.ok;
   },
-};
+});
 
 /**
  * The `weave dns-args` command. It prints nothing if DNS is disabled, so that `docker run $(weave
  * dns-args) …` still works.
  */
-export const dnsArgs: Command = {
-  name: 'dns-args',
-  summary: "print the options that make 'docker run' use the router's DNS",
-  usage: ['dns-args [--without-dns] [ARGUMENT...]'],
-  options: [
-    ['--without-dns', 'print nothing'],
-    [
-      '-h NAME, ARGUMENT',
-      "the other arguments of your 'docker run' command; the DNS options are the same for every container",
-    ],
-  ],
-  async run(args, context) {
-    if (args.includes('--without-dns')) return EXIT_CODES.ok;
+export const dnsArgs = defineCommand({
+  command: 'dns-args [ARGUMENT..]',
+  describe: "print the options that make 'docker run' use the router's DNS",
+  builder: (yargs) =>
+    yargs
+      .strict(false)
+      .positional(
+        'ARGUMENT',
+        list(
+          "the other arguments of your 'docker run' command; the DNS options are the same for every container",
+        ),
+      )
+      .option('without-dns', { type: 'boolean', describe: 'print nothing' })
+      .option('h', {
+        type: 'string',
+        describe: "NAME: the container's hostname, which is ignored",
+      }),
+  async handler({ context, rawArgs }) {
+    if (rawArgs.includes('--without-dns')) return;
     try {
       const search = await context.router.dnsDomain();
       const address = await context.router.dnsAddress();
@@ -196,6 +208,5 @@ export const dnsArgs: Command = {
     } catch (error) {
       if (!isFeatureDisabledError(error)) throw error;
     }
-    return EXIT_CODES.ok;
   },
-};
+});

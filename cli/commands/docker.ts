@@ -4,9 +4,9 @@
  * Source: docs/reference/docker.md 3, docs/reference/cli.md 4.
  */
 import { RouterUnreachableError } from '../../api/transport.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
+import { flag } from '../argument-types.js';
+import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
-import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 
 const NO_PROXY =
   'The Docker API proxy is not running. ' +
@@ -26,52 +26,43 @@ async function proxyAddress({ router }: CommandContext): Promise<string | null> 
 const shellQuote = (text: string): string =>
   /^[\w.:/@[\]-]*$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 
-export const env: Command = {
-  name: 'env',
-  summary: 'print the shell variables that make Docker use the Weave Net API proxy',
-  usage: ['env [--restore]'],
-  options: [['--restore', 'print the previous value of DOCKER_HOST']],
-  async run(args, context) {
-    const { positionals, switches } = await parseCommandArgs(args, { switches: ['restore'] });
-    expectNoArgs(positionals);
+export const env = defineCommand({
+  command: 'env',
+  describe: 'print the shell variables that make Docker use the Weave Net API proxy',
+  builder: (yargs) => yargs.option('restore', flag('print the previous value of DOCKER_HOST')),
+  async handler({ context, restore }) {
     const { DOCKER_HOST: now = '', ORIG_DOCKER_HOST: before } = context.env;
-    if (switches.has('restore')) {
+    if (restore) {
       if (before === undefined) throw new CliCommandError(EXIT_CODES.failed, 'Nothing to restore.');
       printResult(context, `DOCKER_HOST=${shellQuote(before)}\n`, { DOCKER_HOST: before });
-      return EXIT_CODES.ok;
+      return;
     }
     const address = await proxyAddress(context);
     if (address === null) {
       context.note(NO_PROXY);
-      return EXIT_CODES.ok;
+      return;
     }
     const previousDockerHost = now === address && before !== undefined ? before : now;
     const variables = { DOCKER_HOST: address, ORIG_DOCKER_HOST: previousDockerHost };
     const text = `export DOCKER_HOST=${shellQuote(address)} ORIG_DOCKER_HOST=${shellQuote(previousDockerHost)}\n`;
     printResult(context, text, variables);
-    return EXIT_CODES.ok;
   },
-};
+});
 
-export const config: Command = {
-  name: 'config',
-  summary: 'print the option that makes Docker use the Weave Net API proxy',
-  usage: ['config'],
-  async run(args, context) {
-    expectNoArgs(args);
+export const config = defineCommand({
+  command: 'config',
+  describe: 'print the option that makes Docker use the Weave Net API proxy',
+  async handler({ context }) {
     const address = await proxyAddress(context);
     if (address === null) throw new CliCommandError(EXIT_CODES.failed, NO_PROXY);
     printResult(context, `-H=${address}\n`, { address });
-    return EXIT_CODES.ok;
   },
-};
+});
 
-export const dockerBridgeIp: Command = {
-  name: 'docker-bridge-ip',
-  summary: "print this host's address on the Docker bridge",
-  usage: ['docker-bridge-ip'],
-  async run(args, context) {
-    expectNoArgs(args);
+export const dockerBridgeIp = defineCommand({
+  command: 'docker-bridge-ip',
+  describe: "print this host's address on the Docker bridge",
+  async handler({ context }) {
     const name = context.env['DOCKER_BRIDGE']?.split(',', 1)[0] || 'docker0';
     const address = context.host.addressOn(name);
     if (address === null) {
@@ -82,17 +73,13 @@ export const dockerBridgeIp: Command = {
     }
     // Omit the trailing newline, for compatibility with Weave Net 2.
     printResult(context, address, { address });
-    return EXIT_CODES.ok;
   },
-};
+});
 
-export const bridgeType: Command = {
-  name: 'bridge-type',
-  summary: 'print the type of the bridge, which is always "bridge"',
-  usage: ['bridge-type'],
-  async run(args, context) {
-    expectNoArgs(args);
+export const bridgeType = defineCommand({
+  command: 'bridge-type',
+  describe: 'print the type of the bridge, which is always "bridge"',
+  async handler({ context }) {
     printResult(context, 'bridge\n', { type: 'bridge' });
-    return EXIT_CODES.ok;
   },
-};
+});

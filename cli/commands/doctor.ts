@@ -4,43 +4,44 @@ import { formatProblemLines } from '../../api/problem-list.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { compareSeverities, type Problem } from '../../core/problem.js';
 import { getTargetPortOrDefault, parseTargetAddress } from '../../core/target-address.js';
-import { type Command, printResult } from '../command-interface.js';
+import { optional } from '../argument-types.js';
+import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { runDoctorChecks } from '../doctor/checks.js';
 import { createDoctorDataSources } from '../doctor/sources.js';
-import { CommandUsageError, EXIT_CODES } from '../exit.js';
-import { parseCommandArgs } from '../parse-args.js';
+import { EXIT_CODES } from '../exit.js';
 
 const LABELS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;
 
-export const doctor: Command = {
-  name: 'doctor',
-  summary: 'check this host and its connections, and suggest fixes',
-  usage: ['doctor [HOST]'],
-  options: [['HOST', 'also check whether a router responds on this remote host']],
-  async run(args, context) {
-    const { positionals } = await parseCommandArgs(args);
-    const [name = null, ...others] = positionals;
-    if (others.length > 0)
-      throw new CommandUsageError(`expected one host, got ${positionals.join(' ')}`);
-    if (name !== null) getTargetPortOrDefault(parseTargetAddress(name), DEFAULT_MESH_PORT);
-    const results = await runDoctorChecks(
-      createDoctorDataSources(context),
-      name,
-      context.host.isRoot,
-    );
-    const problems = results
-      .filter(({ severity }) => severity !== 'ok')
-      .sort((a, b) => compareSeverities(a.severity, b.severity));
-    const passed = results.filter(({ severity }) => severity === 'ok');
-    const verdict = summarise(problems);
-    printResult(
-      context,
-      `${results.map(formatResult).join('')}\n${verdict ?? 'No faults found.'}\n`,
-      { problems, passed },
-    );
-    return verdict === null ? EXIT_CODES.ok : EXIT_CODES.failed;
+export const doctor = defineCommand({
+  command: 'doctor [HOST]',
+  describe: 'check this host and its connections, and suggest fixes',
+  builder: (yargs) =>
+    yargs.positional('HOST', optional('also check whether a router responds on this remote host')),
+  async handler({ context, setExitCode, HOST: name = null }) {
+    setExitCode(await runDoctor(name, context));
   },
-};
+});
+
+/** Runs the checks, prints the results, and returns the exit code. */
+export async function runDoctor(name: string | null, context: CommandContext): Promise<number> {
+  if (name !== null) getTargetPortOrDefault(parseTargetAddress(name), DEFAULT_MESH_PORT);
+  const results = await runDoctorChecks(
+    createDoctorDataSources(context),
+    name,
+    context.host.isRoot,
+  );
+  const problems = results
+    .filter(({ severity }) => severity !== 'ok')
+    .sort((a, b) => compareSeverities(a.severity, b.severity));
+  const passed = results.filter(({ severity }) => severity === 'ok');
+  const verdict = summarise(problems);
+  printResult(
+    context,
+    `${results.map(formatResult).join('')}\n${verdict ?? 'No faults found.'}\n`,
+    { problems, passed },
+  );
+  return verdict === null ? EXIT_CODES.ok : EXIT_CODES.failed;
+}
 
 /**
  * Builds the last line of the `weave doctor` output, which says how many faults were found and how

@@ -11,50 +11,52 @@ import {
   REMOVE_ADDRESS_HELP,
   splitAddressArguments,
 } from '../address-arguments.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandUsageError, EXIT_CODES } from '../exit.js';
-import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
+import { flag, list, singleValue } from '../argument-types.js';
+import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
+import { CommandUsageError } from '../exit.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 import { assertDnsEnabled } from './dns.js';
 
-export const expose: Command = {
-  name: 'expose',
-  summary: 'give this host an overlay address and let its LAN route into the overlay',
-  usage: ['expose [ADDRESS...] [--closed] [--without-masquerade] [--anycast] [-h FQDN]'],
-  options: [
-    ADDRESS_HELP,
-    ['--closed', 'do not let other machines route into the overlay through this host'],
-    ['--without-masquerade', 'do not masquerade traffic from workloads to other networks'],
-    ['--anycast', 'allow other hosts or workloads to use the same address'],
-    ['-h FQDN', 'DNS name to register for the exposed addresses'],
-  ],
-  async run(args, context) {
-    const { addresses: requested, rest } = splitAddressArguments(args);
-    const { positionals, switches, values } = await parseCommandArgs(rest, {
-      switches: ['closed', 'without-masquerade', 'anycast'],
-      values: ['h'],
-    });
-    expectNoArgs(positionals);
-    const [name, ...others] = values.get('h') ?? [];
-    if (others.length > 0) throw new CommandUsageError('-h may be given only once');
+const addressList = (describe: string) => ({
+  ...list(describe),
+  coerce: (words: string[]) => {
+    const { addresses, rest } = splitAddressArguments(words);
+    if (rest.length > 0) throw new CommandUsageError(`unexpected argument ${rest[0]}`);
+    return addresses;
+  },
+});
+
+export const expose = defineCommand({
+  command: 'expose [ADDRESS..]',
+  describe: 'give this host an overlay address and let its LAN route into the overlay',
+  builder: (yargs) =>
+    yargs
+      .positional('ADDRESS', addressList(ADDRESS_HELP))
+      .option('closed', flag('do not let other machines route into the overlay through this host'))
+      .option(
+        'without-masquerade',
+        flag('do not masquerade traffic from workloads to other networks'),
+      )
+      .option('anycast', flag('allow other hosts or workloads to use the same address'))
+      .option('h', singleValue('-h', 'FQDN: DNS name to register for the exposed addresses')),
+  async handler({ context, ADDRESS: requested, h: name, ...args }) {
     if (name !== undefined) {
       parseHostName(name);
       await assertDnsEnabled('-h', context);
     }
-    const masquerade = !switches.has('without-masquerade');
-    const anycast = switches.has('anycast') ? { anycast: true } : {};
+    const masquerade = !args['without-masquerade'];
+    const anycast = args.anycast ? { anycast: true } : {};
     const request = context.router.call(WorkloadEndpoints.expose, {
       addresses: requested,
       masquerade,
       ...anycast,
-      ...(switches.has('closed') && { open: false }),
+      ...(args.closed && { open: false }),
     });
     const { addresses } = await awaitAddressAllocation(context, request);
     if (name !== undefined) for (const cidr of addresses) await addName(name, cidr, context);
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    return EXIT_CODES.ok;
   },
-};
+});
 
 /** Registers a DNS name for one of this host's overlay addresses. */
 async function addName(name: string, cidr: string, context: CommandContext): Promise<void> {
@@ -63,19 +65,15 @@ async function addName(name: string, cidr: string, context: CommandContext): Pro
   await context.router.addName(record, { checkAlive: false });
 }
 
-export const hide: Command = {
-  name: 'hide',
-  summary: "remove this host's overlay addresses",
-  usage: ['hide [ADDRESS...]'],
-  options: [REMOVE_ADDRESS_HELP],
-  async run(args, context) {
-    const { addresses: requested, rest } = splitAddressArguments(args);
-    expectNoArgs(rest);
+export const hide = defineCommand({
+  command: 'hide [ADDRESS..]',
+  describe: "remove this host's overlay addresses",
+  builder: (yargs) => yargs.positional('ADDRESS', addressList(REMOVE_ADDRESS_HELP)),
+  async handler({ context, ADDRESS: requested }) {
     const { addresses, error } = await context.router.call(WorkloadEndpoints.hide, {
       addresses: requested,
     });
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
     if (error !== undefined) context.note(`Note: ${error}`);
-    return EXIT_CODES.ok;
   },
-};
+});

@@ -2,59 +2,58 @@
 
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { formatProblem } from '../../core/problem.js';
-import { type Command, printResult } from '../command-interface.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from '../exit.js';
-import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
+import { flag, list } from '../argument-types.js';
+import { defineCommand, printResult } from '../command-interface.js';
+import { CliCommandError, EXIT_CODES, toCliCommandError } from '../exit.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 
 const OWNS_NOTHING =
   "owns no addresses, so there is nothing to do; 'weave status ipam' lists the owners";
 const NO_PROBLEMS = 'No pending requests, no problems found.';
 
-export const ipam: Command = {
-  name: 'ipam',
-  summary: 'show pending address requests and IPAM problems',
-  usage: ['ipam check'],
-  async run(args, context) {
-    if (args.length !== 1 || args[0] !== 'check')
-      throw new CommandUsageError("expected 'ipam check'");
+const check = defineCommand({
+  command: 'check',
+  describe: 'show pending address requests and IPAM problems',
+  async handler({ context }) {
     const { problems } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     const sentences = problems.length === 0 ? [NO_PROBLEMS] : problems.map(formatProblem);
     printResult(context, sentences.map((sentence) => `${sentence}\n`).join(''), { problems });
-    return EXIT_CODES.ok;
   },
-};
+});
 
-export const prime: Command = {
-  name: 'prime',
-  summary: 'wait until IPAM is ready to allocate IP addresses',
-  usage: ['prime'],
-  async run(args, context) {
-    expectNoArgs(args);
+export const ipam = defineCommand({
+  command: 'ipam',
+  describe: check.describe,
+  builder: (yargs) => yargs.command(check).demandCommand(1, "expected 'ipam check'"),
+  handler: () => {},
+});
+
+export const prime = defineCommand({
+  command: 'prime',
+  describe: 'wait until IPAM is ready to allocate IP addresses',
+  async handler({ context }) {
     await awaitAddressAllocation(context, context.router.waitForAllocator());
     printResult(context, '', { ready: true });
-    return EXIT_CODES.ok;
   },
-};
+});
 
-export const rmpeer: Command = {
-  name: 'rmpeer',
-  summary: 'reclaim the IP addresses of peers that have permanently left the network',
-  usage: ['rmpeer [--force] PEER...'],
-  options: [
-    ['PEER', 'peer name or nickname'],
-    [
-      '--force',
-      'proceed even if this host cannot confirm that the peer is down; use only as a last resort',
-    ],
-  ],
-  async run(args, context) {
-    const { positionals: peers, switches } = await parseCommandArgs(args, { switches: ['force'] });
-    if (peers.length === 0) throw new CommandUsageError('expected a peer');
+export const rmpeer = defineCommand({
+  command: 'rmpeer <PEER..>',
+  describe: 'reclaim the IP addresses of peers that have permanently left the network',
+  builder: (yargs) =>
+    yargs
+      .positional('PEER', list('peer name or nickname'))
+      .option(
+        'force',
+        flag(
+          'proceed even if this host cannot confirm that the peer is down; use only as a last resort',
+        ),
+      ),
+  async handler({ context, PEER: peers, force = false }) {
     const failures = new Set<string>();
     for (const peer of peers) {
       try {
-        const text = await context.router.removePeer(peer, { force: switches.has('force') });
+        const text = await context.router.removePeer(peer, { force });
         if (text.startsWith('0 IPs')) failures.add(`${peer} ${OWNS_NOTHING}`);
         else printResult(context, text, { peer, answer: text.trimEnd() });
       } catch (error) {
@@ -63,7 +62,7 @@ export const rmpeer: Command = {
         failures.add(failure.message.trimEnd());
       }
     }
-    if (failures.size === 0) return EXIT_CODES.ok;
+    if (failures.size === 0) return;
     throw new CliCommandError(EXIT_CODES.failed, [...failures].join('\n'));
   },
-};
+});

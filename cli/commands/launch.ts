@@ -6,12 +6,12 @@
  */
 import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
+import { list, optional } from '../argument-types.js';
+import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';
 import { isAwaitingFirstPeer } from '../doctor/firewall-checks.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
 import { waitForFirstPeerConnection } from '../first-connection.js';
-import { formatCommandHelp } from '../help.js';
 import type { LaunchRequest } from '../host-actions.js';
 import { formatJoinCommand, requestJoinInvitation } from '../issue-token.js';
 import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
@@ -75,30 +75,40 @@ export function checkHostRequirements({ host }: Pick<CommandContext, 'host'>): v
   if (unmet !== null) throw new CliCommandError(EXIT_CODES.failed, unmet);
 }
 
-export const launch: Command = {
-  name: 'launch',
-  summary: 'start the router and wait until it responds',
-  usage: ['launch [--password-file FILE] [--log-file FILE] [OPTION...] [PEER...]'],
-  options: [
-    ['PEER', 'HOST[:PORT] of a router to connect to'],
-    ['--password-file FILE', 'read the network password from this file'],
-    ['--log-file FILE', `router log file on a host without systemd (default: ${DEFAULT_LOG_PATH})`],
-    ['--take-over', 'replace the running router; traffic pauses for about a second'],
-    ['--no-restart', 'do not start the router at boot'],
-    ['OPTION', "any router option; see 'weaver --help'"],
-  ],
-  async run(args, context) {
-    const exitCode = await launchRouter(args, context);
-    const isQuery = args.includes('--help') || args.includes('--check-config');
-    if (exitCode !== EXIT_CODES.ok || isQuery) return exitCode;
+export const launch = defineCommand({
+  command: 'launch [OPTION] [PEER..]',
+  describe: 'start the router and wait until it responds',
+  builder: (yargs) =>
+    yargs
+      .strict(false)
+      .usage('$0 launch [OPTION..] [PEER..]')
+      .positional('OPTION', optional("any router option; see 'weaver --help'"))
+      .positional('PEER', list('HOST[:PORT] of a router to connect to'))
+      .option('password-file', {
+        type: 'string',
+        describe: 'FILE: read the network password from this file',
+      })
+      .option('log-file', {
+        type: 'string',
+        describe: `FILE: router log file on a host without systemd (default: ${DEFAULT_LOG_PATH})`,
+      })
+      .option('take-over', {
+        type: 'boolean',
+        describe: 'replace the running router; traffic pauses for about a second',
+      })
+      .option('no-restart', { type: 'boolean', describe: 'do not start the router at boot' }),
+  async handler({ context, setExitCode, rawArgs }) {
+    const exitCode = await launchRouter(rawArgs, context);
+    if (exitCode !== EXIT_CODES.ok || rawArgs.includes('--check-config'))
+      return setExitCode(exitCode);
     const report = await context.router.report().catch((error: unknown) => {
       // The router of a cloned VM restarts itself to take a new peer name.
       if (error instanceof RouterUnreachableError) return null;
       throw error;
     });
-    if (report === null) return exitCode;
+    if (report === null) return;
     if (isAwaitingFirstPeer(report)) await warnIfUnjoinable(report.Router.Port, context);
-    if (!context.host.isTerminal || context.json) return exitCode;
+    if (!context.host.isTerminal || context.json) return;
     const { Targets: targets } = report.Router;
     const hasPeers = targets !== null && targets.length > 0;
     const fault = hasPeers ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS) : null;
@@ -106,9 +116,8 @@ export const launch: Command = {
     else context.note(`The router is running, but has not connected to any peer yet.\n${fault}`);
     const thisHost = await waitAndDescribeOverlayAddress(context);
     if (thisHost !== null) context.note(thisHost);
-    return exitCode;
   },
-};
+});
 
 async function showJoinLine(context: CommandContext): Promise<void> {
   try {
@@ -135,11 +144,6 @@ export async function launchRouter(
 ): Promise<number> {
   const { host } = context;
   const request = parseLaunchRequest(args, context);
-  if (args.includes('--help')) {
-    // Append the router's own option list to the help.
-    context.stdout(`${formatCommandHelp(launch)}\n${host.checkOptions(request).stdout}`);
-    return EXIT_CODES.ok;
-  }
   // Check that the user is root before checking whether a router is already running, because the
   // second check is only reliable when it runs as root.
   if (!host.isRoot) {

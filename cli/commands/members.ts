@@ -3,6 +3,8 @@
  * print a preview from the router, ask for confirmation, and then have the router apply it.
  * `weave rename` changes the name in a host's certificate.
  */
+
+import type { Argv } from 'yargs';
 import { quoteNickname } from '../../api/host-labels.js';
 import {
   CHANGE_MEMBERS_ENDPOINT,
@@ -12,65 +14,72 @@ import {
 } from '../../api/members.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { parseDuration } from '../../core/duration.js';
-import { type Command, type CommandContext, joinLines, printResult } from '../command-interface.js';
+import { flag, list, required, value } from '../argument-types.js';
+import {
+  type ArgsOf,
+  type CommandContext,
+  defineCommand,
+  type HandlerArgs,
+  joinLines,
+  printResult,
+} from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { formatChangePreview, formatChangeResult, listLabels } from '../member-change-text.js';
-import { type ParsedCommandArgs, parseCommandArgs } from '../parse-args.js';
 
-const OPTION_SPEC = { switches: ['yes', 'force'], values: ['since'] } as const;
-const SHARED_OPTIONS = [
-  [
-    '--since TIME',
-    "change the password, and drop the hosts, rules and routes that this host first saw after TIME, such as 2h, 3d or '2026-12-20 14:00'",
-  ],
-  ['--force', 'make this worker the only admin of a new password; all other hosts must join again'],
-  ['--yes', 'do not ask for confirmation'],
-] as const;
+/** Declares the options that `remove` and `password rotate` share. */
+const declareChangeOptions = (yargs: Argv<HandlerArgs>) =>
+  yargs
+    .option(
+      'since',
+      value(
+        "TIME: change the password, and drop the hosts, rules and routes that this host first saw after TIME, such as 2h, 3d or '2026-12-20 14:00'",
+      ),
+    )
+    .option(
+      'force',
+      flag('make this worker the only admin of a new password; all other hosts must join again'),
+    )
+    .option('yes', flag('do not ask for confirmation'));
+
+type ChangeArgs = ArgsOf<typeof declareChangeOptions>;
 
 /** Matches a date with an optional time of day and an optional time zone. */
 const TIMESTAMP = /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?)(Z|[+-]\d\d:\d\d)?)?$/;
 
-export const remove: Command = {
-  name: 'remove',
-  summary: 'permanently remove hosts from the network',
-  usage: ['remove [--yes] [--since TIME] [--force] HOST...'],
-  options: [
-    [
+export const remove = defineCommand({
+  command: 'remove <HOST..>',
+  describe: 'permanently remove hosts from the network',
+  builder: (yargs) =>
+    declareChangeOptions(yargs).positional(
       'HOST',
-      "name, overlay address, peer name or fingerprint, as shown by 'weave status members'; removing an admin also changes the password",
-    ],
-    ...SHARED_OPTIONS,
-  ],
-  async run(args, context) {
-    const parsed = await parseCommandArgs(args, OPTION_SPEC);
-    if (parsed.positionals.length === 0) throw new CommandUsageError('expected a host');
-    const options = readOptions(parsed);
+      list(
+        "name, overlay address, peer name or fingerprint, as shown by 'weave status members'; removing an admin also changes the password",
+      ),
+    ),
+  async handler(args) {
+    const { context, HOST: hosts, yes = false } = args;
+    const options = readOptions(args);
     const report = await context.router.report();
-    const peers = new Set(parsed.positionals.map((query) => findHost(query, report)));
-    await changeMembers({ remove: [...peers], ...options }, parsed.switches.has('yes'), context);
-    return EXIT_CODES.ok;
+    const peers = new Set(hosts.map((query) => findHost(query, report)));
+    await changeMembers({ remove: [...peers], ...options }, yes, context);
   },
-};
+});
 
-export const rename: Command = {
-  name: 'rename',
-  summary: "change the name in a host's certificate",
-  usage: ['rename [--force] HOST NAME'],
-  options: [
-    ['HOST', "name, peer name or fingerprint, as shown by 'weave status members'"],
-    ['NAME', 'the new name for DNS, rules and commands'],
-    ['--force', 'take the name even if it has DNS records, which then stop resolving'],
-  ],
-  async run(args, context) {
-    const { positionals, switches } = await parseCommandArgs(args, { switches: ['force'] });
-    const [host, name, ...rest] = positionals;
-    if (host === undefined || name === undefined || rest.length > 0) {
-      throw new CommandUsageError('expected a host and its new name');
-    }
+export const rename = defineCommand({
+  command: 'rename <HOST> <NAME>',
+  describe: "change the name in a host's certificate",
+  builder: (yargs) =>
+    yargs
+      .positional(
+        'HOST',
+        required("name, peer name or fingerprint, as shown by 'weave status members'"),
+      )
+      .positional('NAME', required('the new name for DNS, rules and commands'))
+      .option('force', flag('take the name even if it has DNS records, which then stop resolving')),
+  async handler({ context, HOST: host, NAME: name, force = false }) {
     const report = await context.router.report();
     // Without members, the router's error explains how to rename a host.
     const peer = report.WeaveNet?.Members ? findHost(host, report) : host;
-    const force = switches.has('force');
     const reply = await context.router.call(RENAME_HOST_ENDPOINT, { peer, name, force });
     printResult(context, `${peer} is now named ${name}.\n`, reply);
     if (reply.formerNameInRules !== null) {
@@ -78,37 +87,33 @@ export const rename: Command = {
         `The rules for ${reply.formerNameInRules} still protect this host, but no longer let it reach others. Add rules for ${name} with 'weave allow', then remove the old ones.`,
       );
     }
-    return EXIT_CODES.ok;
   },
-};
+});
 
-export const password: Command = {
-  name: 'password',
-  summary: 'change the network password without downtime',
-  usage: ['password rotate [--yes] [--since TIME] [--force]'],
-  options: [
-    [
-      'rotate',
-      'generate a new password; connections stay up, the other admins become workers, and join tokens are revoked',
-    ],
-    ...SHARED_OPTIONS,
-  ],
-  async run(args, context) {
-    const parsed = await parseCommandArgs(args, OPTION_SPEC);
-    if (parsed.positionals.join(' ') !== 'rotate') throw new CommandUsageError("expected 'rotate'");
-    const request = { remove: [], ...readOptions(parsed) };
-    await changeMembers(request, parsed.switches.has('yes'), context);
-    return EXIT_CODES.ok;
-  },
-};
+const rotate = defineCommand({
+  command: 'rotate',
+  describe:
+    'generate a new password; connections stay up, the other admins become workers, and join tokens are revoked',
+  builder: declareChangeOptions,
+  handler: (args) =>
+    changeMembers({ remove: [], ...readOptions(args) }, args.yes ?? false, args.context),
+});
+
+export const password = defineCommand({
+  command: 'password',
+  describe: 'change the network password without downtime',
+  // Keep `password --yes rotate` from reading the subcommand as the option's value.
+  builder: (yargs) =>
+    yargs.nargs({ yes: 0, force: 0 }).command(rotate).demandCommand(1, "expected 'rotate'"),
+  handler: () => {},
+});
 
 function readOptions({
-  switches,
-  values,
-}: ParsedCommandArgs): Pick<ChangeMembersRequest, 'force' | 'since'> {
-  const since = values.get('since')?.at(-1);
+  force = false,
+  since,
+}: ChangeArgs): Pick<ChangeMembersRequest, 'force' | 'since'> {
   return {
-    force: switches.has('force'),
+    force,
     since: since === undefined ? undefined : new Date(parseSinceMs(since)).toISOString(),
   };
 }

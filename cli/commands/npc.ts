@@ -1,28 +1,32 @@
 /** `weave npc explain` and `weave status npc` show the Kubernetes network policies on this host. */
 import { PolicyEndpoints } from '../../api/policies.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandUsageError, EXIT_CODES } from '../exit.js';
-import { parseCommandArgs } from '../parse-args.js';
+import { optional, required } from '../argument-types.js';
+import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 
-export const npc: Command = {
-  name: 'npc',
-  summary: 'explain whether network policies allow a connection',
-  usage: ['npc explain FROM TO [PORT[/tcp|udp|sctp]]'],
-  options: [['FROM, TO', 'a pod (NAMESPACE/NAME), an address or another workload']],
-  async run(args, context) {
-    const [verb, from, to, port = '', ...others] = (await parseCommandArgs(args)).positionals;
-    if (verb !== 'explain' || from === undefined || to === undefined || others.length > 0) {
-      throw new CommandUsageError("expected 'npc explain FROM TO [PORT]'");
-    }
+const explain = defineCommand({
+  command: 'explain <FROM> <TO> [PORT]',
+  describe: 'explain whether network policies allow a connection',
+  builder: (yargs) =>
+    yargs
+      .positional('FROM', required('a pod (NAMESPACE/NAME), an address or another workload'))
+      .positional('TO', required('the destination, in the same forms'))
+      .positional('PORT', optional('PORT[/tcp|udp|sctp]')),
+  async handler({ context, FROM: from, TO: to, PORT: port = '' }) {
     const reply = await context.router.call(PolicyEndpoints.explain, { from, to, port });
     printResult(context, reply.lines.map((line) => `${line}\n`).join(''), reply);
-    return EXIT_CODES.ok;
   },
-};
+});
+
+export const npc = defineCommand({
+  command: 'npc',
+  describe: explain.describe,
+  builder: (yargs) =>
+    yargs.command(explain).demandCommand(1, "expected 'npc explain FROM TO [PORT]'"),
+  handler: () => {},
+});
 
 /** Prints the network policy status, as text or as JSON. */
-export async function printPolicyStatus({ router, json, stdout }: CommandContext): Promise<number> {
+export async function printPolicyStatus({ router, json, stdout }: CommandContext): Promise<void> {
   if (json) stdout(`${JSON.stringify(await router.call(PolicyEndpoints.report, {}))}\n`);
   else stdout(await router.policyStatus());
-  return EXIT_CODES.ok;
 }

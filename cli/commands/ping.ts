@@ -15,12 +15,12 @@ import {
 import { formatSetMtuCommand, suggestWorkloadMtu } from '../../api/problem-list.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
+import { flag, numberValue, required } from '../argument-types.js';
 import { checkLiveness } from '../check-liveness.js';
-import type { Command, CommandContext } from '../command-interface.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
+import { type CommandContext, defineCommand } from '../command-interface.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 import { assertOnOverlay } from '../external-address.js';
 import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
-import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 
 const DEFAULT_COUNT = 4;
 const MAX_COUNT = 10_000;
@@ -35,34 +35,45 @@ const SWEEP_INTERVAL_MS = 20;
  */
 const SEARCH_WIDTH = 16;
 
-export const ping: Command = {
-  name: 'ping',
-  summary: 'measure latency, loss and path MTU to a host or workload',
-  usage: ['ping [OPTION...] HOST', 'ping [OPTION...] ADDRESS|WORKLOAD|NAME'],
-  options: [
-    ['HOST', 'a peer, by nickname, peer name or IP address'],
-    ['ADDRESS', 'an overlay address, a workload name or a DNS name'],
-    ['--count N', `number of probes (default: ${DEFAULT_COUNT})`],
-    ['--interval SECONDS', 'time between probes (default: 1)'],
-    ['--size BYTES', `packet size (default: ${DEFAULT_BYTES}; hosts only)`],
-    ['--sweep', 'find the largest packet that gets through'],
-  ],
-  async run(args, context) {
-    const { positionals, switches, values } = await parseCommandArgs(args, {
-      switches: ['sweep'],
-      values: ['count', 'interval', 'size'],
-    });
-    if (switches.has('sweep') && values.size > 0) {
-      throw new CommandUsageError(
-        '--sweep chooses its own probes; omit --count, --interval and --size',
-      );
-    }
-    const targetName = expectOneArg(positionals, 'a host, an address or a workload');
-    const number = (name: string, defaultValue: number, least: number, most: number): number =>
-      parseNumberOption(name, values.get(name)?.at(-1), defaultValue, least, most);
-    const count = Math.round(number('count', DEFAULT_COUNT, 1, MAX_COUNT));
-    const intervalMs = 1000 * number('interval', 1, 0.01, 3600);
-    const bytes = Math.round(number('size', DEFAULT_BYTES, MIN_PING_BYTES, MAX_PING_BYTES));
+export const ping = defineCommand({
+  command: 'ping <TARGET>',
+  describe: 'measure latency, loss and path MTU to a host or workload',
+  builder: (yargs) =>
+    yargs
+      .positional(
+        'TARGET',
+        required(
+          'a host (nickname, peer name or IP address), an overlay address, a workload name or a DNS name',
+        ),
+      )
+      .option(
+        'count',
+        numberValue('--count', `N: number of probes (default: ${DEFAULT_COUNT})`, 1, MAX_COUNT),
+      )
+      .option(
+        'interval',
+        numberValue('--interval', 'SECONDS: time between probes (default: 1)', 0.01, 3600),
+      )
+      .option(
+        'size',
+        numberValue(
+          '--size',
+          `BYTES: packet size (default: ${DEFAULT_BYTES}; hosts only)`,
+          MIN_PING_BYTES,
+          MAX_PING_BYTES,
+        ),
+      )
+      .option('sweep', flag('find the largest packet that gets through'))
+      .conflicts('sweep', ['count', 'interval', 'size']),
+  async handler({
+    context,
+    setExitCode,
+    TARGET: targetName,
+    count = DEFAULT_COUNT,
+    interval = 1,
+    size = DEFAULT_BYTES,
+    sweep,
+  }) {
     const { router } = context;
     const target = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: targetName });
     let report = await router.report();
@@ -73,29 +84,13 @@ export const ping: Command = {
     }
     await assertOnOverlay(target, report, context);
     const run = new PingSession(context, report, target);
-    if (switches.has('sweep')) return await run.sweep();
-    return await run.series(count, intervalMs, bytes);
+    setExitCode(
+      await (sweep
+        ? run.sweep()
+        : run.series(Math.round(count), 1000 * interval, Math.round(size))),
+    );
   },
-};
-
-/**
- * Parses a numeric option, or returns the default if the option was not given.
- * @throws {CommandUsageError} If the value is not a number within the range.
- */
-function parseNumberOption(
-  name: string,
-  text: string | undefined,
-  defaultValue: number,
-  least: number,
-  most: number,
-): number {
-  if (text === undefined) return defaultValue;
-  const value = text.trim() === '' ? Number.NaN : Number(text);
-  if (value >= least && value <= most) return value;
-  throw new CommandUsageError(
-    `--${name}: expected a number from ${least} to ${most}, got "${text}"`,
-  );
-}
+});
 
 interface SweepResult {
   readonly bytes: number;

@@ -12,16 +12,14 @@ import {
 } from '../../api/find-endpoint.js';
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
-import { type Command, printResult } from '../command-interface.js';
-import { EXIT_CODES } from '../exit.js';
-import { parseCommandArgs } from '../parse-args.js';
+import { list } from '../argument-types.js';
+import { defineCommand, printResult } from '../command-interface.js';
 
-export const ps: Command = {
-  name: 'ps',
-  summary: 'list attached workloads with MAC and IP addresses',
-  usage: ['ps [WORKLOAD...]'],
-  async run(args, context) {
-    const { positionals: names } = await parseCommandArgs(args);
+export const ps = defineCommand({
+  command: 'ps [WORKLOAD..]',
+  describe: 'list attached workloads with MAC and IP addresses',
+  builder: (yargs) => yargs.positional('WORKLOAD', list('the workloads to list (default: all)')),
+  async handler({ context, WORKLOAD: names }) {
     const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
     const line = (
       attachment: WorkloadAttachmentInfo,
@@ -34,7 +32,7 @@ export const ps: Command = {
         attachments.map((attachment) => `${line(attachment)}\n`).join(''),
         attachments,
       );
-      return EXIT_CODES.ok;
+      return;
     }
     const chosen = names.map((name) => findAttachments(attachments, name));
     // Like Weave Net 2, print an empty line for a workload that is not attached.
@@ -50,6 +48,5 @@ export const ps: Command = {
       return `${lines.join('\n')}\n`;
     });
     printResult(context, text.join(''), chosen.flat());
-    return EXIT_CODES.ok;
   },
-};
+});

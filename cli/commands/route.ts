@@ -10,100 +10,135 @@ import type {
 } from '../../api/rules.js';
 import { EXIT_ROUTE, formatReturnRouteAdvice, LanRouteEndpoints } from '../../api/rules.js';
 import { formatProblem } from '../../core/problem.js';
-import { type Command, joinLines, printResult } from '../command-interface.js';
+import { flag, required, value } from '../argument-types.js';
+import {
+  type CommandContext,
+  defineCommand,
+  joinLines,
+  printResult,
+} from '../command-interface.js';
 import { checkRoutes } from '../doctor/route-checks.js';
-import { CommandUsageError, EXIT_CODES } from '../exit.js';
-import { parseCommandArgs } from '../parse-args.js';
 import { waitForGossipAndFetchReport, warnIfUnconfirmed } from './allow.js';
 
-export const route: Command = {
-  name: 'route',
-  summary: 'advertise an external network through this host, or list advertised routes',
-  usage: [
-    'route',
-    'route add NETWORK [--site NAME] [--no-masquerade]',
-    'route remove NETWORK',
-    'route accept NETWORK',
-    'route decline NETWORK',
-    'route approve NETWORK HOST',
-    'route revoke NETWORK HOST',
-    'route use HOST',
-  ],
-  options: [
-    ['NETWORK', 'an IPv4 network that the gateway has a route to, such as 192.168.1.0/24'],
-    [EXIT_ROUTE, 'in place of NETWORK, lets other hosts reach the Internet through this host'],
-    ['--site NAME', 'lets gateways with the same site name take over from each other'],
-    ['--no-masquerade', 'keeps source addresses, so that the network can connect to workloads'],
-    ['HOST', 'the nickname or peer name of a gateway, or of the exit node to use'],
-    [NO_EXIT_NODE, 'in place of HOST, stops sending Internet traffic through an exit node'],
-  ],
-  async run(args, context) {
-    const { positionals, values, switches } = await parseCommandArgs(args, {
-      values: ['site'],
-      switches: ['no-masquerade'],
-    });
-    const masquerade = !switches.has('no-masquerade');
-    if (!masquerade && positionals[0] !== 'add') {
-      throw new CommandUsageError("--no-masquerade only applies to 'add NETWORK'");
-    }
-    const { router } = context;
-    const [action, host] = positionals;
-    if (action === 'use' && host !== undefined && args.length === 2) {
-      const reply = await router.call(ExitNodeEndpoints.use, { host });
-      printResult(context, joinLines([`${reply.summary}.`]), reply);
-      return EXIT_CODES.ok;
-    }
-    const change = args.length === 0 ? null : parseChange(positionals, values.get('site')?.at(-1));
-    if (change !== null) {
-      const { isSigned } = await router.call(LanRouteEndpoints.change, { ...change, masquerade });
-      const report = await waitForGossipAndFetchReport(context);
-      if (isSigned) await warnIfUnconfirmed(report, context);
-    }
-    const routes = await router.call(LanRouteEndpoints.list, {});
-    if (change?.network === EXIT_ROUTE) {
-      printResult(context, joinLines([change.action === 'add' ? EXIT_ADDED : EXIT_REMOVED]), {
-        routes,
-      });
-      return EXIT_CODES.ok;
-    }
-    // Right after a change, the other hosts may not have applied it yet, so probes would mislead.
-    const report = change === null ? await router.report() : null;
-    const checks = report === null ? [] : await checkRoutes(router, report);
-    const exitNodes = report?.WeaveNet?.ExitNodes?.Offers;
-    const lines = routes.flatMap(routeLines);
-    for (const { Name, NickName } of exitNodes ?? []) {
-      lines.push(
-        `${NickName} is an exit node. To use it from another host, run: weave route use ${Name}`,
-      );
-    }
-    if (lines.length === 0) lines.push('No routes are advertised.');
-    const results = checks.map(
-      (one) => `  ${one.severity === 'fault' ? 'FAULT: ' : ''}${formatProblem(one)}`,
-    );
-    const checked = results.length === 0 ? [] : ['On this host:', ...results];
-    printResult(context, joinLines([...lines, ...checked]), { routes, exitNodes, checks });
-    return EXIT_CODES.ok;
+const NETWORK = required(
+  `an IPv4 network that the gateway has a route to, such as 192.168.1.0/24, or '${EXIT_ROUTE}' to let other hosts reach the Internet through this host`,
+);
+
+const add = defineCommand({
+  command: 'add <NETWORK>',
+  describe: 'advertise a network through this host',
+  builder: (yargs) =>
+    yargs
+      .positional('NETWORK', NETWORK)
+      .option(
+        'site',
+        value('NAME: lets gateways with the same site name take over from each other'),
+      )
+      .option(
+        'no-masquerade',
+        flag('keeps source addresses, so that the network can connect to workloads'),
+      ),
+  handler: ({ context, NETWORK: network, site, 'no-masquerade': keepsSource }) =>
+    changeAndListRoutes(
+      { action: 'add', network, ...(site && { site }), masquerade: !keepsSource },
+      context,
+    ),
+});
+
+const networkCommand = (action: 'remove' | 'accept' | 'decline', describe: string) =>
+  defineCommand({
+    command: `${action} <NETWORK>`,
+    describe,
+    builder: (yargs) => yargs.positional('NETWORK', NETWORK),
+    handler: ({ context, NETWORK: network }) => changeAndListRoutes({ action, network }, context),
+  });
+
+const gatewayCommand = (action: 'approve' | 'revoke', describe: string) =>
+  defineCommand({
+    command: `${action} <NETWORK> <HOST>`,
+    describe,
+    builder: (yargs) =>
+      yargs
+        .positional('NETWORK', NETWORK)
+        .positional('HOST', required('the nickname or peer name of the gateway')),
+    handler: ({ context, NETWORK: network, HOST: gateway }) =>
+      changeAndListRoutes({ action, network, gateway }, context),
+  });
+
+const use = defineCommand({
+  command: 'use <HOST>',
+  describe: "send this host's Internet traffic through an exit node",
+  builder: (yargs) =>
+    yargs.positional(
+      'HOST',
+      required(
+        `the nickname or peer name of the exit node, or '${NO_EXIT_NODE}' to stop using one`,
+      ),
+    ),
+  async handler({ context, HOST: host }) {
+    const reply = await context.router.call(ExitNodeEndpoints.use, { host });
+    printResult(context, joinLines([`${reply.summary}.`]), reply);
   },
-};
+});
+
+export const route = defineCommand({
+  command: 'route',
+  describe: 'advertise an external network through this host, or list advertised routes',
+  builder: (yargs) =>
+    yargs
+      // Keep `route --no-masquerade add` from reading the subcommand as the option's value.
+      .nargs('no-masquerade', 0)
+      .command(add)
+      .command(networkCommand('remove', 'stop advertising a network through this host'))
+      .command(networkCommand('accept', 'use an advertised route on this host'))
+      .command(networkCommand('decline', 'do not use an advertised route on this host'))
+      .command(gatewayCommand('approve', 'allow a host to be a gateway to a network'))
+      .command(gatewayCommand('revoke', "withdraw a gateway's approval"))
+      .command(use),
+  handler: ({ context }) => changeAndListRoutes(null, context),
+});
+
+async function changeAndListRoutes(
+  change: LanRouteChangeRequest | null,
+  context: CommandContext,
+): Promise<void> {
+  const { router } = context;
+  if (change !== null) {
+    const { isSigned } = await router.call(LanRouteEndpoints.change, {
+      masquerade: true,
+      ...change,
+    });
+    const report = await waitForGossipAndFetchReport(context);
+    if (isSigned) await warnIfUnconfirmed(report, context);
+  }
+  const routes = await router.call(LanRouteEndpoints.list, {});
+  if (change?.network === EXIT_ROUTE) {
+    printResult(context, joinLines([change.action === 'add' ? EXIT_ADDED : EXIT_REMOVED]), {
+      routes,
+    });
+    return;
+  }
+  // Right after a change, the other hosts may not have applied it yet, so probes would mislead.
+  const report = change === null ? await router.report() : null;
+  const checks = report === null ? [] : await checkRoutes(router, report);
+  const exitNodes = report?.WeaveNet?.ExitNodes?.Offers;
+  const lines = routes.flatMap(routeLines);
+  for (const { Name, NickName } of exitNodes ?? []) {
+    lines.push(
+      `${NickName} is an exit node. To use it from another host, run: weave route use ${Name}`,
+    );
+  }
+  if (lines.length === 0) lines.push('No routes are advertised.');
+  const results = checks.map(
+    (one) => `  ${one.severity === 'fault' ? 'FAULT: ' : ''}${formatProblem(one)}`,
+  );
+  const checked = results.length === 0 ? [] : ['On this host:', ...results];
+  printResult(context, joinLines([...lines, ...checked]), { routes, exitNodes, checks });
+}
 
 const EXIT_ADDED =
   "This host now forwards other hosts' traffic to public addresses. To use it, run 'weave route use HOST' on another host, where HOST is this host's name.";
 const EXIT_REMOVED = "This host no longer forwards other hosts' traffic to public addresses.";
-
-function parseChange(args: readonly string[], site: string | undefined): LanRouteChangeRequest {
-  const [action, network = '', gateway] = args;
-  if (action === 'add' && args.length === 2) return { action, network, ...(site && { site }) };
-  if (site !== undefined) throw new CommandUsageError("--site only applies to 'add NETWORK'");
-  if ((action === 'remove' || action === 'accept' || action === 'decline') && args.length === 2) {
-    return { action, network };
-  }
-  if ((action === 'approve' || action === 'revoke') && args.length === 3) {
-    return { action, network, gateway };
-  }
-  throw new CommandUsageError(
-    "expected 'add NETWORK', 'remove NETWORK', 'accept NETWORK', 'decline NETWORK', 'approve NETWORK HOST', 'revoke NETWORK HOST' or 'use HOST'",
-  );
-}
 
 function describeApproval(network: string, info: RouteGatewayInfo): string {
   const { gateway, isOffered, approvedBy } = info;

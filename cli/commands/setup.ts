@@ -1,14 +1,12 @@
 /** `weave setup` installs the CNI plugin on this host. Source: docs/reference/cli.md 4. */
-import { type Command, printResult } from '../command-interface.js';
+import { defineCommand, printResult } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
-import { expectNoArgs } from '../parse-args.js';
 
-export const setup: Command = {
-  name: 'setup',
-  summary: "install the CNI plugin for this host's container runtimes",
-  usage: ['setup'],
-  async run(args, context) {
-    expectNoArgs(args);
+export const setup = defineCommand({
+  command: 'setup',
+  aliases: ['setup-cni'],
+  describe: "install the CNI plugin for this host's container runtimes",
+  async handler({ context }) {
     const { host, env, note } = context;
     if (!host.isRoot) {
       throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
@@ -25,6 +23,5 @@ export const setup: Command = {
     const notes = host.installCniPlugin(pluginDir, { hairpin });
     for (const text of notes) note(text);
     printResult(context, '', { notes });
-    return EXIT_CODES.ok;
   },
-};
+});

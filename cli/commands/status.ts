@@ -3,15 +3,15 @@ import { OverviewEndpoints } from '../../api/overview.js';
 import type { RouterClient } from '../../api/router-client.js';
 import { findClosestWord } from '../../core/did-you-mean.js';
 import { escapeUnprintable } from '../../core/text.js';
+import { flag, optional } from '../argument-types.js';
 import { checkLiveness } from '../check-liveness.js';
-import type { Command, CommandContext } from '../command-interface.js';
+import { type CommandContext, defineCommand } from '../command-interface.js';
 import {
   CliCommandError,
   EXIT_CODES,
   failIfRouterUnreachable,
   toCliCommandError,
 } from '../exit.js';
-import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { formatStatusSummary } from '../status-summary.js';
 import { printPolicyStatus } from './npc.js';
 
@@ -29,64 +29,80 @@ export const REPORT_FIELD_BY_STATUS_VIEW: ReadonlyMap<string, string> = new Map(
   ['ipam', '.IPAM'],
 ]);
 
-export const status: Command = {
-  name: 'status',
-  summary: 'show the health of the network, or details of one component',
-  usage: [
-    'status [--full]',
-    'status targets | connections | peers | members | multicast | dns | ipam | npc',
-  ],
-  options: [
-    [
-      '--full',
-      'show all services in the Weave Net 2 format (default when output is not a terminal)',
-    ],
-    ['targets', 'peers that the router is configured to connect to'],
-    ['connections', 'connections to other peers, with the reason for any failure'],
-    ['peers', 'all peers in the network and their connections'],
-    ['members', 'current and removed members of the network, with their key fingerprints'],
-    [
-      'multicast',
-      'multicast groups with their senders and listeners, and the hosts that receive all multicast traffic',
-    ],
-    ['dns', 'DNS records of workloads'],
-    ['ipam', 'address ranges and their owners'],
-    ['npc', 'network policies on this host'],
-  ],
-  async run(args, context) {
-    const { positionals, switches } = await parseCommandArgs(args, { switches: ['full'] });
-    const [view = null, ...others] = positionals;
-    expectNoArgs(others);
-    if (view === 'npc') return await printPolicyStatus(context);
-    if (view !== null && !REPORT_FIELD_BY_STATUS_VIEW.has(view)) {
-      // Scripts may match this error message, so its first part must stay the same as in Weave Net
-      // 2.
-      const near = findClosestWord(view, [...REPORT_FIELD_BY_STATUS_VIEW.keys(), 'npc']);
-      const hint = near === undefined ? '' : `; did you mean 'weave status ${near}'?`;
-      throw new CliCommandError(
-        EXIT_CODES.failed,
-        `Invalid 'weave status' sub-command: ${view}${hint}`,
-      );
-    }
-    const { router, host, json, stdout } = context;
-    await failIfRouterUnreachable(checkLiveness(context));
-    if (json) {
-      stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
-      return EXIT_CODES.ok;
-    }
-    // Always fetch the plain-text status, even when the health summary will be printed instead.
-    // This request determines the exit code, which must not depend on whether stdout is a terminal.
-    const body = await failIfRouterUnreachable(router.statusPage(view));
-    const text = view === null ? `\n${body}\n` : body;
-    if (host.terminalRows() === null) {
-      stdout(text);
-      return EXIT_CODES.ok;
-    }
-    const summary = view === null && !switches.has('full') ? await fetchSummary(context) : null;
-    stdout(summary ?? text);
-    return EXIT_CODES.ok;
+const viewCommand = (view: string, describe: string) =>
+  defineCommand({
+    command: view,
+    describe,
+    handler: ({ context }) => printStatus(view, false, context),
+  });
+
+const VIEWS = [
+  viewCommand('targets', 'peers that the router is configured to connect to'),
+  viewCommand('connections', 'connections to other peers, with the reason for any failure'),
+  viewCommand('peers', 'all peers in the network and their connections'),
+  viewCommand('members', 'current and removed members of the network, with their key fingerprints'),
+  viewCommand(
+    'multicast',
+    'multicast groups with their senders and listeners, and the hosts that receive all multicast traffic',
+  ),
+  viewCommand('dns', 'DNS records of workloads'),
+  viewCommand('ipam', 'address ranges and their owners'),
+  defineCommand({
+    command: 'npc',
+    describe: 'network policies on this host',
+    handler: ({ context }) => printPolicyStatus(context),
+  }),
+];
+
+export const status = defineCommand({
+  command: 'status [VIEW]',
+  describe: 'show the health of the network, or details of one component',
+  builder: (yargs) =>
+    yargs
+      .command(VIEWS)
+      .recommendCommands(false)
+      .positional('VIEW', optional('one of the subcommands'))
+      .option(
+        'full',
+        flag('show all services in the Weave Net 2 format (default when output is not a terminal)'),
+      ),
+  async handler({ context, VIEW: unknown, full = false }) {
+    if (unknown === undefined) return await printStatus(null, full, context);
+    // Scripts may match this error message, so its first part must stay the same as in Weave Net 2.
+    const near = findClosestWord(
+      unknown,
+      VIEWS.map(({ command }) => command),
+    );
+    const hint = near === undefined ? '' : `; did you mean 'weave status ${near}'?`;
+    throw new CliCommandError(
+      EXIT_CODES.failed,
+      `Invalid 'weave status' sub-command: ${unknown}${hint}`,
+    );
   },
-};
+});
+
+async function printStatus(
+  view: string | null,
+  isFull: boolean,
+  context: CommandContext,
+): Promise<void> {
+  const { router, host, json, stdout } = context;
+  await failIfRouterUnreachable(checkLiveness(context));
+  if (json) {
+    stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
+    return;
+  }
+  // Always fetch the plain-text status, even when the health summary will be printed instead.
+  // This request determines the exit code, which must not depend on whether stdout is a terminal.
+  const body = await failIfRouterUnreachable(router.statusPage(view));
+  const text = view === null ? `\n${body}\n` : body;
+  if (host.terminalRows() === null) {
+    stdout(text);
+    return;
+  }
+  const summary = view === null && !isFull ? await fetchSummary(context) : null;
+  stdout(summary ?? text);
+}
 
 /**
  * Returns the health summary. If the router cannot supply the data, prints the reason and returns

@@ -1,9 +1,9 @@
 /** Implements `weave stop` and `weave reset`. Source: docs/reference/cli.md 4 "stop, reset". */
 import { getMembershipState } from '../../api/host-health.js';
 import { errorText } from '../../core/errors.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
+import { flag } from '../argument-types.js';
+import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
-import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 
 const STOP_TIMEOUT_MS = 10_000;
@@ -14,12 +14,10 @@ const POLL_MS = 50;
  */
 const LEAVE_DELAY_MS = 500;
 
-export const stop: Command = {
-  name: 'stop',
-  summary: 'stop the router; workloads keep their interfaces',
-  usage: ['stop'],
-  async run(args, context) {
-    expectNoArgs(args);
+export const stop = defineCommand({
+  command: 'stop',
+  describe: 'stop the router; workloads keep their interfaces',
+  async handler({ context }) {
     const router = await findRunningRouter(context);
     if (router === null) {
       context.note('Weave is not running (ignore on Kubernetes).');
@@ -28,18 +26,14 @@ export const stop: Command = {
       await stopRouter(router, context);
     }
     printResult(context, '', { stopped: router !== null });
-    return EXIT_CODES.ok;
   },
-};
+});
 
-export const reset: Command = {
-  name: 'reset',
-  summary: 'stop the router and remove everything it created on this host',
-  usage: ['reset [--force]'],
-  options: [['--force', 'clean up even if no router is running']],
-  async run(args, context) {
-    const { positionals, switches } = await parseCommandArgs(args, { switches: ['force'] });
-    expectNoArgs(positionals);
+export const reset = defineCommand({
+  command: 'reset',
+  describe: 'stop the router and remove everything it created on this host',
+  builder: (yargs) => yargs.option('force', flag('clean up even if no router is running')),
+  async handler({ context, force }) {
     const router = await findRunningRouter(context);
     const problems: string[] = [];
     if (router !== null) {
@@ -68,7 +62,7 @@ export const reset: Command = {
       }
       // No router is running. If the host is already clean, succeed without --force, because
       // scripts often run `weave reset` on such a host.
-      if (!switches.has('force') && context.host.findLeftovers().length > 0) {
+      if (!force && context.host.findLeftovers().length > 0) {
         throw new CliCommandError(
           EXIT_CODES.failed,
           'ERROR: weave is not running; unable to remove from cluster.\n' +
@@ -92,9 +86,8 @@ export const reset: Command = {
       throw new CliCommandError(EXIT_CODES.failed, text);
     }
     printResult(context, '', { reset: true });
-    return EXIT_CODES.ok;
   },
-};
+});
 
 /**
  * Warns if any containers are attached through the Docker network plugin. Docker needs the router

@@ -17,9 +17,8 @@ import {
   type ThroughputRates,
 } from '../../api/overview-format.js';
 import { formatProblem } from '../../core/problem.js';
-import type { Command } from '../command-interface.js';
-import { CommandUsageError, EXIT_CODES } from '../exit.js';
-import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
+import { numberValue } from '../argument-types.js';
+import { defineCommand } from '../command-interface.js';
 import { formatTable } from '../table.js';
 
 const DEFAULT_SECONDS = 2;
@@ -31,29 +30,32 @@ const FLOW_COLUMNS = ['FROM', 'TO', 'SERVICE', 'RATE'] as const;
 const OTHER_LINES = 9;
 const SHOWN_FLOWS = 8;
 
-export const top: Command = {
-  name: 'top',
-  summary: 'show live latency, loss and throughput for all connections',
-  usage: ['top [--interval SECONDS] [--count N]'],
-  options: [
-    ['--interval SECONDS', `time between updates (default: ${DEFAULT_SECONDS})`],
-    ['--count N', 'exit after N updates (default: unlimited on a terminal, otherwise 1)'],
-  ],
-  async run(args, { router, host, json, stdout, redraw }) {
-    const { positionals, values } = await parseCommandArgs(args, { values: ['interval', 'count'] });
-    expectNoArgs(positionals);
-    const read = (name: string, defaultValue: number, least: number): number => {
-      const text = values.get(name)?.at(-1);
-      const value = text === undefined ? defaultValue : Number(text || Number.NaN);
-      if (value >= least) return value;
-      throw new CommandUsageError(
-        `--${name}: expected a number of at least ${least}, got "${text}"`,
-      );
-    };
-    const seconds = read('interval', DEFAULT_SECONDS, 0.2);
+export const top = defineCommand({
+  command: 'top',
+  describe: 'show live latency, loss and throughput for all connections',
+  builder: (yargs) =>
+    yargs
+      .option(
+        'interval',
+        numberValue(
+          '--interval',
+          `SECONDS: time between updates (default: ${DEFAULT_SECONDS})`,
+          0.2,
+        ),
+      )
+      .option(
+        'count',
+        numberValue(
+          '--count',
+          'N: exit after N updates (default: unlimited on a terminal, otherwise 1)',
+          1,
+        ),
+      ),
+  async handler({ context, interval: seconds = DEFAULT_SECONDS, count: limit }) {
+    const { router, host, json, stdout, redraw } = context;
     const rows = host.terminalRows();
     const isLive = rows !== null && !json;
-    const count = read('count', isLive ? Number.POSITIVE_INFINITY : 1, 1);
+    const count = limit ?? (isLive ? Number.POSITIVE_INFINITY : 1);
     let before = await router.call(OverviewEndpoints.overview, {});
     let beforeMs = host.nowMs();
     // Each screen update fetches the traffic counters, and computes rates from the change since the
@@ -68,9 +70,8 @@ export const top: Command = {
       else stdout(render(now, view, Number.POSITIVE_INFINITY));
       [before, beforeMs] = [now, nowMs];
     }
-    return EXIT_CODES.ok;
   },
-};
+});
 
 type TopHost = HostStatusSummary & { readonly rates: ThroughputRates };
 

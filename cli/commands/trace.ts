@@ -21,35 +21,32 @@ import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { cidrContains, parseCidr, parseIp } from '../../core/ip.js';
 import { createSkippedCheck, type Problem } from '../../core/problem.js';
+import { optional, required } from '../argument-types.js';
 import { checkLiveness } from '../check-liveness.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
+import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import {
   buildTraceProbe,
   diagnoseFirewallDrops,
   type TracedFlow,
 } from '../doctor/firewall-checks.js';
-import { CommandUsageError, EXIT_CODES } from '../exit.js';
+import { EXIT_CODES } from '../exit.js';
 import { assertOnOverlay } from '../external-address.js';
 import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
-import { parseCommandArgs } from '../parse-args.js';
 
 const DEFAULT_PORT = 443;
 
-export const trace: Command = {
-  name: 'trace',
-  summary: 'show the path between two workloads or hosts, and the policies that apply to it',
-  usage: ['trace SOURCE DESTINATION [PORT[/tcp|udp|sctp]]'],
-  options: [
-    [
-      'SOURCE, DESTINATION',
-      'a host, an overlay address, a workload, a pod (NAMESPACE/NAME) or a DNS name',
-    ],
-  ],
-  async run(args, context) {
-    const [from, to, port = '', ...others] = (await parseCommandArgs(args)).positionals;
-    if (from === undefined || to === undefined || others.length > 0) {
-      throw new CommandUsageError('expected SOURCE DESTINATION [PORT]');
-    }
+export const trace = defineCommand({
+  command: 'trace <SOURCE> <DESTINATION> [PORT]',
+  describe: 'show the path between two workloads or hosts, and the policies that apply to it',
+  builder: (yargs) =>
+    yargs
+      .positional(
+        'SOURCE',
+        required('a host, an overlay address, a workload, a pod (NAMESPACE/NAME) or a DNS name'),
+      )
+      .positional('DESTINATION', required('the destination, in the same forms'))
+      .positional('PORT', optional(`PORT[/tcp|udp|sctp] (default: ${DEFAULT_PORT})`)),
+  async handler({ context, setExitCode, SOURCE: from, DESTINATION: to, PORT: port = '' }) {
     const wanted = parsePort(port || `${DEFAULT_PORT}`);
     const { router } = context;
     await checkLiveness(context);
@@ -111,9 +108,9 @@ export const trace: Command = {
     printResult(context, text.join(''), result);
     const isAllowed = fault === null && policies.allowed !== false;
     const isRefused = refusals.some(({ severity }) => severity !== 'unknown');
-    return isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed;
+    setExitCode(isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed);
   },
-};
+});
 
 /**
  * Resolves a name or address, and finds out which host it is on. An overlay address is pinged, and

@@ -3,16 +3,12 @@
  * running.
  */
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
-import { type Command, printResult } from '../command-interface.js';
-import { EXIT_CODES } from '../exit.js';
-import { expectNoArgs } from '../parse-args.js';
+import { defineCommand, printResult } from '../command-interface.js';
 
-export const version: Command = {
-  name: 'version',
-  summary: 'show the version of the router',
-  usage: ['version'],
-  async run(args, context) {
-    expectNoArgs(args);
+export const version = defineCommand({
+  command: 'version',
+  describe: 'show the version of the router',
+  async handler({ context }) {
     const text = await context.router.renderReport('{{ .Version }}').catch((error: unknown) => {
       if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) {
         return context.host.version;
@@ -20,6 +16,5 @@ export const version: Command = {
       throw error;
     });
     printResult(context, `weave ${text}\n`, { version: text });
-    return EXIT_CODES.ok;
   },
-};
+});

@@ -13,16 +13,16 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { CNI_PLUGIN_NAMES, CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE } from '../../api/cni-conflist.js';
 import {
   type ConflistSettings,
   findConflistProblems,
   updateConflist,
 } from '../../api/cni-conflist-update.js';
+import { resolvePackageFile } from '../../core/io/package-file.js';
 
 /** Path of the compiled plugin, dist/cni/plugin/weave-net.cjs. */
-const PLUGIN = fileURLToPath(new URL('../../cni/plugin/weave-net.cjs', import.meta.url));
+const PLUGIN = resolvePackageFile(import.meta.url, 'dist/cni/plugin/weave-net.cjs');
 
 /**
  * The shell script that is installed as the CNI plugin and starts Node.js. It uses absolute paths,

@@ -9,7 +9,7 @@
 import { closeSync, openSync, readFileSync, readlinkSync, readSync, writeSync } from 'node:fs';
 
 /** Matches join tokens and generated passwords. */
-const SECRET = /weave\d?-[\w-]{32,}/g;
+export const SECRET = /weave\d?-[\w-]{32,}/g;
 /**
  * Matches the parent programs whose command line can safely be overwritten to hide a secret. These
  * programs do not read their arguments again after starting the command. Other programs, such as

@@ -7,7 +7,6 @@ import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline/promises';
 import { text as readStream } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { fileURLToPath } from 'node:url';
 import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { removeStateFiles } from '../../api/io/stored-files.js';
@@ -15,7 +14,7 @@ import type { RouterIdentityOutput } from '../../api/join-token-request.js';
 import { ApiErrorStatus } from '../../api/transport.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../core/containers.js';
 import { findContainerHostsFile } from '../../core/io/edit-container-hosts.js';
-import { readPackageVersion } from '../../core/io/package-file.js';
+import { readPackageVersion, resolvePackageFile } from '../../core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../../core/io/router-requirements.js';
 import { makePathOptionsAbsolute } from '../absolute-paths.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
@@ -35,7 +34,7 @@ const DNS_TRIES = 2;
 const DNS_NO_RESULT: ReadonlySet<string> = new Set(['ENOTFOUND', 'ENODATA']);
 
 /** Path of the router's entry point, dist/router/main.js. */
-const WEAVER = fileURLToPath(new URL('../../router/main.js', import.meta.url));
+const WEAVER = resolvePackageFile(import.meta.url, 'dist/router/main.js');
 
 export function createHostActions(): HostActions {
   return {

@@ -3,16 +3,16 @@
  * Source: docs/reference/cli.md 4 "reset", docs/reference/host-network.md.
  */
 import { spawnSync } from 'node:child_process';
-import { fileURLToPath } from 'node:url';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { listStateFiles, removeStateFiles } from '../../api/io/stored-files.js';
+import { resolvePackageFile } from '../../core/io/package-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
 
 /**
  * Path of the cleanup program, which finds and removes every kind of resource that a router
  * creates.
  */
-const CLEAN_UP = fileURLToPath(new URL('../../router/clean-up-main.js', import.meta.url));
+const CLEAN_UP = resolvePackageFile(import.meta.url, 'dist/router/clean-up-main.js');
 
 function run(...options: string[]): { readonly lines: string[]; readonly fault: string | null } {
   const argv = [CLEAN_UP, ...options];

@@ -5,7 +5,13 @@
  */
 
 import { COMMAND_GROUPS } from '../../cli/command-list.js';
-import { GLOBAL_OPTIONS } from '../../cli/help.js';
+import {
+  type ArgumentDescription,
+  type CommandDescription,
+  describeCommand,
+  describeOptions,
+} from '../../cli/describe-command.js';
+import { GLOBAL_OPTIONS } from '../../cli/parser.js';
 import type { OptionSpec } from '../../core/option-spec.js';
 import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.js';
 import { optionGroups } from '../../router/options/option-table.js';
@@ -36,17 +42,21 @@ const FILES =
   '.TP\n.I /etc/weave/password\nThe network password.\n' +
   '.TP\n.I /var/lib/weave\nStored state.\n';
 
+const argumentItem = ({ option, meaning }: ArgumentDescription): string =>
+  item(option, sentence(meaning));
+
+function commandEntry({ usage, summary, options, subcommands }: CommandDescription): string {
+  const forms = usage.map((form) => `.B ${escaped(form)}\n`).join('.br\n');
+  const list = options.length === 0 ? '' : `.RS\n${options.map(argumentItem).join('')}.RE\n`;
+  return `.PP\n${forms}.RS\n${escaped(sentence(summary))}\n.RE\n${list}${subcommands.map(commandEntry).join('')}`;
+}
+
 export function renderWeaveManPage(version: string): string {
-  const commands = COMMAND_GROUPS.map(([title, group]) => {
-    const entries = group.map(({ usage, summary, options = [] }) => {
-      const forms = usage.map((form) => `.B weave ${escaped(form)}\n`).join('.br\n');
-      const details = options.map(([left, meaning]) => item(left, sentence(meaning))).join('');
-      const list = details === '' ? '' : `.RS\n${details}.RE\n`;
-      return `.PP\n${forms}.RS\n${escaped(sentence(summary))}\n.RE\n${list}`;
-    });
-    return `.SS ${title}\n${entries.join('')}`;
-  });
-  const shared = GLOBAL_OPTIONS.map(([left, meaning]) => item(left, sentence(meaning)));
+  const commands = COMMAND_GROUPS.map(
+    ([title, group]) =>
+      `.SS ${title}\n${group.map((one) => commandEntry(describeCommand(one))).join('')}`,
+  );
+  const shared = describeOptions(GLOBAL_OPTIONS).map(argumentItem);
   return (
     `${page('weave', 8, 'control the overlay network of this host', version)}.SH SYNOPSIS\n` +
     '.B weave\n[OPTION...] COMMAND [ARGUMENT...]\n.SH DESCRIPTION\n' +

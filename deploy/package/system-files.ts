@@ -13,7 +13,6 @@ import {
 } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { gzipSync } from 'node:zlib';
-import { COMMAND_GROUPS } from '../../cli/command-list.js';
 import { generateCompletionScript } from '../../cli/completion.js';
 import { listDocumentPaths } from '../manual-tables.js';
 import { type Architecture, NODE_PROGRAMS } from './executables.js';
@@ -123,15 +122,9 @@ export function populatePackageTree(
   write('usr/share/man/man8/weaver.8.gz', gzipText(renderWeaverManPage(version)));
   write('usr/share/man/man8/weave-net.8.gz', gzipText(renderCniPluginManPage(version)));
   write('usr/share/man/man5/weave.yaml.5.gz', gzipText(renderConfigFileManPage(version)));
-  write(
-    'usr/share/bash-completion/completions/weave',
-    generateCompletionScript('bash', COMMAND_GROUPS),
-  );
-  write(`${layout.zshCompletions}/_weave`, generateCompletionScript('zsh', COMMAND_GROUPS));
-  write(
-    'usr/share/fish/vendor_completions.d/weave.fish',
-    generateCompletionScript('fish', COMMAND_GROUPS),
-  );
+  write('usr/share/bash-completion/completions/weave', generateCompletionScript('bash'));
+  write(`${layout.zshCompletions}/_weave`, generateCompletionScript('zsh'));
+  write('usr/share/fish/vendor_completions.d/weave.fish', generateCompletionScript('fish'));
   for (const file of ['alerts.yaml', 'dashboard.json']) {
     const source = join(root, 'deploy/kubernetes/chart/monitoring', file);
     write(`usr/share/${PACKAGE_NAME}/${file}`, readFileSync(source));

@@ -10,20 +10,28 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { requireTool } from '../../support/requirements.js';
 import { runOk } from '../../support/shell.js';
+import { projectRoot } from '../../support/vectors.js';
 import { fixture } from './fixture.js';
 
 test('bash completes commands, options and subcommands', async (t) => {
   if (!requireTool(t, 'bash')) return;
   const { weave } = await fixture(t, false);
   const script = (await weave(['completion', 'bash'])).stdout;
+  // The login shell must not affect the format of the completions.
+  const setUp = `export SHELL=/bin/zsh PATH=${projectRoot}:$PATH\n${script}`;
   const complete = async (...words: string[]): Promise<string> => {
     const line = `COMP_WORDS=(${words.map((word) => `'${word}'`).join(' ')}); COMP_CWORD=${words.length - 1}`;
-    return await runOk(['bash', '-c', `${script}\n${line}; _weave; echo "\${COMPREPLY[*]}"`]);
+    return await runOk([
+      'bash',
+      '-c',
+      `${setUp}\n${line}; _weave_yargs_completions; echo "\${COMPREPLY[*]}"`,
+    ]);
   };
   assert.equal(await complete('weave', 'dns-a'), 'dns-add dns-args\n');
   assert.equal(await complete('weave', '--local', 'join-token', '--t'), '--ttl\n');
   assert.equal(await complete('weave', 'status', 'pee'), 'peers\n');
   assert.equal(await complete('weave', 'status', '--f'), '--full\n');
+  assert.equal(await complete('weave', 'attach', '--na'), '--name\n');
   assert.equal(await complete('weave', 'help', '--a'), '--all\n');
 });
 
@@ -41,5 +49,14 @@ for (const shell of ['zsh', 'fish']) {
 
 test('weave completion lists the supported shells when given an unknown shell', async (t) => {
   const { weave } = await fixture(t, false);
-  assert.match((await weave(['completion', 'csh'])).stderr, /expected bash, zsh, fish/);
+  assert.match((await weave(['completion', 'csh'])).stderr, /"bash", "zsh", "fish"/);
+});
+
+test('completing a command line does not run the command', async (t) => {
+  const { control, host, weave } = await fixture(t);
+  for (const line of ['reset --force', 'route add 192.168.1.0/24', 'launch -- --', 'stop ']) {
+    const { code, stderr } = await weave(['--get-yargs-completions', 'weave', ...line.split(' ')]);
+    assert.deepEqual([code, stderr], [0, ''], line);
+  }
+  assert.deepEqual([control.calls, host.launches, host.cleanUps], [[], [], 0]);
 });

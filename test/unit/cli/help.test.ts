@@ -1,10 +1,11 @@
 /** Tests the help screens of `weave` and the ways to request them. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { COMMAND_GROUPS } from '../../../cli/command-list.js';
+import { commandName } from '../../../cli/command-interface.js';
+import { COMMANDS } from '../../../cli/command-list.js';
 import { fixture } from './fixture.js';
 
-const NAMES = COMMAND_GROUPS.flatMap(([, commands]) => commands.map(({ name }) => name));
+const NAMES = COMMANDS.map(commandName);
 
 const listedCommands = (help: string): string[] =>
   help.match(/(?<=^ {2})[a-z][a-z-]+(?= {2})/gm) ?? [];
@@ -39,9 +40,11 @@ test('-h and --help explain every command without running it', async (t) => {
     const long = await weave([name, '--help']);
     assert.deepEqual([long.code, long.stderr], [0, ''], name);
     assert.ok(long.stdout.startsWith(`Usage: weave ${name}`), name);
+    for (const line of long.stdout.split('\n')) assert.ok(line.length <= 100, line);
     assert.deepEqual(await weave([name, '-h']), long, name);
   }
   assert.match((await weave(['reset', '--force', '-h'])).stdout, /^Usage: weave reset/);
+  assert.match((await weave(['route', 'add', '-h'])).stdout, /^Usage: weave route add.*--site/s);
   assert.match((await weave(['setup-cni', '-h'])).stdout, /^Usage: weave setup/);
   assert.deepEqual([control.calls, host.launches, host.installed, host.cleanUps], [[], [], [], 0]);
 });

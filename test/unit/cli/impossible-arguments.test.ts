@@ -2,13 +2,13 @@
  * Tests every argument of every command with values that are well-formed but unusable. Each value
  * must be rejected and quoted in the error before the command has any effect.
  *
- * The arguments are read from the help text, so a new argument fails this test until it has values
- * here. The options of `weaver` are tested in router/options/.
+ * The arguments are read from the declarations, so a new argument fails this test until it has
+ * values here. The options of `weaver` are tested in router/options/.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Command } from '../../../cli/command-interface.js';
-import { COMMAND_GROUPS } from '../../../cli/command-list.js';
+import { COMMANDS } from '../../../cli/command-list.js';
+import { type CommandDescription, describeCommand } from '../../../cli/describe-command.js';
 import { RequestError } from '../../../core/errors.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { fixture } from './fixture.js';
@@ -33,7 +33,7 @@ const IMPOSSIBLE: Readonly<
   'launch --log-file': null,
   'launch OPTION': null,
   'reset --force': null,
-  status: ['?', ['nosuch']],
+  'status VIEW': ['?', ['nosuch']],
   'top --interval': ['--interval ?', ['0', 'fast']],
   'top --count': ['--count ?', ['0', '-1', 'x']],
   'doctor HOST': ['?', [...INVALID_PEERS, 'host1:ssh']],
@@ -55,7 +55,7 @@ const IMPOSSIBLE: Readonly<
   'connect PEER': ['?', INVALID_PEERS],
   'forget PEER': null,
   'rmpeer PEER': null,
-  'ping HOST': ['?', UNKNOWN_NAMES],
+  'ping TARGET': ['?', UNKNOWN_NAMES],
   'ping ADDRESS': ['?', ['10.32.0.300']],
   'ping WORKLOAD': ['?', ['free/nobody']],
   'ping NAME': ['?', ['nobody.weave.local']],
@@ -65,23 +65,20 @@ const IMPOSSIBLE: Readonly<
   'trace SOURCE': ['? host1', UNKNOWN_NAMES],
   'trace DESTINATION': ['host1 ?', UNKNOWN_NAMES],
   'trace PORT': ['host1 host1 ?', INVALID_PORTS],
-  'attach ADDRESS': ['? c1', ADDRESSES],
-  'attach WORKLOAD': null,
-  'attach CONTAINER': null,
+  'attach ARGUMENTS': ['? c1', ADDRESSES],
   'attach --name': ['--name ? c1', INVALID_NAMES],
   'attach --add-host': ['--add-host ? c1', ['db', 'db:10.0.0.300', 'db:224.0.0.1']],
-  'detach ADDRESS': ['? c1', ADDRESSES],
-  'detach WORKLOAD': null,
+  'detach ARGUMENTS': ['? c1', ADDRESSES],
   'ps WORKLOAD': null,
   'expose ADDRESS': ['?', ADDRESSES],
   'expose -h': ['-h ?', INVALID_NAMES],
   'hide ADDRESS': ['?', ADDRESSES],
-  'dns-add ADDRESS': ['? -h web.weave.local', ['224.0.0.1', '0.0.0.0', '10.0.0.300']],
+  'dns-add ARGUMENTS': ['? -h web.weave.local', ['224.0.0.1', '0.0.0.0', '10.0.0.300']],
   'dns-add CONTAINER': ['?', UNKNOWN_NAMES],
   'dns-add -h': ['10.32.0.7 -h ?', INVALID_NAMES],
   'dns-add --cname': ['-h a.weave.local --cname ?', INVALID_NAMES],
   'dns-add --srv': ['-h a.weave.local --srv ?', ['1 2 70000 a', '1 2 3']],
-  'dns-remove ADDRESS': ['? -h web.weave.local', ['10.0.0.300']],
+  'dns-remove ARGUMENTS': ['? -h web.weave.local', ['10.0.0.300']],
   'dns-remove CONTAINER': ['?', UNKNOWN_NAMES],
   'dns-remove -h': ['10.32.0.7 -h ?', INVALID_NAMES],
   'dns-remove --cname': ['-h a.weave.local --cname ?', INVALID_NAMES],
@@ -109,16 +106,9 @@ const IMPOSSIBLE: Readonly<
  * Lists the arguments that take a value according to a command's help, such as `attach ADDRESS` and
  * `attach --name`.
  */
-function argumentsOf({ name, usage, options = [] }: Command): string[] {
-  const typed = [...usage, ...options.map(([option]) => option)].join('\n');
-  // The help for ping lists its options individually, so drop the OPTION placeholder.
-  const text = name === 'ping' ? typed.replaceAll('OPTION', '') : typed;
-  const valued = [...text.matchAll(/(?<=\s|\[|^)(--?[a-z-]+) ['A-Z]/gm)].map(
-    ([, option]) => option,
-  );
-  const alone = text.replaceAll(/(?<=\s|\[|^)--?[a-z-]+ ('[^']*'|[A-Z:]+)/gm, '');
-  const words = [...alone.matchAll(/\b[A-Z]{2,}\b/g)].map(([word]) => word);
-  return [...new Set([...valued, ...words])].map((argument) => `${name} ${argument}`);
+function argumentsOf({ options, subcommands }: CommandDescription): string[] {
+  const own = options.flatMap(({ option }) => /^[A-Z]+$|^-[a-z-]+(?=,? )/.exec(option) ?? []);
+  return [...own, ...subcommands.flatMap(argumentsOf)];
 }
 
 test('every command rejects unusable argument values without side effects', async (t) => {
@@ -135,8 +125,9 @@ test('every command rejects unusable argument values without side effects', asyn
   };
   await startRouter();
   const problems: string[] = [];
-  const commands = COMMAND_GROUPS.flatMap(([, all]) => all);
-  const expected = commands.flatMap(argumentsOf);
+  const expected = COMMANDS.map((command) => describeCommand(command)).flatMap((command) =>
+    argumentsOf(command).map((argument) => `${command.name} ${argument}`),
+  );
   for (const name of expected.filter((one) => IMPOSSIBLE[one] === undefined)) {
     problems.push(`${name}: no impossible values in this test`);
   }

@@ -6,7 +6,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../api/report.js';
-import { COMMAND_GROUPS } from '../../../cli/command-list.js';
 import { RequestError } from '../../../core/errors.js';
 import { createFault } from '../../../core/problem.js';
 import { FakeIpam } from '../../support/fakes/ipam.js';
@@ -372,7 +371,7 @@ test('help is printed to standard output with exit code 0', async (t) => {
     const { code, stdout } = await weave(words);
     assert.equal(code, 0);
     assert.match(stdout, /^Usage: weave attach /);
-    assert.match(stdout, /^ {2}--name NAME +DNS name/m);
+    assert.match(stdout, /^ {2}--name +NAME: DNS name/m);
   }
 });
 
@@ -383,24 +382,6 @@ test('help is available as JSON', async (t) => {
   const one = JSON.parse((await weave(['--output=json', 'ping', '--help'])).stdout);
   assert.deepEqual([one.name, one.usage[0].slice(0, 11)], ['ping', 'weave ping ']);
   assert.ok(one.options.length > 1 && one.options[0].meaning !== '');
-});
-
-test("every option in a command's usage line is described in its help", async (t) => {
-  const { weave } = await fixture(t, false);
-  for (const [, commands] of COMMAND_GROUPS) {
-    for (const { name, usage, options = [] } of commands) {
-      const { stdout } = await weave(['help', name]);
-      const explained = options.map(([option]) => option.split(' ')[0]);
-      const taken = usage.join(' ').match(/(?<![\w-])--?[a-z][a-z-]*/g) ?? [];
-      // The options of launch are documented by `weaver --help`.
-      const missing = name === 'launch' ? [] : taken.filter((one) => !explained.includes(one));
-      assert.deepEqual(missing, [], name);
-      assert.ok(
-        stdout.split('\n').every((line) => line.length <= 120),
-        name,
-      );
-    }
-  }
 });
 
 test('removed and unsupported commands fail with an explanation', async (t) => {

@@ -4,7 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { COMMAND_GROUPS } from '../../../cli/command-list.js';
+import { commandName } from '../../../cli/command-interface.js';
+import { COMMANDS } from '../../../cli/command-list.js';
 import {
   renderConfigFileManPage,
   renderWeaveManPage,
@@ -21,8 +22,18 @@ test('the man pages document every command and option', () => {
     renderWeaverManPage,
     renderConfigFileManPage,
   ].map((page) => shown(page('3.0.0'))) as [string, string, string];
-  for (const { name } of COMMAND_GROUPS.flatMap(([, commands]) => commands)) {
+  for (const name of [...COMMANDS.map(commandName), 'route add', 'status peers']) {
     assert.match(weave, new RegExp(`^\\.B weave ${name}\\b`, 'm'));
+  }
+  for (const option of [
+    '--ttl TIME',
+    '-f, --format TEMPLATE',
+    '--add-host NAME:ADDRESS',
+    "--srv 'PRIORITY WEIGHT PORT TARGET'",
+    '--output text|json',
+    '--site NAME',
+  ]) {
+    assert.ok(weave.includes(`\n.B ${option}\n`), option);
   }
   for (const name of Object.keys(optionSpecs)) {
     assert.match(weaver, new RegExp(`^\\.B --?${name}( VALUE)?$`, 'm'));
