@@ -205,10 +205,27 @@ export class Lab {
   /** Kills all processes and removes the lab's namespaces and files. Safe to call twice. */
   close(): void {
     if (!openLabs.delete(this)) return;
+    if (process.env['NODE_V8_COVERAGE'] !== undefined) stopGracefully([...this.#processes]);
     for (const process of this.#processes) process.kill('SIGKILL');
     for (const name of this.#netns) removeNetns(name);
     for (const undo of this.#undo) undo();
     rmSync(this.folder, { recursive: true, force: true });
+  }
+}
+
+/**
+ * Asks processes to exit, and blocks until they have or five seconds have passed. A router writes
+ * its coverage data only when it exits by itself.
+ */
+function stopGracefully(processes: readonly BackgroundProcess[]): void {
+  const running = processes.filter((process) => process.running());
+  for (const process of running) process.kill('SIGTERM');
+  // The event loop is blocked, so a child that has exited stays a zombie.
+  const hasExited = ({ pid }: BackgroundProcess): boolean =>
+    readFileSync(`/proc/${pid}/stat`, 'utf8').includes(') Z ');
+  const deadlineMs = performance.now() + 5000;
+  while (!running.every(hasExited) && performance.now() < deadlineMs) {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20);
   }
 }
 
