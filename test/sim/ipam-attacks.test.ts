@@ -2,8 +2,6 @@
  * Tests a malicious member that tries to steal the ranges of running hosts. The attacker can send
  * any message to any peer, but has only its own key. The victims must keep their ranges and
  * continue to allocate. Set `SIM_SEED` to repeat a run.
- *
- * @suite short
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

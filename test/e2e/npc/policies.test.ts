@@ -1,8 +1,6 @@
 /**
  * Runs the policy test vectors with real connections between pods on a bridge. Also checks that
  * incremental updates produce the same kernel rules as applying the final ruleset from scratch.
- *
- * @suite short
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';

@@ -17,9 +17,31 @@ const RANGE = parseCidr('10.32.0.0/12');
 const [VM, LAN] = [parseMac('52:54:00:00:00:01'), parseMac('00:11:22:33:44:55')];
 const ID = 'mac:52:54:00:00:00:01';
 
+/** Maps addresses to their owners, and counts each owner's addresses without a scan. */
+class Allocations extends Map<string, string> {
+  readonly counts = new Map<string | undefined, number>();
+
+  override set(address: string, id: string): this {
+    this.delete(address);
+    this.counts.set(id, (this.counts.get(id) ?? 0) + 1);
+    return super.set(address, id);
+  }
+
+  override delete(address: string): boolean {
+    const id = this.get(address);
+    this.counts.set(id, (this.counts.get(id) ?? 0) - 1);
+    return super.delete(address);
+  }
+
+  override clear(): void {
+    this.counts.clear();
+    super.clear();
+  }
+}
+
 /** Combines the VM table with a fake allocator. */
 class Fixture {
-  readonly held = new Map<string, string>();
+  readonly held = new Allocations();
   readonly ports = new Map<string, ExternalBridgePort>([
     ['tap1', { index: 5, key: 'port 5', isOn: true, isVm: true }],
     ['eth1', { index: 6, key: 'port 6', isOn: true, isVm: false }],
@@ -30,8 +52,8 @@ class Fixture {
     const stored = this.machines?.list() ?? [];
     const holders = [...new Set(this.held.values())];
     const findOwner = (address: Ip) => this.held.get(address) ?? null;
-    const countOf = (id: string) => [...this.held.values()].filter((one) => one === id).length;
-    this.machines = new VmRegistry(RANGE, stored, holders, { findOwner: findOwner, countOf }, 0);
+    const countOf = (id: string) => this.held.counts.get(id) ?? 0;
+    this.machines = new VmRegistry(RANGE, stored, holders, { findOwner, countOf }, 0);
     return this.machines;
   }
 
