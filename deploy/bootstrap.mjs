@@ -187,7 +187,7 @@ npm run test:all [-- OPTION...]
   Also runs the slow tests. It lists the large packages that they need and asks before installing.
 npm test -- [GROUP...] [--only TEXT] [OPTION...]
   Runs all files of these groups whose path contains TEXT, and installs only their tools. GROUP is
-  unit, sim, e2e, import-rules or cluster/life (default: all five), or interop, cluster or boot.
+  unit, sim, e2e, structure or cluster/life (default: all five), or interop, cluster or boot.
 
 Options:
   --short, --rest      Run only the files that are in the short suite, or only those that are not.

@@ -49,7 +49,8 @@ function sources() {
 }
 
 function computeDigest(files) {
-  const hash = createHash('sha256').update(process.version);
+  // A build for coverage differs from a normal one; see bundle.ts.
+  const hash = createHash('sha256').update(`${process.version} ${process.env.NODE_V8_COVERAGE}`);
   for (const file of [...files, ...SETTINGS].sort()) {
     const { size, mtimeMs } = statSync(join(projectRoot, file));
     hash.update(`${file} ${size} ${mtimeMs}\n`);

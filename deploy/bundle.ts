@@ -143,3 +143,15 @@ copyFileSync(
   join(root, 'dashboard/browser/index.html'),
   join(dist, 'dashboard/browser/index.html'),
 );
+
+// For `npm run coverage`, run the router and the CLI from their separate modules. In a bundle, code
+// that the bundler has left out would count as covered.
+if (process.env['NODE_V8_COVERAGE'] !== undefined) {
+  await build({
+    entryPoints: ['router/main.ts', 'cli/main.ts'].map((file) => join(root, file)),
+    outdir: dist,
+    format: 'esm',
+    sourcemap: true,
+    logLevel: 'warning',
+  });
+}

@@ -77,7 +77,7 @@ const hasCluster = (name: string): boolean => name.startsWith('cluster/');
 
 /** Returns the sorted names of a group's test files, such as `unit/core/text`. */
 export function listTestFiles(group: string): string[] {
-  if (group === 'import-rules') return ['documents', 'import-rules'];
+  if (group === 'structure') return ['documents', 'structure'];
   const [folder = ''] = group.split('/');
   return readdirSync(join(COMPILED_TESTS, folder), { recursive: true, encoding: 'utf8' })
     .filter((file) => file.endsWith('.test.js'))

@@ -2,7 +2,7 @@
 import { UNDERLAYS } from '../support/lab/underlay.js';
 
 /** The test groups that run by default. */
-const DEFAULT_GROUPS = ['import-rules', 'unit', 'sim', 'e2e', 'cluster/life'] as const;
+const DEFAULT_GROUPS = ['structure', 'unit', 'sim', 'e2e', 'cluster/life'] as const;
 /** Groups that run only on request, because they are very slow or need additional software. */
 const OTHER_GROUPS = ['interop', 'cluster', 'boot'] as const;
 export const GROUPS: readonly string[] = [...DEFAULT_GROUPS, ...OTHER_GROUPS];
