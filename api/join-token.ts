@@ -16,7 +16,7 @@ export const TOKEN_SECRET_BYTES = 16;
 const ISSUER_OFFSET = TOKEN_ID_BYTES + TOKEN_SECRET_BYTES;
 const REPLACES_OFFSET = ISSUER_OFFSET + HOST_ID_BYTES;
 /** Length of the 40 token bytes when encoded as base64url. */
-export const TOKEN_BASE64_LENGTH = 54;
+const TOKEN_BASE64_LENGTH = 54;
 const REPLACEMENT_BASE64_LENGTH = 62;
 
 export const INVALID_JOIN_TOKEN_MESSAGE = `invalid join token: expected 'weave-' and ${TOKEN_BASE64_LENGTH} characters (${REPLACEMENT_BASE64_LENGTH} with --replace), as printed by 'weave join-token'`;

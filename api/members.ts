@@ -68,7 +68,7 @@ export interface ListedHost {
 }
 
 /** A rule or a route approval. Its strings contain no control characters. */
-export interface ListedPolicy {
+interface ListedPolicy {
   readonly type: 'rule' | 'route';
   readonly text: string;
   /** The label of the admin that added the entry. */

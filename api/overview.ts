@@ -198,7 +198,7 @@ export interface TrafficFlowSummary {
   readonly bytesPerSecond: number;
 }
 
-export interface MulticastGroupSummary {
+interface MulticastGroupSummary {
   /**
    * The multicast group's IP address. One special entry has the value `every group` instead of an
    * address. That entry lists the hosts that receive all multicast traffic.

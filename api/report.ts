@@ -74,7 +74,7 @@ export interface MeshRouterReport {
   readonly MACs: NullableList<MacTableEntryReport>;
 }
 
-export interface IpamRingEntryReport {
+interface IpamRingEntryReport {
   readonly Token: string;
   readonly Size: number;
   readonly Peer: string;
@@ -101,7 +101,7 @@ export interface IpamStatusReport {
   readonly PendingAllocates: NullableList<string>;
 }
 
-export interface DnsEntryReport {
+interface DnsEntryReport {
   readonly Hostname: string;
   readonly Origin: string;
   readonly ContainerID: string;
@@ -247,7 +247,7 @@ export interface PodNetworkReport {
 }
 
 /** Containers attached through the Docker network plugin. */
-export interface DockerStatusReport {
+interface DockerStatusReport {
   /** Names of the running containers. */
   readonly Containers: readonly string[];
   /** Number of addresses reserved for stopped containers. */

@@ -144,7 +144,7 @@ export function addBuiltProgramsToPath(): void {
 }
 
 /** Extracts a version from a Go module version, a Debian version or the output of `--version`. */
-export function readVersion(text: string): string | null {
+function readVersion(text: string): string | null {
   // Projects without releases have versions that contain the commit date, such as
   // `v0.0.0-20250521234502-f333402bd9cb` or `0.0.20220316-1+b9`. Report that date as the version.
   const day = /(?:^|\D)(20\d\d)([01]\d)([0-3]\d)/.exec(text);

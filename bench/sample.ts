@@ -26,7 +26,7 @@ export const BENCH_METRICS = {
 >;
 
 export type BenchMetricKey = keyof typeof BENCH_METRICS;
-export const BENCH_METRIC_KEYS = Object.keys(BENCH_METRICS) as BenchMetricKey[];
+const BENCH_METRIC_KEYS = Object.keys(BENCH_METRICS) as BenchMetricKey[];
 
 /**
  * The value of each metric, or null if the metric does not apply or its test failed. Failures are

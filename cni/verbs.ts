@@ -75,7 +75,7 @@ export type PodNetworkOperations = Pick<
   'bridge' | 'bridgeAddresses' | 'attach' | 'addresses' | 'missing' | 'idents' | 'remove'
 >;
 
-export interface PodAddressesAndRoutes {
+interface PodAddressesAndRoutes {
   readonly addresses: readonly Cidr[];
   /** The installed routes whose gateway is this host's address in the pod's subnet. */
   readonly routes: readonly PlannedRoute[];

@@ -74,17 +74,3 @@ export function parseIpv4Cidr(text: string): NumericIpv4Cidr {
 }
 export const formatIpv4Cidr = (cidr: NumericIpv4Cidr): string =>
   formatAnyCidr(fromNumericIpv4Cidr(cidr));
-
-/** Returns the network of a CIDR by clearing its host bits. */
-export function toIpv4Network({ address, prefixLength }: NumericIpv4Cidr): NumericIpv4Cidr {
-  return { address: ((address & prefixMask(prefixLength)) >>> 0) as Ipv4, prefixLength };
-}
-
-export function ipv4CidrContains(network: NumericIpv4Cidr, address: Ipv4): boolean {
-  const mask = prefixMask(network.prefixLength);
-  return (network.address & mask) === (address & mask);
-}
-
-function prefixMask(prefixLength: number): number {
-  return prefixLength === 0 ? 0 : -1 << (32 - prefixLength);
-}

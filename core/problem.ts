@@ -7,7 +7,7 @@
  * The severities, from best to worst. `ok` marks a check of `weave doctor` that passed, and
  * `unknown` marks a check that could not be run. Neither says that anything is broken.
  */
-export const SEVERITIES = ['ok', 'unknown', 'warning', 'fault'] as const;
+const SEVERITIES = ['ok', 'unknown', 'warning', 'fault'] as const;
 export type Severity = (typeof SEVERITIES)[number];
 
 export interface Problem {

@@ -9,7 +9,7 @@ import { createInterface } from 'node:readline';
 
 /** Tools needed to run a router, mapped to their Debian packages. */
 export const RUN_TOOLS = { ip: 'iproute2', nft: 'nftables', nsenter: 'util-linux' };
-export const DEMO_TOOLS = { iperf3: 'iperf3', ping: 'iputils-ping' };
+const DEMO_TOOLS = { iperf3: 'iperf3', ping: 'iputils-ping' };
 /**
  * User-mode Linux, for testing features that the host's kernel may lack, and `kmod` to load its
  * modules.

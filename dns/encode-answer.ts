@@ -22,7 +22,7 @@ import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './zone-answers.
 /** Maximum UDP message size, chosen to avoid IP fragmentation (RFC 9715). */
 const UDP_PAYLOAD_BYTES = 1232;
 /** Maximum TCP message size, limited by the 16-bit length prefix. */
-export const MAX_DNS_TCP_MESSAGE_BYTES = 0xffff;
+const MAX_DNS_TCP_MESSAGE_BYTES = 0xffff;
 
 const QR = 0x8000;
 const AA = 0x0400;

@@ -29,7 +29,7 @@ import { type DnsRecordData, parseDnsRecordData } from './record-data.js';
  * Maximum number of DNS names per signed record. Records are kept small because every change
  * re-signs a whole record and sends it to all hosts.
  */
-export const MAX_DNS_NAMES_PER_SIGNED_RECORD = 16;
+const MAX_DNS_NAMES_PER_SIGNED_RECORD = 16;
 const HEX_ID = 0xffff;
 const HEX_ID_BYTES = 32;
 /** The flags and the version share one 64-bit word, in which the flags are the top byte. */

@@ -42,7 +42,7 @@ export function parseAddressRecord(text: string): DnsRecordData {
  * @throws {DecodeError} `ip-invalid` if the address is malformed or has a zone ID, which other
  *   hosts could not use.
  */
-export function parseIpv6(text: string): string {
+function parseIpv6(text: string): string {
   const invalid = (): DecodeError =>
     new DecodeError('ip-invalid', `invalid IPv6 address "${truncateForErrorMessage(text)}"`);
   if (!/^[0-9A-Fa-f:.]{2,45}$/.test(text)) throw invalid();

@@ -16,7 +16,7 @@ export { buildMulticastStatusRows } from './report.js';
 /** How long the status report caches workload names. Listing the workloads is slow. */
 const NAMES_VALID_MS = 10_000;
 
-export interface LocalWorkload {
+interface LocalWorkload {
   readonly container: { readonly name: string | null } | null;
   readonly target: string;
   readonly mac: string;

@@ -59,7 +59,7 @@ export interface MulticastStatus {
   readonly everything: readonly { readonly host: PeerName; readonly reason: string }[];
 }
 
-export interface MulticastGroupStatus {
+interface MulticastGroupStatus {
   /** IP address of the group. */
   readonly group: string;
   readonly listeners: readonly {

@@ -11,7 +11,7 @@ import { type Ip, ipFromBytes } from '../core/ip.js';
  */
 export const NFLOG_CAPTURE_BYTES = 160;
 
-export type FlowProtocol = 'TCP' | 'UDP' | 'SCTP' | 'ICMP' | 'ICMPv6' | 'other';
+type FlowProtocol = 'TCP' | 'UDP' | 'SCTP' | 'ICMP' | 'ICMPv6' | 'other';
 
 export interface PacketFlow {
   readonly protocol: FlowProtocol;

@@ -52,7 +52,7 @@ export interface IptablesLegacyFilterSummary {
   readonly openPorts: readonly AllowedUdpPortRange[];
 }
 
-export interface AllowedUdpPortRange {
+interface AllowedUdpPortRange {
   /** The input interface, or an empty string for any interface. */
   readonly from: string;
   readonly first: number;

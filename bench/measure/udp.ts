@@ -12,7 +12,7 @@ export const UDP_AGENT_PATH = join(dirname(fileURLToPath(import.meta.url)), 'udp
 const READY_DEADLINE_MS = 10_000;
 const END_LIMIT_MS = 20_000;
 /** The combined size of the Ethernet, IPv4 and UDP headers, excluding the Ethernet FCS. */
-export const FRAME_HEADER_BYTES = 14 + 20 + 8;
+const FRAME_HEADER_BYTES = 14 + 20 + 8;
 const ETHERNET_HEADER_BYTES = 14;
 const SMALL_FRAME_BYTES = 64;
 const LARGE_FRAME_BYTES = 1400;

@@ -26,7 +26,7 @@ import { DiscardingDatagramPort, DiscardingTapPort } from './ports.js';
 export const BENCH_LOCAL_PEER = 0x8200_0000_0001 as PeerName;
 export const BENCH_REMOTE_PEER = 0x8200_0000_0002 as PeerName;
 export const LOCAL_MAC = 0x0200_0000_0001;
-export const REMOTE_MAC = 0x0200_0000_0002;
+const REMOTE_MAC = 0x0200_0000_0002;
 /** The size of a full Ethernet frame at the default workload MTU. */
 export const FRAME_BYTES = 1376 + 14;
 const UNDERLAY_MTU = 1500;

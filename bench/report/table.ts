@@ -84,7 +84,7 @@ function formatRatios(samples: readonly BenchSample[], systems: readonly Labelle
   return alignColumns([[...heads, 'ping / best competitor'], ...rows]);
 }
 
-export function formatPerformanceTargetTable(targets: readonly PerformanceTarget[]): string {
+function formatPerformanceTargetTable(targets: readonly PerformanceTarget[]): string {
   const verdict = { true: 'reached', false: 'NOT REACHED', null: 'not measured' } as const;
   const rows = targets.map(({ what, wanted, value, digits, reached }) => [
     what,

@@ -8,7 +8,7 @@ import type { BenchMetricKey, BenchSample } from '../sample.js';
 import { finiteValues, median } from './statistics.js';
 
 /** The userspace overlays that Weave Net is compared with. */
-export const COMPETITOR_IDS = ['tinc', 'openvpn', 'vpncloud', 'nebula', 'wireguard-go'] as const;
+const COMPETITOR_IDS = ['tinc', 'openvpn', 'vpncloud', 'nebula', 'wireguard-go'] as const;
 
 export interface PerformanceTarget {
   readonly what: string;
@@ -57,7 +57,7 @@ const bestCompetitor =
  * computes the ratio for each repetition (round) of the benchmark, and returns the median. Returns
  * null if no repetition has both results.
  */
-export function computeMedianRatio(
+function computeMedianRatio(
   samples: readonly BenchSample[],
   system: string,
   key: BenchMetricKey,

@@ -67,7 +67,7 @@ export function evaluateSoakSamples(samples: readonly SoakSample[]): SoakCheckRe
  * within `allowedGrowthMb`.
  * @param samples At least three samples, all taken after the warm-up.
  */
-export function checkMemoryGrowth(
+function checkMemoryGrowth(
   samples: readonly Pick<SoakSample, 'seconds' | 'residentMb'>[],
   allowedGrowthMb: number,
 ): SoakCheckResult {

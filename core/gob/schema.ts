@@ -14,7 +14,7 @@ export interface IntegerNode {
   readonly big: boolean;
 }
 
-export interface ScalarNode {
+interface ScalarNode {
   readonly kind: 'bool' | 'float' | 'string' | 'bytes';
 }
 
@@ -50,7 +50,7 @@ export interface MapNode {
   readonly most: number;
 }
 
-export interface OptionalNode {
+interface OptionalNode {
   readonly kind: 'optional';
   readonly inner: SchemaNode;
 }

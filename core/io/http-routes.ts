@@ -12,7 +12,7 @@ import { type MatchFunction, match } from 'path-to-regexp';
 import { RequestError } from '../errors.js';
 
 const METHODS = ['GET', 'POST', 'PUT', 'DELETE'] as const;
-export type HttpMethod = (typeof METHODS)[number];
+type HttpMethod = (typeof METHODS)[number];
 
 export type { RequestListener };
 export type IncomingHttpMessage = IncomingMessage;

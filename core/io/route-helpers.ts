@@ -142,10 +142,7 @@ export function parseBooleanParameter(request: HttpRequest, name: string): boole
   );
 }
 
-export function parseJsonRequestBody<T extends z.ZodType>(
-  schema: T,
-  request: HttpRequest,
-): z.output<T> {
+function parseJsonRequestBody<T extends z.ZodType>(schema: T, request: HttpRequest): z.output<T> {
   const type = request.headers['content-type'] ?? '';
   if (!type.startsWith('application/json')) {
     throw new RequestError('not-json', 'expected a body of type application/json');

@@ -127,7 +127,7 @@ export type DataPlaneCommand =
   | { readonly type: 'close' };
 
 /** Monotonic I/O counters of the data plane loop. */
-export interface IoCounters {
+interface IoCounters {
   /** Number of loop iterations. */
   readonly rounds: number;
   /** Number of times that busy polling found input before the thread had to sleep. */

@@ -30,7 +30,7 @@ export const TEST_MAC: readonly number[] = [0x02, 0x77, 0x65, 0x61, 0x76, 0x65];
 export type TestPacket = Uint8Array;
 
 /** Sends packets and returns the packets that arrived. */
-export type TestPacketSender = (sent: readonly TestPacket[]) => readonly TestPacket[];
+type TestPacketSender = (sent: readonly TestPacket[]) => readonly TestPacket[];
 
 export interface UdpOffloadSelfTestIo {
   /** Sends with UDP GSO to a socket without GRO, so the kernel segments the batch. */

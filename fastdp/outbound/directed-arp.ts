@@ -38,7 +38,7 @@ const REPEATED_MS = 5_000;
  * sent as unicast. Flooding keeps the workload's address in the MAC tables of other hosts, where
  * entries expire after ten minutes.
  */
-export const ARP_REFLOOD_INTERVAL_MS = 4 * 60_000;
+const ARP_REFLOOD_INTERVAL_MS = 4 * 60_000;
 /** Maximum number of cached addresses. Beyond this, the oldest entry is evicted. */
 const MAX_ADDRESSES = 16_384;
 const MAX_WAITING = 256;

@@ -172,7 +172,7 @@ export interface NftTableName {
   readonly name: string;
 }
 
-export interface NftChainName {
+interface NftChainName {
   readonly family: string;
   readonly table: string;
   readonly name: string;

@@ -110,7 +110,7 @@ function rulesFor(overlayAddress: Cidr): readonly RoutingRule[] {
  * are normally recognised by their `protocol` attribute. They are also recognised by their table
  * and destination, because tools that save and restore rules may drop that attribute.
  */
-export function filterReplyRoutingRules(rules: readonly RoutingRule[]): RoutingRule[] {
+function filterReplyRoutingRules(rules: readonly RoutingRule[]): RoutingRule[] {
   const ranges = rules
     .filter(({ table }) => table === REPLY_ROUTING_TABLE)
     .map(({ destination }) => formatCidr(destination));

@@ -68,7 +68,7 @@ export interface IpamStore {
 }
 
 /** Probes the network to find out whether an address is already in use. */
-export interface AddressProber {
+interface AddressProber {
   /**
    * Returns the MAC address of the device that uses the address, or null if no device replies.
    * @param next Returns up to `count` addresses that are likely to be allocated next.
@@ -744,7 +744,7 @@ export interface GrantedAddress {
   readonly fresh: boolean;
 }
 
-export const formatIpamStoreError = (errorMessage: string): string =>
+const formatIpamStoreError = (errorMessage: string): string =>
   `cannot save address data (${errorMessage}), so allocation is paused; ${suggestSaveFix(errorMessage)}`;
 const formatRejection = (errorMessage: string): string =>
   `cannot allocate an address because saving it to disk failed (${errorMessage}); ${suggestSaveFix(errorMessage)}`;

@@ -125,7 +125,7 @@ const decodeWireHandshake = createGobValueDecoder(handshake);
  * See take-over-ranges.ts.
  */
 const TAKEOVER_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
-export type TakeoverStep = (typeof TAKEOVER_STEPS)[number];
+type TakeoverStep = (typeof TAKEOVER_STEPS)[number];
 
 /** The codes with which a peer refuses a takeover, and the text that the receiver shows. */
 export const TAKEOVER_REFUSALS = {
@@ -184,7 +184,7 @@ export interface SignedRangeClaim extends RangeClaim {
 }
 
 /** The gossip fields that only v3 peers send. */
-export interface V3GossipFields {
+interface V3GossipFields {
   /**
    * The peers that the sender knows to run version 3, including the sender itself. These peers
    * support IPAM handshakes and automatic conflict resolution.

@@ -16,7 +16,7 @@ import { nextBackoffMs, withJitter } from '../../core/backoff.js';
 import type { TimerDeadline } from '../../core/clock.js';
 
 /** The fields that all Kubernetes objects share. */
-export interface KubernetesApiObject {
+interface KubernetesApiObject {
   readonly metadata?: { readonly resourceVersion?: unknown };
 }
 

@@ -25,8 +25,6 @@ const STANDBY = 'standby';
  */
 const VALID_S = 20;
 
-export const READINESS_REFRESH_INTERVAL_MS = 5_000;
-
 export class ReadinessFile {
   readonly #path: string;
   #state: string;

@@ -30,7 +30,7 @@ export const MAX_RELAY_ONLY_CHANNELS = 32;
 /** Maximum length of a channel name. Messages with longer names are dropped. */
 const MAX_CHANNEL_NAME_LENGTH = 256;
 /** Memory limit for the pending data of all connections combined (see `shedExcess`). */
-export const MAX_PENDING_GOSSIP_BYTES = 256 * 1024 * 1024;
+const MAX_PENDING_GOSSIP_BYTES = 256 * 1024 * 1024;
 /** How often the complete state of all channels is sent to random neighbours. */
 export const GOSSIP_INTERVAL_MS = 30_000;
 /**

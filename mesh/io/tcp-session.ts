@@ -24,7 +24,7 @@ const PIECE_BYTES = 4096;
  * The limit leaves room for the largest message, plus the messages that are sent even while the
  * socket is blocked.
  */
-export const MAX_WRITE_QUEUE_BYTES = 32 * 1024 * 1024;
+const MAX_WRITE_QUEUE_BYTES = 32 * 1024 * 1024;
 /** A blocked socket that accepts no data for this long is closed. */
 export const WRITE_STALL_TIMEOUT_MS = 60_000;
 /**

@@ -30,7 +30,7 @@ import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.js';
  */
 const KEEPALIVE_MS = 60_000;
 /** TCP connect timeout. The kernel sends four SYNs within this time. */
-export const CONNECT_TIMEOUT_MS = 10_000;
+const CONNECT_TIMEOUT_MS = 10_000;
 /** How often `probe` checks whether the peer has acknowledged the outstanding TCP data. */
 const PROBE_MS = 1_500;
 const PROBES = 8;

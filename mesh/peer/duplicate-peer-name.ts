@@ -50,7 +50,7 @@ const NO_PROOF = new Uint8Array(SIGNATURE_BYTES);
  * How long to wait for a reply after asking the current owner of a peer name whether it is alive.
  * The value allows for a busy host and a slow network.
  */
-export const PEER_NAME_QUERY_TIMEOUT_MS = 2_000;
+const PEER_NAME_QUERY_TIMEOUT_MS = 2_000;
 /**
  * How long to remember that a router process has exited. Its entry may stay in the topology for a
  * while, and must not be mistaken for a running host with the same name.

@@ -32,7 +32,7 @@ import type { PeerEntry, PeerLink } from './peer-entry.js';
 import { type DecodedPeer, MAX_CONNECTIONS_PER_PEER } from './topology-codec.js';
 
 /** An update that contains a peer's complete entry. */
-export interface CompleteTopologyEntry {
+interface CompleteTopologyEntry {
   readonly kind: 'complete';
   readonly entry: PeerEntry;
 }

@@ -61,7 +61,7 @@ export interface PeerTableDeps {
 }
 
 /** The side effects of a change, which the caller must handle. */
-export interface TopologyChangeEffects {
+interface TopologyChangeEffects {
   /** Whether the local entry has changed and must be announced to neighbours. */
   readonly selfChanged: boolean;
   /** Whether a short ID (a peer's ID in VXLAN headers) has moved to a different peer. */

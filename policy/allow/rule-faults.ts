@@ -5,7 +5,7 @@
 import { decodeUtf8 } from '../../core/bytes.js';
 import { parseReasonCode } from '../../core/untrusted-text.js';
 
-export const RULE_FAULT_TEXTS = {
+const RULE_FAULT_TEXTS = {
   kubernetes: 'Kubernetes node',
   'no-dns': 'DNS is disabled',
   version: 'some rules require a newer version; upgrade Weave Net on this host',

@@ -106,7 +106,7 @@ function frameSets({
  * Reports whether the nftables bridge table is needed, which is the case if a policy isolates at
  * least one local pod. The table is not installed otherwise, because it slows down every frame.
  */
-export const needsBridgeFilterTable = (
+const needsBridgeFilterTable = (
   ports: BridgePortFilterSets | null,
 ): ports is BridgePortFilterSets =>
   ports !== null && ports.isolated.ingress.size + ports.isolated.egress.size > 0;

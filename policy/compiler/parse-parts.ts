@@ -46,7 +46,7 @@ export class ObjectParseError extends Error {
 const MAX_ITEMS = 100_000;
 
 export const shortStringSchema = z.string().max(512);
-export const labelsSchema = z.record(shortStringSchema, shortStringSchema).nullish();
+const labelsSchema = z.record(shortStringSchema, shortStringSchema).nullish();
 export const boundedListSchema = <T extends z.ZodType>(item: T) =>
   z.array(item).max(MAX_ITEMS).nullish();
 export const metadataSchema = z.object({

@@ -35,7 +35,7 @@ export const DELETE_POLICY_TABLES_SCRIPT = `add table ${TABLE}\ndelete table ${T
 export const DROP_NFLOG_GROUP = 86;
 
 /** An nftables verdict map from the local pod addresses of one IP family to their chains. */
-export interface VerdictMap {
+interface VerdictMap {
   readonly name: string;
   readonly family: Family;
   readonly entries: ReadonlyMap<Ip, string>;

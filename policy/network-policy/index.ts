@@ -11,8 +11,6 @@ import { DELETE_POLICY_TABLES_SCRIPT } from '../compiler/render.js';
 import type { PolicyClusterWatch, PolicyHostServices, PolicyService } from './policy-service.js';
 import { createPolicyRoutes, type EndpointResolver } from './routes.js';
 
-export type { EndpointResolver };
-
 /** How often to look for policy kinds that Weave Net does not enforce. */
 const SCAN_INTERVAL_MS = 15_000;
 

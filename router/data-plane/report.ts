@@ -134,7 +134,7 @@ export function explainFastdpUnavailable(
 }
 
 /** Adds the kernel's per-peer traffic counters to those of the userspace data plane. */
-export function addKernelTrafficCounters(
+function addKernelTrafficCounters(
   dataPlane: DataPlaneStatus,
   status: FastPathCounters | null,
 ): DataPlaneStatus {

@@ -14,7 +14,7 @@ import { mmap, mprotect, NativeMemory } from '../memory.js';
 
 const ENTRY_WORDS = 12;
 /** Maximum number of calls in one batch. */
-export const MAX_NATIVE_CALLS_PER_BATCH = 128;
+const MAX_NATIVE_CALLS_PER_BATCH = 128;
 const PAGE_BYTES = 4096;
 const READ_WRITE = 3;
 const READ_EXECUTE = 5;

@@ -11,7 +11,7 @@
  */
 import { DecodeError } from '../../core/errors.js';
 
-export const NETLINK_HEADER_BYTES = 16;
+const NETLINK_HEADER_BYTES = 16;
 const ATTRIBUTE_HEADER_BYTES = 4;
 const NLA_F_NESTED = 0x8000;
 const NLA_TYPE_MASK = 0x3fff;

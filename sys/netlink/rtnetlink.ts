@@ -170,7 +170,7 @@ export interface NetlinkLink {
   readonly bridge: BridgeLinkAttributes | null;
 }
 
-export interface BridgeLinkAttributes {
+interface BridgeLinkAttributes {
   readonly spanningTree: boolean;
   readonly multicastSnooping: boolean;
   /** Whether the bridge sends its own IGMP and MLD queries. */

@@ -88,7 +88,7 @@ export function listEndpoints(model: Model): Endpoint[] {
 }
 
 /** Returns whether frames get from one host's bridge to another's. */
-export function expectLink(model: Model, a: Host, b: Host): Expectation {
+function expectLink(model: Model, a: Host, b: Host): Expectation {
   if (a === b) return OPEN;
   if (!isMember(a) || !isMember(b)) return blocked('one of the hosts is not a member');
   if (!a.isPowered || !b.isPowered) return broken('a host is powered off');

@@ -14,7 +14,7 @@ export interface Rule {
 }
 
 /** The rules at one time. Hosts that can reach each other adopt the highest version. */
-export interface RuleSet {
+interface RuleSet {
   readonly version: number;
   readonly rules: readonly Rule[];
 }
@@ -60,7 +60,7 @@ export interface Workload {
   readonly guest?: { readonly mac: string; readonly usesDhcpMtu: boolean };
 }
 
-export interface Route {
+interface Route {
   readonly lan: Lan;
   readonly gateway: string;
   readonly masquerades: boolean;

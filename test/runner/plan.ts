@@ -8,7 +8,7 @@ import type { RunOptions } from './run-options.js';
  * The slowest test files, which start first to shorten the total run time. Files that mostly wait
  * come first, so that they overlap with CPU-bound files.
  */
-export const SLOWEST_TEST_FILES: readonly string[] = [
+const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/documents/examples',
   'e2e/chaos',
   'e2e/host/docker',
@@ -76,7 +76,7 @@ const hasHosts = (name: string): boolean => /^(e2e|interop|boot)\//.test(name);
 const hasCluster = (name: string): boolean => name.startsWith('cluster/');
 
 /** Returns the sorted names of a group's test files, such as `unit/core/text`. */
-export function listTestFiles(group: string): string[] {
+function listTestFiles(group: string): string[] {
   if (group === 'structure') return ['documents', 'structure'];
   const [folder = ''] = group.split('/');
   return readdirSync(join(COMPILED_TESTS, folder), { recursive: true, encoding: 'utf8' })

@@ -8,7 +8,7 @@ const OTHER_GROUPS = ['interop', 'cluster', 'boot'] as const;
 export const GROUPS: readonly string[] = [...DEFAULT_GROUPS, ...OTHER_GROUPS];
 
 /** `rest` is every file that is not in the short suite. */
-export type Suite = 'short' | 'rest' | 'all';
+type Suite = 'short' | 'rest' | 'all';
 
 export interface RunOptions {
   readonly groups: readonly string[];

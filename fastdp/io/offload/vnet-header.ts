@@ -32,7 +32,7 @@ export const GSO_UDP = 5;
 /** ECN flag that may be set in gso_type. It needs no special handling and is masked off. */
 export const GSO_ECN = 0x80;
 
-export const ETHERTYPE_VLAN = 0x8100;
+const ETHERTYPE_VLAN = 0x8100;
 const ETHERTYPE_SERVICE_VLAN = 0x88a8;
 export const IPV6_HEADER_BYTES = 40;
 export const TCP_PSH = 0x08;

@@ -16,7 +16,7 @@ const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 export const PAUSE_IMAGE = 'lab.test/pause:1';
 export const BUSYBOX_IMAGE = 'lab.test/busybox:1';
 /** Fully qualified name of the image that the manifests refer to. */
-export const PRODUCT_IMAGE = `docker.io/library/weave-net:${
+const PRODUCT_IMAGE = `docker.io/library/weave-net:${
   (JSON.parse(readFileSync(join(distRoot, '../package.json'), 'utf8')) as { version: string })
     .version
 }`;

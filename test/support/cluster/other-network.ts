@@ -74,7 +74,7 @@ export async function installFlannel(
 /**
  * Adds routes from one node to the other nodes' pod subnets. Call it again after the node reboots.
  */
-export async function connectPods(nodes: readonly ClusterNode[], index: number): Promise<void> {
+async function connectPods(nodes: readonly ClusterNode[], index: number): Promise<void> {
   for (const [other, { address }] of nodes.entries()) {
     if (other === index) continue;
     await nodes[index]?.exec(['ip', 'route', 'replace', rangeOf(other), 'via', address]);

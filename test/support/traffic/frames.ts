@@ -225,7 +225,7 @@ export function icmpError(
 }
 
 /** Protocol number of the IPv6 fragment header. */
-export const FRAGMENT_HEADER = 44;
+const FRAGMENT_HEADER = 44;
 
 /**
  * Splits an IPv6 payload into two fragments at `cutBytes`, which must be a multiple of 8.

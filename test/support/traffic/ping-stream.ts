@@ -2,7 +2,7 @@
 import { closeSync, fstatSync, openSync, readSync } from 'node:fs';
 import type { BackgroundProcess } from '../lab/lab.js';
 
-export const PING_INTERVAL_MS = 20;
+const PING_INTERVAL_MS = 20;
 
 export const pingArguments = (address: string): readonly string[] => [
   ...['ping', '-D', '-n', '-i', `${PING_INTERVAL_MS / 1000}`, address],

@@ -21,7 +21,7 @@ import { ApiRejectionCounters } from '../../../router/http/counters.js';
 import { ApiServer } from '../../../router/http/server.js';
 import { FakeRouter } from '../../support/fakes/router.js';
 
-export interface CommandOutcome {
+interface CommandOutcome {
   readonly code: number;
   readonly stdout: string;
   readonly stderr: string;

@@ -13,7 +13,7 @@ export interface VectorFrame {
   readonly connection_uid?: string;
 }
 
-export interface VectorPacket {
+interface VectorPacket {
   readonly name: string;
   readonly encrypted: boolean;
   readonly frames: readonly VectorFrame[];

@@ -43,7 +43,7 @@ export interface ProtocolText {
   sctp?: TransportText;
   destinationNamedPort?: string;
 }
-export interface ClusterRuleText {
+interface ClusterRuleText {
   action: string;
   from?: ClusterPeerText[];
   to?: ClusterPeerText[];
@@ -57,7 +57,7 @@ export interface ClusterPolicyText {
   egress?: ClusterRuleText[];
 }
 /** A node on which none of the model's pods run. */
-export interface NodeText {
+interface NodeText {
   labels: Labels;
   ips: string[];
 }

@@ -23,7 +23,7 @@ import { hostKeyOf, networkPassword } from '../../../support/members.js';
 import { connection, HOST1_PEER, mesh, sampleReportInput } from '../report/report-rig.js';
 
 const PASSWORD = formatNetworkPassword(new Uint8Array(16).fill(1), new Uint8Array(32).fill(2));
-export const HOUR_MS = 3_600_000;
+const HOUR_MS = 3_600_000;
 export const START_MS = Date.parse('2020-01-01T00:00:00Z');
 
 export const nameOf = (host: number): PeerName => (HOST1_PEER + host - 1) as PeerName;
