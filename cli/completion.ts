@@ -1,6 +1,7 @@
 /** `weave completion` prints a shell script that asks yargs for completions on each Tab key. */
 import { required } from './argument-types.js';
-import { type Command, defineCommand } from './command-interface.js';
+import { type Command, commandName, defineCommand } from './command-interface.js';
+import { describeCommand, describeOptions } from './describe-command.js';
 import { createParser, GLOBAL_OPTIONS } from './parser.js';
 
 const SHELLS = ['bash', 'zsh', 'fish'] as const;
@@ -28,9 +29,11 @@ export function generateCompletionScript(shell: (typeof SHELLS)[number]): string
   parser.completion().parseSync(['completion'], {}, (_error, _args, output) => {
     script = `${output}\n`;
   });
+  // bash also uses the script for `./weave` in a checkout, where `weave` is not on the PATH.
+  const program = shell === 'bash' ? `"\${COMP_WORDS[0]/#\\~/$HOME}"` : 'weave';
   return (
     script
-      .replace(`weave ${COMPLETION_REQUEST}`, `env SHELL=${shell} $&`)
+      .replace(`weave ${COMPLETION_REQUEST}`, `env SHELL=${shell} ${program} ${COMPLETION_REQUEST}`)
       // Pass the same words as the other shells do, including an empty word at the cursor.
       .replace('(commandline -o)[2..-1]', '(commandline -opc) (commandline -ct)')
       .replaceAll('weave completion', `$& ${shell}`)
@@ -39,6 +42,8 @@ export function generateCompletionScript(shell: (typeof SHELLS)[number]): string
 
 /** Answers a completion script. No command can act here, because none receives a context. */
 export function listCompletions(argv: readonly string[], commands: readonly Command[]): string {
+  // yargs would offer commands and options as the value. With no answer, the shell offers files.
+  if (isAtOptionValue(argv, commands)) return '';
   let completions = '';
   createParser([])
     .command([...commands])
@@ -46,7 +51,28 @@ export function listCompletions(argv: readonly string[], commands: readonly Comm
     // The command line is incomplete, so validation errors are expected.
     .fail(() => {})
     .parseSync([...argv], {}, (_error, _args, output) => {
-      completions = `${output}\n`;
+      completions = output;
     });
-  return completions;
+  // A positional argument may be a path too, so offer options only after a dash.
+  const wantsOption = argv.at(-1)?.startsWith('-');
+  return completions
+    .split('\n')
+    .filter((line) => wantsOption || !line.startsWith('-'))
+    .map((line) => `${line}\n`)
+    .join('');
+}
+
+/** Returns whether the last word is the value of an option. */
+function isAtOptionValue(argv: readonly string[], commands: readonly Command[]): boolean {
+  // bash splits `--output=json` into three words.
+  const previous = argv.slice(0, -1).findLast((word) => word !== '=');
+  if (!previous?.startsWith('-')) return false;
+  const options = commands
+    .filter((command) => argv.includes(commandName(command)))
+    .map((command) => describeCommand(command))
+    .flatMap((description) => [description, ...description.subcommands])
+    .flatMap((description) => description.options);
+  return [...describeOptions(GLOBAL_OPTIONS), ...options]
+    .map(({ option }) => option.split(/,? /))
+    .some((words) => words.includes(previous) && !words.at(-1)?.startsWith('-'));
 }

@@ -76,7 +76,7 @@ function adaptAdviceToClone({ words, json }: GlobalArgs, deps: CliDeps): CliDeps
 
 function usageError(message: string, name: string | undefined): string {
   const command = name === undefined ? 'weave' : `weave ${name}`;
-  return `${command}: ${message}; see '${command} --help'`;
+  return `${command}: ${message}${message.endsWith('?') ? ' See' : '; see'} '${command} --help'`;
 }
 
 /** Hides tokens and generated passwords that were typed in place of another argument. */

@@ -33,6 +33,20 @@ test('bash completes commands, options and subcommands', async (t) => {
   assert.equal(await complete('weave', 'status', '--f'), '--full\n');
   assert.equal(await complete('weave', 'attach', '--na'), '--name\n');
   assert.equal(await complete('weave', 'help', '--a'), '--all\n');
+  // With no candidates, bash completes file names.
+  assert.equal(await complete('weave', 'join', '--token-file', ''), '\n');
+  assert.equal(await complete('weave', '--output', '=', 'j'), '\n');
+  assert.equal(await complete('weave', 'attach', ''), '\n');
+  assert.equal(await complete('weave', '--local', 'att'), 'attach\n');
+});
+
+test('bash completes a weave command that is not on the PATH', async (t) => {
+  if (!requireTool(t, 'bash')) return;
+  const { weave } = await fixture(t, false);
+  const script = (await weave(['completion', 'bash'])).stdout;
+  const line = `HOME=${projectRoot}; COMP_WORDS=('~/weave' att); COMP_CWORD=1`;
+  const complete = `${script}\n${line}; _weave_yargs_completions; echo "\${COMPREPLY[*]}"`;
+  assert.equal(await runOk(['bash', '-c', complete]), 'attach\n');
 });
 
 for (const shell of ['zsh', 'fish']) {

@@ -26,7 +26,7 @@ test('a usage error names the argument and the reason, and has no effect', async
     ['reset --nope', 'unknown option --nope'],
     ['reset -z 3', 'unknown option -z'],
     ['reset --no-force', 'unknown option --no-force'],
-    ['reset --force.x', 'unknown option --force.x; did you mean --force?'],
+    ['reset --force.x', 'unknown option --force.x; did you mean --force?', ' See'],
     ['reset --constructor', 'unknown option --constructor'],
     ['reset --get-yargs-completions', 'unknown option --get-yargs-completions'],
     ['reset --force=no', '--force takes no value'],
@@ -38,13 +38,13 @@ test('a usage error names the argument and the reason, and has no effect', async
     ['expose -h a -h b', '-h may be given only once'],
     ['rmpeer --PEER a b', 'unknown option --PEER'],
     ['route approve 192.168.1.0/24', 'expected approve NETWORK HOST'],
-    ['route aprove', "unknown subcommand; did you mean 'weave route approve'?"],
+    ['route aprove', "unknown subcommand; did you mean 'weave route approve'?", ' See'],
     ['route remove 192.168.1.0/24 --no-masquerade', 'unknown option --no-masquerade'],
     ['ping --sweep --count 1 host1', '--sweep cannot be combined with --count'],
   ] as const;
-  for (const [line, message] of cases) {
+  for (const [line, message, see = '; see'] of cases) {
     const command = `weave ${line.split(' ')[0]}`;
-    const stderr = `${command}: ${message}; see '${command} --help'\n`;
+    const stderr = `${command}: ${message}${see} '${command} --help'\n`;
     assert.deepEqual(await weave(line.split(' ')), { code: 1, stdout: '', stderr });
   }
   assert.deepEqual(control.calls, []);
