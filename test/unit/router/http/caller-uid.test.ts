@@ -15,7 +15,8 @@ import { run } from '../../../support/shell.js';
 import { waitFor } from '../../../support/wait.js';
 
 const off = { status: null, metrics: null, socketPath: null };
-const NOBODY = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups'];
+// Without its environment, the process does not try to write into root's coverage directory.
+const NOBODY = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups', '--reset-env'];
 
 async function listen(t: TestContext, host: string, caller: ApiServerDeps['lookUpClientUid']) {
   const [control, counters] = [new FakeRouter(), new ApiRejectionCounters()];
