@@ -25,6 +25,7 @@ import { PortAliasRestorer } from './bridge/port-aliases.js';
 import type { BridgeSnapshot } from './firewall/anti-spoofing-rules.js';
 import { probeFirewall } from './firewall/find-dropping-rule.js';
 import { NftTableManager } from './firewall/firewall-writer.js';
+import { HostFirewall } from './firewall/host-firewall.js';
 import type { DnsRedirect, RoutedLanSubnets } from './firewall/host-ruleset.js';
 import { PortSecurity, type PortSecurityOptions } from './firewall/port-security.js';
 import { JobQueue } from './job-queue.js';
@@ -94,6 +95,7 @@ export class HostNetwork {
   readonly #externalPorts: ExternalPortRestorer;
   readonly #attachments: AttachedWorkloadScanner;
   readonly #exposures: ExposedAddressManager;
+  readonly #firewall: HostFirewall;
   readonly routes: HostRouteManager;
   readonly ipv6Forwarding: Ipv6ForwardingChecker;
   readonly portSecurity: PortSecurity;
@@ -131,7 +133,7 @@ export class HostNetwork {
     this.routes = new HostRouteManager(routes, {
       ...deps,
       exposures: () => this.#exposures.list(),
-      neighbours: () => this.#exposures.neighbours,
+      neighbours: () => this.#firewall.neighbours,
     });
     this.ipv6Forwarding = new Ipv6ForwardingChecker(deps);
     this.#externalPorts = new ExternalPortRestorer(options.externalPortStore, deps);
@@ -141,22 +143,28 @@ export class HostNetwork {
     };
     this.portSecurity = new PortSecurity(options.portSecurity, deps, this.filter, onPortRepair);
     this.#exposures = new ExposedAddressManager(
+      { store: options.exposureStore, isKubernetesNode: options.isKubernetesNode ?? false },
+      this.#bridge,
+      deps,
+    );
+    this.#firewall = new HostFirewall(
       {
         bridge,
         apiPorts,
         meshPort,
         dnsPort,
-        store: options.exposureStore,
         dockerBridges: options.dockerBridges ?? [],
         trustedSubnets: options.trustedSubnets ?? [],
-        isKubernetesNode: options.isKubernetesNode ?? false,
         expectNpc: options.portSecurity.expectNpc,
       },
-      this.#bridge,
-      deps,
-      this.filter,
-      () => {
-        this.#counters.ruleRepairs += 1;
+      {
+        ...deps,
+        filter: this.filter,
+        links: () => this.#bridge.require().links,
+        exposures: () => this.#exposures.list(),
+        onRepaired: () => {
+          this.#counters.ruleRepairs += 1;
+        },
       },
     );
   }
@@ -197,7 +205,7 @@ export class HostNetwork {
    */
   setUpRules(): Promise<void> {
     return this.#queue.run(async () => {
-      await this.#exposures.installRules();
+      await this.#firewall.start();
       this.#exposures.restoreAddresses(this.routes.addressCheck());
       await this.#attachments.syncMtu(this.#bridge.previousMtu);
       const links = this.#bridge.links();
@@ -256,11 +264,8 @@ export class HostNetwork {
       const problem = isNew ? (this.routes.addressCheck()(address) ?? wider) : null;
       if (problem !== null) throw new RequestError('network-taken', problem, 409);
       if (automatic && !isNew) return;
-      await this.#exposures.expose(cidr, {
-        masquerade,
-        automatic,
-        open: open ?? existing?.open ?? false,
-      });
+      const options = { masquerade, automatic, open: open ?? existing?.open ?? false };
+      await this.#exposures.expose(cidr, options, () => this.#firewall.apply());
       this.routes.check();
     });
   }
@@ -268,24 +273,25 @@ export class HostNetwork {
   /** Removes an overlay address from the host (`weave hide`). Idempotent. */
   hide(cidr: string): Promise<void> {
     return this.#queue.run(async () => {
-      await this.#exposures.hide(cidr);
+      this.#exposures.hide(cidr);
+      await this.#firewall.apply();
       this.routes.check();
     });
   }
 
   /** Exempts traffic to the given ranges (`a.b.c.d-e.f.g.h`) from masquerading. Idempotent. */
   keepSourcesTo(ranges: readonly string[]): Promise<void> {
-    return this.#queue.run(() => this.#exposures.keepSourcesTo(ranges));
+    return this.#queue.run(() => this.#firewall.keepSourcesTo(ranges));
   }
 
   /** Updates the firewall rules for the LANs of `weave route`. Idempotent. */
   setLans(lans: RoutedLanSubnets): Promise<void> {
-    return this.#queue.run(() => this.#exposures.setLans(lans));
+    return this.#queue.run(() => this.#firewall.setLans(lans));
   }
 
   /** Redirects DNS queries to the port that the DNS server listens on. Idempotent. */
   setNameServer(server: DnsRedirect): Promise<void> {
-    return this.#queue.run(() => this.#exposures.setNameServer(server));
+    return this.#queue.run(() => this.#firewall.setNameServer(server));
   }
 
   /**
@@ -293,7 +299,7 @@ export class HostNetwork {
    * ICMP errors about the paths to these addresses.
    */
   setNeighbours(addresses: readonly Ip[]): void {
-    this.#exposures.setNeighbours(addresses);
+    this.#firewall.setNeighbours(addresses);
   }
 
   exposures(): ExposedAddressRecord[] {
@@ -354,7 +360,7 @@ export class HostNetwork {
         this.routes.addressCheck(),
       );
     }
-    if (await this.#exposures.repairRules(links)) counters.ruleRepairs += 1;
+    if (await this.#firewall.repair(links)) counters.ruleRepairs += 1;
     this.routes.syncReplyRoutes();
     this.ensureBridgeNetfilter();
     const { ip, netns } = this.#deps;

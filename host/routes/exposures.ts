@@ -1,49 +1,21 @@
 /**
- * Manages this host's overlay addresses (`weave expose`) and its nftables tables. The tables are
- * always replaced as a whole, which also repairs changes made by other programs. The methods are
+ * Manages this host's overlay addresses (`weave expose`), on the bridge and on disk. The methods are
  * not reentrant, so `HostNetwork` calls them through its queue.
  * Source: docs/reference/host-network.md 6, 7.
  */
 
-import { NFT_TABLE } from '../../api/host-resources.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
   cidrListIncludesAddress,
   cidrListIncludesCidr,
-  formatUniqueSubnets,
   parseInterfaceCidr,
 } from '../../core/host-cidr.js';
-import {
-  type Cidr,
-  cidrContains,
-  formatCidr,
-  type Ip,
-  isIpv6,
-  isLinkLocal,
-  parseCidr,
-} from '../../core/ip.js';
+import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../core/ip.js';
 import { IPV6_MIN_MTU } from '../../core/limits.js';
 import { createWarning } from '../../core/problem.js';
 import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
-import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
-import { ThirdPartyFirewallManager } from '../firewall/foreign-chains.js';
-import {
-  type DnsRedirect,
-  type HostRulesetInput,
-  NO_ROUTED_LAN_SUBNETS,
-  type RoutedLanSubnets,
-  renderHostRuleset,
-  usesConntrack,
-} from '../firewall/host-ruleset.js';
-import {
-  type ExposedHostAddress,
-  listContainerBridges,
-  listLanBridges,
-} from '../firewall/isolation-rules.js';
-import { TransitFilter } from '../firewall/transit-filter.js';
 import type { HostDeps } from '../linux/host-deps.js';
-import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 
 /**
@@ -88,26 +60,9 @@ export interface ExposedAddressStore {
  */
 export type AddressConflictChecker = (cidr: Cidr) => string | null;
 
-/**
- * The global unicast IPv6 range. Overlay addresses in this range are publicly routable, so their
- * traffic is not masqueraded.
- */
-const GLOBAL_IPV6 = parseCidr('2000::/3');
-
 export interface ExposedAddressManagerOptions {
-  readonly bridge: string;
-  /** The names of Docker's bridges (`--docker-bridge`). */
-  readonly dockerBridges: readonly string[];
-  readonly apiPorts: readonly number[];
-  readonly meshPort: number;
-  /** The port of the local DNS server, or null if DNS is disabled. */
-  readonly dnsPort: number | null;
   readonly store: ExposedAddressStore;
-  /** Whether network policies are enabled. */
-  readonly expectNpc: boolean;
   readonly isKubernetesNode: boolean;
-  /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
-  readonly trustedSubnets: readonly Cidr[];
 }
 
 export class ExposedAddressManager {
@@ -115,72 +70,20 @@ export class ExposedAddressManager {
   readonly #bridge: Bridge;
   readonly #deps: HostDeps;
   /** This host's overlay addresses, keyed by CIDR. Holds at most MAX_EXPOSURES entries. */
-  readonly #exposures = new Map<string, ExposedHostAddress & { readonly automatic: boolean }>();
+  readonly #exposures = new Map<
+    string,
+    Omit<ExposedAddressRecord, 'cidr'> & { readonly cidr: Cidr }
+  >();
   /**
    * The host's overlay addresses that could not be restored on the bridge because of a routing
    * conflict. Each value describes the conflict.
    */
   #withheld: ReadonlyMap<string, string> = new Map();
-  /**
-   * The host's nftables tables. The desired state is represented by the `nft` script that creates
-   * the tables.
-   */
-  readonly #rules: ManagedNftTables<string>;
-  #neighbours: readonly Ip[] = [];
-  #lans = NO_ROUTED_LAN_SUBNETS;
-  #nameServer: DnsRedirect | null = null;
-  /**
-   * The kernel's error message if it rejected the DNS redirect rules, otherwise null. The redirect
-   * rules are omitted while this is set.
-   */
-  #dnsRedirectError: string | null = null;
-  /**
-   * The address ranges that are exempt from masquerading, or null if all traffic is masqueraded.
-   */
-  #keepSourcesTo: readonly string[] | null = null;
-  readonly #foreign: ThirdPartyFirewallManager;
-  readonly #transit: TransitFilter;
-  /** The input from which the host's tables were last compiled. */
-  #input: HostRulesetInput | null = null;
 
-  constructor(
-    options: ExposedAddressManagerOptions,
-    bridge: Bridge,
-    deps: HostDeps,
-    filter: NftTableManager,
-    onRepaired: () => void,
-  ) {
+  constructor(options: ExposedAddressManagerOptions, bridge: Bridge, deps: HostDeps) {
     this.#options = options;
     this.#bridge = bridge;
     this.#deps = deps;
-    this.#foreign = new ThirdPartyFirewallManager(options, deps);
-    this.#transit = new TransitFilter(filter, deps.env);
-    const compile = (): string => {
-      this.#input = this.#inputFor(bridge.require().links);
-      return renderHostRuleset(this.#input);
-    };
-    this.#rules = filter.keep({
-      tables: [
-        { family: 'ip', name: NFT_TABLE },
-        { family: 'ip6', name: NFT_TABLE },
-      ],
-      gatherMs: 0,
-      rules: {
-        start: compile,
-        compile,
-        renderAll: (script) => script,
-        renderChange: (before, after) => (before === after ? null : after),
-        adapt: (error) => this.#disableDnsRedirect(error),
-      },
-      observer: {
-        repaired: ({ sinceMs }) => {
-          onRepaired();
-          const text = 'nftables rules were modified by another program; restored them';
-          deps.env.log.warn(text, { table: NFT_TABLE, sinceMs });
-        },
-      },
-    });
-    this.#rules.handleSynced();
   }
 
   list(): ExposedAddressRecord[] {
@@ -228,7 +131,7 @@ export class ExposedAddressManager {
     );
     ip.change(
       netns.host,
-      stale.map((one) => ({ deleteAddress: one, dev: bridge.name })),
+      stale.map((cidr) => ({ deleteAddress: cidr, dev: bridge.name })),
     );
   }
 
@@ -238,16 +141,17 @@ export class ExposedAddressManager {
    */
   restoreAddresses(check: AddressConflictChecker): void {
     this.#restoreMissing(this.#bridge.require().bridge, check);
-    this.#updateHealth();
   }
 
-  /** Starts maintaining the host's nftables tables. Call this after `adopt`. */
-  async installRules(): Promise<void> {
-    this.#rules.start();
-    await this.#applyRules();
-  }
-
-  async expose(text: string, options: Omit<ExposedAddressRecord, 'cidr'>): Promise<void> {
+  /**
+   * Adds an address to the bridge, or updates its options.
+   * @param applyFirewall Called once `list` includes the address, and before the bridge has it.
+   */
+  async expose(
+    text: string,
+    options: Omit<ExposedAddressRecord, 'cidr'>,
+    applyFirewall: () => Promise<void>,
+  ): Promise<void> {
     const { netns } = this.#deps;
     const { log } = this.#deps.env;
     const cidr = parseInterfaceCidr(text);
@@ -263,7 +167,7 @@ export class ExposedAddressManager {
     this.#exposures.set(key, { cidr, ...options });
     try {
       // The rules come first, because the address's route lets other machines into the overlay.
-      await this.#applyRules();
+      await applyFirewall();
       this.#add(bridge, this.#missing(bridge, cidr));
     } catch (error) {
       if (before === undefined) this.#exposures.delete(key);
@@ -282,20 +186,20 @@ export class ExposedAddressManager {
   }
 
   /** Removes an exposed address. This succeeds even if the address is not exposed. */
-  async hide(text: string): Promise<void> {
+  hide(text: string): void {
     const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
     const cidr = parseInterfaceCidr(text);
     const { bridge } = this.#bridge.require();
-    const others = this.list().filter((one) => one.cidr !== formatCidr(cidr));
+    const others = this.list().filter((other) => other.cidr !== formatCidr(cidr));
     const isShared = cidrListIncludesAddress(
-      others.map((one) => parseCidr(one.cidr)),
+      others.map((other) => parseCidr(other.cidr)),
       cidr,
     );
     const leaving = isShared ? [cidr] : ipv6Mapping.withDerived([cidr]);
-    const present = bridge.addresses.filter((one) =>
-      isIpv6(one.address)
-        ? cidrListIncludesAddress(leaving, one)
-        : cidrListIncludesCidr(leaving, one),
+    const present = bridge.addresses.filter((assigned) =>
+      isIpv6(assigned.address)
+        ? cidrListIncludesAddress(leaving, assigned)
+        : cidrListIncludesCidr(leaving, assigned),
     );
     if (present.length > 0) {
       // Set promote_secondaries first, or the kernel would also delete the other addresses in the
@@ -303,23 +207,11 @@ export class ExposedAddressManager {
       sysctl.writeAll(netns.host, buildNeighbourSysctls(bridge.name));
       ip.change(
         netns.host,
-        present.map((one) => ({ deleteAddress: one, dev: bridge.name })),
+        present.map((assigned) => ({ deleteAddress: assigned, dev: bridge.name })),
       );
     }
     this.#exposures.delete(formatCidr(cidr));
     this.#options.store.write(this.list());
-    await this.#applyRules();
-  }
-
-  /**
-   * Reconciles the host's firewall rules. Returns whether any rules in other programs' chains had
-   * to be changed.
-   */
-  async repairRules(links: readonly LinkState[]): Promise<boolean> {
-    await this.#rules.settle();
-    await this.#applyTransitRules();
-    this.#updateHealth();
-    return this.#foreign.apply(this.#networks(), links, this.#lans);
   }
 
   /** Returns whether any exposed address is missing from the bridge. */
@@ -355,6 +247,7 @@ export class ExposedAddressManager {
       else withheld.set(text, problem);
     }
     this.#withheld = withheld;
+    this.#updateHealth();
     return lost.map(({ text }) => text).filter((text) => !withheld.has(text));
   }
 
@@ -383,42 +276,6 @@ export class ExposedAddressManager {
     );
   }
 
-  /**
-   * Exempts traffic to local workloads from masquerading. Each range has the form
-   * `a.b.c.d-e.f.g.h`.
-   */
-  async keepSourcesTo(ranges: readonly string[]): Promise<void> {
-    if (this.#keepSourcesTo?.join() === ranges.join()) return;
-    this.#keepSourcesTo = ranges;
-    await this.#applyRules();
-  }
-
-  async setLans(lans: RoutedLanSubnets): Promise<void> {
-    if (JSON.stringify(lans) === JSON.stringify(this.#lans)) return;
-    this.#lans = lans;
-    await this.#applyRules();
-  }
-
-  async setNameServer(server: DnsRedirect): Promise<void> {
-    if (JSON.stringify(server) === JSON.stringify(this.#nameServer)) return;
-    this.#nameServer = server;
-    this.#foreign.dnsPort = server.port;
-    this.#dnsRedirectError = null;
-    await this.#applyRules();
-  }
-
-  /**
-   * Sets the underlay addresses of the other hosts. The next `repairRules` call applies them to the
-   * firewall.
-   */
-  setNeighbours(addresses: readonly Ip[]): void {
-    this.#neighbours = [...new Set(addresses)].sort();
-  }
-
-  get neighbours(): readonly Ip[] {
-    return this.#neighbours;
-  }
-
   #updateHealth(): void {
     const { health } = this.#deps.env;
     const withheld = [...this.#withheld].map(([cidr, why]) =>
@@ -429,138 +286,10 @@ export class ExposedAddressManager {
       ),
     );
     health.set('exposed addresses', withheld);
-    const names = createWarning(
-      'dns-redirect-failed',
-      'names',
-      `workloads cannot resolve DNS names because the kernel rejected the rule that redirects port 53 (${this.#dnsRedirectError})`,
-      'set dns-listen-address to an address with port 53',
-    );
-    health.set('DNS redirect', this.#dnsRedirectError === null ? null : names);
   }
 
   /** Clears the in-memory list of exposed addresses. */
   forget(): void {
     this.#exposures.clear();
-  }
-
-  async #applyRules(): Promise<void> {
-    // Do nothing until `installRules` has been called. Until then, the rules of the previous router
-    // process stay in place.
-    if (!this.#rules.isRunning) return;
-    await this.#rules.settle();
-    const knewNat = this.#foreign.hasNat;
-    await this.#foreign.apply(this.#networks(), this.#bridge.require().links, this.#lans);
-    // The router's own rules depend on whether other programs use NAT. If that has just changed,
-    // apply the router's rules again.
-    if (this.#foreign.hasNat !== knewNat) await this.#rules.settle();
-    await this.#applyTransitRules();
-    this.#updateHealth();
-  }
-
-  /**
-   * Handles the kernel's rejection of the nftables rules by removing the DNS redirect from them.
-   * The redirect needs NAT, which some kernels lack. Returns true if the redirect was removed, in
-   * which case the caller should retry.
-   */
-  #disableDnsRedirect(error: unknown): boolean {
-    const hadRedirect = this.#hasDnsRedirect;
-    this.#dnsRedirectError = hadRedirect ? errorText(error) : null;
-    return hadRedirect;
-  }
-
-  async #applyTransitRules(): Promise<void> {
-    if (this.#input === null) return;
-    const { bridge, bridgeMac, exposures } = this.#input;
-    // After `weave expose --without-masquerade`, external clients can connect to workloads on other
-    // hosts. Only conntrack can recognise the replies.
-    const { isWorkloadGateway = false } = this.#input;
-    await this.#transit.apply({
-      bridge,
-      bridgeMac,
-      hasIpv6: this.#deps.hasIpv6,
-      overlay: exposures.map(({ cidr }) => cidr),
-      lans: this.#lans,
-      usesConntrack: isWorkloadGateway || usesConntrack(this.#input),
-    });
-  }
-
-  #inputFor(links: readonly LinkState[]): HostRulesetInput {
-    const { bridge, dockerBridges, apiPorts, meshPort, expectNpc } = this.#options;
-    const { trustedSubnets, dnsPort } = this.#options;
-    const hasKernelPort = links.some(({ name }) => name === VXLAN_DEVICE_NAME);
-    const containerBridges = listContainerBridges(links, dockerBridges).filter(
-      (name) => name !== bridge,
-    );
-    const others = links.filter(
-      ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
-    );
-    const lanBridges = listLanBridges(links, dockerBridges);
-    return {
-      bridge,
-      apiPorts,
-      meshPort,
-      dnsPort,
-      trustedSubnets,
-      routerUid: process.geteuid?.() ?? 0,
-      containerBridges,
-      lanBridges,
-      hasLocalBridge: others.some(
-        ({ kind, index, addresses }) =>
-          kind === 'bridge' && addresses.length > 0 && !lanBridges.includes(index),
-      ),
-      bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
-      exposures: this.#withDerivedIpv6(),
-      otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
-      isWorkloadGateway: this.list().some(({ automatic }) => !automatic),
-      lans: this.#lans,
-      keepSourcesTo: this.#keepSourcesTo,
-      hasPolicies: expectNpc,
-      neighbours: this.#neighbours,
-      hasIpv6: this.#deps.hasIpv6,
-      nameServer: this.#hasDnsRedirect ? this.#nameServer : null,
-      hasForeignNat: this.#foreign.hasNat,
-      canUntrackVxlan: this.#foreign.isInputOpen && hasKernelPort,
-      underlay: hasKernelPort ? this.#underlayAmong(others) : null,
-    };
-  }
-
-  /**
-   * Returns the underlay interface through which this host reaches its peers. Most hosts have only
-   * one such interface.
-   */
-  #underlayAmong(links: readonly LinkState[]): LinkState | null {
-    const { ip, netns } = this.#deps;
-    const [neighbour] = this.#neighbours;
-    const device = neighbour === undefined ? null : ip.egressDevice(netns.host, neighbour);
-    // Peer addresses are unknown for the first 30 s after startup. Until then, use the first
-    // interface that has an address.
-    const isUnderlay = ({ name, addresses }: LinkState): boolean =>
-      device === null ? addresses.length > 0 : name === device;
-    return links.find(isUnderlay) ?? null;
-  }
-
-  /**
-   * Returns the exposed addresses together with their derived IPv6 addresses. Global IPv6 addresses
-   * are never masqueraded.
-   */
-  #withDerivedIpv6(): readonly ExposedHostAddress[] {
-    const { ipv6Mapping } = this.#deps;
-    return [...this.#exposures.values()].flatMap(({ cidr, masquerade, open }) =>
-      ipv6Mapping.withDerived([cidr]).map((one) => {
-        return {
-          cidr: one,
-          open,
-          masquerade: masquerade && !cidrContains(GLOBAL_IPV6, one.address),
-        };
-      }),
-    );
-  }
-
-  get #hasDnsRedirect(): boolean {
-    return this.#dnsRedirectError === null && (this.#nameServer?.addresses ?? []).length > 0;
-  }
-
-  #networks(): string[] {
-    return formatUniqueSubnets(this.#withDerivedIpv6().map(({ cidr }) => cidr));
   }
 }

@@ -1,0 +1,306 @@
+/**
+ * Maintains the host's own firewall: the tables `ip weave` and `ip6 weave`, the transit tables, and
+ * the rules in other programs' chains. The methods are not reentrant, so `HostNetwork` calls them
+ * through its queue.
+ * Source: docs/reference/host-network.md 6, 7.
+ */
+
+import { NFT_TABLE } from '../../api/host-resources.js';
+import { errorText } from '../../core/errors.js';
+import { formatUniqueSubnets } from '../../core/host-cidr.js';
+import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
+import { createWarning } from '../../core/problem.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
+import type { LinkState } from '../linux/link-state.js';
+import type { ManagedNftTables, NftTableManager } from './firewall-writer.js';
+import { ThirdPartyFirewallManager } from './foreign-chains.js';
+import {
+  type DnsRedirect,
+  type HostRulesetInput,
+  NO_ROUTED_LAN_SUBNETS,
+  type RoutedLanSubnets,
+  renderHostRuleset,
+  usesConntrack,
+} from './host-ruleset.js';
+import {
+  type ExposedHostAddress,
+  listContainerBridges,
+  listLanBridges,
+} from './isolation-rules.js';
+import { TransitFilter } from './transit-filter.js';
+
+/**
+ * The global unicast IPv6 range. Overlay addresses in this range are publicly routable, so their
+ * traffic is not masqueraded.
+ */
+const GLOBAL_IPV6 = parseCidr('2000::/3');
+
+export interface HostFirewallOptions {
+  readonly bridge: string;
+  /** The names of Docker's bridges (`--docker-bridge`). */
+  readonly dockerBridges: readonly string[];
+  readonly apiPorts: readonly number[];
+  readonly meshPort: number;
+  /** The port of the local DNS server, or null if DNS is disabled. */
+  readonly dnsPort: number | null;
+  /** Whether network policies are enabled. */
+  readonly expectNpc: boolean;
+  /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
+  readonly trustedSubnets: readonly Cidr[];
+}
+
+export interface HostFirewallDeps extends HostDeps {
+  readonly filter: NftTableManager;
+  /** Lists the host's interfaces. It throws if the bridge is missing. */
+  readonly links: () => readonly LinkState[];
+  /** Lists this host's overlay addresses. Call `HostFirewall.apply` when they change. */
+  readonly exposures: () => readonly {
+    readonly cidr: string;
+    readonly masquerade: boolean;
+    readonly automatic: boolean;
+    readonly open: boolean;
+  }[];
+  /** Called after another program's change to the tables has been reverted. */
+  readonly onRepaired: () => void;
+}
+
+export class HostFirewall {
+  readonly #options: HostFirewallOptions;
+  readonly #deps: HostFirewallDeps;
+  readonly #rules: ManagedNftTables<string>;
+  #neighbours: readonly Ip[] = [];
+  #lans = NO_ROUTED_LAN_SUBNETS;
+  #nameServer: DnsRedirect | null = null;
+  /**
+   * The kernel's error message if it rejected the DNS redirect rules, otherwise null. The redirect
+   * rules are omitted while this is set.
+   */
+  #dnsRedirectError: string | null = null;
+  /**
+   * The address ranges that are exempt from masquerading, or null if all traffic is masqueraded.
+   */
+  #keepSourcesTo: readonly string[] | null = null;
+  readonly #foreign: ThirdPartyFirewallManager;
+  readonly #transit: TransitFilter;
+  /** The input from which the host's tables were last compiled. */
+  #input: HostRulesetInput | null = null;
+
+  constructor(options: HostFirewallOptions, deps: HostFirewallDeps) {
+    const { filter, links, onRepaired } = deps;
+    this.#options = options;
+    this.#deps = deps;
+    this.#foreign = new ThirdPartyFirewallManager(options, deps);
+    this.#transit = new TransitFilter(filter, deps.env);
+    const compile = (): string => {
+      this.#input = this.#inputFor(links());
+      return renderHostRuleset(this.#input);
+    };
+    this.#rules = filter.keep({
+      tables: [
+        { family: 'ip', name: NFT_TABLE },
+        { family: 'ip6', name: NFT_TABLE },
+      ],
+      gatherMs: 0,
+      rules: {
+        start: compile,
+        compile,
+        renderAll: (script) => script,
+        renderChange: (before, after) => (before === after ? null : after),
+        adapt: (error) => this.#disableDnsRedirect(error),
+      },
+      observer: {
+        repaired: ({ sinceMs }) => {
+          onRepaired();
+          const text = 'nftables rules were modified by another program; restored them';
+          deps.env.log.warn(text, { table: NFT_TABLE, sinceMs });
+        },
+      },
+    });
+    this.#rules.handleSynced();
+  }
+
+  /** Installs the rules and starts maintaining them. The overlay addresses must be loaded first. */
+  async start(): Promise<void> {
+    this.#rules.start();
+    await this.apply();
+  }
+
+  /**
+   * Reconciles the host's firewall rules. Returns whether any rules in other programs' chains had
+   * to be changed.
+   */
+  async repair(links: readonly LinkState[]): Promise<boolean> {
+    await this.#rules.settle();
+    await this.#applyTransitRules();
+    this.#updateHealth();
+    return this.#foreign.apply(this.#networks(), links, this.#lans);
+  }
+
+  /**
+   * Exempts traffic to local workloads from masquerading. Each range has the form
+   * `a.b.c.d-e.f.g.h`.
+   */
+  async keepSourcesTo(ranges: readonly string[]): Promise<void> {
+    if (this.#keepSourcesTo?.join() === ranges.join()) return;
+    this.#keepSourcesTo = ranges;
+    await this.apply();
+  }
+
+  async setLans(lans: RoutedLanSubnets): Promise<void> {
+    if (JSON.stringify(lans) === JSON.stringify(this.#lans)) return;
+    this.#lans = lans;
+    await this.apply();
+  }
+
+  async setNameServer(server: DnsRedirect): Promise<void> {
+    if (JSON.stringify(server) === JSON.stringify(this.#nameServer)) return;
+    this.#nameServer = server;
+    this.#foreign.dnsPort = server.port;
+    this.#dnsRedirectError = null;
+    await this.apply();
+  }
+
+  /**
+   * Sets the underlay addresses of the other hosts. The next `repair` call applies them to the
+   * firewall.
+   */
+  setNeighbours(addresses: readonly Ip[]): void {
+    this.#neighbours = [...new Set(addresses)].sort();
+  }
+
+  get neighbours(): readonly Ip[] {
+    return this.#neighbours;
+  }
+
+  /** Resolves once the kernel's rules match the current settings and overlay addresses. */
+  async apply(): Promise<void> {
+    // Do nothing until `start` has been called. Until then, the rules of the previous router
+    // process stay in place.
+    if (!this.#rules.isRunning) return;
+    await this.#rules.settle();
+    const knewNat = this.#foreign.hasNat;
+    await this.#foreign.apply(this.#networks(), this.#deps.links(), this.#lans);
+    // The router's own rules depend on whether other programs use NAT. If that has just changed,
+    // apply the router's rules again.
+    if (this.#foreign.hasNat !== knewNat) await this.#rules.settle();
+    await this.#applyTransitRules();
+    this.#updateHealth();
+  }
+
+  #updateHealth(): void {
+    const { health } = this.#deps.env;
+    const warning = createWarning(
+      'dns-redirect-failed',
+      'names',
+      `workloads cannot resolve DNS names because the kernel rejected the rule that redirects port 53 (${this.#dnsRedirectError})`,
+      'set dns-listen-address to an address with port 53',
+    );
+    health.set('DNS redirect', this.#dnsRedirectError === null ? null : warning);
+  }
+
+  /**
+   * Handles the kernel's rejection of the nftables rules by removing the DNS redirect from them.
+   * The redirect needs NAT, which some kernels lack. Returns true if the redirect was removed, in
+   * which case the caller should retry.
+   */
+  #disableDnsRedirect(error: unknown): boolean {
+    const hadRedirect = this.#hasDnsRedirect;
+    this.#dnsRedirectError = hadRedirect ? errorText(error) : null;
+    return hadRedirect;
+  }
+
+  async #applyTransitRules(): Promise<void> {
+    if (this.#input === null) return;
+    const { bridge, bridgeMac, exposures } = this.#input;
+    // After `weave expose --without-masquerade`, external clients can connect to workloads on other
+    // hosts. Only conntrack can recognise the replies.
+    const { isWorkloadGateway = false } = this.#input;
+    await this.#transit.apply({
+      bridge,
+      bridgeMac,
+      hasIpv6: this.#deps.hasIpv6,
+      overlay: exposures.map(({ cidr }) => cidr),
+      lans: this.#lans,
+      usesConntrack: isWorkloadGateway || usesConntrack(this.#input),
+    });
+  }
+
+  #inputFor(links: readonly LinkState[]): HostRulesetInput {
+    const { bridge, dockerBridges, apiPorts, meshPort, expectNpc } = this.#options;
+    const { trustedSubnets, dnsPort } = this.#options;
+    const hasKernelPort = links.some(({ name }) => name === VXLAN_DEVICE_NAME);
+    const containerBridges = listContainerBridges(links, dockerBridges).filter(
+      (name) => name !== bridge,
+    );
+    const others = links.filter(
+      ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
+    );
+    const lanBridges = listLanBridges(links, dockerBridges);
+    return {
+      bridge,
+      apiPorts,
+      meshPort,
+      dnsPort,
+      trustedSubnets,
+      routerUid: process.geteuid?.() ?? 0,
+      containerBridges,
+      lanBridges,
+      hasLocalBridge: others.some(
+        ({ kind, index, addresses }) =>
+          kind === 'bridge' && addresses.length > 0 && !lanBridges.includes(index),
+      ),
+      bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
+      exposures: this.#withDerivedIpv6(),
+      otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
+      isWorkloadGateway: this.#deps.exposures().some(({ automatic }) => !automatic),
+      lans: this.#lans,
+      keepSourcesTo: this.#keepSourcesTo,
+      hasPolicies: expectNpc,
+      neighbours: this.#neighbours,
+      hasIpv6: this.#deps.hasIpv6,
+      nameServer: this.#hasDnsRedirect ? this.#nameServer : null,
+      hasForeignNat: this.#foreign.hasNat,
+      canUntrackVxlan: this.#foreign.isInputOpen && hasKernelPort,
+      underlay: hasKernelPort ? this.#underlayAmong(others) : null,
+    };
+  }
+
+  /**
+   * Returns the underlay interface through which this host reaches its peers. Most hosts have only
+   * one such interface.
+   */
+  #underlayAmong(links: readonly LinkState[]): LinkState | null {
+    const { ip, netns } = this.#deps;
+    const [neighbour] = this.#neighbours;
+    const device = neighbour === undefined ? null : ip.egressDevice(netns.host, neighbour);
+    // Peer addresses are unknown for the first 30 s after startup. Until then, use the first
+    // interface that has an address.
+    const isUnderlay = ({ name, addresses }: LinkState): boolean =>
+      device === null ? addresses.length > 0 : name === device;
+    return links.find(isUnderlay) ?? null;
+  }
+
+  /**
+   * Returns the exposed addresses together with their derived IPv6 addresses. Global IPv6 addresses
+   * are never masqueraded.
+   */
+  #withDerivedIpv6(): readonly ExposedHostAddress[] {
+    const { ipv6Mapping, exposures } = this.#deps;
+    return exposures().flatMap(({ cidr: text, masquerade, open }) =>
+      ipv6Mapping.withDerived([parseCidr(text)]).map((cidr) => ({
+        cidr,
+        open,
+        masquerade: masquerade && !cidrContains(GLOBAL_IPV6, cidr.address),
+      })),
+    );
+  }
+
+  get #hasDnsRedirect(): boolean {
+    return this.#dnsRedirectError === null && (this.#nameServer?.addresses ?? []).length > 0;
+  }
+
+  #networks(): string[] {
+    return formatUniqueSubnets(this.#withDerivedIpv6().map(({ cidr }) => cidr));
+  }
+}
