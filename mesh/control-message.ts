@@ -13,9 +13,6 @@ import type { PeerName } from '../core/peer-name.js';
 
 export const CONTROL_TAG = {
   heartbeat: 0,
-  sleeveEstablished: 1,
-  sleeveFragmentationReceived: 2,
-  sleevePmtuVerified: 3,
   gossip: 4,
   gossipUnicast: 5,
   gossipBroadcast: 6,
@@ -64,7 +61,7 @@ export const GOSSIP_TAGS = {
 export interface OverlayControlMessage {
   /**
    * Selects the data transport (such as fastdp or sleeve) that the message is for. The value is an
-   * index into the list of transports that both peers support, or 0 if the peer announced none.
+   * index into the list of transports that both peers support.
    */
   readonly forwarderIndex: number;
   readonly subTag: number;
@@ -109,51 +106,16 @@ export interface TaggedControlMessage {
 }
 
 /**
- * Encodes a control message for a data transport such as sleeve. Take care: a wrong `oldStyle`
- * value or an out-of-range transport index crashes Weave Net 2 routers.
- * @param oldStyle Whether the peer's handshake lacked the `Overlays` feature. Such peers expect the
- *   message's sub-tag (1 to 3) to be sent as the tag.
+ * Encodes a control message for a data transport such as sleeve. Take care: an out-of-range
+ * transport index crashes Weave Net 2 routers.
  */
-export function encodeOverlayControl(
-  message: OverlayControlMessage,
-  oldStyle: boolean,
-): TaggedControlMessage {
-  if (oldStyle) return { tag: message.subTag, payload: message.data };
-  const head = Uint8Array.of(message.forwarderIndex, message.subTag);
-  return { tag: CONTROL_TAG.overlayControl, payload: concatBytes(head, message.data) };
+export function encodeOverlayControl(message: OverlayControlMessage): Uint8Array {
+  return concatBytes(Uint8Array.of(message.forwarderIndex, message.subTag), message.data);
 }
 
-/**
- * Decodes a control message for a data transport such as sleeve. Returns null if the message is
- * invalid.
- *
- * Normally the payload starts with a one-byte transport index and a one-byte sub-tag, and `tag` is
- * ignored, as in Weave Net 2.
- * @param oldStyle Whether the peer's handshake lacked the `Overlays` feature. Such peers omit those
- *   two bytes and send the sub-tag as the tag.
- */
-export function decodeOverlayControl(
-  tag: number,
-  payload: Uint8Array,
-  oldStyle: boolean,
-): OverlayControlMessage | null {
-  if (oldStyle) {
-    return tag === CONTROL_TAG.overlayControl
-      ? null
-      : { forwarderIndex: 0, subTag: tag, data: payload };
-  }
+/** Decodes a control message for a data transport. Returns null if the message is too short. */
+export function decodeOverlayControl(payload: Uint8Array): OverlayControlMessage | null {
   const [forwarderIndex, subTag] = payload;
   if (forwarderIndex === undefined || subTag === undefined) return null;
   return { forwarderIndex, subTag, data: payload.subarray(2) };
-}
-
-/**
- * Returns true if messages with this tag are addressed to one of the connection's overlay
- * transports.
- */
-export function isOverlayControlTag(tag: number): boolean {
-  return (
-    tag === CONTROL_TAG.overlayControl ||
-    (tag >= CONTROL_TAG.sleeveEstablished && tag <= CONTROL_TAG.sleevePmtuVerified)
-  );
 }

@@ -16,7 +16,7 @@ import { DEFAULT_FULL_MESH_LIMIT } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { RateLimitedLog } from '../core/rate-limited-log.js';
 import { buildMeshStatus } from './build-mesh-status.js';
-import { CONTROL_TAG, isOverlayControlTag } from './control-message.js';
+import { CONTROL_TAG } from './control-message.js';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
 import type { MemberKeyring } from './members/keyring.js';
@@ -140,7 +140,7 @@ export class Mesh {
       options.maxVersion >= 3 && deps.overlays.some((one) => one.handleDatagram !== undefined);
     this.#options = {
       ...options,
-      // Protocols 1 and 2 cannot rekey, and all ciphers except NaCl need regular rekeying.
+      // Protocol 2 cannot rekey, and all ciphers except NaCl need regular rekeying.
       ciphers: options.ciphers.filter((name) => options.maxVersion >= 3 || name === 'nacl'),
       extraFeatures: {
         ...options.extraFeatures,
@@ -786,7 +786,8 @@ export class Mesh {
   }
 
   #handleMessage(session: Session, tag: number, payload: Uint8Array, nowMs: number): void {
-    if (isOverlayControlTag(tag)) this.#overlays.handleControl(session.connId, tag, payload, nowMs);
+    if (tag === CONTROL_TAG.overlayControl)
+      this.#overlays.handleControl(session.connId, payload, nowMs);
     else if (tag === CONTROL_TAG.datagram) this.#overlays.handleDatagram(session.connId, payload);
     else if (tag === CONTROL_TAG.forget) this.#neighbours.handleForget(session, payload);
     else this.#messages.handleMessage(session, tag, payload, nowMs);

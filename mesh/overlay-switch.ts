@@ -13,27 +13,19 @@ import { MAX_DATAGRAM_BYTES } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
 import { decodeOverlayControl, encodeOverlayControl } from './control-message.js';
-import {
-  DEFAULT_TRANSPORT_NAME,
-  type EndToEndKey,
-  type ForwardingTables,
-  type OverlayAttributes,
-  type OverlayConnectionParams,
-  type OverlayEvent,
-  type OverlayTransport,
+import type {
+  EndToEndKey,
+  ForwardingTables,
+  OverlayAttributes,
+  OverlayConnectionParams,
+  OverlayEvent,
+  OverlayTransport,
 } from './overlay.js';
-
-/**
- * The types of transport control message that can be sent to a peer whose handshake lists no
- * transports. Such a peer supports only the sleeve transport and its three control messages.
- */
-const OLD_STYLE_TAGS: ReadonlySet<number> = new Set([1, 2, 3]);
 
 export type TransportSelectorAction =
   | {
       readonly type: 'send';
       readonly connId: number;
-      readonly tag: number;
       readonly payload: Uint8Array;
     }
   /**
@@ -123,7 +115,6 @@ interface ConnectionOverlays {
    * them by index.
    */
   readonly candidates: readonly Candidate[];
-  readonly oldStyle: boolean;
   readonly controlBudget: TokenBucket;
   /** Whether datagrams are encrypted. */
   readonly hasKey: boolean;
@@ -146,15 +137,13 @@ interface ConnectionOverlays {
  * All routers must list their transports in the same order, `fastdp sleeve`. Control messages
  * identify a transport by its index, and each Weave Net 2 router computes that index from its own
  * list (wire-protocol.md C1).
- * @param peerOverlays The peer's transports, or null if it announced none, which implies sleeve.
  */
 export function findSharedTransports(
   localOverlays: readonly string[],
-  peerOverlays: readonly string[] | null,
+  peerOverlays: readonly string[],
 ): readonly string[] {
-  const accepted = peerOverlays ?? [DEFAULT_TRANSPORT_NAME];
   return localOverlays.filter(
-    (name, index) => accepted.includes(name) && localOverlays.indexOf(name) === index,
+    (name, index) => peerOverlays.includes(name) && localOverlays.indexOf(name) === index,
   );
 }
 
@@ -176,7 +165,6 @@ export class TransportSelector {
     'overlay-control-unreadable': 0,
     'overlay-control-bad-index': 0,
     'overlay-control-after-failure': 0,
-    'overlay-control-not-sendable': 0,
     'overlay-established': 0,
     'overlay-switched': 0,
     'overlay-held': 0,
@@ -217,9 +205,9 @@ export class TransportSelector {
 
   /**
    * Prepares every transport that both ends of a new connection support.
-   * @param peerOverlays The transports that the peer announced, or null if it announced none.
+   * @param peerOverlays The transports that the peer announced.
    */
-  prepare(peering: OverlayConnectionParams, peerOverlays: readonly string[] | null): void {
+  prepare(peering: OverlayConnectionParams, peerOverlays: readonly string[]): void {
     const common = findSharedTransports(this.names, peerOverlays);
     const candidates = common.map(
       (name): Candidate => ({
@@ -234,7 +222,6 @@ export class TransportSelector {
     this.#connections.set(connId, {
       connId,
       candidates,
-      oldStyle: peerOverlays === null,
       controlBudget: new TokenBucket(
         { capacity: OVERLAY_CONTROL_MESSAGE_BURST, refillMs: CONTROL_INTERVAL_MS },
         0,
@@ -262,9 +249,9 @@ export class TransportSelector {
   /**
    * Passes a control message from the peer to the transport that it is addressed to. A message for
    * an unknown transport is counted and dropped, whereas Weave Net 2 would crash (wire-protocol.md
-   * C2). The tag only matters if the peer announced no transports (wire-protocol.md C3).
+   * C2).
    */
-  handleControl(connId: number, tag: number, payload: Uint8Array, nowMs: number): void {
+  handleControl(connId: number, payload: Uint8Array, nowMs: number): void {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return;
     if (!connection.controlBudget.tryTake(nowMs)) {
@@ -272,7 +259,7 @@ export class TransportSelector {
       return;
     }
     const isShort = payload.length <= MAX_OVERLAY_CONTROL_MESSAGE_BYTES;
-    const message = isShort ? decodeOverlayControl(tag, payload, connection.oldStyle) : null;
+    const message = isShort ? decodeOverlayControl(payload) : null;
     if (message === null) {
       this.#counters['overlay-control-unreadable']++;
       return;
@@ -502,14 +489,9 @@ export class TransportSelector {
     this.#actions.push({ type: 'exhausted', connId: connection.connId, code, reason });
   }
 
-  #send(connection: ConnectionOverlays, index: number, subTag: number, data: Uint8Array): void {
-    const { connId, oldStyle } = connection;
-    if (oldStyle && !OLD_STYLE_TAGS.has(subTag)) {
-      this.#counters['overlay-control-not-sendable']++;
-      return;
-    }
-    const tagged = encodeOverlayControl({ forwarderIndex: index, subTag, data }, oldStyle);
-    this.#actions.push({ type: 'send', connId, ...tagged });
+  #send({ connId }: ConnectionOverlays, index: number, subTag: number, data: Uint8Array): void {
+    const payload = encodeOverlayControl({ forwarderIndex: index, subTag, data });
+    this.#actions.push({ type: 'send', connId, payload });
   }
 }
 
@@ -557,8 +539,6 @@ function explainChoice(connection: ConnectionOverlays, inUse: Candidate): string
   if (better.length > 0) {
     return `${name} is in use because the preferred transport, ${better.join(', ')}, is not working yet${suffix}.`;
   }
-  if (connection.oldStyle)
-    return `${name} works, and is the only transport that the peer offers${suffix}.`;
   if (connection.candidates.length === 1)
     return `${name} is the only transport that both ends support.`;
   return `${name} is the best working transport${suffix}.`;

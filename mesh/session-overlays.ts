@@ -139,7 +139,7 @@ export class SessionTransportManager {
         avoidance.setCost(session.introduction.name, action.source, action.cost, nowMs);
         break;
       case 'send':
-        sessions.send(session, action.tag, action.payload, nowMs);
+        sessions.send(session, CONTROL_TAG.overlayControl, action.payload, nowMs);
         break;
       case 'datagram':
         if (!this.#datagrams.add(action.connId, action.datagram, nowMs))

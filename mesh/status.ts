@@ -66,7 +66,7 @@ export interface ConnectionStatus {
   readonly lastError: { readonly code: string; readonly text: string } | null;
   /** Wall clock time of the next attempt, or null if none is scheduled. */
   readonly retryAt: number | null;
-  readonly protocolVersion: 1 | 2 | 3 | null;
+  readonly protocolVersion: 2 | 3 | null;
   /** The IPv6 range of the peer's workloads, such as `fd00::/96`, or null if it has none. */
   readonly ipv6Range: string | null;
   /**
@@ -84,8 +84,8 @@ export interface RouteStatus {
 export interface MeshStatus {
   readonly name: PeerName;
   readonly nickname: string;
-  readonly protocolMinVersion: 1 | 2 | 3;
-  readonly protocolMaxVersion: 1 | 2 | 3;
+  readonly protocolMinVersion: 2 | 3;
+  readonly protocolMaxVersion: 2 | 3;
   readonly encryption: boolean;
   readonly discovery: boolean;
   readonly peers: readonly PeerStatus[];

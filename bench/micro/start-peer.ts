@@ -36,7 +36,7 @@ export function createBenchmarkMesh(
     {
       ...options,
       port: PORT,
-      minVersion: 1,
+      minVersion: 2,
       maxVersion: 3,
       // Disable discovery so that each peer connects only to the router.
       discovery: false,

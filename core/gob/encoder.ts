@@ -63,8 +63,7 @@ export class GobEncoder {
 
   /**
    * Returns the bytes encoded since the previous call. The encoder remembers which types it has
-   * defined, so later values continue the same gob stream. Sessions that use version 1 of the Weave
-   * protocol depend on this.
+   * defined, so later values continue the same gob stream.
    */
   finish(): Uint8Array {
     const bytes = this.#out.finish();

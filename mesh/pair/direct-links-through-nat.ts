@@ -26,6 +26,7 @@ import { DecodeError } from '../../core/errors.js';
 import { type Endpoint, type Ip, ipFamily } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
+import { CONTROL_TAG } from '../control-message.js';
 import {
   type GossipSender,
   NOOP_GOSSIP_SENDER,
@@ -309,7 +310,7 @@ export class HolePunchManager implements PartialGossipChannel {
     if (message === null) this.#deps.count('direct-control-refused');
     else if (kind === KIND.ready) this.#handleReady(link, tag);
     else if (kind === KIND.end) this.#handleEnd(link, nowMs);
-    else this.#deps.overlays.handleControl(link.connId, tag, message, nowMs);
+    else this.#deps.overlays.handleControl(link.connId, message, nowMs);
   }
 
   /** Handles a transport action. Returns false if the action does not belong to a direct link. */
@@ -317,7 +318,8 @@ export class HolePunchManager implements PartialGossipChannel {
     if (!('connId' in action) || action.connId >= 0) return false;
     const link = this.#links.get(action.connId);
     if (link === undefined) return true;
-    if (action.type === 'send') this.#send(link, KIND.control, action.tag, action.payload);
+    if (action.type === 'send')
+      this.#send(link, KIND.control, CONTROL_TAG.overlayControl, action.payload);
     else if (action.type === 'cost') this.#deps.onCost(link.peer, action.cost);
     else if (action.type === 'established') this.#open(link, nowMs);
     else if (action.type === 'held' || action.type === 'exhausted') this.#fail(link, nowMs);

@@ -7,7 +7,7 @@
 import { isIpv6, parseEndpointIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { truncateForErrorMessage } from '../../core/text.js';
-import { type DataCipher, DEFAULT_TRANSPORT_NAME } from '../overlay.js';
+import type { DataCipher } from '../overlay.js';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,
   CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
@@ -27,10 +27,8 @@ export interface AdmissionRequest {
    * duplicate-peer-name.ts). It is null if the peer runs Weave Net 2.
    */
   readonly namePriorityMs: number | null;
-  /**
-   * The transports that the peer supports, or null if it announced none, which implies sleeve only.
-   */
-  readonly overlays: readonly string[] | null;
+  /** The transports that the peer supports. */
+  readonly overlays: readonly string[];
   /**
    * The data plane ciphers that the peer accepts, or null if it announced none and only supports
    * NaCl.
@@ -217,9 +215,8 @@ function refuseLegacyOverIpv6(request: AdmissionRequest): CloseReason | null {
 }
 
 function refuseOverlays(request: AdmissionRequest, view: AdmissionMeshState): CloseReason | null {
-  const peerOverlays = request.overlays ?? [DEFAULT_TRANSPORT_NAME];
-  if (peerOverlays.some((name) => view.overlays.includes(name))) return null;
-  const shown = truncateForErrorMessage(peerOverlays.join());
+  if (request.overlays.some((name) => view.overlays.includes(name))) return null;
+  const shown = truncateForErrorMessage(request.overlays.join()) || 'none';
   return createLocalCloseReason(
     'no-common-overlay',
     `no overlays in common with peer (theirs: ${shown}; ours: ${view.overlays.join()})`,

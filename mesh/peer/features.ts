@@ -4,7 +4,7 @@
  * Source: docs/reference/wire-protocol.md 3.5.
  */
 import { DecodeError, ProtocolError } from '../../core/errors.js';
-import { GobDecoder, GobEncoder, type GobMessageDecoder, gob } from '../../core/gob/index.js';
+import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
 import {
   type Endpoint,
   formatCidr,
@@ -67,11 +67,8 @@ export interface ParsedHandshakeFeatures {
   readonly uid: bigint;
   readonly shortId: number | null;
   readonly trustsUs: boolean;
-  /**
-   * The peer's transports, or null if it announced none. Such a peer supports only sleeve, with the
-   * old control message format.
-   */
-  readonly overlays: readonly string[] | null;
+  /** The peer's transports. */
+  readonly overlays: readonly string[];
   /** The peer's ciphers, or null if it announced none and only supports NaCl. */
   readonly ciphers: readonly string[] | null;
   /** Whether the peer supports digest comparison. */
@@ -114,23 +111,16 @@ export const IPV4_RANGE_FEATURE_KEY = 'IPv4Range';
 
 const PEER_NAME_FLAVOUR = 'mac';
 const REQUIRED_KEYS = ['PeerNameFlavour', 'Name', 'NickName', 'UID', 'ConnID'] as const;
-/**
- * The feature map keys that protocol version 1 supports. If the network has a password, a protocol
- * 1 handshake also includes PUBLIC_KEY_FEATURE_KEY.
- */
-const PROTOCOL_1_KEYS: readonly string[] = REQUIRED_KEYS;
 const ADDRESSES_FEATURE = 'Addresses';
 const MAX_ADDRESSES = 8;
 const MAX_LIST_WORDS = 64;
-/** Feature map key for the hex-encoded public key, used by protocol 1 with a password. */
-export const PUBLIC_KEY_FEATURE_KEY = 'PublicKey';
 
 const MAX_UINT64 = 2n ** 64n - 1n;
 const MAX_SHORT_ID = 0xfffn;
 const TRUE_TEXTS: readonly string[] = ['1', 't', 'T', 'TRUE', 'true', 'True'];
 const FALSE_TEXTS: readonly string[] = ['0', 'f', 'F', 'FALSE', 'false', 'False'];
 
-export const featureMapSchema = gob.map(gob.string, gob.string);
+const featureMapSchema = gob.map(gob.string, gob.string);
 
 /** Builds the local feature map, with its keys sorted. */
 export function buildHandshakeFeatureMap(options: HandshakeFeatureOptions): HandshakeFeatureMap {
@@ -152,11 +142,6 @@ export function buildHandshakeFeatureMap(options: HandshakeFeatureOptions): Hand
   return new Map(Object.entries(features).sort(([a], [b]) => (a < b ? -1 : 1)));
 }
 
-/** Returns only the features that protocol 1 supports. */
-export function filterToProtocolV1Features(features: HandshakeFeatureMap): Map<string, string> {
-  return new Map([...features].filter(([key]) => PROTOCOL_1_KEYS.includes(key)));
-}
-
 export function encodeFeatures(features: HandshakeFeatureMap): Uint8Array {
   return new GobEncoder().encode(featureMapSchema, features).finish();
 }
@@ -167,17 +152,6 @@ export function encodeFeatures(features: HandshakeFeatureMap): Uint8Array {
  */
 export function decodeFeatures(bytes: Uint8Array): HandshakeFeatureMap {
   return new GobDecoder(bytes).next(featureMapSchema);
-}
-
-/**
- * Decodes one message of a protocol 1 gob stream. Returns undefined if the message is a type
- * definition.
- */
-export function decodeFeaturesMessage(
-  decoder: GobMessageDecoder,
-  message: Uint8Array,
-): HandshakeFeatureMap | undefined {
-  return decoder.decode(message, featureMapSchema);
 }
 
 /**
@@ -209,7 +183,7 @@ export function parseFeatures(features: HandshakeFeatureMap): ParsedHandshakeFea
     uid,
     shortId,
     trustsUs,
-    overlays: parseWordList(features.get('Overlays')),
+    overlays: parseWordList(features.get('Overlays')) ?? [],
     ciphers: parseWordList(features.get(CIPHERS_FEATURE_KEY)),
     digests:
       features.get(DIGEST_SYNC_FEATURE_KEY)?.split(' ').includes(DIGEST_PROTOCOL_VERSION) ?? false,

@@ -21,6 +21,7 @@ import type {
 import { V3KeyExchange } from './key-exchange-v3.js';
 import { LegacyKeyExchange } from './legacy/key-exchange.js';
 
+const UPGRADE_HINT = '; protocol 1 is not supported, so upgrade the peer to Weave Net 2 or later';
 const ACCEPT_LEGACY_HINT =
   '; to accept Weave Net 2 peers, launch all Weave Net 3 hosts with --min-protocol-version=2';
 
@@ -33,18 +34,12 @@ export interface ProtocolVersionRange {
 const IDENTIFIER = encodeUtf8('weave');
 const HEADER_BYTES = IDENTIFIER.length + 2;
 
-/**
- * Returns the range of protocol versions to offer in the handshake. If `maxVersion` is below 3,
- * this is the configured range, as in Weave Net 2. Otherwise, protocol 1 is excluded if the network
- * has a password, and protocol 3 is excluded if it has none.
- */
+/** Returns the range of protocol versions to offer. Protocol 3 requires a password. */
 export function selectProtocolVersionRange(
   options: Pick<HandshakeOptions, 'credentials' | 'minVersion' | 'maxVersion'>,
 ): ProtocolVersionRange {
   const { credentials, minVersion, maxVersion } = options;
-  if (maxVersion < 3) return { min: minVersion, max: maxVersion };
-  if (credentials === null) return { min: minVersion === 1 ? 1 : 2, max: 2 };
-  return { min: minVersion === 1 ? 2 : minVersion, max: maxVersion };
+  return credentials === null ? { min: 2, max: 2 } : { min: minVersion, max: maxVersion };
 }
 
 /** One connection's handshake. An instance cannot be used after it has thrown an error. */
@@ -135,10 +130,7 @@ export class Handshake {
       );
     }
     const waitsForProof = this.#range.max === 3;
-    return new LegacyKeyExchange(
-      { ...options, version: version === 1 ? 1 : 2, password, waitsForProof },
-      this.#deps,
-    );
+    return new LegacyKeyExchange({ ...options, password, waitsForProof }, this.#deps);
   }
 
   /**
@@ -153,10 +145,11 @@ export class Handshake {
     const { min, max } = this.#range;
     const version = Math.min(max, theirMax);
     if (Math.max(min, theirMin) > version) {
+      const legacyHint = min === 3 && theirMax === 2 ? ACCEPT_LEGACY_HINT : '';
       throw new ProtocolError(
         'version-mismatch',
         `remote version range [${theirMin},${theirMax}] is incompatible with ours ` +
-          `[${min},${max}]${min === 3 && theirMax === 2 ? ACCEPT_LEGACY_HINT : ''}`,
+          `[${min},${max}]${theirMax === 1 ? UPGRADE_HINT : legacyHint}`,
       );
     }
     return version as ProtocolVersion;

@@ -1,6 +1,6 @@
 /**
  * Types and helpers shared by the two key exchanges that can follow the protocol header:
- * `key-exchange-v3.ts` (protocol 3) and `legacy/key-exchange.ts` (protocols 1 and 2).
+ * `key-exchange-v3.ts` (protocol 3) and `legacy/key-exchange.ts` (protocol 2).
  */
 import { ProtocolError } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
@@ -11,10 +11,10 @@ import {
   type HandshakeFeatureOptions,
   type ParsedHandshakeFeatures,
 } from './features.js';
-import type { MessageCodec } from './framing.js';
+import type { FrameCodec } from './framing.js';
 import type { InputBuffer } from './input-buffer.js';
 
-export type ProtocolVersion = 1 | 2 | 3;
+export type ProtocolVersion = 2 | 3;
 
 export interface HandshakeOptions
   extends Omit<HandshakeFeatureOptions, 'connectionId' | 'digests'> {
@@ -44,19 +44,16 @@ export interface PeerHandshakeInfo extends Omit<ParsedHandshakeFeatures, 'connec
   readonly connectionUid: bigint;
   /** The secret 32-byte session key, or null if there is no password. */
   readonly sessionKey: Uint8Array | null;
-  /** The peer's authenticated 64-byte public host key, or null with protocols 1 and 2. */
+  /** The peer's authenticated 64-byte public host key, or null with protocol 2. */
   readonly hostKey: Uint8Array | null;
-  /**
-   * The handshake hash, which is unique to this session but not secret. It is null with protocols 1
-   * and 2.
-   */
+  /** The handshake hash, which is unique to this session but not secret. Null with protocol 2. */
   readonly binding: Uint8Array | null;
 }
 
 export interface HandshakeResult {
   readonly introduction: PeerHandshakeInfo;
   /** The codec for all messages after the handshake. */
-  readonly codec: MessageCodec;
+  readonly codec: FrameCodec;
 }
 
 /** A key exchange in progress. An instance cannot be used after it has thrown an error. */

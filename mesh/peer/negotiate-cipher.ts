@@ -3,8 +3,7 @@
  * the `Ciphers` feature. Routers that omit the feature, including Weave Net 2, use NaCl. Both ends
  * rank ciphers identically, so they agree without another message.
  *
- * Protocols 2 and 3 encrypt the feature map, which prevents cipher downgrade attacks. Protocol 1
- * sends features in plaintext and omits this one, so it always uses NaCl.
+ * The feature map is encrypted, which prevents cipher downgrade attacks.
  */
 import { truncateForErrorMessage } from '../../core/text.js';
 import type { DataCipher } from '../overlay.js';

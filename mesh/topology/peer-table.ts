@@ -802,6 +802,6 @@ function isNewer(peer: TopologyEntryHeader, known: PeerEntry): boolean {
   if (peer.version !== known.version) return peer.version > known.version;
   if (peer.uid !== known.uid) return peer.uid > known.uid;
   // With the same version and UID, an entry still counts as newer if it adds a short ID. The
-  // protocol 1 handshake does not include the short ID, so it arrives later by gossip.
+  // short ID is optional in the handshake, so it may arrive later by gossip.
   return peer.shortId !== null && known.shortId === null;
 }

@@ -100,14 +100,19 @@ const nickname = createOptionSchema('a printable string of at most 255 bytes', (
   Buffer.byteLength(value) <= 255 && !/[\p{Cc}\u2028\u2029]/u.test(value) ? value : undefined,
 );
 
-const protocolVersion = createOptionSchema(
-  '1, 2 or 3',
-  (value) => ({ '1': 1, '2': 2, '3': 3 })[value] as 1 | 2 | 3 | undefined,
-);
+const PROTOCOL_VERSIONS = new Map<string, 2 | 3>([
+  ['2', 2],
+  ['3', 3],
+]);
 
-/** A protocol version, or null if the option is not set. */
-const optionalProtocolVersion = createOptionSchema('1, 2 or 3', (value) =>
-  value === '' ? null : protocolVersion.parse(value),
+const protocolVersion = createOptionSchema('2 or 3', (value) => PROTOCOL_VERSIONS.get(value));
+
+/**
+ * A minimum protocol version, or null if the option is not set. Weave Net 2's default of 1 is
+ * accepted and means 2, which is the oldest version that this router implements.
+ */
+const minProtocolVersion = createOptionSchema('1, 2 or 3', (value) =>
+  value === '' ? null : PROTOCOL_VERSIONS.get(value === '1' ? '2' : value),
 );
 
 const general = {
@@ -182,8 +187,8 @@ const security = {
     'WEAVE_PASSWORD',
   ),
   'min-protocol-version': valueOption(
-    optionalProtocolVersion,
-    'minimum protocol version to accept; 3 rejects Weave Net 2 peers (default: 3 if the network was founded with a generated password outside Kubernetes, otherwise 1)',
+    minProtocolVersion,
+    'minimum protocol version to accept; 3 rejects Weave Net 2 peers (default: 3 if the network was founded with a generated password outside Kubernetes, otherwise 2)',
     '',
     'WEAVE_MIN_PROTOCOL_VERSION',
   ),

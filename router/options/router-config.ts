@@ -460,7 +460,7 @@ function checkOptionConflicts(
   if (values.resume && peers.length > 0) {
     errors.push(new ConfigFault('--resume', 'this option cannot be combined with a list of peers'));
   }
-  if ((values['min-protocol-version'] ?? 1) > values['max-protocol-version']) {
+  if ((values['min-protocol-version'] ?? 2) > values['max-protocol-version']) {
     errors.push(
       new ConfigFault(
         '--min-protocol-version',

@@ -14,9 +14,9 @@ import type { RouterConfig } from '../options/router-config.js';
 export function chooseMinProtocolVersion(
   config: Pick<RouterConfig, 'minProtocolVersion' | 'maxProtocolVersion' | 'kubernetes'>,
   psk: Uint8Array | null,
-): 1 | 2 | 3 {
+): 2 | 3 {
   const isGenerated = psk !== null && !isGuessablePsk(psk);
   const refusesLegacy =
     isGenerated && config.kubernetes === null && config.maxProtocolVersion === 3;
-  return config.minProtocolVersion ?? (refusesLegacy ? 3 : 1);
+  return config.minProtocolVersion ?? (refusesLegacy ? 3 : 2);
 }

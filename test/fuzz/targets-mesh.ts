@@ -83,13 +83,11 @@ function decodeWithEverySchema(input: Uint8Array): void {
 }
 
 function decodeMessage(input: Uint8Array): void {
-  const tag = input[0] ?? 0;
   const payload = input.subarray(1);
   ignoreExpectedErrors(() => decodeGossip(CONTROL_TAG.gossip, payload));
   ignoreExpectedErrors(() => decodeGossip(CONTROL_TAG.gossipUnicast, payload));
   ignoreExpectedErrors(() => decodeLinkCosts(payload));
-  decodeOverlayControl(tag, payload, false);
-  decodeOverlayControl(tag, payload, true);
+  decodeOverlayControl(payload);
 }
 
 /**

@@ -117,7 +117,7 @@ async function assertCarries(a: Workload, b: Workload): Promise<void> {
 }
 
 for (const password of [PASSWORD, null]) {
-  for (const version of [3, 2, 1]) {
+  for (const version of [3, 2]) {
     const with_ = `${password === null ? 'no password' : 'password'}, protocol ${version}`;
     for (const kinds of [[v3, legacy] as const, [legacy, v3] as const]) {
       const who = `${kindName(kinds[1])} dials ${kindName(kinds[0])}`;

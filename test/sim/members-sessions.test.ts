@@ -251,13 +251,12 @@ scenario('a host can be rolled back to Weave Net 2 and upgraded again', (world) 
 
 scenario('a worker never opens a legacy or unencrypted session, in either direction', (world) => {
   const admin = world.launch(1);
-  for (const own of [{}, { maxVersion: 2 }, { maxVersion: 1 }] as const) {
+  for (const own of [{}, { maxVersion: 2 }] as const) {
     const worker = world.join(2, admin, own);
     const peers = [
       world.launch(3, LEGACY),
-      world.launch(4, { maxVersion: 1 }),
       world.addNode({ name: 5 as PeerName }),
-      world.addNode({ name: 6 as PeerName, maxVersion: 1 }),
+      world.addNode({ name: 6 as PeerName, maxVersion: 2 }),
     ];
     worker.connect(peers);
     for (const peer of peers) peer.connect([worker]);

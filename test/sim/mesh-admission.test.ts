@@ -114,7 +114,7 @@ test("frames are unencrypted only if both peers trust each other's subnet", () =
   }
 });
 
-test('peers negotiate the best cipher that both support, even over protocol versions 1 and 2', () => {
+test('peers negotiate the best cipher that both support, even over protocol 2', () => {
   const password = encodeUtf8('p');
   for (const [left, right, cipher] of [
     [{}, {}, 'aes-256-gcm'],
@@ -125,7 +125,7 @@ test('peers negotiate the best cipher that both support, even over protocol vers
     [{ ciphers: ['nacl'] }, {}, 'nacl'],
     [{ maxVersion: 2 }, {}, 'nacl'],
     [{ ciphers: ['nacl'], maxVersion: 2 }, {}, 'nacl'],
-    [{ maxVersion: 2 }, { maxVersion: 1 }, 'nacl'],
+    [{ maxVersion: 2 }, { maxVersion: 2 }, 'nacl'],
     [{ ciphers: ['aes-256-gcm'] }, {}, 'aes-256-gcm'],
   ] as const) {
     forSeeds(3250, 2, (random) => {
@@ -165,27 +165,6 @@ test('a peer with no common cipher is refused, and both peers report the reason'
   });
 });
 
-test('on a password-protected network, protocol 1 is accepted only if neither peer supports protocol 3', () => {
-  for (const [password, maxVersion] of [
-    [null, 3],
-    [encodeUtf8('p'), 2],
-  ] as const) {
-    forSeeds(3300, 2, (random) => {
-      const { network, a, b } = pair(random, { password, maxVersion: 1 }, { password, maxVersion });
-      converge(network, [a, b], MINUTE);
-      assert.equal(only(a).protocolVersion, 1);
-      assert.equal(only(b).overlay, 'sleeve');
-    });
-  }
-  forSeeds(3310, 2, (random) => {
-    const password = encodeUtf8('p');
-    const { network, a, b } = pair(random, { password, maxVersion: 1 }, { password });
-    network.run(5_000);
-    assert.match(only(b).lastError?.text ?? '', /version|closed/);
-    assert.equal(a.mesh.topology.peers.size, 1);
-  });
-});
-
 test('peers negotiate the best common protocol version, with and without a password', () => {
   for (const [password, left, right, version] of [
     [encodeUtf8('p'), {}, {}, 3],
@@ -204,7 +183,12 @@ test('peers negotiate the best common protocol version, with and without a passw
 
 test('peers without a common protocol version are refused', () => {
   forSeeds(3350, 2, (random) => {
-    const { network, a, b } = pair(random, { maxVersion: 1 }, { minVersion: 2 });
+    const password = encodeUtf8('p');
+    const { network, a, b } = pair(
+      random,
+      { password, maxVersion: 2 },
+      { password, minVersion: 3 },
+    );
     network.run(5_000);
     assert.match(only(b).lastError?.text ?? '', /version/);
     assert.equal(a.mesh.topology.peers.size, 1);

@@ -21,7 +21,7 @@ const statusesOf = (nodes: readonly SimNode[]): string[] =>
   nodes.flatMap((node) => showStatus(`host${node.name}`, node.status()));
 
 for (const [name, password, maxVersion] of [
-  ['protocol-1', null, 1],
+  ['no-password', null, 3],
   ['protocol-2', encodeUtf8('secret'), 2],
   ['protocol-3', encodeUtf8('secret'), 3],
 ] as const) {

@@ -89,7 +89,7 @@ const PATHS = ['relay', 'session', 'direct link'] as const;
 const FORGED_MAC = 0x0200_0000_0bad;
 
 /** Starts three hosts, and pings h3 from h1 over the given kind of path. */
-function connect(path: (typeof PATHS)[number], minVersion: 1 | 3 = 1) {
+function connect(path: (typeof PATHS)[number], minVersion: 2 | 3 = 2) {
   const network = new SimNetwork(new SeededRandom(5), { blockProbability: 0, cutsWrites: false });
   const options = { password: encodeUtf8('secret'), discovery: path !== 'relay', minVersion };
   const [h1, h2, h3] = NAMES.map((name) => addWorkloadHost(network, { name, ...options })) as Hosts;

@@ -183,10 +183,6 @@ const sendEmpty =
 
 const CONTROL_TAGS: Record<keyof typeof CONTROL_TAG, Surface> = {
   heartbeat: sendEmpty(CONTROL_TAG.heartbeat),
-  sleeveEstablished: sendEmpty(CONTROL_TAG.sleeveEstablished),
-  sleeveFragmentationReceived: sendEmpty(CONTROL_TAG.sleeveFragmentationReceived),
-  sleevePmtuVerified: (attack) =>
-    attack.sendTagged(CONTROL_TAG.sleevePmtuVerified, Uint8Array.of(2, 0)),
   gossip: (attack) => {
     attack.gossip(CONTROL_TAG.gossip, 'words', WORD);
     attack.gossip(CONTROL_TAG.gossip, 'peer-names', attack.claimTargetName());

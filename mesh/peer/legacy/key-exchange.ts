@@ -1,46 +1,32 @@
 /**
- * The key exchange for protocols 1 and 2, as implemented by Weave Net 2:
+ * The key exchange for protocol 2, as implemented by Weave Net 2:
  *
- *   protocol 2    flag u8 [‖ public key 32]            sent by both ends at the same time
- *                 frame with the feature map           encrypted if the flag is 1
- *   protocol 1    gob stream that starts with the feature map, which has the public key in hex
+ *   flag u8 [‖ public key 32]            sent by both ends at the same time
+ *   frame with the feature map           encrypted if the flag is 1
  *
- * A single encrypted message lets an active attacker guess the password offline. With protocol 2,
- * this router therefore sends nothing encrypted until it has decrypted a message from the peer,
- * which proves that the peer knows the password. This does not deadlock, because Weave Net 2 sends
- * its first encrypted message without waiting. Protocol 1 allows no such check, so it is not
- * offered in a network with a password. See ../README.md for the threat model.
+ * A single encrypted message lets an active attacker guess the password offline. This router
+ * therefore sends nothing encrypted until it has decrypted a message from the peer, which proves
+ * that the peer knows the password. This does not deadlock, because Weave Net 2 sends its first
+ * encrypted message without waiting. See ../README.md for the threat model.
  *
  * Source: docs/reference/wire-protocol.md 3.3 to 3.7.
  */
-import { concatBytes, fromHex, toHex, wipeBytes } from '../../../core/bytes.js';
+import { concatBytes, wipeBytes } from '../../../core/bytes.js';
 import {
   deriveSessionKey,
   type KeyPair,
   keyPairFromPrivateKey,
 } from '../../../core/crypto/nacl.js';
 import { NACL_KEY_BYTES } from '../../../core/crypto/nacl-sizes.js';
-import { ProtocolError } from '../../../core/errors.js';
-import { GobEncoder, GobMessageDecoder } from '../../../core/gob/index.js';
 import {
   decodeFeatures,
-  decodeFeaturesMessage,
   encodeFeatures,
-  featureMapSchema,
-  filterToProtocolV1Features,
   type HandshakeFeatureMap,
   type LocalIdentity,
   type ParsedHandshakeFeatures,
-  PUBLIC_KEY_FEATURE_KEY,
   parseFeatures,
 } from '../features.js';
-import {
-  consumeGobMessage,
-  FrameCodec,
-  GobCodec,
-  type MessageCodec,
-  type SessionCiphers,
-} from '../framing.js';
+import { FrameCodec, type SessionCiphers } from '../framing.js';
 import type { InputBuffer } from '../input-buffer.js';
 import {
   assertEncryptionMatches,
@@ -63,10 +49,6 @@ import { LegacyMessageCipher } from './session-crypto.js';
  */
 const MAX_PROOF_BYTES = 1024;
 /**
- * Maximum number of gob type definitions before a protocol 1 feature map. Weave Net 2 sends one.
- */
-const MAX_DEFINITIONS = 8;
-/**
  * Size of the random, undecryptable message that is sent instead of the feature map when a peer is
  * refused.
  */
@@ -74,7 +56,6 @@ const REFUSAL_BYTES = 48;
 
 export interface LegacyKeyExchangeOptions extends HandshakeOptions {
   readonly connectionId: bigint;
-  readonly version: 1 | 2;
   /** The password's text as bytes, or null if there is no password. */
   readonly password: Uint8Array | null;
   /** Whether to send nothing encrypted until the peer proves that it knows the password. */
@@ -84,11 +65,9 @@ export interface LegacyKeyExchangeOptions extends HandshakeOptions {
 export class LegacyKeyExchange implements KeyExchange {
   readonly #options: LegacyKeyExchangeOptions;
   readonly #deps: KeyExchangeDeps;
-  readonly #encoder = new GobEncoder();
-  readonly #decoder = new GobMessageDecoder();
   #keyPair: KeyPair | null = null;
   #sessionKey: Uint8Array | null = null;
-  /** The protocol 2 codec, or null until flags and keys have been exchanged. */
+  /** The codec, or null until flags and keys have been exchanged. */
   #frames: FrameCodec | null = null;
   #featuresSent = false;
   /**
@@ -97,7 +76,6 @@ export class LegacyKeyExchange implements KeyExchange {
    * closes the connection without reporting an error.
    */
   #mirrored: LocalIdentity | null = null;
-  #definitions = 0;
   #isDone = false;
 
   constructor(options: LegacyKeyExchangeOptions, deps: KeyExchangeDeps) {
@@ -113,19 +91,15 @@ export class LegacyKeyExchange implements KeyExchange {
   }
 
   start(): void {
-    if (this.#options.version === 1) this.#sendGobFeatures();
-    else {
-      const publicKey = this.#keyPair?.publicKey;
-      this.#deps.write(
-        publicKey === undefined
-          ? Uint8Array.of(ENCRYPTION_FLAG_OFF)
-          : concatBytes(Uint8Array.of(ENCRYPTION_FLAG_ON), publicKey),
-      );
-    }
+    const publicKey = this.#keyPair?.publicKey;
+    this.#deps.write(
+      publicKey === undefined
+        ? Uint8Array.of(ENCRYPTION_FLAG_OFF)
+        : concatBytes(Uint8Array.of(ENCRYPTION_FLAG_ON), publicKey),
+    );
   }
 
   handleInput(input: InputBuffer): HandshakeResult | null {
-    if (this.#options.version === 1) return this.#readGobFeatures(input);
     this.#frames ??= this.#readFlag(input);
     return this.#frames === null ? null : this.#readFeatures(input, this.#frames);
   }
@@ -192,38 +166,6 @@ export class LegacyKeyExchange implements KeyExchange {
     }
   }
 
-  #sendGobFeatures(): void {
-    if (this.#options.isProbe === true) return;
-    const features = filterToProtocolV1Features(this.#features());
-    if (this.#keyPair !== null)
-      features.set(PUBLIC_KEY_FEATURE_KEY, toHex(this.#keyPair.publicKey));
-    this.#deps.write(this.#encoder.encode(featureMapSchema, features).finish());
-  }
-
-  #readGobFeatures(input: InputBuffer): HandshakeResult | null {
-    for (;;) {
-      const message = consumeGobMessage(input, MAX_FEATURE_MAP_BYTES);
-      if (message === null) return null;
-      const features = decodeFeaturesMessage(this.#decoder, message);
-      if (features !== undefined) return this.#finishProtocol1(features);
-      if (++this.#definitions > MAX_DEFINITIONS) {
-        throw new ProtocolError(
-          'too-many-definitions',
-          'peer sent too many gob type definitions before its feature map',
-        );
-      }
-    }
-  }
-
-  #finishProtocol1(features: HandshakeFeatureMap): HandshakeResult {
-    const publicKey = features.get(PUBLIC_KEY_FEATURE_KEY);
-    assertEncryptionMatches(this.#keyPair !== null, publicKey !== undefined);
-    const seals = publicKey === undefined ? null : this.#agreeOnKey(fromHex(publicKey));
-    const codec = new GobCodec(this.#encoder, this.#decoder, seals);
-    const kept = filterToProtocolV1Features(features);
-    return this.#finish(kept, parseFeatures(kept), codec);
-  }
-
   /**
    * Derives the session key and the cipher state for both directions.
    * @throws {DecodeError} With code `public-key-invalid` if the peer's public key has the wrong
@@ -244,7 +186,7 @@ export class LegacyKeyExchange implements KeyExchange {
   #finish(
     features: HandshakeFeatureMap,
     parsed: ParsedHandshakeFeatures,
-    codec: MessageCodec,
+    codec: FrameCodec,
   ): HandshakeResult {
     const { connectionId, ...peerInfo } = parsed;
     this.#isDone = true;
@@ -252,7 +194,7 @@ export class LegacyKeyExchange implements KeyExchange {
       introduction: {
         ...peerInfo,
         features,
-        version: this.#options.version,
+        version: 2,
         sessionKey: this.#sessionKey,
         hostKey: null,
         binding: null,

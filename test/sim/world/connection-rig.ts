@@ -61,7 +61,7 @@ export class ConnectionRig {
         localAddr: '192.0.2.1:40000',
         identity,
         credentials: membersOf(identity.name, password),
-        minVersion: 1,
+        minVersion: 2,
         maxVersion: 2,
         trustsRemote: false,
         overlays: ['sleeve'],

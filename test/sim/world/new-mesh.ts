@@ -37,7 +37,7 @@ export function newMesh(
       uid: BigInt(options.name),
       shortId: 1,
       port: 6783,
-      minVersion: 1,
+      minVersion: 2,
       maxVersion: 3,
       discovery: true,
       connLimit: 200,

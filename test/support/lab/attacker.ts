@@ -140,7 +140,7 @@ export class Attacker {
     const secrets = { psk: fromHex(this.state.psk), text: encodeUtf8(password ?? '') };
     return this.#open(target, identity, {
       credentials: password === null ? null : createHandshakeCredentials(identity.hostKey, secrets),
-      minVersion: 1,
+      minVersion: 2,
       maxVersion: 2,
     });
   }

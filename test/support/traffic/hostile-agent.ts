@@ -62,7 +62,7 @@ class Session {
           shortId: 1,
         },
         credentials: membersOf(this.name, encodeUtf8(password)),
-        minVersion: 1,
+        minVersion: 2,
         // Use protocol version 2, which requires only the password.
         maxVersion: 2,
         trustsRemote: false,

@@ -11,7 +11,6 @@ import {
   decodeOverlayControl,
   encodeGossip,
   encodeOverlayControl,
-  isOverlayControlTag,
 } from '../../../mesh/control-message.js';
 import { loadVectors } from '../../support/vectors.js';
 
@@ -27,13 +26,16 @@ interface Case {
   overlay_tag?: number;
 }
 
+/** Weave Net 2 uses these tags only with peers that announce no `Overlays`. */
+const RESERVED_TAGS = [1, 2, 3];
+
 const { cases } = loadVectors<{ cases: Case[] }>('protocol-messages.json');
 
 function tagged(tag: number, payload: Uint8Array): string {
   return toHex(concatBytes(Uint8Array.of(tag), payload));
 }
 
-for (const item of cases) {
+for (const item of cases.filter(({ tag }) => !RESERVED_TAGS.includes(tag))) {
   test(`decodes and re-encodes the Weave Net 2 control message "${item.name}"`, () => {
     const message = fromHex(item.hex);
     const payload = message.subarray(1);
@@ -48,7 +50,7 @@ for (const item of cases) {
       const decoded = decodeGossip(item.tag, payload);
       checkGossip(decoded, item);
       assert.equal(tagged(item.tag, encodeGossip(decoded)), item.hex);
-    } else if (isOverlayControlTag(item.tag)) {
+    } else if (item.tag === CONTROL_TAG.overlayControl) {
       checkOverlayControl(item, payload);
     } else {
       assert.equal(item.tag, CONTROL_TAG.heartbeat);
@@ -67,21 +69,17 @@ function checkGossip(
 }
 
 function checkOverlayControl(item: Case, payload: Uint8Array): void {
-  const oldStyle = item.tag !== CONTROL_TAG.overlayControl;
-  const decoded = decodeOverlayControl(item.tag, payload, oldStyle);
+  const decoded = decodeOverlayControl(payload);
   assert.ok(decoded !== null);
-  assert.equal(decoded.forwarderIndex, item.forwarder_index ?? 0);
-  assert.equal(decoded.subTag, item.overlay_tag ?? item.tag);
+  assert.equal(decoded.forwarderIndex, item.forwarder_index);
+  assert.equal(decoded.subTag, item.overlay_tag);
   assert.equal(toHex(decoded.data), item.payload_hex);
-  const encoded = encodeOverlayControl(decoded, oldStyle);
-  assert.equal(tagged(encoded.tag, encoded.payload), item.hex);
+  assert.equal(tagged(item.tag, encodeOverlayControl(decoded)), item.hex);
 }
 
 test('ignores the malformed overlay control messages that crash Weave Net 2', () => {
-  assert.equal(decodeOverlayControl(CONTROL_TAG.overlayControl, new Uint8Array(0), false), null);
-  assert.equal(decodeOverlayControl(CONTROL_TAG.overlayControl, Uint8Array.of(0), false), null);
-  assert.equal(decodeOverlayControl(CONTROL_TAG.sleeveEstablished, new Uint8Array(0), false), null);
-  assert.equal(decodeOverlayControl(CONTROL_TAG.overlayControl, Uint8Array.of(0, 1), true), null);
+  assert.equal(decodeOverlayControl(new Uint8Array(0)), null);
+  assert.equal(decodeOverlayControl(Uint8Array.of(0)), null);
 });
 
 test('rejects a gossip message whose source peer name exceeds 48 bits', () => {

@@ -26,7 +26,7 @@ const remoteName = 2 as PeerName;
 const victim = 50 as PeerName;
 const keyOf = (name: PeerName) => (name === victim ? hostKeyOf(victim).publicKey : null);
 const common = {
-  minVersion: 1,
+  minVersion: 2,
   maxVersion: 3,
   ciphers: [],
   extraFeatures: {},

@@ -24,7 +24,7 @@ function isAdmitted(rotates: boolean): boolean {
     {
       connId: 1,
       outbound: true,
-      minVersion: 1,
+      minVersion: 2,
       maxVersion: 2,
       trustsRemote: false,
       remoteAddr: '192.0.2.1:6783',

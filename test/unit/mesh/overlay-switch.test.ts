@@ -64,7 +64,7 @@ class Recorder implements OverlayTransport {
   }
 }
 
-function setUp(names: readonly string[], theirs: readonly string[] | null, isSealed = true) {
+function setUp(names: readonly string[], theirs: readonly string[], isSealed = true) {
   const overlays = names.map((name) => new Recorder(name));
   const overlaySwitch = new TransportSelector({ overlays, onPending: () => {} });
   const peering: OverlayConnectionParams = {
@@ -96,33 +96,29 @@ test('the transports that both peers support are indexed in the local order of p
     'sleeve',
   ]);
   assert.deepEqual(findSharedTransports(['fastdp', 'sleeve'], ['sleeve', 'x']), ['sleeve']);
-  assert.deepEqual(findSharedTransports(['fastdp', 'sleeve'], null), ['sleeve']);
-  assert.deepEqual(findSharedTransports(['fastdp'], null), []);
   assert.deepEqual(findSharedTransports(['sleeve'], []), []);
 });
 
-test("a control message is delivered to the transport with the given index, regardless of the message's tag", () => {
+test('a control message is delivered to the transport with the given index', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   overlaySwitch.confirm(7);
-  overlaySwitch.handleControl(7, 7, Uint8Array.of(1, 3, 5, 6), 0);
-  overlaySwitch.handleControl(7, 2, Uint8Array.of(0, 1), 0);
+  overlaySwitch.handleControl(7, Uint8Array.of(1, 3, 5, 6), 0);
+  overlaySwitch.handleControl(7, Uint8Array.of(0, 1), 0);
   assert.deepEqual(fastdp.calls, ['prepare 7', 'confirm 7', 'control 7 1 ']);
   assert.deepEqual(sleeve.calls, ['prepare 7', 'confirm 7', 'control 7 3 5,6']);
   sleeve.onEvent({ type: 'control', connId: 7, subTag: 3, data: Uint8Array.of(4, 0) });
-  assert.deepEqual(poll(), [
-    { type: 'send', connId: 7, tag: 7, payload: Uint8Array.of(1, 3, 4, 0) },
-  ]);
+  assert.deepEqual(poll(), [{ type: 'send', connId: 7, payload: Uint8Array.of(1, 3, 4, 0) }]);
 });
 
 test('the malformed control messages that crash Weave Net 2 are counted and ignored', () => {
   const { overlays, overlaySwitch } = setUp(['sleeve'], ['sleeve']);
-  overlaySwitch.handleControl(7, 7, new Uint8Array(0), 0);
-  overlaySwitch.handleControl(7, 7, Uint8Array.of(0), 0);
-  overlaySwitch.handleControl(7, 7, Uint8Array.of(1, 1), 0);
-  overlaySwitch.handleControl(99, 7, Uint8Array.of(0, 1), 0);
+  overlaySwitch.handleControl(7, new Uint8Array(0), 0);
+  overlaySwitch.handleControl(7, Uint8Array.of(0), 0);
+  overlaySwitch.handleControl(7, Uint8Array.of(1, 1), 0);
+  overlaySwitch.handleControl(99, Uint8Array.of(0, 1), 0);
   // Oversized messages are dropped because each would be copied to the data plane thread.
-  overlaySwitch.handleControl(7, 7, new Uint8Array(MAX_OVERLAY_CONTROL_MESSAGE_BYTES + 1), 0);
+  overlaySwitch.handleControl(7, new Uint8Array(MAX_OVERLAY_CONTROL_MESSAGE_BYTES + 1), 0);
   assert.deepEqual(overlays[0].calls, ['prepare 7']);
   assert.equal(overlaySwitch.counters['overlay-control-unreadable'], 3);
   assert.equal(overlaySwitch.counters['overlay-control-bad-index'], 1);
@@ -131,32 +127,19 @@ test('the malformed control messages that crash Weave Net 2 are counted and igno
 test('rate-limits control messages before they reach the data plane', () => {
   const { overlays, overlaySwitch } = setUp(['sleeve'], ['sleeve']);
   for (let i = 0; i < 10 * OVERLAY_CONTROL_MESSAGE_BURST; i++) {
-    overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 3, 5, 6), 1000);
+    overlaySwitch.handleControl(7, Uint8Array.of(0, 3, 5, 6), 1000);
   }
   assert.equal(overlays[0].calls.length, 1 + OVERLAY_CONTROL_MESSAGE_BURST);
   assert.equal(
     overlaySwitch.counters['overlay-control-too-often'],
     9 * OVERLAY_CONTROL_MESSAGE_BURST,
   );
-  overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 3, 5, 6), 2000);
+  overlaySwitch.handleControl(7, Uint8Array.of(0, 3, 5, 6), 2000);
   assert.equal(
     overlays[0].calls.length,
     2 + OVERLAY_CONTROL_MESSAGE_BURST,
     'later messages are delivered again',
   );
-});
-
-test('a peer that advertises no transports uses the old sleeve control message format', () => {
-  const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], null);
-  const [fastdp, sleeve] = overlays;
-  overlaySwitch.handleControl(7, 1, new Uint8Array(0), 0);
-  overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 1), 0);
-  assert.deepEqual(fastdp.calls, []);
-  assert.deepEqual(sleeve.calls, ['prepare 7', 'control 7 1 ']);
-  sleeve.onEvent({ type: 'control', connId: 7, subTag: 3, data: Uint8Array.of(4, 0) });
-  sleeve.onEvent({ type: 'control', connId: 7, subTag: 9, data: Uint8Array.of(4, 0) });
-  assert.deepEqual(poll(), [{ type: 'send', connId: 7, tag: 3, payload: Uint8Array.of(4, 0) }]);
-  assert.equal(overlaySwitch.counters['overlay-control-not-sendable'], 1);
 });
 
 test('a connection starts on the first transport that works, and switches to a preferred transport once it is available', () => {
@@ -188,7 +171,7 @@ test('a connection closes only when all of its transports have failed', () => {
   assert.deepEqual(poll(), []);
   assert.equal(overlaySwitch.choice(7)?.overlay, 'sleeve');
   assert.match(overlaySwitch.choice(7)?.reason ?? '', /fastdp failed: no device/);
-  overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 1), 0);
+  overlaySwitch.handleControl(7, Uint8Array.of(0, 1), 0);
   assert.equal(overlaySwitch.counters['overlay-control-after-failure'], 1);
   sleeve.onEvent({ type: 'failed', connId: 7, code: 'b', reason: 'silence' });
   sleeve.onEvent({ type: 'failed', connId: 7, code: 'b', reason: 'silence' });

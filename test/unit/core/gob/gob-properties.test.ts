@@ -5,13 +5,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { ByteWriter, concatBytes, fromHex } from '../../../../core/bytes.js';
-import {
-  GobDecoder,
-  GobEncoder,
-  GobMessageDecoder,
-  gob,
-  type ValueOf,
-} from '../../../../core/gob/index.js';
+import { GobMessageDecoder } from '../../../../core/gob/decoder.js';
+import { GobDecoder, GobEncoder, gob, type ValueOf } from '../../../../core/gob/index.js';
 import { FIRST_USER_TYPE_ID, writeSmallInt, writeUint } from '../../../../core/gob/primitives.js';
 
 const point = gob.struct('Point', { X: gob.int64, Y: gob.int32 });

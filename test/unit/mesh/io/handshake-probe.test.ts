@@ -21,7 +21,7 @@ const OPTIONS: HandshakeProbeOptions = {
   password: networkPassword(CORRECT_PASSWORD),
   ciphers: ['nacl'],
   addresses: [],
-  minVersion: 1,
+  minVersion: 2,
   maxVersion: 3,
   extraFeatures: {},
 };

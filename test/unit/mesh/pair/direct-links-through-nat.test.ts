@@ -47,7 +47,7 @@ class Host {
         },
         confirm: () => this.log.push('confirm'),
         stop: () => this.log.push('stop'),
-        handleControl: (_, tag, data) => this.log.push(`control ${tag} ${data.join()}`),
+        handleControl: (_, data) => this.log.push(`control ${data.join()}`),
         renewKey: (_, epoch, key) => this.log.push(`key ${epoch} ${key[0]}`),
         useNewKey: () => this.log.push('use'),
       },
@@ -160,7 +160,7 @@ test('drops replayed, reflected and forged control messages on a direct link', (
   fixture.open();
   const { a, b } = fixture;
   const connId = a.peering?.connId ?? 0;
-  a.links.handleOverlay({ type: 'send', connId, tag: 7, payload: Uint8Array.of(5, 6) }, 60);
+  a.links.handleOverlay({ type: 'send', connId, payload: Uint8Array.of(5, 6) }, 60);
   const [sent] = fixture.wire.splice(0);
   assert.ok(sent);
   b.links.onGossipUnicast(sent[1], A, 60);
@@ -171,7 +171,7 @@ test('drops replayed, reflected and forged control messages on a direct link', (
     forged[at] = (forged[at] as number) ^ 1;
     b.links.onGossipUnicast(forged, A, 63);
   }
-  assert.deepEqual([a.take(), b.take()], [[], ['control 7 5,6']]);
+  assert.deepEqual([a.take(), b.take()], [[], ['control 5,6']]);
   assert.throws(() => b.links.onGossipUnicast(Uint8Array.of(9, 9), A, 64), { name: 'DecodeError' });
 });
 

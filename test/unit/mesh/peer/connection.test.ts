@@ -9,7 +9,6 @@ import { MAX_CONTROL_FRAME_BYTES } from '../../../../core/limits.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { CONTROL_TAG } from '../../../../mesh/control-message.js';
 import { createLocalCloseReason } from '../../../../mesh/peer/close-reasons.js';
-import { encodeFeatures } from '../../../../mesh/peer/features.js';
 import { systemRandom } from '../../../../sys/random.js';
 import {
   ConnectionRig,
@@ -39,14 +38,6 @@ function pair(
   return [a, b];
 }
 
-const THEIR_FEATURES = new Map([
-  ['PeerNameFlavour', 'mac'],
-  ['Name', '82:00:00:00:00:02'],
-  ['NickName', 'beta'],
-  ['UID', '22'],
-  ['ConnID', '3'],
-]);
-
 /** Returns two connected peers, the first of which is still waiting for an admission decision. */
 function holdingPair(): [ConnectionRig, ConnectionRig] {
   const [a, b] = pair({ autoAdmit: false });
@@ -62,8 +53,6 @@ const modes: { name: string; options: ConnectionRigOptions }[] = [
   { name: 'with password', options: { password } },
   { name: 'with password, protocol 3', options: { password, maxVersion: 3 } },
   { name: 'no password, protocol 3', options: { maxVersion: 3 } },
-  { name: 'protocol 1', options: { maxVersion: 1 } },
-  { name: 'protocol 1 with password', options: { maxVersion: 1, password } },
   { name: 'empty password', options: { password: new Uint8Array(0) } },
 ];
 
@@ -74,7 +63,7 @@ for (const { name, options } of modes) {
     assert.deepEqual([a.connection.state, b.connection.state], ['running', 'running']);
     assert.equal(a.introduction!.connectionUid, 0xffff_ffff_ffff_ffffn);
     assert.equal(b.introduction!.connectionUid, 0xffff_ffff_ffff_ffffn);
-    assert.equal(b.introduction!.features.get('Zebra'), options.maxVersion === 1 ? undefined : '1');
+    assert.equal(b.introduction!.features.get('Zebra'), '1');
     assert.equal(a.introduction!.shortId, null);
     const large = new Uint8Array(300_000).fill(7);
     assert.ok(a.connection.send(CONTROL_TAG.gossip, large));
@@ -92,7 +81,7 @@ for (const { name, options } of modes) {
 
 test('every connection between the same two peers gets a different session key', () => {
   const random = systemRandom;
-  for (const maxVersion of [1, 2, 3] as const) {
+  for (const maxVersion of [2, 3] as const) {
     const keys = new Set<string>();
     for (let round = 0; round < 3; round++) {
       const [a, b] = pair({ password, maxVersion, random }, { password, maxVersion, random });
@@ -114,7 +103,7 @@ test('both peers report `wrong-password` when their passwords differ', () => {
   }
 });
 
-for (const version of [1, 2, 3] as const) {
+for (const version of [2, 3] as const) {
   test(`both peers report the mismatch when only one has a password (protocol ${version})`, () => {
     const [a, b] = pair({ password, maxVersion: version });
     exchange(a, b);
@@ -123,18 +112,10 @@ for (const version of [1, 2, 3] as const) {
   });
 }
 
-test('rejects all-zero, wrong-length and non-hex public keys', () => {
+test('rejects an all-zero public key', () => {
   const weak = new ConnectionRig({ password }).start();
   weak.feed(concatBytes(encodeUtf8('weave'), Uint8Array.of(1, 2, 1), new Uint8Array(32)));
   assert.equal(weak.reason?.code, 'public-key-invalid');
-
-  for (const publicKey of ['', 'ab'.repeat(31), 'ab'.repeat(33), '00'.repeat(32), 'x'.repeat(64)]) {
-    const rig = new ConnectionRig({ password }).start().feed(encodeUtf8('weave\x01\x01'));
-    const features = new Map(THEIR_FEATURES).set('PublicKey', publicKey);
-    rig.feed(encodeFeatures(features));
-    const code = publicKey.startsWith('x') ? 'hex-invalid' : 'public-key-invalid';
-    assert.equal(rig.reason?.code, code);
-  }
 });
 
 test('an unknown encryption flag closes the session', () => {
@@ -142,19 +123,22 @@ test('an unknown encryption flag closes the session', () => {
   assert.equal(rig.reason?.code, 'encryption-flag');
 });
 
-test('a protocol 1 session is closed if the peer sends too many or unexpected gob type definitions', () => {
-  const rig = new ConnectionRig({ maxVersion: 1 }).start().feed(encodeUtf8('weave\x01\x02'));
-  for (let id = 65; id < 74; id++) {
-    const definition = fromHex('0eff81040102ff8200010c010c0000');
-    definition[2] = 0x81 + 2 * (id - 65);
-    rig.feed(definition);
+test('a peer that offers only protocol 1 is refused with advice to upgrade it', () => {
+  for (const { options } of modes) {
+    const rig = new ConnectionRig(options).start().feed(encodeUtf8('weave\x01\x01'));
+    assert.equal(rig.reason?.code, 'version-mismatch');
+    assert.match(rig.reason.text, /protocol 1 is not supported, so upgrade the peer/);
   }
-  assert.equal(rig.reason?.code, 'too-many-definitions');
+});
 
-  const [a, b] = pair({ maxVersion: 1 });
+test('the reserved tags 1 to 3 are counted as unknown and not delivered', () => {
+  const [a, b] = pair({});
   exchange(a, b);
-  b.feed(fromHex('0eff91040102ff9200010c010c0000'));
-  assert.equal(b.reason?.code, 'unexpected-definition');
+  for (const tag of [1, 2, 3]) a.connection.send(tag, Uint8Array.of(0, 1));
+  a.collect();
+  exchange(a, b);
+  assert.deepEqual(b.messages, []);
+  assert.equal(b.connection.counters.unknownTags, 3);
 });
 
 test('a peer that does not send the protocol header is refused', () => {

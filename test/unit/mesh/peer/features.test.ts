@@ -7,7 +7,6 @@ import {
   buildHandshakeFeatureMap,
   decodeFeatures,
   encodeFeatures,
-  filterToProtocolV1Features,
   parseFeatures,
 } from '../../../../mesh/peer/features.js';
 import { loadVectors } from '../../../support/vectors.js';
@@ -45,7 +44,7 @@ for (const item of cases) {
     assert.equal(parsed.shortId, result.has_short_id ? result.short_id : null);
     assert.equal(parsed.trustsUs, result.remote_trusts_us);
     assert.equal(String(parsed.connectionId ^ BigInt(item.local_conn_id)), result.connection_uid);
-    assert.deepEqual(parsed.overlays, item.features['Overlays']?.split(' ') ?? null);
+    assert.deepEqual(parsed.overlays, item.features['Overlays']?.split(' ') ?? []);
   });
 }
 
@@ -82,13 +81,6 @@ test('the handshake feature list contains both the Weave Net 2 keys and the v3 k
       Zebra: '1',
     }).sort(),
   );
-  assert.deepEqual([...filterToProtocolV1Features(features).keys()].sort(), [
-    'ConnID',
-    'Name',
-    'NickName',
-    'PeerNameFlavour',
-    'UID',
-  ]);
 });
 
 test('the handshake omits the ShortID and Ciphers fields if there is no short ID and NaCl is the only cipher', () => {

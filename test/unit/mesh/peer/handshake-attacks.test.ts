@@ -34,13 +34,13 @@ const header = (min: number, max: number): Uint8Array =>
 
 /** Key pair of an attacker that speaks protocol 2, like Weave Net 2. */
 const attacker = keyPairFromPrivateKey(new Uint8Array(32).fill(7));
-const oldStyleKey = concatBytes(Uint8Array.of(1), attacker.publicKey);
+const legacyKey = concatBytes(Uint8Array.of(1), attacker.publicKey);
 
 for (const outbound of [false, true]) {
   const name = outbound ? 'a responder' : 'an initiator';
 
   test(`in protocol 2, ${name} that does not know the password receives no encrypted data`, () => {
-    const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
+    const rig = end(outbound).feed(header(1, 2)).feed(legacyKey);
     assert.equal(rig.written.length, HEADER_BYTES + SHARE_BYTES, 'header, flag and public key');
     const sent = rig.written.length;
     rig.advanceTo(59_000);
@@ -50,7 +50,7 @@ for (const outbound of [false, true]) {
   });
 
   test(`in protocol 2, the reply to ${name} that sent a wrong password cannot be decrypted with the real password`, () => {
-    const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
+    const rig = end(outbound).feed(header(1, 2)).feed(legacyKey);
     const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
     const guess = deriveSessionKey(attacker, theirPublic, encodeUtf8('guess'));
     const sealed = new LegacyMessageCipher(guess, !outbound).seal(encodeFeatures(new Map()));
@@ -66,7 +66,7 @@ for (const outbound of [false, true]) {
 
   test(`in protocol 2, the reply to an invalid message from ${name} does not reveal whether its password was right`, () => {
     const replies = [encodeUtf8('guess'), password].map((word) => {
-      const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
+      const rig = end(outbound).feed(header(1, 2)).feed(legacyKey);
       const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
       const key = deriveSessionKey(attacker, theirPublic, word);
       const sealed = new LegacyMessageCipher(key, !outbound).seal(encodeUtf8('nonsense'));
@@ -78,16 +78,11 @@ for (const outbound of [false, true]) {
   });
 
   test(`in protocol 2, ${name} cannot test many passwords with one large message`, () => {
-    const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
+    const rig = end(outbound).feed(header(1, 2)).feed(legacyKey);
     rig.feed(Uint8Array.of(0, 0, 4, 1));
     assert.equal(rig.reason?.code, 'frame-too-large');
   });
 }
-
-test('a v3 router with a password rejects protocol 1', () => {
-  const rig = end(false).feed(header(1, 1));
-  assert.equal(rig.reason?.code, 'version-mismatch');
-});
 
 test('rejects a handshake that is reflected back to its sender', () => {
   const rig = end(true);

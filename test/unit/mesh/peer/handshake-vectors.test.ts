@@ -7,9 +7,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
 import { secretboxOpen, secretboxSeal } from '../../../../core/crypto/nacl.js';
-import { GobDecoder } from '../../../../core/gob/index.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
-import { decodeFeatures, featureMapSchema } from '../../../../mesh/peer/features.js';
+import { decodeFeatures } from '../../../../mesh/peer/features.js';
 import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/session-crypto.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { loadVectors } from '../../../support/vectors.js';
@@ -52,14 +51,12 @@ const CODES: Record<string, string> = {
 
 function rigFor(end: End, outbound: boolean): ConnectionRig {
   const sent = end.features_sent;
-  const header = fromHex(end.writes_hex[0]!);
   return new ConnectionRig({
     outbound,
     connectionId: BigInt(sent['ConnID']!),
     ...(end.private_key === undefined ? {} : { privateKey: end.private_key }),
     password: end.password === '' ? null : encodeUtf8(end.password),
-    minVersion: header[5] as 1 | 2,
-    maxVersion: header[6] as 1 | 2,
+    maxVersion: 2,
     identity: {
       name: parsePeerName(sent['Name']!),
       nickname: sent['NickName']!,
@@ -76,7 +73,6 @@ function sentFeatures(
   end: End,
   outbound: boolean,
 ): ReadonlyMap<string, string> {
-  if (end.version === 1) return new GobDecoder(stream.subarray(7)).next(featureMapSchema);
   const frame = stream.subarray(7 + (end.password === '' ? 1 : 33));
   const length = new DataView(frame.buffer, frame.byteOffset).getUint32(0);
   const body = frame.subarray(4, 4 + length);
@@ -89,6 +85,8 @@ function sentFeatures(
 for (const item of vectors.cases) {
   for (const outbound of [true, false]) {
     const [self, other] = outbound ? [item.outbound, item.inbound] : [item.inbound, item.outbound];
+    // This router cannot take the place of an end that offers only protocol 1, or talks to one.
+    if (self.version === 1 || fromHex(self.writes_hex[0]!)[6] === 1) continue;
     for (const chunkBytes of [1, 7, 100_000]) {
       test(`the ${outbound ? 'outbound' : 'inbound'} side completes the recorded Weave Net 2 handshake "${item.name}" when fed ${chunkBytes}-byte chunks`, () => {
         replay(self, other, outbound, chunkBytes);
@@ -139,9 +137,9 @@ function checkWrites(rig: ConnectionRig, self: End, outbound: boolean): void {
     new Map([...sentFeatures(rig.written, self, outbound)].sort()),
     new Map([...sentFeatures(theirs, self, outbound)].sort()),
   );
-  // The bytes before and after the feature map must match exactly.
-  const headBytes = self.version === 1 ? 7 : 7 + (self.password === '' ? 1 : 33);
-  assert.deepEqual(rig.written.subarray(0, headBytes), theirs.subarray(0, headBytes));
+  // The bytes before and after the feature map must match, except for the minimum version.
+  const headBytes = 7 + (self.password === '' ? 1 : 33);
+  assert.deepEqual(rig.written.subarray(0, headBytes), theirs.subarray(0, headBytes).with(5, 2));
   for (const message of self.messages_after_intro) {
     const bytes = fromHex(message);
     rig.connection.send(bytes[0]!, bytes.subarray(1));

@@ -152,8 +152,8 @@ function recode(plaintext: Uint8Array, expected: Message): Uint8Array {
     return concatBytes(Uint8Array.of(tag), encodeGossip(gossip));
   }
   if (tag === CONTROL_TAG.overlayControl) {
-    const encoded = encodeOverlayControl(decodeOverlayControl(tag, payload, false)!, false);
-    return concatBytes(Uint8Array.of(encoded.tag), encoded.payload);
+    const encoded = encodeOverlayControl(decodeOverlayControl(payload)!);
+    return concatBytes(Uint8Array.of(tag), encoded);
   }
   assert.equal(toHex(plaintext), HEARTBEAT_HEX);
   return plaintext;

@@ -195,7 +195,7 @@ test('accepts --option value and --option=value mixed with peer arguments', () =
       'nacl , aes-256-gcm',
       '--no-fastdp=true',
       '--resume=false',
-      '--min-protocol-version=2',
+      '--min-protocol-version=1',
       '--',
       'peer2',
     ],
@@ -273,9 +273,10 @@ test('rejects invalid option values and conflicting options', () => {
   }
   assert.match(refused(['--resume', 'peer']), /^--resume: .*list of peers/);
   assert.match(
-    refused(['--max-protocol-version=1', '--min-protocol-version=2']),
+    refused(['--max-protocol-version=2', '--min-protocol-version=3']),
     /must not be greater/,
   );
+  assert.match(refused(['--max-protocol-version=1']), /2 or 3/);
 });
 
 test('a member of an encrypted network needs no password, and cannot disable encryption', () => {

@@ -26,8 +26,8 @@ test('Weave Net 2 peers are refused by default only in non-Kubernetes networks w
     const config = { ipam: null, dns: null, ...defaults, ...changes } as unknown as RouterConfig;
     return collectNetworkOptions(config, psk)['min-protocol-version'];
   };
-  assert.deepEqual([inherited(generated), inherited(chosen), inherited(null)], ['3', '1', '1']);
+  assert.deepEqual([inherited(generated), inherited(chosen), inherited(null)], ['3', '2', '2']);
   assert.equal(inherited(generated, { minProtocolVersion: 2 }), '2');
-  assert.equal(inherited(generated, { maxProtocolVersion: 2 }), '1');
-  assert.equal(inherited(generated, { kubernetes: {} }), '1');
+  assert.equal(inherited(generated, { maxProtocolVersion: 2 }), '2');
+  assert.equal(inherited(generated, { kubernetes: {} }), '2');
 });

@@ -39,7 +39,7 @@ export function mesh(changed: Partial<MeshStatus> = {}): MeshStatus {
   return {
     name: HOST1_PEER,
     nickname: 'host1',
-    protocolMinVersion: 1,
+    protocolMinVersion: 2,
     protocolMaxVersion: 2,
     encryption: true,
     discovery: true,
