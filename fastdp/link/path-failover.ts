@@ -267,8 +267,9 @@ export class UdpPathSelector implements ReachabilityMonitor {
   }
 
   doubt(nowMs: number): void {
+    if (!this.#works) return;
     this.#checkReceived(nowMs);
-    if (this.#works && this.#silentSinceMs === null) this.#probeSilentPeer(nowMs);
+    if (this.#silentSinceMs === null) this.#probeSilentPeer(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {

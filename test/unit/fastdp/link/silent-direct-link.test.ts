@@ -1,10 +1,13 @@
-/** Tests how quickly a hole-punched link fails before its RTT has been measured. */
+/** Tests the timing of the search for a UDP path, and of its failure. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
 import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
-import { ReachabilityFrame } from '../../../../fastdp/link/contact-interface.js';
+import {
+  LinkControlMessageType,
+  ReachabilityFrame,
+} from '../../../../fastdp/link/contact-interface.js';
 import { UdpPathSelector } from '../../../../fastdp/link/path-failover.js';
 
 test('a silent hole-punched link without an RTT sample fails after twice its setup time', () => {
@@ -18,4 +21,14 @@ test('a silent hole-punched link without an RTT sample fails after twice its set
   assert.equal(selector.works, true);
   selector.handleTimeout(12_000);
   assert.equal(selector.works, false);
+});
+
+test('a request for probes does not postpone the search for a path', () => {
+  const remote = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
+  const traffic = new PeerTrafficCounters();
+  const selector = new UdpPathSelector({ remote, source: null, traffic });
+  selector.start(0);
+  traffic.datagramsReceived += 1;
+  selector.handleControl(LinkControlMessageType.wanted, new Uint8Array(0), 10);
+  assert.equal(selector.nextTimeout()?.atMs, 40);
 });
