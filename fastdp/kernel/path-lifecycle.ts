@@ -167,7 +167,6 @@ export class VxlanTunnelStateMachine {
     const acceptUnconfirmed = !this.#isV3Peer && this.#state === 'in-use';
     if (this.#ackedBytes > frameBytes || acceptUnconfirmed) {
       this.#ackedBytes = frameBytes;
-      if (this.#state === 'in-use') this.#state = 'probing';
       // Send a heartbeat now, because the previous heartbeat was probably too large to arrive.
       this.#heartbeatAtMs = nowMs;
       this.#tryUse(nowMs);
@@ -239,8 +238,7 @@ export class VxlanTunnelStateMachine {
     this.#silentAtMs = isV3Peer ? null : nowMs + LEGACY_SILENT_MS;
     this.#heartbeatRequestAtMs = null;
     this.#leaveAtMs = null;
-    if (hasMoved && this.#state === 'in-use') this.#state = 'probing';
-    this.#tryUse(nowMs);
+    if (hasMoved || this.#state === 'probing') this.#tryUse(nowMs);
   }
 
   /**
@@ -292,7 +290,6 @@ export class VxlanTunnelStateMachine {
     const bytes = Math.min(reportedBytes ?? this.#shortestSent, this.#fullBytes);
     if (bytes === 0 || bytes <= this.#ackedBytes) return;
     this.#ackedBytes = bytes;
-    if (this.#state === 'in-use') this.#state = 'probing';
     this.#tryUse(nowMs);
   }
 
@@ -411,8 +408,10 @@ export class VxlanTunnelStateMachine {
     }
   }
 
+  /** Starts using the path if it works, or updates the address and size of a path in use. */
   #tryUse(nowMs: number): void {
-    if (this.#state !== 'probing' || this.#ackedBytes === 0 || !this.#isReceivingHeartbeats) return;
+    if (this.#ackedBytes === 0) return;
+    if (this.#state === 'probing' && !this.#isReceivingHeartbeats) return;
     this.#state = 'in-use';
     this.#retryFullMs = RETRY_FULL_BACKOFF.firstMs;
     this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? nowMs + this.#retryFullMs : null;

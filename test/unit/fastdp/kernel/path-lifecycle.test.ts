@@ -35,3 +35,25 @@ test('a path that came up with a smaller heartbeat tries the full size within se
   }
   assert.deepEqual(triedAtSeconds, [1, 3, 7, 15]);
 });
+
+test('a path whose MTU drops while heartbeats are missing is resized, and then taken out of use', () => {
+  const remoteIp = parseIp('192.0.2.2');
+  const path = new VxlanTunnelStateMachine({ remoteIp, maxFrameBytes: 1464 });
+  path.confirm(0);
+  path.handleHeartbeat(remoteIp, 1464, true, 0);
+  path.handleControl(FastPathControlMessageType.heard, Uint8Array.of(5, 184), 0);
+  path.handleFrames(false, true, 1000);
+  path.handleTimeout(6000);
+  while (path.pollAction() !== null);
+  path.setMaxFrameBytes(1300, 6000);
+  path.handleControl(FastPathControlMessageType.alive, new Uint8Array(0), 6000);
+  path.handleTimeout(6500);
+  const changes = [];
+  for (let action = path.pollAction(); action !== null; action = path.pollAction()) {
+    if (action.type === 'use' || action.type === 'leave') changes.push(action);
+  }
+  assert.deepEqual(changes, [
+    { type: 'use', remoteIp, maxFrameBytes: 1300 },
+    { type: 'leave', reason: 'no heartbeat for 5 s' },
+  ]);
+});
