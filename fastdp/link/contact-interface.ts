@@ -1,5 +1,5 @@
 /**
- * The interface for monitoring whether a neighbour is reachable over UDP. `path-failover.ts`
+ * The interface for monitoring whether a neighbour is reachable over UDP. `udp-path-selector.ts`
  * implements it for v3 peers, and `legacy/heartbeats.ts` for Weave Net 2 peers.
  */
 import type { TimerDeadline } from '../../core/clock.js';

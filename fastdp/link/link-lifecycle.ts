@@ -29,9 +29,9 @@ import {
   type ReachabilityOptions,
 } from './contact-interface.js';
 import { LegacyHeartbeatMonitor } from './legacy/heartbeats.js';
-import { UdpPathSelector } from './path-failover.js';
 import { PathMtuDiscovery } from './pmtu.js';
 import { TCP_PATH, TcpFallback } from './tcp-fallback.js';
+import { UdpPathSelector } from './udp-path-selector.js';
 
 const HEARTBEAT_TIMEOUT_MS = 60_000;
 /**

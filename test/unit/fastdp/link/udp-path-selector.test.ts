@@ -8,7 +8,7 @@ import {
   LinkControlMessageType,
   ReachabilityFrame,
 } from '../../../../fastdp/link/contact-interface.js';
-import { UdpPathSelector } from '../../../../fastdp/link/path-failover.js';
+import { UdpPathSelector } from '../../../../fastdp/link/udp-path-selector.js';
 
 test('a silent hole-punched link without an RTT sample fails after twice its setup time', () => {
   const remote = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
