@@ -33,8 +33,8 @@ import {
   getSourcePeerIdFromVni,
   makeVni,
 } from './map-layout.js';
-import { type VxlanTunnelAction, VxlanTunnelStateMachine } from './path-lifecycle.js';
 import { COUNTER_POLL_INTERVAL_MS } from './reply-monitor.js';
+import { type VxlanTunnelAction, VxlanTunnelStateMachine } from './vxlan-tunnel-state-machine.js';
 
 export const STALE_VXLAN_ROUTE_TIMEOUT_MS = 5 * 60_000;
 /**

@@ -5,8 +5,8 @@
  *   prepared ──confirm──▶ probing ◀────"silent", or no heartbeats────┐
  *                            └──"heard" and a heartbeat received──▶ in use
  *
- * Heartbeats are padded to the maximum frame size and sent with the DF bit. If they go
- * unacknowledged, smaller sizes are tried too. Source: docs/reference/wire-protocol.md 11.2.
+ * The heartbeats also measure the path MTU (vxlan-mtu-prober.ts).
+ * Source: docs/reference/wire-protocol.md 11.2.
  *
  * Weave Net 3 peers send heartbeats only while there is traffic, so an idle path has no overhead.
  * The state machine detects two kinds of failure:
@@ -19,7 +19,6 @@
  *   the path only if the router responds.
  */
 
-import { nextBackoffMs } from '../../core/backoff.js';
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import { FastPathControlMessageType, LIVENESS_PROBE_FRAME_BYTES } from './heartbeat-frame.js';
@@ -28,6 +27,7 @@ import {
   FastPathLivenessMonitor,
   MAX_ROUND_TRIP_MS,
 } from './reply-monitor.js';
+import { VxlanMtuProber } from './vxlan-mtu-prober.js';
 
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;
@@ -65,18 +65,6 @@ const LEGACY_HEARTBEAT_MS = 10_000;
  * Otherwise the path is taken out of use.
  */
 const ALIVE_GRACE_MS = 500;
-/** Number of unacknowledged heartbeats before a smaller size is tried. */
-const TRIES_PER_SIZE = 3;
-/**
- * Smaller heartbeat sizes to try if full-size heartbeats get no acknowledgement. They are the
- * default overlay MTU and the IPv6 minimum MTU, each plus a 14-byte Ethernet header.
- */
-const SHORTER_FRAMES = [1376 + 14, 1280 + 14];
-/**
- * Bounds of the doubling interval for retrying full-size heartbeats after only a smaller one was
- * acknowledged. It starts short, because an outage may have ended during a smaller size's turn.
- */
-const RETRY_FULL_BACKOFF = { firstMs: 1000, maxMs: 5 * 60_000 };
 
 export type VxlanTunnelState = 'prepared' | 'probing' | 'in-use';
 
@@ -101,38 +89,40 @@ export interface VxlanTunnelStateMachineOptions {
   readonly maxFrameBytes: number;
 }
 
+/** The state of the heartbeats from the peer, with the timers that can run in each state. */
+type InboundState =
+  | {
+      readonly name: 'missing';
+      /** The time at which the path is taken out of use unless a heartbeat arrives first. */
+      leaveAtMs: number | null;
+    }
+  | {
+      readonly name: 'arriving';
+      readonly lastReceivedMs: number;
+      /** Size of the last heartbeat. A later heartbeat is acknowledged only if it is larger. */
+      readonly lastBytes: number;
+      /** The time of the next request for an overdue heartbeat. */
+      requestAtMs: number | null;
+      /** Deadline for the next heartbeat, after which the peer is considered silent. */
+      silentAtMs: number | null;
+    };
+
 export class VxlanTunnelStateMachine {
-  #fullBytes: number;
-  #remoteIp: Ip;
-  #state: VxlanTunnelState = 'prepared';
-  #heartbeatAtMs: number | null = null;
-  #retryFullAtMs: number | null = null;
-  #retryFullMs = RETRY_FULL_BACKOFF.firstMs;
-  #heartbeatRequestAtMs: number | null = null;
-  /** Deadline for the next heartbeat, after which the peer is considered silent. */
-  #silentAtMs: number | null = null;
+  readonly #mtu: VxlanMtuProber;
   readonly #replyMonitor = new FastPathLivenessMonitor();
+  #state: VxlanTunnelState = 'prepared';
+  #inbound: InboundState = { name: 'missing', leaveAtMs: null };
+  #remoteIp: Ip;
+  #isV3Peer = false;
+  /** The time of the next outgoing heartbeat. This timer runs in both `probing` and `in-use`. */
+  #heartbeatAtMs: number | null = null;
+  /** Number of heartbeats sent in the `probing` state since probing last restarted. */
+  #attempts = 0;
+  #lastHeartbeatSentMs = Number.NEGATIVE_INFINITY;
+  #lastProbeMs = Number.NEGATIVE_INFINITY;
   #echoSentMs = 0;
   /** Whether frames were sent since the previous poll. */
   #isSending = false;
-  /** The time at which this host last sent a full-size heartbeat. */
-  #sentMs = Number.NEGATIVE_INFINITY;
-  #receivedMs = Number.NEGATIVE_INFINITY;
-  #lastProbeMs = Number.NEGATIVE_INFINITY;
-  #sent = 0;
-  /** Size of the smallest heartbeat sent, or 0 if none has been sent. */
-  #shortestSent = 0;
-  /** Largest frame size that the peer has acknowledged, or 0 if it has acknowledged none. */
-  #ackedBytes = 0;
-  /** Whether the peer's heartbeats are arriving. */
-  #isReceivingHeartbeats = false;
-  /** The time at which the path is taken out of use unless a heartbeat arrives first. */
-  #leaveAtMs: number | null = null;
-  /**
-   * Size of the last heartbeat received. A later heartbeat is acknowledged only if it is larger.
-   */
-  #lastReceivedBytes = 0;
-  #isV3Peer = false;
   /**
    * Actions waiting to be returned by `pollAction`. The caller empties the queue after every event.
    */
@@ -140,7 +130,7 @@ export class VxlanTunnelStateMachine {
 
   constructor({ remoteIp, maxFrameBytes }: VxlanTunnelStateMachineOptions) {
     this.#remoteIp = remoteIp;
-    this.#fullBytes = maxFrameBytes;
+    this.#mtu = new VxlanMtuProber(maxFrameBytes);
   }
 
   get state(): VxlanTunnelState {
@@ -159,19 +149,16 @@ export class VxlanTunnelStateMachine {
 
   /** Updates the maximum frame size after a path MTU change. */
   setMaxFrameBytes(frameBytes: number, nowMs: number): void {
-    if (frameBytes === this.#fullBytes) return;
-    this.#fullBytes = frameBytes;
-    if (this.#state === 'prepared') return;
+    if (frameBytes === this.#mtu.fullBytes) return;
     // Weave Net 2 acknowledges only the first heartbeat, so it will never confirm a new frame size.
     // For such a peer, use the new size without confirmation.
-    const acceptUnconfirmed = !this.#isV3Peer && this.#state === 'in-use';
-    if (this.#ackedBytes > frameBytes || acceptUnconfirmed) {
-      this.#ackedBytes = frameBytes;
+    const needsAck = this.#isV3Peer || this.#state !== 'in-use';
+    if (this.#mtu.setFullBytes(frameBytes, needsAck)) {
       // Send a heartbeat now, because the previous heartbeat was probably too large to arrive.
       this.#heartbeatAtMs = nowMs;
       this.#tryUse(nowMs);
     } else if (this.#state === 'in-use') {
-      this.#retryFullAtMs = this.#ackedBytes < frameBytes ? nowMs : null;
+      this.#mtu.scheduleRetry(nowMs);
     }
   }
 
@@ -188,7 +175,7 @@ export class VxlanTunnelStateMachine {
     // Send either a full-size heartbeat or a short liveness probe, but not both. The peer's eBPF
     // program records only the latest heartbeat, so the second would overwrite the first. A
     // full-size heartbeat also serves as a probe.
-    if (hasSent && nowMs >= this.#sentMs + HEARTBEAT_MS) {
+    if (hasSent && nowMs >= this.#lastHeartbeatSentMs + HEARTBEAT_MS) {
       this.#heartbeatAtMs = nowMs;
       this.#lastProbeMs = nowMs;
     } else if (
@@ -206,9 +193,10 @@ export class VxlanTunnelStateMachine {
    * sets the deadline for receiving it. Call this when traffic arrives from the peer.
    */
   #expectHeartbeat(nowMs: number): void {
-    if (!this.#isReceivingHeartbeats || nowMs < this.#receivedMs + DUE_MS) return;
-    this.#heartbeatRequestAtMs ??= nowMs + OVERDUE_RETRY_MS;
-    this.#silentAtMs ??= nowMs + V3_SILENT_MS - DUE_MS;
+    const inbound = this.#inbound;
+    if (inbound.name === 'missing' || nowMs < inbound.lastReceivedMs + DUE_MS) return;
+    inbound.requestAtMs ??= nowMs + OVERDUE_RETRY_MS;
+    inbound.silentAtMs ??= nowMs + V3_SILENT_MS - DUE_MS;
   }
 
   /** Handles a valid heartbeat of `frameBytes` bytes from the peer. */
@@ -216,28 +204,32 @@ export class VxlanTunnelStateMachine {
     if (this.#state === 'prepared') return;
     this.#isV3Peer = isV3Peer;
     if (isV3Peer && this.#handleShort(frameBytes, nowMs)) return;
-    if (!this.#isReceivingHeartbeats || remoteIp !== this.#remoteIp) {
+    const previous = this.#inbound;
+    const hasMoved = remoteIp !== this.#remoteIp;
+    if (previous.name === 'missing' || hasMoved) {
       // Accept relayed VXLAN frames only from Weave Net 2 peers. Weave Net 3 peers relay frames in
       // user space instead.
       this.#actions.push({ type: 'admit', remoteIp, relays: !isV3Peer });
     }
-    const hasMoved = remoteIp !== this.#remoteIp;
     this.#remoteIp = remoteIp;
-    if (!this.#isReceivingHeartbeats && this.#sent > TRIES_BEFORE_BACKOFF) this.#startOver(nowMs);
-    // Send a heartbeat in return, because the peer may be waiting for it.
-    if (!this.#isReceivingHeartbeats) this.#heartbeatAtMs ??= nowMs;
-    if (frameBytes > this.#lastReceivedBytes) {
+    if (previous.name === 'missing') {
+      if (this.#attempts > TRIES_BEFORE_BACKOFF) this.#startOver(nowMs);
+      // Send a heartbeat in return, because the peer may be waiting for it.
+      this.#heartbeatAtMs ??= nowMs;
+    }
+    if (previous.name === 'missing' || frameBytes > previous.lastBytes) {
       const data = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff);
       this.#actions.push({ type: 'control', subTag: FastPathControlMessageType.heard, data });
     }
     // Store the size even if it has decreased. Only a heartbeat that is larger than the stored size
     // is acknowledged, so keeping the old size would prevent the peer from raising its MTU again.
-    this.#lastReceivedBytes = frameBytes;
-    this.#isReceivingHeartbeats = true;
-    this.#receivedMs = nowMs;
-    this.#silentAtMs = isV3Peer ? null : nowMs + LEGACY_SILENT_MS;
-    this.#heartbeatRequestAtMs = null;
-    this.#leaveAtMs = null;
+    this.#inbound = {
+      name: 'arriving',
+      lastReceivedMs: nowMs,
+      lastBytes: frameBytes,
+      requestAtMs: null,
+      silentAtMs: isV3Peer ? null : nowMs + LEGACY_SILENT_MS,
+    };
     if (hasMoved || this.#state === 'probing') this.#tryUse(nowMs);
   }
 
@@ -255,55 +247,47 @@ export class VxlanTunnelStateMachine {
   /** Handles a control message from the peer. The payload is untrusted. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (this.#state === 'prepared') return;
-    if (subTag === FastPathControlMessageType.silent) {
-      this.#startOver(nowMs);
-      this.#resetReceiveState();
-      this.#sendControl(FastPathControlMessageType.alive);
-      this.#leave('the peer is not receiving heartbeats from this host');
+    switch (subTag) {
+      case FastPathControlMessageType.heard:
+        if (this.#mtu.handleAck(data)) this.#tryUse(nowMs);
+        return;
+      case FastPathControlMessageType.silent:
+        this.#startOver(nowMs);
+        this.#forgetHeartbeats();
+        this.#sendControl(FastPathControlMessageType.alive);
+        this.#leave('the peer is not receiving heartbeats from this host');
+        return;
+      case FastPathControlMessageType.overdue:
+        this.#heartbeatAtMs = nowMs;
+        this.#actions.push({ type: 'doubt' });
+        return;
+      case FastPathControlMessageType.unanswered:
+        // Recheck the path, but do not send a heartbeat. The peer's eBPF map keeps only the latest
+        // heartbeat, so a new one could overwrite the probe reply that the peer is waiting for.
+        this.#actions.push({ type: 'doubt' });
+        return;
+      case FastPathControlMessageType.alive:
+        // A peer that sends `alive` has discarded the heartbeats that it had received, and needs a
+        // new one. If TCP delayed the message, this host may already consider the path working
+        // again, and would not otherwise send a heartbeat while the path is idle.
+        if (this.#inbound.name === 'arriving') this.#heartbeatAtMs ??= nowMs;
+        else this.#inbound.leaveAtMs = nowMs + ALIVE_GRACE_MS;
+        return;
+      case FastPathControlMessageType.echo:
+        this.#sendControl(FastPathControlMessageType.echoed);
+        return;
+      case FastPathControlMessageType.echoed:
+        this.#replyMonitor.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
     }
-    if (subTag === FastPathControlMessageType.overdue) {
-      this.#heartbeatAtMs = nowMs;
-      this.#actions.push({ type: 'doubt' });
-    }
-    // Recheck the path, but do not send a heartbeat. The peer's eBPF map keeps only the latest
-    // heartbeat, so a new heartbeat could overwrite the probe reply that the peer is waiting for.
-    if (subTag === FastPathControlMessageType.unanswered) this.#actions.push({ type: 'doubt' });
-    if (subTag === FastPathControlMessageType.alive && !this.#isReceivingHeartbeats) {
-      this.#leaveAtMs = nowMs + ALIVE_GRACE_MS;
-    }
-    // A peer that sends `alive` has discarded the heartbeats that it had received, and needs a new
-    // one. If TCP delayed the message, this host may already consider the path working again, and
-    // would not otherwise send a heartbeat while the path is idle.
-    if (subTag === FastPathControlMessageType.alive && this.#isReceivingHeartbeats) {
-      this.#heartbeatAtMs ??= nowMs;
-    }
-    if (subTag === FastPathControlMessageType.echo)
-      this.#sendControl(FastPathControlMessageType.echoed);
-    if (subTag === FastPathControlMessageType.echoed) {
-      this.#replyMonitor.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
-    }
-    if (subTag !== FastPathControlMessageType.heard) return;
-    // Weave Net 2 does not say which heartbeat size it received. In that case, assume the smallest
-    // size that was sent.
-    const reportedBytes =
-      data.length >= 2 ? ((data[0] as number) << 8) | (data[1] as number) : null;
-    const bytes = Math.min(reportedBytes ?? this.#shortestSent, this.#fullBytes);
-    if (bytes === 0 || bytes <= this.#ackedBytes) return;
-    this.#ackedBytes = bytes;
-    this.#tryUse(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
     if (this.#state === 'prepared') return null;
     let next = timeoutAt(this.#heartbeatAtMs, 'kernel-heartbeat');
-    next = earliestTimeout(next, timeoutAt(this.#retryFullAtMs, 'kernel-path-retry'));
-    next = earliestTimeout(next, timeoutAt(this.#leaveAtMs, 'kernel-path-left'));
-    next = earliestTimeout(next, timeoutAt(this.#heartbeatRequestAtMs, 'kernel-heartbeat-overdue'));
-    next = earliestTimeout(
-      next,
-      timeoutAt(this.#replyMonitor.deadlineMs, 'kernel-frames-unanswered'),
-    );
-    return earliestTimeout(next, timeoutAt(this.#silentAtMs, 'kernel-path-silence'));
+    next = earliestTimeout(next, timeoutAt(this.#mtu.retryFullAtMs, 'kernel-path-retry'));
+    next = earliestTimeout(next, nextInboundTimeout(this.#inbound));
+    const { deadlineMs } = this.#replyMonitor;
+    return earliestTimeout(next, timeoutAt(deadlineMs, 'kernel-frames-unanswered'));
   }
 
   /** Runs the expired timers. Pass all received heartbeats to `handleHeartbeat` first. */
@@ -316,25 +300,30 @@ export class VxlanTunnelStateMachine {
       this.#sendControl(FastPathControlMessageType.unanswered);
     }
     this.#leaveIfDead(nowMs);
-    if (nowMs >= (this.#silentAtMs ?? Infinity)) {
-      this.#reportSilence();
-      if (!this.#isV3Peer) this.#leaveSilent(nowMs);
-    }
-    if (nowMs >= (this.#heartbeatRequestAtMs ?? Infinity)) {
-      this.#heartbeatRequestAtMs = nowMs + OVERDUE_RETRY_MS;
-      this.#sendControl(FastPathControlMessageType.overdue);
-    }
-    if (this.#leaveAtMs !== null && nowMs >= this.#leaveAtMs) this.#leaveSilent(nowMs);
-    if (this.#retryFullAtMs !== null && nowMs >= this.#retryFullAtMs) {
-      this.#retryFullMs = nextBackoffMs(RETRY_FULL_BACKOFF, this.#retryFullMs);
-      this.#retryFullAtMs = nowMs + this.#retryFullMs;
-      this.#actions.push({ type: 'send-heartbeat', frameBytes: this.#fullBytes });
+    this.#handleInboundTimeout(nowMs);
+    if (this.#mtu.takeRetry(nowMs)) {
+      this.#actions.push({ type: 'send-heartbeat', frameBytes: this.#mtu.fullBytes });
     }
     if (this.#heartbeatAtMs !== null && nowMs >= this.#heartbeatAtMs) this.#sendHeartbeat(nowMs);
   }
 
   pollAction(): VxlanTunnelAction | null {
     return this.#actions.shift() ?? null;
+  }
+
+  #handleInboundTimeout(nowMs: number): void {
+    const inbound = this.#inbound;
+    if (inbound.name === 'missing') {
+      if (nowMs < (inbound.leaveAtMs ?? Infinity)) return;
+      inbound.leaveAtMs = null;
+      this.#leaveSilent(nowMs);
+    } else if (nowMs >= (inbound.silentAtMs ?? Infinity)) {
+      this.#reportSilence();
+      if (!this.#isV3Peer) this.#leaveSilent(nowMs);
+    } else if (nowMs >= (inbound.requestAtMs ?? Infinity)) {
+      inbound.requestAtMs = nowMs + OVERDUE_RETRY_MS;
+      this.#sendControl(FastPathControlMessageType.overdue);
+    }
   }
 
   #leaveIfDead(nowMs: number): boolean {
@@ -368,39 +357,29 @@ export class VxlanTunnelStateMachine {
   }
 
   #reportSilence(): void {
-    this.#resetReceiveState();
+    this.#forgetHeartbeats();
     this.#sendControl(FastPathControlMessageType.silent);
   }
 
-  #resetReceiveState(): void {
-    this.#isReceivingHeartbeats = false;
-    this.#lastReceivedBytes = 0;
-    this.#heartbeatRequestAtMs = null;
-    this.#silentAtMs = null;
+  #forgetHeartbeats(): void {
+    if (this.#inbound.name === 'arriving') this.#inbound = { name: 'missing', leaveAtMs: null };
   }
 
   /** Restarts probing with full-size heartbeats. */
   #startOver(nowMs: number): void {
-    this.#ackedBytes = 0;
-    this.#sent = 0;
-    this.#shortestSent = 0;
-    this.#retryFullAtMs = null;
+    this.#mtu.restart();
+    this.#attempts = 0;
     this.#heartbeatAtMs = nowMs;
   }
 
   #sendHeartbeat(nowMs: number): void {
-    const sizes = [this.#fullBytes, ...SHORTER_FRAMES.filter((bytes) => bytes < this.#fullBytes)];
-    const step = Math.floor(this.#sent / TRIES_PER_SIZE) % sizes.length;
-    // Once the peer has acknowledged a frame size, send all heartbeats at that size, so that each
-    // heartbeat verifies the path MTU.
-    const frameBytes = this.#ackedBytes > 0 ? this.#ackedBytes : (sizes[step] as number);
-    this.#shortestSent = Math.min(this.#shortestSent || frameBytes, frameBytes);
+    const frameBytes = this.#mtu.chooseHeartbeatBytes(this.#attempts);
     this.#actions.push({ type: 'send-heartbeat', frameBytes });
-    this.#sentMs = nowMs;
+    this.#lastHeartbeatSentMs = nowMs;
     if (this.#state !== 'in-use') {
-      const probeMs = this.#sent < TRIES_BEFORE_BACKOFF ? PROBE_MS : BACKOFF_MS;
-      this.#heartbeatAtMs = nowMs + (FIRST_WAITS_MS[this.#sent] ?? probeMs);
-      this.#sent += 1;
+      const probeMs = this.#attempts < TRIES_BEFORE_BACKOFF ? PROBE_MS : BACKOFF_MS;
+      this.#heartbeatAtMs = nowMs + (FIRST_WAITS_MS[this.#attempts] ?? probeMs);
+      this.#attempts += 1;
     } else if (this.#isV3Peer) this.#heartbeatAtMs = null;
     else {
       this.#heartbeatAtMs = nowMs + LEGACY_HEARTBEAT_MS;
@@ -410,19 +389,17 @@ export class VxlanTunnelStateMachine {
 
   /** Starts using the path if it works, or updates the address and size of a path in use. */
   #tryUse(nowMs: number): void {
-    if (this.#ackedBytes === 0) return;
-    if (this.#state === 'probing' && !this.#isReceivingHeartbeats) return;
+    if (this.#mtu.ackedBytes === 0) return;
+    if (this.#state === 'probing' && this.#inbound.name === 'missing') return;
     this.#state = 'in-use';
-    this.#retryFullMs = RETRY_FULL_BACKOFF.firstMs;
-    this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? nowMs + this.#retryFullMs : null;
+    this.#mtu.resetBackoff(nowMs);
     this.#echoSentMs = nowMs;
     if (this.#isV3Peer) this.#sendControl(FastPathControlMessageType.echo);
     const { remoteIp } = this;
-    this.#actions.push({ type: 'use', remoteIp, maxFrameBytes: this.#ackedBytes });
+    this.#actions.push({ type: 'use', remoteIp, maxFrameBytes: this.#mtu.ackedBytes });
   }
 
   #leaveSilent(nowMs: number): void {
-    this.#leaveAtMs = null;
     this.#heartbeatAtMs ??= nowMs;
     const seconds = (this.#isV3Peer ? V3_SILENT_MS : LEGACY_SILENT_MS) / 1000;
     this.#leave(`no heartbeat for ${seconds} s`);
@@ -434,6 +411,14 @@ export class VxlanTunnelStateMachine {
     this.#state = 'probing';
     this.#actions.push({ type: 'leave', reason });
   }
+}
+
+function nextInboundTimeout(inbound: InboundState): TimerDeadline | null {
+  if (inbound.name === 'missing') return timeoutAt(inbound.leaveAtMs, 'kernel-path-left');
+  return earliestTimeout(
+    timeoutAt(inbound.requestAtMs, 'kernel-heartbeat-overdue'),
+    timeoutAt(inbound.silentAtMs, 'kernel-path-silence'),
+  );
 }
 
 function timeoutAt(atMs: number | null, reason: string): TimerDeadline | null {

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
 import { FastPathControlMessageType } from '../../../../fastdp/kernel/heartbeat-frame.js';
-import { VxlanTunnelStateMachine } from '../../../../fastdp/kernel/path-lifecycle.js';
+import { VxlanTunnelStateMachine } from '../../../../fastdp/kernel/vxlan-tunnel-state-machine.js';
 
 test('an idle VXLAN tunnel sends a heartbeat when a delayed liveness reply arrives from the peer', () => {
   const remoteIp = parseIp('192.0.2.2');
