@@ -54,6 +54,11 @@ export class DataPlaneCounters {
   /** Traffic counters for each neighbour. An entry is removed when its peer leaves the network. */
   readonly #traffic = new Map<PeerName, PeerTrafficCounters>();
 
+  /** Total number of workload frames captured, injected or relayed. */
+  get framesMoved(): number {
+    return this.framesCaptured + this.framesInjected + this.framesRelayed;
+  }
+
   /** Counts a drop and returns its reason. `DropReason.none` is not counted. */
   drop(reason: DropReason): DropReason {
     if (reason !== 0) this.drops[reason] = (this.drops[reason] as number) + 1;

@@ -1,10 +1,10 @@
 /**
  * The sans-IO core of the data plane, which turns Ethernet frames into UDP datagrams and back.
  *
- * The data plane owns the links, the tables and its internal buffers. The I/O buffers belong to the
- * UDP and TAP implementations (port-interfaces.ts). The caller owns the devices, sockets and clock,
- * makes all calls from one thread, and ends every batch with `flush`. No input from peers or
- * workloads causes an exception. See README.md for the pipeline stages.
+ * The data plane owns the tables, its internal buffers and the link supervisor. The I/O buffers
+ * belong to the UDP and TAP implementations (port-interfaces.ts). The caller owns the devices,
+ * sockets and clock, makes all calls from one thread, and ends every batch with `flush`. No input
+ * from peers or workloads causes an exception. See README.md for the pipeline stages.
  */
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import {
@@ -12,14 +12,12 @@ import {
   MAX_BATCH_DATAGRAMS,
   type Secretbox,
 } from '../core/crypto/datagram-ciphers.js';
-import { errorText, WeaveError } from '../core/errors.js';
-import { ipFamily, parseIp } from '../core/ip.js';
 import { type Logger, silentLogger } from '../core/log.js';
 import type { Mac } from '../core/mac.js';
 import type { MulticastMembershipQuery, MulticastSnoopingEvent } from '../core/multicast-group.js';
-import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
-import { SocketAddress } from '../core/socket-address.js';
+import type { SocketAddress } from '../core/socket-address.js';
 import type {
   EndToEndKey,
   ForwardingTables,
@@ -42,22 +40,9 @@ import {
 } from './kernel/map-layout.js';
 import { DecryptResult } from './keys/aead-keys.js';
 import type { ObservedMac } from './lane-macs.js';
-import {
-  LinkControlMessageType,
-  PEER_LIVENESS_CHECK_INTERVAL_MS,
-} from './link/contact-interface.js';
-import { Link } from './link/link.js';
-import type { LinkAction } from './link/link-lifecycle.js';
-import { LinkQualityMonitor } from './link/quality-monitor.js';
-import {
-  IDLE_PROBE_INTERVAL_MS,
-  MAX_PROBE_INTERVAL_MS,
-  type Pong,
-  PROBE_INTERVAL_MS,
-  PROBE_INTERVAL_PER_LINK_MS,
-} from './link/round-trip-meter.js';
+import type { Pong } from './link/round-trip-meter.js';
 import { TCP_SOURCE } from './link/tcp-fallback.js';
-import { GSO_PROBE_BYTES } from './link/udp-segment-test.js';
+import { LinkSupervisor } from './link-supervisor.js';
 import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
 import { ArpBroadcastToUnicastConverter } from './outbound/directed-arp.js';
 import { FrameForwarder } from './outbound/forward.js';
@@ -65,7 +50,6 @@ import { MulticastLinkSelector } from './outbound/multicast-links.js';
 import { OutboundDatagramBuilder } from './outbound/seal.js';
 import { EndToEndFrameEncryptor } from './outbound/seal-for-peer.js';
 import { OutboundPipeline } from './outbound.js';
-import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.js';
 import { Frame, parseFrame } from './packet/frame.js';
 import type { GsoFrame } from './packet/gso-frame.js';
 import type { IcmpErrorSink } from './packet/icmp.js';
@@ -73,7 +57,7 @@ import { buildMembershipQuery } from './packet/igmp-mld.js';
 import type { DatagramPort, SendFailure, TapPort } from './port-interfaces.js';
 import { RelayedPeerKeyStore } from './relayed-pairs.js';
 import { ForwardingTable } from './routes.js';
-import type { DataPlaneStatus, LinkStatus } from './status.js';
+import type { DataPlaneStatus } from './status.js';
 
 export interface DataPlaneOptions {
   readonly localPeer: PeerName;
@@ -132,8 +116,6 @@ const QUERIER_MAC_OFFSET = 2 ** 47;
  * the MTU of the next hop, this host notifies the peer that sent the frame.
  */
 const TOO_BIG_REPORTS = { capacity: 16, refillMs: 100 };
-const KEY_EXHAUSTED_REASON =
-  'the encryption key reached its usage limit and the peer did not complete a rekey';
 /** Minimum datagram size for batch decryption. Shorter datagrams are decrypted individually. */
 const MIN_BATCH_DATAGRAM_BYTES = 64;
 
@@ -142,14 +124,11 @@ export class DataPlane {
   readonly #lane: number;
   readonly #datagrams: DatagramPort;
   readonly #tap: TapPort;
-  readonly #ciphers: AeadCiphers;
-  readonly #log: Logger;
-  readonly #preciseMs: () => number;
   readonly #counters = new DataPlaneCounters();
   readonly #routes: ForwardingTable;
   readonly #active = new ActivePeerTracker((peer) => this.#events.push({ type: 'active', peer }));
   readonly #macs: MacTable;
-  readonly #quality: LinkQualityMonitor;
+  readonly #links: LinkSupervisor;
   readonly #pairs: RelayedPeerKeyStore;
   readonly #tooBigReports = new TokenBucket(TOO_BIG_REPORTS, 0);
   readonly #sealer: OutboundDatagramBuilder;
@@ -162,37 +141,11 @@ export class DataPlane {
   /** The datagram being processed. The object is reused to avoid allocation. */
   readonly #datagram = new ReceivedDatagram();
   readonly #opened = new Uint8Array(MAX_BATCH_DATAGRAMS);
-  /** The UDP link of each peer connection, keyed by connection ID. */
-  readonly #links = new Map<number, Link>();
-  /**
-   * Links whose state machines may have queued actions. The next `flush` performs those actions.
-   */
-  readonly #dirty = new Set<Link>();
   /**
    * Events waiting to be returned by `pollEvent`. A remote peer cannot flood this queue, because
    * replies to probes are rate-limited.
    */
   readonly #events: OverlayEvent[] = [];
-  /** Ping replies waiting to be returned by `pollPong`. */
-  readonly #pongs: Pong[] = [];
-  /** Links that are losing UDP GSO batches. */
-  readonly #gsoLossLinks = new Set<Link>();
-  /** Links on which UDP GSO stays disabled regardless of their path MTU. */
-  readonly #gsoDisabledLinks = new WeakSet<Link>();
-  /** Peers for which UDP GSO packet loss has been detected but not yet reported to the caller. */
-  readonly #gsoLossPeers: PeerName[] = [];
-  /**
-   * Timer for the next check for neighbours that have stopped responding. It is null while there is
-   * no traffic.
-   */
-  #silenceCheckTimer: TimerDeadline | null = null;
-  /**
-   * The total frame count (`framesMoved`) at the time of the last check for unresponsive
-   * neighbours.
-   */
-  #framesAtLastCheck = 0;
-  /** Cached next timeout, or undefined if it must be recomputed. */
-  #timeout: TimerDeadline | null | undefined;
   /**
    * Copies learnt MAC addresses to the eBPF map of the kernel fast path. It is null if the fast
    * path is not in use.
@@ -215,16 +168,8 @@ export class DataPlane {
     const counters = this.#counters;
     this.#localPeer = localPeer;
     this.#datagrams = datagrams;
-    this.#ciphers = { aead: deps.aead, aegis: deps.aegis ?? null };
-    this.#log = deps.log ?? silentLogger;
-    this.#preciseMs = deps.preciseMs ?? (() => this.#nowMs);
-    this.#quality = new LinkQualityMonitor(lane > 0, {
-      onEvent: (event) => this.#events.push(event),
-      ping: (link, token, frameBytes) => {
-        link.meter.ping(token, frameBytes, this.#preciseMs());
-        this.#dirty.add(link);
-      },
-    });
+    const ciphers = { aead: deps.aead, aegis: deps.aegis ?? null };
+    const preciseMs = deps.preciseMs ?? (() => this.#nowMs);
     const routes = new ForwardingTable(localPeer);
     this.#routes = routes;
     this.#macs = new MacTable(options);
@@ -233,6 +178,17 @@ export class DataPlane {
     this.#sealer = sealer;
     sealer.onTcpDatagram = (connId, datagram) =>
       void this.#events.push({ type: 'datagram', connId, datagram });
+    this.#links = new LinkSupervisor(lane, {
+      ciphers,
+      counters,
+      datagrams,
+      routes,
+      sealer,
+      preciseMs,
+      log: deps.log ?? silentLogger,
+      onEvent: (event) => this.#events.push(event),
+      onLinksChange: () => this.#invalidateFlowCaches(),
+    });
     const active = this.#active;
     const arp =
       options.floodsArp === true || lane > 0 ? null : new ArpBroadcastToUnicastConverter();
@@ -245,7 +201,7 @@ export class DataPlane {
     const common = { macs, counters, active, arp, groups };
     const onWanted = (peer: PeerName): void =>
       void this.#events.push({ type: 'pair-wanted', peer });
-    const pairs = new RelayedPeerKeyStore(options, { ...this.#ciphers, counters, onWanted });
+    const pairs = new RelayedPeerKeyStore(options, { ...ciphers, counters, onWanted });
     this.#pairs = pairs;
     pairs.onReady = (peer) => {
       this.#forwarding.confirmPairKey(peer, this.#nowMs);
@@ -257,7 +213,7 @@ export class DataPlane {
     const loops = new ForwardingLoopDetector();
     const dispatcher = new InboundFrameDispatcher(
       { localPeer, strictSource: options.strictSource ?? true, isLane: lane > 0 },
-      { ...common, tap, forwarding, routes, pairs, preciseMs: this.#preciseMs, loops },
+      { ...common, tap, forwarding, routes, pairs, preciseMs, loops },
     );
     this.#dispatcher = dispatcher;
     const onIcmpError: IcmpErrorSink = (buffer, frameBytes, source, destination) =>
@@ -315,32 +271,12 @@ export class DataPlane {
    * addresses or cipher cannot be used.
    */
   prepare(peering: OverlayConnectionParams): void {
-    if (this.#links.has(peering.connId)) return;
-    const { connId } = peering;
-    try {
-      const family = ipFamily(parseIp(peering.remoteIp));
-      if (!this.#datagrams.families.includes(family)) {
-        throw new WeaveError('no-udp-socket', `the router has no UDP socket for IPv${family}`);
-      }
-      const traffic = this.#counters.trafficOf(peering.remotePeer);
-      const others = (peering.alternativeEndpoints ?? []).map((other) => SocketAddress.of(other));
-      const usable = others.filter((other) => this.#datagrams.families.includes(other.family));
-      const deps = { traffic, others: usable, lane: this.#lane, ...this.#ciphers };
-      this.#links.set(connId, new Link(peering, deps));
-    } catch (error) {
-      const code = error instanceof WeaveError ? error.code : 'cipher-failed';
-      this.#events.push({ type: 'failed', connId, code, reason: errorText(error) });
-    }
+    this.#links.prepare(peering);
   }
 
   /** Activates a prepared link: starts heartbeats and begins accepting the peer's datagrams. */
   confirm(connId: number, nowMs: number): void {
-    const link = this.#links.get(connId);
-    if (link === undefined || link.active || link.path.state !== 'prepared') return;
-    this.#invalidateFlowCaches();
-    this.#routes.addLink(link);
-    link.confirm(nowMs);
-    this.#touch(link);
+    this.#links.confirm(connId, nowMs);
     this.flush(nowMs);
   }
 
@@ -364,44 +300,25 @@ export class DataPlane {
   }
 
   handleControl(connId: number, subTag: number, data: Uint8Array, nowMs: number): void {
-    const link = this.#links.get(connId);
-    if (link === undefined) return;
     this.#nowMs = nowMs;
-    if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
-      link.meter.handleVerified(readU16(data, 0), this.#preciseMs());
-    }
-    link.path.handleControl(subTag, data, nowMs);
-    this.#touch(link);
+    this.#links.handleControl(connId, subTag, data, nowMs);
     this.flush(nowMs);
   }
 
   /** Checks immediately whether large packets still reach the neighbour. */
   testPath(connId: number, nowMs: number): void {
-    const link = this.#links.get(connId);
-    if (link === undefined) return;
-    link.path.handleDoubt(nowMs);
-    this.#touch(link);
+    this.#links.testPath(connId, nowMs);
     this.flush(nowMs);
   }
 
   /** Records traffic that the kernel or a lane has exchanged with the neighbour. */
   noteTraffic(connId: number, traffic: LinkTraffic, nowMs: number): void {
-    const link = this.#links.get(connId);
-    if (link !== undefined) this.#quality.noteTraffic(link, traffic, nowMs);
+    this.#links.noteTraffic(connId, traffic, nowMs);
   }
 
   /** Removes a connection's link and wipes its keys. Unknown connection IDs are ignored. */
   stop(connId: number): void {
-    const link = this.#links.get(connId);
-    if (link === undefined) return;
-    this.#links.delete(connId);
-    this.#dirty.delete(link);
-    this.#gsoLossLinks.delete(link);
-    this.#quality.handleClosed(link);
-    this.#datagrams.setGsoDisabled?.(connId, false);
-    this.#detach(link);
-    link.close();
-    this.#timeout = undefined;
+    this.#links.stop(connId);
   }
 
   /**
@@ -414,9 +331,7 @@ export class DataPlane {
     this.#macs.forgetPeer(peer);
     this.#active.forget(peer);
     this.#pairs.forget(peer);
-    for (const link of this.#links.values()) if (link.remotePeer === peer) return;
-    this.#counters.forgetPeer(peer);
-    this.#quality.forgetPeer(peer);
+    this.#links.forgetPeer(peer);
   }
 
   /**
@@ -433,7 +348,6 @@ export class DataPlane {
     this.#kernelAddresses = addresses;
     addresses.setShortIds(this.#shortIds);
     this.#macs.addObserver(addresses);
-    this.#timeout = undefined;
   }
 
   /**
@@ -532,7 +446,7 @@ export class DataPlane {
     datagram.from = from;
     datagram.nowMs = nowMs;
     const link = this.#inbound.handleDatagram(datagram);
-    if (link !== null) this.#touch(link);
+    if (link !== null) this.#links.markDirty(link);
   }
 
   /** Processes a datagram from a connection's TCP session. The datagram starts at offset 0. */
@@ -551,69 +465,39 @@ export class DataPlane {
   flush(nowMs: number): void {
     this.#nowMs = nowMs;
     if (this.#flushedRoutesVersion !== this.#routes.version) this.#sendWaitingToNeighbours();
-    this.#scheduleSilenceCheck(nowMs);
+    this.#links.scheduleSilenceCheck(nowMs);
     this.#sealer.sealAll();
     this.#datagrams.flush();
-    for (let round = 0; round < MAX_FLUSH_ROUNDS && this.#dirty.size > 0; round++) {
-      this.#drain();
+    for (let round = 0; round < MAX_FLUSH_ROUNDS && this.#links.hasPendingActions; round++) {
+      this.#links.performActions(nowMs);
       this.#datagrams.flush();
     }
   }
 
   handleTimeout(nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#timeout = undefined;
     this.#macs.handleTimeout(nowMs);
     this.#pairs.handleTimeout(nowMs);
     this.#kernelAddresses?.handleTimeout(nowMs);
     this.#floodUnansweredArp(nowMs);
-    if (this.#silenceCheckTimer !== null && nowMs >= this.#silenceCheckTimer.atMs)
-      this.#checkForSilentPeers(nowMs);
-    this.#quality.handleTimeout(nowMs);
-    const intervalMs = this.#probeIntervalMs;
-    const links = [...this.#links.values()];
-    // When one link is due for an RTT probe, also probe the links that will be due soon. Sending
-    // probes together reduces the number of times that this thread wakes up.
-    const isProbing = links.some(({ meter }) => meter.isDue(nowMs));
-    const probesUntilMs = isProbing ? nowMs + intervalMs / 2 : nowMs;
-    for (const link of links) {
-      const { meter } = link;
-      const isDue = (link.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY) <= nowMs;
-      if (!isDue && !meter.isDue(probesUntilMs)) continue;
-      if (link.active && link.sendKeys?.isExhausted === true)
-        this.#fail(link, 'key-worn-out', KEY_EXHAUSTED_REASON);
-      link.path.handleTimeout(nowMs);
-      // Idle links are probed less often. A link is idle if it has carried no frames since its last
-      // probe. This thread cannot see traffic on the kernel fast path, so no link counts as idle
-      // while the fast path is in use.
-      const seesAllTraffic = this.#kernelAddresses === null;
-      const isIdle = seesAllTraffic && meter.isDue(probesUntilMs) && !link.takeActivity();
-      const waitMs = isIdle ? IDLE_PROBE_INTERVAL_MS : intervalMs;
-      meter.handleTimeout(nowMs, waitMs, this.#preciseMs(), probesUntilMs);
-      this.#dirty.add(link);
-    }
+    this.#links.handleTimeout(nowMs, this.#kernelAddresses === null);
     this.flush(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
-    if (this.#dirty.size > 0) return { atMs: this.#nowMs, reason: 'flush' };
+    if (this.#links.hasPendingActions) return { atMs: this.#nowMs, reason: 'flush' };
     const arpAtMs = this.#arp?.nextTimeoutMs() ?? Number.POSITIVE_INFINITY;
     const arp =
       arpAtMs === Number.POSITIVE_INFINITY ? null : { atMs: arpAtMs, reason: 'arp-reply' };
     const tables = earliestTimeout(this.#macs.nextTimeout(), this.#pairs.nextTimeout());
-    const checks = earliestTimeout(this.#silenceCheckTimer, this.#quality.nextTimeout());
-    const others = earliestTimeout(checks, earliestTimeout(arp, tables));
-    if (this.#timeout !== undefined) return earliestTimeout(this.#timeout, others);
-    let next = this.#kernelAddresses?.nextTimeout() ?? null;
-    for (const link of this.#links.values()) next = earliestTimeout(next, link.nextTimeout());
-    this.#timeout = next;
-    return earliestTimeout(next, others);
+    const kernel = this.#kernelAddresses?.nextTimeout() ?? null;
+    const links = this.#links.nextTimeout();
+    return earliestTimeout(earliestTimeout(kernel, links), earliestTimeout(arp, tables));
   }
 
   /** Total number of workload frames captured, injected or relayed. */
   get framesMoved(): number {
-    const { framesCaptured, framesInjected, framesRelayed } = this.#counters;
-    return framesCaptured + framesInjected + framesRelayed;
+    return this.#counters.framesMoved;
   }
 
   /**
@@ -630,18 +514,13 @@ export class DataPlane {
    */
   ping(peer: PeerName, frameBytes: number, token: number, nowMs: number): boolean {
     this.#nowMs = nowMs;
-    const link = [...this.#links.values()].find(
-      ({ remotePeer, active }) => active && remotePeer === peer,
-    );
-    if (link === undefined) return false;
-    link.meter.ping(token, frameBytes, this.#preciseMs());
-    this.#touch(link);
+    if (!this.#links.ping(peer, frameBytes, token)) return false;
     this.flush(nowMs);
     return true;
   }
 
   pollPong(): Pong | null {
-    return this.#pongs.shift() ?? null;
+    return this.#links.pollPong();
   }
 
   /**
@@ -649,7 +528,7 @@ export class DataPlane {
    * queue is empty. A neighbour is queued at most once per connection.
    */
   pollGsoLossPeer(): PeerName | null {
-    return this.#gsoLossPeers.shift() ?? null;
+    return this.#links.pollGsoLossPeer();
   }
 
   /** Returns the next snooped IGMP or MLD event, or null if there is none. */
@@ -681,20 +560,7 @@ export class DataPlane {
 
   /** Disables UDP GSO on the current connections to a neighbour. */
   disableUdpGso(peer: PeerName): void {
-    for (const link of this.#links.values()) {
-      if (link.remotePeer !== peer) continue;
-      this.#gsoDisabledLinks.add(link);
-      this.#updateUdpGso(link);
-    }
-  }
-
-  /**
-   * Enables UDP GSO on a link unless it has failed, or the path MTU is too low to test it. Such a
-   * low MTU suggests a firewall that filters by length, which may see a batch as one datagram.
-   */
-  #updateUdpGso(link: Link): void {
-    const isDisabled = this.#gsoDisabledLinks.has(link) || link.path.mtu < GSO_PROBE_BYTES;
-    this.#datagrams.setGsoDisabled?.(link.connId, isDisabled);
+    this.#links.disableUdpGso(peer);
   }
 
   pollEvent(): OverlayEvent | null {
@@ -706,7 +572,7 @@ export class DataPlane {
     return {
       macs: this.#macs.status(nowMs),
       traffic: this.#counters.trafficStatus(),
-      links: this.#linkStatus(),
+      links: this.#links.status(),
       drops: this.#counters.dropStatus(),
       framesCaptured,
       framesInjected,
@@ -755,56 +621,12 @@ export class DataPlane {
   }
 
   /**
-   * Schedules a check for neighbours that have stopped responding. The check is scheduled only if
-   * there has been traffic since the last check, so an idle host does not wake up for it.
-   */
-  #scheduleSilenceCheck(nowMs: number): void {
-    if (this.#silenceCheckTimer !== null || this.framesMoved === this.#framesAtLastCheck) return;
-    this.#quality.wake(nowMs);
-    this.#silenceCheckTimer = {
-      atMs: nowMs + PEER_LIVENESS_CHECK_INTERVAL_MS,
-      reason: 'silence-check',
-    };
-  }
-
-  #checkForSilentPeers(nowMs: number): void {
-    this.#silenceCheckTimer = null;
-    this.#scheduleSilenceCheck(nowMs);
-    this.#framesAtLastCheck = this.framesMoved;
-    for (const link of this.#links.values()) {
-      link.path.watch(nowMs);
-      // A slow link may be idle only because it is avoided, so keep measuring its RTT.
-      if (link.isActive || this.#quality.isCostly(link)) {
-        link.meter.hasten(nowMs + this.#probeIntervalMs);
-      }
-      this.#dirty.add(link);
-    }
-  }
-
-  #linkStatus(): LinkStatus[] {
-    return [...this.#links.values()].flatMap(({ remotePeer, meter }) => {
-      const roundTrip = meter.status();
-      return roundTrip === null ? [] : [{ peer: remotePeer, ...roundTrip }];
-    });
-  }
-
-  get #probeIntervalMs(): number {
-    const sharedMs = Math.min(this.#links.size * PROBE_INTERVAL_PER_LINK_MS, MAX_PROBE_INTERVAL_MS);
-    return Math.max(PROBE_INTERVAL_MS, sharedMs);
-  }
-
-  /**
    * Invalidates the cached forwarding decisions for inbound and outbound frames. Call this whenever
    * a peer, route or link changes.
    */
   #invalidateFlowCaches(): void {
     this.#dispatcher.endRun();
     this.#outbound.endRun();
-  }
-
-  #touch(link: Link): void {
-    this.#dirty.add(link);
-    this.#timeout = undefined;
   }
 
   /**
@@ -822,105 +644,7 @@ export class DataPlane {
    */
   #handleSendFailure(failure: SendFailure): void {
     this.#counters.drop(errnoToDropReason(failure.errno));
-    const link = this.#links.get(failure.connId);
-    if (failure.errno !== EMSGSIZE || link === undefined) return;
-    link.path.handleTooBig(failure.pathMtuBytes, this.#nowMs);
-    this.#touch(link);
-  }
-
-  #drain(): void {
-    const links = [...this.#dirty];
-    this.#dirty.clear();
-    for (const link of links) {
-      let action = link.path.pollAction();
-      while (action !== null) {
-        this.#perform(link, action);
-        action = link.path.pollAction();
-      }
-      this.#drainMeter(link);
-    }
-  }
-
-  #drainMeter(link: Link): void {
-    const { meter } = link;
-    for (let frame = meter.pollFrame(); frame !== null; frame = meter.pollFrame()) {
-      const { frameBytes, mark, number, count } = frame;
-      if (link.active && link.path.way !== null) {
-        this.#sealer.sendSpecial(link, true, frameBytes, mark, number, count);
-      }
-    }
-    if (meter.losesGsoBatches && !this.#gsoLossLinks.has(link)) {
-      this.#gsoLossLinks.add(link);
-      this.#gsoLossPeers.push(link.remotePeer);
-    }
-    for (let pong = meter.pollPong(); pong !== null; pong = meter.pollPong()) {
-      if (!this.#quality.handlePong(link, pong, this.#nowMs)) this.#pongs.push(pong);
-    }
-    const roundTripMs = meter.takeSample();
-    if (roundTripMs !== null) this.#quality.handleRoundTrip(link, roundTripMs, this.#nowMs);
-  }
-
-  #perform(link: Link, action: LinkAction): void {
-    const { connId, path } = link;
-    switch (action.type) {
-      case 'send-contact': {
-        const { frameBytes, way } = action;
-        this.#sealer.sendSpecial(link, true, frameBytes, path.uidHigh, path.uidLow, 1, way);
-        return;
-      }
-      case 'test-way':
-        link.meter.probe(this.#preciseMs());
-        return;
-      case 'test-fragments':
-        this.#sendUdpProbe(link, false, action.frameBytes, FRAGMENTATION_PROBE_MARKER);
-        return;
-      case 'send-test':
-        this.#sendUdpProbe(link, action.df, action.frameBytes, 0);
-        return;
-      case 'control':
-        this.#events.push({ type: 'control', connId, subTag: action.subTag, data: action.data });
-        return;
-      case 'established':
-        link.meter.start(this.#nowMs);
-        this.#quality.handleEstablished(link, this.#nowMs);
-        this.#events.push({ ...action, connId });
-        return;
-      case 'seen':
-        this.#events.push({ ...action, connId });
-        return;
-      case 'held':
-        this.#quality.handleDown(link, this.#nowMs);
-        this.#events.push({ type: 'held', connId, reason: action.reason });
-        return;
-      case 'attributes':
-        this.#updateUdpGso(link);
-        this.#log.debug('path MTU updated', {
-          peer: formatPeerName(link.remotePeer),
-          connId,
-          mtu: action.attributes['mtu'],
-        });
-        this.#events.push({ ...action, connId });
-        return;
-      case 'failed':
-        this.#fail(link, action.code, action.reason);
-    }
-  }
-
-  /** Sends an MTU or fragmentation probe. It uses UDP even while frames travel over TCP. */
-  #sendUdpProbe(link: Link, df: boolean, frameBytes: number, marker: number): void {
-    const { udpPath } = link.path;
-    if (udpPath !== null) this.#sealer.sendSpecial(link, df, frameBytes, marker, 0, 1, udpPath);
-  }
-
-  #fail(link: Link, code: string, reason: string): void {
-    this.#detach(link);
-    this.#events.push({ type: 'failed', connId: link.connId, code, reason });
-  }
-
-  #detach(link: Link): void {
-    this.#invalidateFlowCaches();
-    link.active = false;
-    this.#sealer.discard(link);
-    this.#routes.removeLink(link);
+    if (failure.errno !== EMSGSIZE) return;
+    this.#links.handleTooBig(failure.connId, failure.pathMtuBytes, this.#nowMs);
   }
 }

@@ -1,0 +1,379 @@
+/**
+ * Owns the data plane's links. It creates and removes them, runs their timers, and performs the
+ * actions that their state machines queue. Workload frames do not pass through this module.
+ */
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
+import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
+import { errorText, WeaveError } from '../core/errors.js';
+import { ipFamily, parseIp } from '../core/ip.js';
+import type { Logger } from '../core/log.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import { SocketAddress } from '../core/socket-address.js';
+import type { LinkTraffic, OverlayConnectionParams, OverlayEvent } from '../mesh/overlay.js';
+import type { DataPlaneCounters } from './counters.js';
+import {
+  LinkControlMessageType,
+  PEER_LIVENESS_CHECK_INTERVAL_MS,
+} from './link/contact-interface.js';
+import { GsoFallback } from './link/gso-fallback.js';
+import { Link } from './link/link.js';
+import type { LinkAction } from './link/link-lifecycle.js';
+import { LinkQualityMonitor } from './link/quality-monitor.js';
+import {
+  IDLE_PROBE_INTERVAL_MS,
+  MAX_PROBE_INTERVAL_MS,
+  type Pong,
+  PROBE_INTERVAL_MS,
+  PROBE_INTERVAL_PER_LINK_MS,
+} from './link/round-trip-meter.js';
+import type { OutboundDatagramBuilder } from './outbound/seal.js';
+import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.js';
+import type { DatagramPort } from './port-interfaces.js';
+import type { ForwardingTable } from './routes.js';
+import type { LinkStatus } from './status.js';
+
+const KEY_EXHAUSTED_REASON =
+  'the encryption key reached its usage limit and the peer did not complete a rekey';
+
+export interface LinkSupervisorDeps {
+  readonly ciphers: AeadCiphers;
+  readonly counters: DataPlaneCounters;
+  readonly datagrams: DatagramPort;
+  readonly routes: ForwardingTable;
+  readonly sealer: OutboundDatagramBuilder;
+  readonly log: Logger;
+  readonly preciseMs: () => number;
+  readonly onEvent: (event: OverlayEvent) => void;
+  /** Called before a link is added to the forwarding table or removed from it. */
+  readonly onLinksChange: () => void;
+}
+
+export class LinkSupervisor {
+  readonly #lane: number;
+  readonly #deps: LinkSupervisorDeps;
+  readonly #quality: LinkQualityMonitor;
+  readonly #gso: GsoFallback;
+  /** The UDP link of each peer connection, keyed by connection ID. */
+  readonly #links = new Map<number, Link>();
+  /** Links whose state machines may have queued actions for `performActions`. */
+  readonly #dirty = new Set<Link>();
+  /** Ping replies waiting to be returned by `pollPong`. */
+  readonly #pongs: Pong[] = [];
+  /**
+   * Timer for the next check for neighbours that have stopped responding. It is null while there is
+   * no traffic.
+   */
+  #silenceCheckTimer: TimerDeadline | null = null;
+  /**
+   * The total frame count (`framesMoved`) at the time of the last check for unresponsive
+   * neighbours.
+   */
+  #framesAtLastCheck = 0;
+  /** The earliest timeout of any link, or undefined if it must be recomputed. */
+  #linkTimeout: TimerDeadline | null | undefined;
+
+  constructor(lane: number, deps: LinkSupervisorDeps) {
+    this.#lane = lane;
+    this.#deps = deps;
+    this.#gso = new GsoFallback(deps.datagrams);
+    this.#quality = new LinkQualityMonitor(lane > 0, {
+      onEvent: deps.onEvent,
+      ping: (link, token, frameBytes) => {
+        link.meter.ping(token, frameBytes, deps.preciseMs());
+        this.markDirty(link);
+      },
+    });
+  }
+
+  get hasPendingActions(): boolean {
+    return this.#dirty.size > 0;
+  }
+
+  get(connId: number): Link | undefined {
+    return this.#links.get(connId);
+  }
+
+  linksTo(peer: PeerName): Link[] {
+    return [...this.#links.values()].filter((link) => link.remotePeer === peer);
+  }
+
+  prepare(peering: OverlayConnectionParams): void {
+    if (this.#links.has(peering.connId)) return;
+    const { connId } = peering;
+    try {
+      const family = ipFamily(parseIp(peering.remoteIp));
+      if (!this.#deps.datagrams.families.includes(family)) {
+        throw new WeaveError('no-udp-socket', `the router has no UDP socket for IPv${family}`);
+      }
+      const traffic = this.#deps.counters.trafficOf(peering.remotePeer);
+      const others = (peering.alternativeEndpoints ?? []).map((other) => SocketAddress.of(other));
+      const usable = others.filter((other) => this.#deps.datagrams.families.includes(other.family));
+      const deps = { traffic, others: usable, lane: this.#lane, ...this.#deps.ciphers };
+      this.#links.set(connId, new Link(peering, deps));
+    } catch (error) {
+      const code = error instanceof WeaveError ? error.code : 'cipher-failed';
+      this.#deps.onEvent({ type: 'failed', connId, code, reason: errorText(error) });
+    }
+  }
+
+  confirm(connId: number, nowMs: number): void {
+    const link = this.#links.get(connId);
+    if (link === undefined || link.active || link.path.state !== 'prepared') return;
+    this.#deps.onLinksChange();
+    this.#deps.routes.addLink(link);
+    link.confirm(nowMs);
+    this.markDirty(link);
+  }
+
+  handleControl(connId: number, subTag: number, data: Uint8Array, nowMs: number): void {
+    const link = this.#links.get(connId);
+    if (link === undefined) return;
+    if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
+      link.meter.handleVerified(readU16(data, 0), this.#deps.preciseMs());
+    }
+    link.path.handleControl(subTag, data, nowMs);
+    this.markDirty(link);
+  }
+
+  testPath(connId: number, nowMs: number): void {
+    const link = this.#links.get(connId);
+    if (link === undefined) return;
+    link.path.handleDoubt(nowMs);
+    this.markDirty(link);
+  }
+
+  noteTraffic(connId: number, traffic: LinkTraffic, nowMs: number): void {
+    const link = this.#links.get(connId);
+    if (link !== undefined) this.#quality.noteTraffic(link, traffic, nowMs);
+  }
+
+  handleTooBig(connId: number, pathMtuBytes: number, nowMs: number): void {
+    const link = this.#links.get(connId);
+    if (link === undefined) return;
+    link.path.handleTooBig(pathMtuBytes, nowMs);
+    this.markDirty(link);
+  }
+
+  /** Queues a probe to a neighbour. Returns false if the peer has no active link. */
+  ping(peer: PeerName, frameBytes: number, token: number): boolean {
+    const link = this.linksTo(peer).find(({ active }) => active);
+    if (link === undefined) return false;
+    link.meter.ping(token, frameBytes, this.#deps.preciseMs());
+    this.markDirty(link);
+    return true;
+  }
+
+  pollPong(): Pong | null {
+    return this.#pongs.shift() ?? null;
+  }
+
+  pollGsoLossPeer(): PeerName | null {
+    return this.#gso.pollLossPeer();
+  }
+
+  disableUdpGso(peer: PeerName): void {
+    for (const link of this.linksTo(peer)) this.#gso.disable(link);
+  }
+
+  stop(connId: number): void {
+    const link = this.#links.get(connId);
+    if (link === undefined) return;
+    this.#links.delete(connId);
+    this.#dirty.delete(link);
+    this.#quality.handleClosed(link);
+    this.#gso.handleClosed(link);
+    this.#detach(link);
+    link.close();
+    this.#linkTimeout = undefined;
+  }
+
+  /** Discards the traffic counters and link quality of a peer, unless it is still a neighbour. */
+  forgetPeer(peer: PeerName): void {
+    if (this.linksTo(peer).length > 0) return;
+    this.#deps.counters.forgetPeer(peer);
+    this.#quality.forgetPeer(peer);
+  }
+
+  /** Records that a link has handled an event, so it may have new actions and timers. */
+  markDirty(link: Link): void {
+    this.#dirty.add(link);
+    this.#linkTimeout = undefined;
+  }
+
+  /** Performs the queued actions of all dirty links. The caller must then flush the socket. */
+  performActions(nowMs: number): void {
+    const links = [...this.#dirty];
+    this.#dirty.clear();
+    for (const link of links) {
+      let action = link.path.pollAction();
+      while (action !== null) {
+        this.#perform(link, action, nowMs);
+        action = link.path.pollAction();
+      }
+      this.#drainMeter(link, nowMs);
+    }
+  }
+
+  /**
+   * Schedules a check for neighbours that have stopped responding. The check is scheduled only if
+   * there has been traffic since the last check, so an idle host does not wake up for it.
+   */
+  scheduleSilenceCheck(nowMs: number): void {
+    if (
+      this.#silenceCheckTimer !== null ||
+      this.#deps.counters.framesMoved === this.#framesAtLastCheck
+    )
+      return;
+    this.#quality.wake(nowMs);
+    this.#silenceCheckTimer = {
+      atMs: nowMs + PEER_LIVENESS_CHECK_INTERVAL_MS,
+      reason: 'silence-check',
+    };
+  }
+
+  nextTimeout(): TimerDeadline | null {
+    if (this.#linkTimeout === undefined) {
+      let next: TimerDeadline | null = null;
+      for (const link of this.#links.values()) next = earliestTimeout(next, link.nextTimeout());
+      this.#linkTimeout = next;
+    }
+    const checks = earliestTimeout(this.#silenceCheckTimer, this.#quality.nextTimeout());
+    return earliestTimeout(this.#linkTimeout, checks);
+  }
+
+  /** Runs the expired timers. `seesAllTraffic` is false while the kernel fast path is in use. */
+  handleTimeout(nowMs: number, seesAllTraffic: boolean): void {
+    this.#linkTimeout = undefined;
+    if (this.#silenceCheckTimer !== null && nowMs >= this.#silenceCheckTimer.atMs)
+      this.#checkForSilentPeers(nowMs);
+    this.#quality.handleTimeout(nowMs);
+    const intervalMs = this.#probeIntervalMs;
+    const links = [...this.#links.values()];
+    // When one link is due for an RTT probe, also probe the links that will be due soon. Sending
+    // probes together reduces the number of times that this thread wakes up.
+    const isProbing = links.some(({ meter }) => meter.isDue(nowMs));
+    const probesUntilMs = isProbing ? nowMs + intervalMs / 2 : nowMs;
+    for (const link of links) {
+      const { meter } = link;
+      const isDue = (link.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY) <= nowMs;
+      if (!isDue && !meter.isDue(probesUntilMs)) continue;
+      if (link.active && link.sendKeys?.isExhausted === true)
+        this.#fail(link, 'key-worn-out', KEY_EXHAUSTED_REASON);
+      link.path.handleTimeout(nowMs);
+      // Idle links are probed less often. A link is idle if it has carried no frames since its last
+      // probe. This thread cannot see traffic on the kernel fast path, so no link counts as idle
+      // while the fast path is in use.
+      const isIdle = seesAllTraffic && meter.isDue(probesUntilMs) && !link.takeActivity();
+      const waitMs = isIdle ? IDLE_PROBE_INTERVAL_MS : intervalMs;
+      meter.handleTimeout(nowMs, waitMs, this.#deps.preciseMs(), probesUntilMs);
+      this.markDirty(link);
+    }
+  }
+
+  status(): LinkStatus[] {
+    return [...this.#links.values()].flatMap(({ remotePeer, meter }) => {
+      const roundTrip = meter.status();
+      return roundTrip === null ? [] : [{ peer: remotePeer, ...roundTrip }];
+    });
+  }
+
+  #checkForSilentPeers(nowMs: number): void {
+    this.#silenceCheckTimer = null;
+    this.scheduleSilenceCheck(nowMs);
+    this.#framesAtLastCheck = this.#deps.counters.framesMoved;
+    for (const link of this.#links.values()) {
+      link.path.watch(nowMs);
+      // A slow link may be idle only because it is avoided, so keep measuring its RTT.
+      if (link.isActive || this.#quality.isCostly(link)) {
+        link.meter.hasten(nowMs + this.#probeIntervalMs);
+      }
+      this.markDirty(link);
+    }
+  }
+
+  get #probeIntervalMs(): number {
+    const sharedMs = Math.min(this.#links.size * PROBE_INTERVAL_PER_LINK_MS, MAX_PROBE_INTERVAL_MS);
+    return Math.max(PROBE_INTERVAL_MS, sharedMs);
+  }
+
+  #drainMeter(link: Link, nowMs: number): void {
+    const { meter } = link;
+    for (let frame = meter.pollFrame(); frame !== null; frame = meter.pollFrame()) {
+      const { frameBytes, mark, number, count } = frame;
+      if (link.active && link.path.way !== null) {
+        this.#deps.sealer.sendSpecial(link, true, frameBytes, mark, number, count);
+      }
+    }
+    this.#gso.checkForLoss(link);
+    for (let pong = meter.pollPong(); pong !== null; pong = meter.pollPong()) {
+      if (!this.#quality.handlePong(link, pong, nowMs)) this.#pongs.push(pong);
+    }
+    const roundTripMs = meter.takeSample();
+    if (roundTripMs !== null) this.#quality.handleRoundTrip(link, roundTripMs, nowMs);
+  }
+
+  #perform(link: Link, action: LinkAction, nowMs: number): void {
+    const { connId, path } = link;
+    switch (action.type) {
+      case 'send-contact': {
+        const { frameBytes, way } = action;
+        this.#deps.sealer.sendSpecial(link, true, frameBytes, path.uidHigh, path.uidLow, 1, way);
+        return;
+      }
+      case 'test-way':
+        link.meter.probe(this.#deps.preciseMs());
+        return;
+      case 'test-fragments':
+        this.#sendUdpProbe(link, false, action.frameBytes, FRAGMENTATION_PROBE_MARKER);
+        return;
+      case 'send-test':
+        this.#sendUdpProbe(link, action.df, action.frameBytes, 0);
+        return;
+      case 'control':
+        this.#deps.onEvent({ type: 'control', connId, subTag: action.subTag, data: action.data });
+        return;
+      case 'established':
+        link.meter.start(nowMs);
+        this.#quality.handleEstablished(link, nowMs);
+        this.#deps.onEvent({ ...action, connId });
+        return;
+      case 'seen':
+        this.#deps.onEvent({ ...action, connId });
+        return;
+      case 'held':
+        this.#quality.handleDown(link, nowMs);
+        this.#deps.onEvent({ type: 'held', connId, reason: action.reason });
+        return;
+      case 'attributes':
+        this.#gso.handleMtuChange(link);
+        this.#deps.log.debug('path MTU updated', {
+          peer: formatPeerName(link.remotePeer),
+          connId,
+          mtu: action.attributes['mtu'],
+        });
+        this.#deps.onEvent({ ...action, connId });
+        return;
+      case 'failed':
+        this.#fail(link, action.code, action.reason);
+    }
+  }
+
+  /** Sends an MTU or fragmentation probe. It uses UDP even while frames travel over TCP. */
+  #sendUdpProbe(link: Link, df: boolean, frameBytes: number, marker: number): void {
+    const { udpPath } = link.path;
+    if (udpPath !== null)
+      this.#deps.sealer.sendSpecial(link, df, frameBytes, marker, 0, 1, udpPath);
+  }
+
+  #fail(link: Link, code: string, reason: string): void {
+    this.#detach(link);
+    this.#deps.onEvent({ type: 'failed', connId: link.connId, code, reason });
+  }
+
+  #detach(link: Link): void {
+    this.#deps.onLinksChange();
+    link.active = false;
+    this.#deps.sealer.discard(link);
+    this.#deps.routes.removeLink(link);
+  }
+}
