@@ -46,9 +46,9 @@ import { LinkSupervisor } from './link-supervisor.js';
 import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
 import { ArpBroadcastToUnicastConverter } from './outbound/directed-arp.js';
 import { FrameForwarder } from './outbound/forward.js';
+import { FrameSealer } from './outbound/frame-sealer.js';
 import { MulticastLinkSelector } from './outbound/multicast-links.js';
 import { OutboundDatagramBuilder } from './outbound/seal.js';
-import { EndToEndFrameEncryptor } from './outbound/seal-for-peer.js';
 import { OutboundPipeline } from './outbound.js';
 import { Frame, parseFrame } from './packet/frame.js';
 import type { GsoFrame } from './packet/gso-frame.js';
@@ -77,7 +77,7 @@ export interface DataPlaneOptions {
   readonly floodsArp?: boolean;
   /**
    * Index of the thread that runs this data plane. The primary thread has index 0, which is the
-   * default. Additional threads are numbered from 1.
+   * default. Lanes are numbered from 1.
    */
   readonly lane?: number;
 }
@@ -87,8 +87,8 @@ export interface DataPlaneDeps extends AeadCiphers {
   readonly tap: TapPort;
   readonly secretbox: Secretbox;
   /**
-   * Looks up MAC addresses in the primary thread's MAC table. It is set only on additional data
-   * plane threads, which have no MAC table of their own.
+   * Looks up MAC addresses in the primary thread's MAC table. It is set only on lanes, which have
+   * no MAC table of their own.
    */
   readonly laneMacs?: MacLookup;
   readonly log?: Logger;
@@ -112,8 +112,8 @@ const EMSGSIZE = 90;
  */
 const QUERIER_MAC_OFFSET = 2 ** 47;
 /**
- * Rate limit for "frame too big" notifications. When a relayed, end-to-end encrypted frame exceeds
- * the MTU of the next hop, this host notifies the peer that sent the frame.
+ * Rate limit for "frame too big" notifications. When a relayed sealed frame exceeds the MTU of the
+ * next hop, this host notifies the peer that sent the frame.
  */
 const TOO_BIG_REPORTS = { capacity: 16, refillMs: 100 };
 /** Minimum datagram size for batch decryption. Shorter datagrams are decrypted individually. */
@@ -207,8 +207,8 @@ export class DataPlane {
       this.#forwarding.confirmPairKey(peer, this.#nowMs);
       this.#sendWaiting(peer);
     };
-    const peerSealer = new EndToEndFrameEncryptor({ pairs, sealer, counters });
-    const forwarding = new FrameForwarder(options, { ...common, routes, sealer, peerSealer });
+    const frameSealer = new FrameSealer({ pairs, sealer, counters });
+    const forwarding = new FrameForwarder(options, { ...common, routes, sealer, frameSealer });
     this.#forwarding = forwarding;
     const loops = new ForwardingLoopDetector();
     const dispatcher = new InboundFrameDispatcher(
@@ -219,7 +219,7 @@ export class DataPlane {
     const onIcmpError: IcmpErrorSink = (buffer, frameBytes, source, destination) =>
       dispatcher.handleIcmpError(buffer, frameBytes, source, destination, this.#nowMs);
     forwarding.onIcmpError = onIcmpError;
-    peerSealer.onIcmpError = onIcmpError;
+    frameSealer.onIcmpError = onIcmpError;
     forwarding.onSealedTooBig = (source, destination, mtu) => {
       if (!this.#tooBigReports.tryTake(this.#nowMs)) return;
       this.#events.push({ type: 'pair-too-big', source, destination, mtu });
@@ -352,15 +352,13 @@ export class DataPlane {
 
   /**
    * Registers an observer of the MAC table. The observer copies learnt addresses to a shared table,
-   * which the additional data plane threads read.
+   * which the lanes read.
    */
   shareMacs(observer: MacTableObserver): void {
     this.#macs.addObserver(observer);
   }
 
-  /**
-   * Updates the MAC table with a source address seen by a lane (an additional data plane thread).
-   */
+  /** Updates the MAC table with a source address seen by a lane. */
   learnFromLane({ mac, peer, isMove }: ObservedMac, nowMs: number): void {
     if (!isMove && this.#macs.lookup(mac) !== peer) return;
     if (peer === this.#localPeer) this.#macs.learnLocal(mac, nowMs);

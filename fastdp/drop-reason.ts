@@ -106,8 +106,8 @@ export const DropReason = {
    */
   noPairKey: 39,
   /**
-   * An additional data plane thread received a broadcast, multicast or relayed frame. Only the
-   * primary thread can handle such frames.
+   * A lane received a broadcast, multicast or relayed frame. Only the primary thread can handle
+   * such frames.
    */
   notForLane: 40,
   /**

@@ -1,7 +1,6 @@
 /**
- * MAC table access for a lane (an additional data plane thread). The primary thread owns the table.
- * A lane reads a shared copy of the table, and tells the primary thread which source addresses it
- * has seen.
+ * MAC table access for a lane. The primary thread owns the table. A lane reads a shared copy of the
+ * table, and tells the primary thread which source addresses it has seen.
  */
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
@@ -10,7 +9,7 @@ import type { MacLookup } from './mac-table.js';
 /** Read-only access to the primary data plane's MAC table. */
 export type ReadonlyMacTable = Pick<MacLookup, 'changes' | 'lookup'>;
 
-/** A source MAC address seen by an additional data plane thread, and the peer that it came from. */
+/** A source MAC address seen by a lane, and the peer that it came from. */
 export interface ObservedMac {
   readonly mac: number;
   readonly peer: PeerName;

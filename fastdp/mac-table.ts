@@ -70,8 +70,7 @@ export interface MacTableObserver {
 }
 
 /**
- * The MAC table methods that the pipeline uses. Additional data plane threads use the
- * implementation in lane-macs.ts.
+ * The MAC table methods that the pipeline uses. Lanes use the implementation in lane-macs.ts.
  */
 export type MacLookup = Pick<MacTable, 'changes' | 'lookup' | 'learnLocal' | 'learnRemote'> &
   Partial<Pick<MacTable, 'moveHere' | 'takeSeen'>>;
@@ -120,10 +119,7 @@ export class MacTable {
   readonly #contested = new Map<number, FlappingMac & { readonly atMs: number }>();
   #changes = 0;
   #notLearnt = 0;
-  /**
-   * Observers that mirror the table to the kernel fast path and to the additional data plane
-   * threads.
-   */
+  /** Observers that mirror the table to the kernel fast path and to the lanes. */
   readonly #observers: MacTableObserver[] = [];
   /** Called when an address first appears on the local bridge or moves to it. */
   onArrival: (mac: number, nowMs: number) => void = () => {};

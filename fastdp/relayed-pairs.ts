@@ -131,10 +131,7 @@ export class RelayedPeerKeyStore {
     return taken.map(({ bytes }) => bytes);
   }
 
-  /**
-   * Decrypts an end-to-end encrypted frame in place. Returns `none`, `epochUnknown`, `replayed` or
-   * `forged`.
-   */
+  /** Decrypts a sealed frame in place. Returns `none`, `epochUnknown`, `replayed` or `forged`. */
   open(
     peer: PeerName,
     buffer: Uint8Array,

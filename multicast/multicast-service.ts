@@ -6,14 +6,14 @@
  */
 import type { Env } from '../core/env.js';
 import type { PeerName } from '../core/peer-name.js';
-import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
+import type { SleeveTransport } from '../fastdp/io/sleeve-transport.js';
 import type { Mesh } from '../mesh/mesh.js';
 import type { MulticastFloodReason } from './flood-reasons.js';
 import { type MulticastAction, type MulticastStatus, MulticastTable } from './multicast-table.js';
 
 export interface MulticastServiceDeps {
   readonly mesh: Mesh;
-  readonly dataPlane: SleeveOverlay;
+  readonly dataPlane: SleeveTransport;
   readonly env: Env;
 }
 

@@ -184,7 +184,7 @@ export class RouterInstance {
     const multicast = createMulticastFeature(name, {
       env,
       mesh,
-      dataPlane: dataPlane.overlay,
+      dataPlane: dataPlane.sleeve,
       dataPlaneStatus: dataPlane.status,
       listWorkloads: () => workloads.attachments.listWorkloads(),
       ports: () => host.portSecurity.report(),
@@ -301,10 +301,10 @@ export class RouterInstance {
     });
     this.#use('dashboard', dashboard);
 
-    const { overlay } = dataPlane;
+    const { sleeve } = dataPlane;
     const localMacs = async () => (await attachments.list()).map(({ mac }) => mac);
     const assertAdmin = (): void => parts.membership?.service.assertAdmin();
-    const peerDeps = { overlay, probes, ipam, localMacs, assertAdmin };
+    const peerDeps = { sleeve, probes, ipam, localMacs, assertAdmin };
     const peerApi = createPeerApi(this.context, peers, peerDeps);
     this.#use('peer commands', peerApi);
     this.#use('rejoining', startRejoining(this.context, peers, peerApi, this.#deps));
@@ -322,7 +322,7 @@ export class RouterInstance {
       stop: () => this.#requestStop(parts),
       handOver: (mayLinger) => {
         const { linger, config } = this.context;
-        if (mayLinger && dataPlane.kernel.overlay === null) linger.enable(config.socketPath);
+        if (mayLinger && dataPlane.kernel.transport === null) linger.enable(config.socketPath);
         this.#deps.onHandOver();
       },
     });
@@ -353,7 +353,7 @@ export class RouterInstance {
     const { processEnv } = this.#deps;
     const service = new SystemdNotifier(
       { socketPath: processEnv['NOTIFY_SOCKET'], watchdogMicros: processEnv['WATCHDOG_USEC'] },
-      { log: env.log, loopAgeMs: () => dataPlane.overlay.loopAgeMs() },
+      { log: env.log, loopAgeMs: () => dataPlane.sleeve.loopAgeMs() },
     );
     service.ready(`peer ${formatPeerName(found.name)}`);
     shutdown.add('service manager', () => service.stopping());
@@ -398,7 +398,7 @@ export class RouterInstance {
     await workloads.discard();
     // Stop the data plane before tearing down the host's interfaces. A running data plane would
     // recreate the TAP device as soon as it was deleted.
-    await dataPlane.overlay.close();
+    await dataPlane.sleeve.close();
     await policies?.stop();
     await rules.stop();
     await lans.stopChecks();

@@ -22,9 +22,9 @@ import {
 } from '../packet/datagram-layout.js';
 import { Frame, parseFrame } from '../packet/frame.js';
 import {
-  ENCRYPTED_FRAME_HEADER_BYTES,
-  ENCRYPTED_FRAME_OVERHEAD_BYTES,
-  isEndToEndEncryptedFrame,
+  isSealedFrame,
+  SEALED_FRAME_HEADER_BYTES,
+  SEALED_FRAME_OVERHEAD_BYTES,
 } from '../packet/sealed-frame.js';
 import type { RelayedPeerKeyStore } from '../relayed-pairs.js';
 import type { ForwardingTable } from '../routes.js';
@@ -43,8 +43,8 @@ export interface FrameDispatcherOptions {
   /** Whether to accept unencrypted frames only from the neighbour's IP address. */
   readonly strictSource: boolean;
   /**
-   * Whether this dispatcher runs on an additional data plane thread. Such threads accept only
-   * unicast frames that come directly from a neighbour.
+   * Whether this dispatcher runs on a lane. Lanes accept only unicast frames that come directly
+   * from a neighbour.
    */
   readonly isLane?: boolean;
 }
@@ -148,8 +148,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     // Frames from the kernel may have partial checksums.
     frame.mayBePartial = true;
     if (destination !== localPeer) return this.#relay(frame, source, destination, null, nowMs);
-    if (isEndToEndEncryptedFrame(buffer, offset, frameBytes))
-      return this.#openFrame(source, null, nowMs);
+    if (isSealedFrame(buffer, offset, frameBytes)) return this.#openFrame(source, null, nowMs);
     if (isRelayed && this.#needsSeal(source)) return this.#refuseUnsealed(source, null, nowMs);
     deliverInboundFrame(this.#deps, frame, source, null, nowMs);
     return DropReason.none;
@@ -196,7 +195,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     link.traffic.bytesReceived += frameBytes;
     const { nowMs } = datagram;
     if (destination !== localPeer) return this.#relay(frame, source, destination, link, nowMs);
-    if (isEndToEndEncryptedFrame(buffer, offset, frameBytes)) {
+    if (isSealedFrame(buffer, offset, frameBytes)) {
       return isLane === true ? DropReason.notForLane : this.#openFrame(source, link, nowMs);
     }
     if (source !== link.remotePeer && this.#needsSeal(source)) {
@@ -210,7 +209,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   }
 
   /**
-   * Returns whether the current frame, which came through a relay, must be end-to-end encrypted.
+   * Returns whether the current frame, which came through a relay, must be sealed.
    * Nothing else proves its source, because a relay can write any peer name into a frame record.
    * Source: docs/protocol.md 10.2.
    */
@@ -247,24 +246,19 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   }
 
   /**
-   * Decrypts and delivers the current frame, which is end-to-end encrypted. `from` is null if the
-   * frame arrived over VXLAN.
+   * Decrypts and delivers the current frame, which is sealed. `from` is null if the frame arrived
+   * over VXLAN.
    */
   #openFrame(source: PeerName, from: Link | null, nowMs: number): DropReason {
     const { pairs } = this.#deps;
     const { buffer, offset, bytes } = this.#frame;
     const reason = pairs.open(source, buffer, offset, bytes, nowMs);
-    const frameBytes = bytes - ENCRYPTED_FRAME_OVERHEAD_BYTES;
+    const frameBytes = bytes - SEALED_FRAME_OVERHEAD_BYTES;
     // A peer sends an empty encrypted frame to confirm that it has the key. There is nothing to
     // deliver in that case.
     if (reason !== DropReason.none || frameBytes === 0) return reason;
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
-    const frame = parseFrame(
-      this.#frame,
-      buffer,
-      offset + ENCRYPTED_FRAME_HEADER_BYTES,
-      frameBytes,
-    );
+    const frame = parseFrame(this.#frame, buffer, offset + SEALED_FRAME_HEADER_BYTES, frameBytes);
     if (frame.special) {
       if (isResendRequest(frame)) return this.#handleResendRequest(source, nowMs);
       return DropReason.specialMisdirected;

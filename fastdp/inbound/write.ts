@@ -40,7 +40,7 @@ export const NO_CONNECTION_ID = -1;
  * Delivers a frame to the bridge, and floods it onwards unless its destination is local. Returns
  * true if the frame was for the local bridge only.
  * @param from The link that received the frame, or null for VXLAN frames and local ICMP errors.
- * @param isPrivate Whether the frame was end-to-end encrypted, and so must not be forwarded.
+ * @param isPrivate Whether the frame was sealed, and so must not be forwarded.
  */
 export function deliverInboundFrame(
   deps: BridgeWriteDeps,

@@ -98,14 +98,11 @@ export type DataPlaneCommand =
    * device comes from the local bridge.
    */
   | { readonly type: 'leave-kernel' }
-  /**
-   * Passes a MAC address seen by a lane (an additional data plane thread) to the primary thread.
-   */
+  /** Passes a MAC address seen by a lane to the primary thread. */
   | { readonly type: 'heard'; readonly heard: ObservedMac }
   /**
-   * Tells an additional data plane thread to reopen its queue after the TAP device was recreated.
-   * Queues must be opened in order, so this command is sent only after the preceding thread has
-   * opened its queue.
+   * Tells a lane to reopen its queue after the TAP device was recreated. Queues must be opened in
+   * order, so this command is sent only after the preceding thread has opened its queue.
    */
   | { readonly type: 'reopen-tap' }
   /** Disables UDP GSO for one peer, or for all peers if `peer` is null. */

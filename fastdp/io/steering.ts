@@ -54,7 +54,7 @@ export class TapQueueSteering {
   readonly program: BpfProgram;
   readonly #macMap = BpfMap.create('weave_where', SHAPE);
   readonly #queues = BpfMap.create('weave_queues', SHAPE);
-  /** The indexes of the additional data plane threads that can reach a peer, by peer name. */
+  /** The indexes of the lanes that can reach a peer, by peer name. */
   readonly #lanes = new Map<PeerName, readonly number[]>();
 
   /**
@@ -69,8 +69,8 @@ export class TapQueueSteering {
   }
 
   /**
-   * Sets whether a lane (an additional data plane thread) may carry traffic to a peer. Flows to the
-   * peer are distributed by hash across the primary thread and the lanes that can reach the peer.
+   * Sets whether a lane may carry traffic to a peer. Flows to the peer are distributed by hash
+   * across the primary thread and the lanes that can reach the peer.
    */
   setLane(peer: PeerName, lane: number, isUsable: boolean): void {
     const others = (this.#lanes.get(peer) ?? []).filter((other) => other !== lane);
@@ -97,7 +97,7 @@ export class TapQueueSteering {
 
 /**
  * A copy of the MAC table that is stored in an eBPF map. The primary data plane thread writes it,
- * and the other data plane threads read it.
+ * and the lanes read it.
  */
 export class SharedMacTable implements MacTableObserver, ReadonlyMacTable {
   readonly #localPeer: PeerName;

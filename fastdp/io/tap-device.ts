@@ -231,8 +231,8 @@ export class TapDevice implements TapPort {
 
   /** Schedules a reopen and reports the lost device, unless the same error was already reported. */
   #handleDeviceLost(code: string, nowMs: number): void {
-    // Only the primary thread reopens the device on a timer. Additional threads wait for a command,
-    // because the kernel numbers the TAP queues in the order in which they are opened.
+    // Only the primary thread reopens the device on a timer. Lanes wait for a command, because the
+    // kernel numbers the TAP queues in the order in which they are opened.
     const isLane = this.#options.steeringFd !== undefined;
     this.#reopenAtMs = isLane ? Number.POSITIVE_INFINITY : nowMs + REOPEN_MS;
     if (code === this.#lostCode) return;

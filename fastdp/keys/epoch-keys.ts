@@ -7,8 +7,8 @@
  *   info    "weave-net data CIPHER 1 key", then the sender's and receiver's 6-byte peer names
  *   output  a 32-byte key, then a 4-byte nonce salt
  *
- * For additional data plane thread N, the label ends with "key of lane N". Each thread needs its
- * own key because its nonces start at zero.
+ * For lane N, the label ends with "key of lane N". Each lane needs its own key because its nonces
+ * start at zero.
  */
 import { hkdfSync } from 'node:crypto';
 import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';

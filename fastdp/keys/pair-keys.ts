@@ -24,10 +24,10 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { EndToEndKey } from '../../mesh/overlay.js';
 import { DropReason } from '../drop-reason.js';
 import {
-  ENCRYPTED_FRAME_COUNTER_OFFSET,
-  ENCRYPTED_FRAME_KEY_EPOCH_OFFSET,
-  readEncryptedFrameCounter,
-  writeEncryptedFrameHeader,
+  readSealedFrameCounter,
+  SEALED_FRAME_COUNTER_OFFSET,
+  SEALED_FRAME_KEY_EPOCH_OFFSET,
+  writeSealedFrameHeader,
 } from '../packet/sealed-frame.js';
 import { AEAD_ASSOCIATED_DATA_BYTES, deriveKeyAndNonceSalt, getAeadFactory } from './epoch-keys.js';
 import { ReplayWindow } from './replay-window.js';
@@ -141,14 +141,14 @@ export class EndToEndKeyring {
 
   /**
    * Encrypts a frame in place. Call this only if `canSeal` is true.
-   * @param offset Start of the header. The plaintext frame begins ENCRYPTED_FRAME_HEADER_BYTES
+   * @param offset Start of the header. The plaintext frame begins SEALED_FRAME_HEADER_BYTES
    *   later.
    */
   seal(buffer: Uint8Array, offset: number, frameBytes: number): void {
     const sealing = this.#sealing as PairEpoch;
     sealing.framesSealed += 1;
-    sealing.sealer.seal(buffer, offset + ENCRYPTED_FRAME_COUNTER_OFFSET, frameBytes);
-    writeEncryptedFrameHeader(buffer, offset, sealing.epoch);
+    sealing.sealer.seal(buffer, offset + SEALED_FRAME_COUNTER_OFFSET, frameBytes);
+    writeSealedFrameHeader(buffer, offset, sealing.epoch);
   }
 
   /**
@@ -156,18 +156,18 @@ export class EndToEndKeyring {
    * `forged`. The key state is updated only on success.
    */
   open(buffer: Uint8Array, offset: number, bytes: number, nowMs: number): DropReason {
-    const epoch = this.#find(buffer[offset + ENCRYPTED_FRAME_KEY_EPOCH_OFFSET] as number, nowMs);
+    const epoch = this.#find(buffer[offset + SEALED_FRAME_KEY_EPOCH_OFFSET] as number, nowMs);
     if (epoch === null) return DropReason.epochUnknown;
-    const counter = readEncryptedFrameCounter(buffer, offset);
+    const counter = readSealedFrameCounter(buffer, offset);
     if (counter === -1) return DropReason.forged;
     if (!epoch.window.isFresh(counter)) return DropReason.replayed;
-    for (let at = ENCRYPTED_FRAME_COUNTER_OFFSET; at <= ENCRYPTED_FRAME_KEY_EPOCH_OFFSET; at++)
+    for (let at = SEALED_FRAME_COUNTER_OFFSET; at <= SEALED_FRAME_KEY_EPOCH_OFFSET; at++)
       buffer[offset + at] = 0;
     if (
       !epoch.opener.open(
         buffer,
-        offset + ENCRYPTED_FRAME_COUNTER_OFFSET,
-        bytes - ENCRYPTED_FRAME_COUNTER_OFFSET,
+        offset + SEALED_FRAME_COUNTER_OFFSET,
+        bytes - SEALED_FRAME_COUNTER_OFFSET,
       )
     ) {
       return DropReason.forged;

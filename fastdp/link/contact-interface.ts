@@ -144,8 +144,8 @@ export const LinkControlMessageType = {
    */
   wanted: 5,
   /**
-   * Tells the peer the state of a link that belongs to an additional data plane thread. The payload
-   * is one byte: 1 if the link is up, or 0 if it is down.
+   * Tells the peer the state of a link that belongs to a lane. The payload is one byte: 1 if the
+   * link is up, or 0 if it is down.
    */
   laneState: 6,
   /**

@@ -100,14 +100,11 @@ export class Link {
     this.receiveNonce[0] = outbound ? 0 : 0x80;
     const isLegacyCipher = cipher === 'none' || cipher === 'nacl';
     const { lane = 0 } = deps;
-    // Additional data plane threads require an AEAD cipher. With NaCl, the threads would share one
-    // session key and reuse nonces. Without encryption, their UDP ports would be unprotected,
-    // because the firewall does not filter those ports.
+    // Lanes require an AEAD cipher. With NaCl, they would share one session key and reuse nonces.
+    // Without encryption, their UDP ports would be unprotected, because the firewall does not
+    // filter those ports.
     if (lane > 0 && isLegacyCipher)
-      throw new WeaveError(
-        'no-lane',
-        'additional data plane threads require AEGIS-256 or AES-256-GCM encryption',
-      );
+      throw new WeaveError('no-lane', 'lanes require AEGIS-256 or AES-256-GCM encryption');
     // Only Weave Net 3 peers accept frames with partial (offloaded) checksums. Any peer that
     // negotiated an AEAD cipher runs Weave Net 3, because Weave Net 2 does not support those
     // ciphers.

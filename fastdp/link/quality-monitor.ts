@@ -3,8 +3,8 @@
  * which stops while they are idle and healthy. The monitor reads the existing traffic counters, so
  * it adds no work per frame.
  *
- * On an additional data plane thread (a lane), the monitor sends no probes. It only reports the
- * thread's traffic counts, which the mesh passes to the primary data plane thread.
+ * On a lane, the monitor sends no probes. It only reports the lane's traffic counts, which the mesh
+ * passes to the primary data plane thread.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -111,8 +111,7 @@ export class LinkQualityMonitor {
   }
 
   /**
-   * Records traffic on a link, including traffic that the kernel fast path or another data plane
-   * thread has forwarded.
+   * Records traffic on a link, including traffic that the kernel fast path or a lane has forwarded.
    */
   noteTraffic(link: Link, traffic: LinkTraffic, nowMs: number): void {
     this.#links.get(link)?.quality.noteTraffic(traffic);

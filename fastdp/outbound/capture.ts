@@ -7,7 +7,7 @@ import { DropReason } from '../drop-reason.js';
 import type { MacLookup } from '../mac-table.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import { type Frame, parseFrame } from '../packet/frame.js';
-import { isEndToEndEncryptedFrame } from '../packet/sealed-frame.js';
+import { isSealedFrame } from '../packet/sealed-frame.js';
 
 /** The spanning tree multicast address, 01:80:c2:00:00:00. */
 const SPANNING_TREE_MAC = 0x0180_c200_0000;
@@ -33,6 +33,6 @@ export function parseCapturedFrame(
   // The peer would mistake a frame with all-zero addresses for a control frame.
   if (frame.special) return DropReason.specialMisdirected;
   // Likewise, an imitation of a sealed frame would make its receivers start key exchanges.
-  if (isEndToEndEncryptedFrame(buffer, offset, frameBytes)) return DropReason.specialMisdirected;
+  if (isSealedFrame(buffer, offset, frameBytes)) return DropReason.specialMisdirected;
   return DropReason.none;
 }

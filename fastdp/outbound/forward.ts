@@ -26,19 +26,16 @@ import type { Frame, FrameBytes } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
 import { buildIcmpTooBig, type IcmpErrorSink, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
-import {
-  ENCRYPTED_FRAME_OVERHEAD_BYTES,
-  isEndToEndEncryptedFrame,
-} from '../packet/sealed-frame.js';
+import { isSealedFrame, SEALED_FRAME_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
 import type { ForwardingTable } from '../routes.js';
 import { clampMss } from './clamp-mss.js';
 import { type ArpBroadcastToUnicastConverter, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
 import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-limit.js';
 import { FloodedFrames, isRequestFromMacOwner } from './flooded-frames.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
+import type { FrameSealer } from './frame-sealer.js';
 import type { MulticastLinkSelector } from './multicast-links.js';
 import type { OutboundDatagramBuilder } from './seal.js';
-import type { EndToEndFrameEncryptor } from './seal-for-peer.js';
 import { SendTarget } from './send-target.js';
 
 /** The result of a MAC table lookup for an unknown address. */
@@ -50,7 +47,7 @@ export interface FrameForwarderDeps {
   readonly sealer: OutboundDatagramBuilder;
   readonly counters: DataPlaneCounters;
   readonly active: ActivePeerTracker;
-  readonly peerSealer: EndToEndFrameEncryptor;
+  readonly frameSealer: FrameSealer;
   /** Converts ARP and NDP requests to unicast. If this is null, all requests are flooded. */
   readonly arp: ArpBroadcastToUnicastConverter | null;
   readonly groups: MulticastLinkSelector;
@@ -63,7 +60,7 @@ export class FrameForwarder implements FragmentSink {
   readonly #sealer: OutboundDatagramBuilder;
   readonly #counters: DataPlaneCounters;
   readonly #active: ActivePeerTracker;
-  readonly #peerSealer: EndToEndFrameEncryptor;
+  readonly #frameSealer: FrameSealer;
   readonly #arp: ArpBroadcastToUnicastConverter | null;
   readonly #groups: MulticastLinkSelector;
   readonly #partialChecksum = new PartialChecksum();
@@ -89,8 +86,8 @@ export class FrameForwarder implements FragmentSink {
   /** Receives locally generated ICMP errors. Must be set before the first frame. */
   onIcmpError: IcmpErrorSink = () => {};
   /**
-   * Called when a relayed end-to-end encrypted frame exceeds the next hop's MTU. Must be set before
-   * the first frame.
+   * Called when a relayed sealed frame exceeds the next hop's MTU. Must be set before the first
+   * frame.
    */
   onSealedTooBig: (source: PeerName, destination: PeerName, mtu: number) => void = () => {};
 
@@ -101,14 +98,14 @@ export class FrameForwarder implements FragmentSink {
     this.#sealer = deps.sealer;
     this.#counters = deps.counters;
     this.#active = deps.active;
-    this.#peerSealer = deps.peerSealer;
+    this.#frameSealer = deps.frameSealer;
     this.#arp = deps.arp;
     this.#groups = deps.groups;
   }
 
   setWorkloadMtu(mtu: number): void {
     this.#workloadMtu = mtu;
-    this.#peerSealer.workloadMtu = mtu;
+    this.#frameSealer.workloadMtu = mtu;
   }
 
   /**
@@ -145,7 +142,7 @@ export class FrameForwarder implements FragmentSink {
 
   /**
    * Sends a frame from this host to a peer, whatever its destination MAC address. The frame is
-   * encrypted end to end unless the peer is the next hop.
+   * sealed unless the peer is the next hop.
    */
   sendToPeer(frame: Frame, peer: PeerName, nowMs: number): void {
     const target = this.#peerTarget;
@@ -183,7 +180,7 @@ export class FrameForwarder implements FragmentSink {
     target.link = link;
     target.source = this.#localPeer;
     target.destination = peer;
-    this.#peerSealer.confirmKey(target, nowMs);
+    this.#frameSealer.confirmKey(target, nowMs);
   }
 
   /** Tries to send an ARP or NDP request as unicast. Returns false if the frame must be flooded. */
@@ -242,12 +239,12 @@ export class FrameForwarder implements FragmentSink {
   }
 
   /**
-   * Notifies the source peer that its end-to-end encrypted frame exceeds the MTU. This host cannot
-   * build an ICMP error itself, because it cannot decrypt the frame.
+   * Notifies the source peer that its sealed frame exceeds the MTU. This host cannot build an ICMP
+   * error itself, because it cannot decrypt the frame.
    */
   #reportSealed({ link, source, destination }: SendTarget, frame: Frame): void {
-    if (!isEndToEndEncryptedFrame(frame.buffer, frame.offset, frame.bytes)) return;
-    const mtu = (link as Link).path.mtu - ENCRYPTED_FRAME_OVERHEAD_BYTES;
+    if (!isSealedFrame(frame.buffer, frame.offset, frame.bytes)) return;
+    const mtu = (link as Link).path.mtu - SEALED_FRAME_OVERHEAD_BYTES;
     this.onSealedTooBig(source as PeerName, destination as PeerName, mtu);
   }
 
@@ -306,7 +303,7 @@ export class FrameForwarder implements FragmentSink {
     const destination = target.destination as PeerName;
     target.link = this.#routes.nextLink(destination);
     if (target.link === null) return this.#dropUnroutable(destination);
-    const reason = this.#peerSealer.send(target, frame, nowMs);
+    const reason = this.#frameSealer.send(target, frame, nowMs);
     // Clear `target.link` so that the caller does not cache it. Frames sent through the cache would
     // skip end-to-end encryption.
     target.link = null;

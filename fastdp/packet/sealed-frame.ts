@@ -1,6 +1,6 @@
 /**
- * Defines the format of an end-to-end encrypted frame. To a relay it looks like an ordinary
- * Ethernet frame, so Weave Net 2 peers can forward it too.
+ * Defines the format of a sealed frame. To a relay it looks like an ordinary Ethernet frame, so
+ * Weave Net 2 peers can forward it too.
  *
  *   offset  bytes  field
  *   0       6      fixed destination address 02:57:4e:00:00:00
@@ -25,34 +25,30 @@ const SOURCE = 0x0257_4e00_0100;
 /** The IEEE 802 local experimental EtherType. */
 const ETHERTYPE = 0x88b5;
 const TYPE_OFFSET = 12;
-export const ENCRYPTED_FRAME_KEY_EPOCH_OFFSET = 14;
+export const SEALED_FRAME_KEY_EPOCH_OFFSET = 14;
 /** Offset of the encrypted inner frame. */
-export const ENCRYPTED_FRAME_HEADER_BYTES = 20;
-export const ENCRYPTED_FRAME_OVERHEAD_BYTES = ENCRYPTED_FRAME_HEADER_BYTES + AEAD_TAG_BYTES;
+export const SEALED_FRAME_HEADER_BYTES = 20;
+export const SEALED_FRAME_OVERHEAD_BYTES = SEALED_FRAME_HEADER_BYTES + AEAD_TAG_BYTES;
 /**
  * Offset at which the cipher expects its 8-byte nonce counter. The top three bytes of the counter
  * are always zero. After encryption, those bytes are reused for the EtherType and the key number.
  */
-export const ENCRYPTED_FRAME_COUNTER_OFFSET = 12;
+export const SEALED_FRAME_COUNTER_OFFSET = 12;
 
 /**
- * Writes the outer Ethernet header and the key epoch of an end-to-end encrypted frame. Call this
- * after encryption, because it overwrites the unused top three bytes of the nonce counter.
+ * Writes the outer Ethernet header and the key epoch of a sealed frame. Call this after encryption,
+ * because it overwrites the unused top three bytes of the nonce counter.
  */
-export function writeEncryptedFrameHeader(buffer: Uint8Array, offset: number, epoch: number): void {
+export function writeSealedFrameHeader(buffer: Uint8Array, offset: number, epoch: number): void {
   writeU48(buffer, offset, DESTINATION);
   writeU48(buffer, offset + 6, SOURCE);
   writeU16(buffer, offset + TYPE_OFFSET, ETHERTYPE);
-  buffer[offset + ENCRYPTED_FRAME_KEY_EPOCH_OFFSET] = epoch;
+  buffer[offset + SEALED_FRAME_KEY_EPOCH_OFFSET] = epoch;
 }
 
-export function isEndToEndEncryptedFrame(
-  buffer: Uint8Array,
-  offset: number,
-  frameBytes: number,
-): boolean {
+export function isSealedFrame(buffer: Uint8Array, offset: number, frameBytes: number): boolean {
   return (
-    frameBytes >= ENCRYPTED_FRAME_OVERHEAD_BYTES &&
+    frameBytes >= SEALED_FRAME_OVERHEAD_BYTES &&
     readU16(buffer, offset + TYPE_OFFSET) === ETHERTYPE &&
     readU48(buffer, offset) === DESTINATION &&
     readU48(buffer, offset + 6) === SOURCE
@@ -62,6 +58,6 @@ export function isEndToEndEncryptedFrame(
 /**
  * Returns the frame's nonce counter, or −1 if the counter is invalid because it exceeds 32 bits.
  */
-export function readEncryptedFrameCounter(buffer: Uint8Array, offset: number): number {
+export function readSealedFrameCounter(buffer: Uint8Array, offset: number): number {
   return buffer[offset + 15] === 0 ? readU32(buffer, offset + 16) : -1;
 }

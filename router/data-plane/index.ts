@@ -12,13 +12,9 @@ import type { PeerName } from '../../core/peer-name.js';
 import { createWarning } from '../../core/problem.js';
 import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
-import type { ExtraThreadTransport } from '../../fastdp/io/lanes/lane.js';
-import {
-  type ExtraThreads,
-  getDefaultExtraThreadCount,
-  startExtraDataPlaneThreads,
-} from '../../fastdp/io/lanes/start-lanes.js';
-import { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
+import type { LaneTransport } from '../../fastdp/io/lanes/lane-transport.js';
+import { getDefaultLaneCount, type Lanes, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
+import { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import { TapQueueSteering } from '../../fastdp/io/steering.js';
 import {
   DEFAULT_TAP_NAME,
@@ -66,8 +62,8 @@ export interface DataPlaneFeatureDeps {
 }
 
 export interface DataPlaneFeature extends RouterFeature {
-  readonly overlay: SleeveOverlay;
-  readonly lanes: readonly ExtraThreadTransport[];
+  readonly sleeve: SleeveTransport;
+  readonly lanes: readonly LaneTransport[];
   /** The state of kernel forwarding, which is disabled until `open` has been called. */
   readonly kernel: KernelForwarding;
   readonly flows: FlowSampler;
@@ -114,14 +110,14 @@ export async function loadDataPlane(
 ): Promise<DataPlaneFeature> {
   const { config, env, shutdown, store, hasPassword } = context;
   const kernelTests = new KernelSelfTestCache(store, context.version);
-  const { overlay, lanes } = startThreads(context, deps, kernelTests);
-  await overlay.loaded();
+  const { sleeve, lanes } = startThreads(context, deps, kernelTests);
+  await sleeve.loaded();
   // A lane that has failed to load is reported when it is opened.
-  await Promise.allSettled(overlay.lanes.map((lane) => lane.loaded()));
-  let kernel: KernelForwarding = { overlay: null, reason: 'the router is starting' };
+  await Promise.allSettled(sleeve.lanes.map((lane) => lane.loaded()));
+  let kernel: KernelForwarding = { transport: null, reason: 'the router is starting' };
   let sampler = createFlowSampler(kernel, env);
   return {
-    overlay,
+    sleeve,
     lanes: lanes?.transports ?? [],
     get kernel() {
       return kernel;
@@ -131,11 +127,11 @@ export async function loadDataPlane(
     },
     mayUseKernel: config.fastdp && (!hasPassword || config.trustedSubnets.length > 0),
     open: async () => {
-      await overlay.open();
+      await sleeve.open();
       await lanes?.open();
-      overlay.setWorkloadMtu((await deps.host.bridgeState()).mtu);
-      kernel = await startKernelForwarding(context, deps, overlay, kernelTests);
-      await deps.host.attachTap(kernel.overlay === null ? null : VXLAN_DEVICE_NAME);
+      sleeve.setWorkloadMtu((await deps.host.bridgeState()).mtu);
+      kernel = await startKernelForwarding(context, deps, sleeve, kernelTests);
+      await deps.host.attachTap(kernel.transport === null ? null : VXLAN_DEVICE_NAME);
       sampler = createFlowSampler(kernel, env);
     },
     registerMetrics: registerDataPlaneMetrics,
@@ -143,16 +139,16 @@ export async function loadDataPlane(
       const { flows } = sampler;
       return { extras: { Flows: flows && buildFlowReport(flows) } };
     },
-    status: singleFlight(() => overlay.status().catch(() => null)),
+    status: singleFlight(() => sleeve.status().catch(() => null)),
     updateWarnings: (status, mesh) => updateDataPlaneWarnings(env.health, status, mesh),
-    reportInput: (status) => collectDataPlaneReportInput(status, overlay, kernel),
-    probeDevice: () => probeTapDevice(overlay),
+    reportInput: (status) => collectDataPlaneReportInput(status, sleeve, kernel),
+    probeDevice: () => probeTapDevice(sleeve),
     startSampling: () => {
       if (config.sampleFlows) sampler.start();
       shutdown.add('flow sampler', () => sampler.stop());
     },
     storePassedTests: () => {
-      const passed = { offloads: overlay.hasPassedTest, forwarding: kernel.overlay !== null };
+      const passed = { offloads: sleeve.hasPassedTest, forwarding: kernel.transport !== null };
       store.update({ passedSelfTests: kernelTests.records(passed) });
     },
   };
@@ -162,11 +158,11 @@ function startThreads(
   context: DataPlaneContext,
   { name }: DataPlaneFeatureDeps,
   kernelTests: KernelSelfTestCache,
-): { readonly overlay: SleeveOverlay; readonly lanes: ExtraThreads | null } {
+): { readonly sleeve: SleeveTransport; readonly lanes: Lanes | null } {
   const { config, hasPassword, shutdown, linger, env } = context;
   const { host, port, disabled } = config;
   const { log, health } = env;
-  const wanted = hasPassword ? (config.lanes ?? getDefaultExtraThreadCount()) : 0;
+  const wanted = hasPassword ? (config.lanes ?? getDefaultLaneCount()) : 0;
   const count = Math.min(wanted, config.maxLanes);
   const steering = count === 0 ? null : openSteering(context);
   const options = {
@@ -180,9 +176,9 @@ function startThreads(
     offloadsTested: kernelTests.isPassed('offloads'),
     ...(steering && { steering: steering.handles }),
   };
-  const overlay = new SleeveOverlay(options, log);
+  const sleeve = new SleeveTransport(options, log);
   const close = async (): Promise<void> => {
-    await overlay.close();
+    await sleeve.close();
     steering?.close();
   };
   shutdown.add('data plane', () => (linger.isEnabled ? linger.postpone(close) : close()));
@@ -190,22 +186,20 @@ function startThreads(
     const problem = createWarning(
       'lanes-failed',
       'lanes',
-      `only ${running} of ${count} additional data plane threads are running, so throughput may be lower: ${reason}`,
+      `only ${running} of ${count} lanes are running, so throughput may be lower: ${reason}`,
       'fix the cause and restart the router, or reduce --lanes',
     );
     health.set('lanes', problem);
   };
-  const lanes =
-    steering &&
-    startExtraDataPlaneThreads(count, options, { primary: overlay, steering, log, onError });
-  return { overlay, lanes };
+  const lanes = steering && startLanes(count, options, { primary: sleeve, steering, log, onError });
+  return { sleeve, lanes };
 }
 
 function openSteering({ env }: DataPlaneContext): TapQueueSteering | null {
   try {
     return new TapQueueSteering();
   } catch (error) {
-    env.log.info('cannot start additional data plane threads; using a single thread', {
+    env.log.info('cannot start lanes; using a single thread', {
       reason: errorText(error),
     });
     return null;
@@ -219,7 +213,7 @@ function openSteering({ env }: DataPlaneContext): TapQueueSteering | null {
 async function startKernelForwarding(
   { config, hasPassword, shutdown, env }: DataPlaneContext,
   { name, host: network, onEnd }: DataPlaneFeatureDeps,
-  dataPlane: SleeveOverlay,
+  dataPlane: SleeveTransport,
   kernelTests: KernelSelfTestCache,
 ): Promise<KernelForwarding> {
   const { log } = env;
@@ -237,19 +231,19 @@ async function startKernelForwarding(
     },
     log,
   );
-  const { overlay } = kernel;
+  const { transport } = kernel;
   const attachTap = async (): Promise<void> => {
-    overlay?.bindTap();
+    transport?.bindTap();
     await network.attachTap();
   };
   dataPlane.onDeviceEvent = (event) => handleDeviceEvent(event, { attachTap, onEnd, log });
-  if (overlay === null) return kernel;
-  shutdown.add('kernel forwarding', () => overlay.close());
-  dataPlane.useKernel(overlay.addressesFd);
-  network.repairKernelPort = () => overlay.repair();
+  if (transport === null) return kernel;
+  shutdown.add('kernel forwarding', () => transport.close());
+  dataPlane.useKernel(transport.addressesFd);
+  network.repairKernelPort = () => transport.repair();
   network.onKernelPortLost = () => {
     dataPlane.leaveKernel();
-    overlay.abandon('the VXLAN device was deleted');
+    transport.abandon('the VXLAN device was deleted');
   };
   return kernel;
 }
@@ -259,8 +253,8 @@ async function startKernelForwarding(
  * the VXLAN device and the TAP device. In that case it samples only the bridge-to-router direction
  * on the TAP device, so that no frame is counted twice.
  */
-function createFlowSampler({ overlay }: KernelForwarding, env: Env): FlowSampler {
-  const tap = { interfaceName: DEFAULT_TAP_NAME, sentOnly: overlay !== null };
+function createFlowSampler({ transport }: KernelForwarding, env: Env): FlowSampler {
+  const tap = { interfaceName: DEFAULT_TAP_NAME, sentOnly: transport !== null };
   const port = { interfaceName: VXLAN_DEVICE_NAME, sentOnly: false };
-  return new FlowSampler(overlay === null ? [tap] : [tap, port], env);
+  return new FlowSampler(transport === null ? [tap] : [tap, port], env);
 }

@@ -7,8 +7,8 @@ import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { removeVxlanDevice, VXLAN_MTU } from '../../fastdp/kernel/io/kernel-device.js';
-import { VxlanTransport } from '../../fastdp/kernel/io/kernel-overlay.js';
 import { testKernelForwarding } from '../../fastdp/kernel/io/self-test.js';
+import { VxlanTransport } from '../../fastdp/kernel/io/vxlan-transport.js';
 
 export interface KernelForwardingOptions {
   readonly localPeer: PeerName;
@@ -36,7 +36,7 @@ export interface KernelForwarding {
   /**
    * The object that controls kernel forwarding, or null if all frames are forwarded in userspace.
    */
-  readonly overlay: VxlanTransport | null;
+  readonly transport: VxlanTransport | null;
   /** A short, human-readable reason why kernel forwarding is enabled or disabled. */
   readonly reason: string;
 }
@@ -54,10 +54,10 @@ export function openKernelForwarding(
       // them if a network password is set, because they could send unencrypted frames to a peer
       // that now requires encryption.
       const mayInherit = !options.hasPassword;
-      const overlay = VxlanTransport.open({ ...options, mayInherit }, log);
+      const transport = VxlanTransport.open({ ...options, mayInherit }, log);
       log.info('kernel forwarding enabled for unencrypted connections', { device: deviceName });
       return {
-        overlay,
+        transport,
         reason: options.isTested
           ? 'the kernel self-test passed when the router last started'
           : 'the kernel self-test passed at startup',
@@ -74,7 +74,7 @@ export function openKernelForwarding(
     const fields = { device: deviceName, error: errorText(error) };
     log.error('failed to remove the VXLAN device left by the previous router process', fields);
   }
-  return { overlay: null, reason };
+  return { transport: null, reason };
 }
 
 function disabledReason(options: KernelForwardingOptions): string | null {

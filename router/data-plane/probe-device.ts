@@ -4,7 +4,7 @@
  * it.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import { sendGratuitousArp } from '../../sys/ethernet/arp.js';
 
 const ATTEMPTS = 50;
@@ -15,12 +15,12 @@ const NO_ADDRESS = 0;
  * Tests the TAP device by sending a frame through it. Returns true if the data plane receives any
  * frame from the device within about a second.
  */
-export async function probeTapDevice(overlay: SleeveOverlay): Promise<boolean> {
+export async function probeTapDevice(sleeve: SleeveTransport): Promise<boolean> {
   try {
-    const before = (await overlay.status()).framesCaptured;
-    sendGratuitousArp(overlay.tapName, NO_ADDRESS);
+    const before = (await sleeve.status()).framesCaptured;
+    sendGratuitousArp(sleeve.tapName, NO_ADDRESS);
     for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
-      if ((await overlay.status()).framesCaptured > before) return true;
+      if ((await sleeve.status()).framesCaptured > before) return true;
       await sleep(POLL_MS);
     }
   } catch {

@@ -8,8 +8,8 @@ import { toSortedDictionary } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
-import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
-import type { FastPathCounters } from '../../fastdp/kernel/io/kernel-overlay.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
+import type { FastPathCounters } from '../../fastdp/kernel/io/vxlan-transport.js';
 import type { DataPlaneStatus, PeerTraffic } from '../../fastdp/status.js';
 import type { ConnectionStatus } from '../../mesh/status.js';
 import type { Flow } from './flow-table.js';
@@ -22,7 +22,7 @@ export interface KernelForwardingReportInput {
   readonly status: FastPathCounters | null;
 }
 
-export type UserspaceDataPlaneStatus = Awaited<ReturnType<SleeveOverlay['status']>>;
+export type UserspaceDataPlaneStatus = Awaited<ReturnType<SleeveTransport['status']>>;
 
 export interface DataPlaneReportInput {
   readonly tapName: string;
@@ -46,17 +46,17 @@ export interface DataPlaneReportInput {
 
 export function collectDataPlaneReportInput(
   status: UserspaceDataPlaneStatus | null,
-  overlay: SleeveOverlay,
+  sleeve: SleeveTransport,
   kernel: KernelForwarding,
 ): DataPlaneReportInput {
-  const kernelStatus = kernel.overlay?.status() ?? null;
+  const kernelStatus = kernel.transport?.status() ?? null;
   return {
-    tapName: overlay.tapName,
+    tapName: sleeve.tapName,
     dataPlane: status && addKernelTrafficCounters(status, kernelStatus),
     offloads: status?.offloads ?? [],
     kernel: { reason: kernel.reason, status: kernelStatus },
     diagnostics: {
-      CryptoLibrary: overlay.cryptoLibrary,
+      CryptoLibrary: sleeve.cryptoLibrary,
       Offloads: status?.offloads ?? null,
       Io: status?.io ?? null,
     },

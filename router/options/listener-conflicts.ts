@@ -48,11 +48,11 @@ export function findListenerConflicts(values: RouterOptionValues): ConfigError[]
 }
 
 /**
- * Returns the maximum number of extra forwarding threads (lanes) that the port settings allow. Each
- * thread needs its own UDP port, which is derived from `--port`. The derived port must not be the
- * DNS server's port and must not exceed 65535.
+ * Returns the maximum number of lanes that the port settings allow. Each lane needs its own UDP
+ * port, which is derived from `--port`. The derived port must not be the DNS server's port and must
+ * not exceed 65535.
  */
-export function countPortsForExtraThreads(values: RouterOptionValues): number {
+export function countAvailableLanes(values: RouterOptionValues): number {
   const taken = values['no-dns'] ? null : values['dns-listen-address'].port;
   return countExtraThreadPorts(values.port, taken);
 }

@@ -29,7 +29,7 @@ import {
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import { buildWorkloadsConfig } from '../../workloads/options.js';
 import { checkLegacyVariables } from './legacy-variables.js';
-import { countPortsForExtraThreads, findListenerConflicts } from './listener-conflicts.js';
+import { countAvailableLanes, findListenerConflicts } from './listener-conflicts.js';
 import {
   parseCommandLineSettings,
   parseConfigFileSettings,
@@ -94,7 +94,7 @@ function buildConfig(
     disabled: Object.freeze(values.disable),
     /** The number of additional forwarding threads, or null to choose it from the CPU count. */
     lanes: values.lanes === 'auto' ? null : Number(values.lanes),
-    maxLanes: countPortsForExtraThreads(values),
+    maxLanes: countAvailableLanes(values),
     /** Whether the kernel may forward the frames of unencrypted connections. */
     fastdp: !values['no-fastdp'],
     ...buildWorkloadsConfig(values),

@@ -75,7 +75,7 @@ export function createPeerManagementFeature(
   const { mesh, runner, unresolved } = peering;
   const bootId = readKernelBootId().slice(0, BOOT_ID_CHARS);
   const routerInfo = new RouterInfoExchange(name, version, mesh.records, env.clock, bootId);
-  const liveness = new LivenessChecker({ mesh, overlay: deps.dataPlane.overlay, clock: env.clock });
+  const liveness = new LivenessChecker({ mesh, sleeve: deps.dataPlane.sleeve, clock: env.clock });
 
   const { dbPrefix } = config;
   const networkOptions = collectNetworkOptions(config, members?.psk ?? null);
@@ -193,7 +193,7 @@ export interface PeerApi extends RouterFeature {
 export function createPeerApi(
   { config, store }: PeerManagementContext,
   { peering: { runner: mesh, unresolved }, join }: PeerManagementFeature,
-  deps: Pick<PeerCommandsDeps, 'overlay' | 'probes' | 'ipam' | 'localMacs' | 'assertAdmin'>,
+  deps: Pick<PeerCommandsDeps, 'sleeve' | 'probes' | 'ipam' | 'localMacs' | 'assertAdmin'>,
 ): PeerApi {
   const commands = new PeerCommands(config.port, { ...deps, store, mesh, unresolved, join });
   return { commands, routes: createPeerApiRoutes(commands) };

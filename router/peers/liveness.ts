@@ -15,7 +15,7 @@ import { singleFlight } from '../../core/io/single-flight.js';
 import { waitAtMost } from '../../core/io/wait-at-most.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type { Mesh } from '../../mesh/mesh.js';
 
@@ -34,7 +34,7 @@ const REQUEST_RATE = { capacity: 256, refillMs: 10 } as const;
 
 export interface LivenessCheckerDeps {
   readonly mesh: Pick<Mesh, 'registerChannel' | 'routes' | 'topology' | 'records' | 'testLink'>;
-  readonly overlay: Pick<SleeveOverlay, 'ping'>;
+  readonly sleeve: Pick<SleeveTransport, 'ping'>;
   readonly clock: Clock;
 }
 
@@ -99,13 +99,13 @@ export class LivenessChecker {
   }
 
   #probe(peer: PeerName): void {
-    const { mesh, overlay } = this.#deps;
+    const { mesh, sleeve } = this.#deps;
     if (mesh.routes.unicast.get(peer) !== peer) {
       this.#sender.unicast(peer, Uint8Array.of(ECHO_REQUEST));
       return;
     }
     const silent = this.#silent;
-    overlay.ping(peer, 0).then(
+    sleeve.ping(peer, 0).then(
       (result) => {
         if (typeof result === 'number' && silent === this.#silent) this.#handleReply(peer);
       },

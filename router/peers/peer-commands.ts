@@ -9,7 +9,7 @@ import { parseEndpointIp } from '../../core/ip.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { normalizeTargetAddress } from '../../core/target-address.js';
-import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
@@ -24,7 +24,7 @@ export interface PeerCommandsDeps {
   readonly unresolved: PeerHostnameResolver;
   readonly store: StoredState<PeersState>;
   readonly join: JoinService;
-  readonly overlay: SleeveOverlay;
+  readonly sleeve: SleeveTransport;
   readonly probes: ArpAddressProber;
   /** The IPAM service, or null if it is disabled. */
   readonly ipam: AddressService | null;
@@ -110,7 +110,7 @@ export class PeerCommands {
 
   async ping(target: PingTarget): Promise<PingReply> {
     const { pingTarget } = await import('./ping.js');
-    const { overlay, probes, mesh, localMacs } = this.#deps;
-    return await pingTarget(target, { overlay, probes, localPeer: mesh.status().name, localMacs });
+    const { sleeve, probes, mesh, localMacs } = this.#deps;
+    return await pingTarget(target, { sleeve, probes, localPeer: mesh.status().name, localMacs });
   }
 }

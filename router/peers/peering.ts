@@ -77,7 +77,7 @@ export interface PeerConnectionServiceDeps {
   readonly name: PeerName;
   readonly host: HostNetwork;
   readonly hostDeps: Pick<HostFeature['hostDeps'], 'ipv6Mapping'>;
-  readonly dataPlane: Pick<DataPlaneFeature, 'overlay' | 'lanes' | 'kernel'>;
+  readonly dataPlane: Pick<DataPlaneFeature, 'sleeve' | 'lanes' | 'kernel'>;
   /** Called when the router must restart with another peer name or host key. */
   readonly onIdentityChange: (change: IdentityChange) => void;
 }
@@ -162,7 +162,7 @@ export class PeerConnectionService {
     const { linger } = this.#context;
     if (!linger.isEnabled) return await this.runner.stop();
     // Freeze the data plane first, because stopping the mesh would remove its links and routes.
-    this.#deps.dataPlane.overlay.freeze();
+    this.#deps.dataPlane.sleeve.freeze();
     this.runner.suspend();
     // The successor only needs the listener to be closed, so do not make it wait for slow peers.
     linger.postpone(() => void this.runner.stop());
@@ -324,8 +324,8 @@ export class PeerConnectionService {
     const { random } = env;
     const { members } = this.#context.members;
     const { name, hostDeps, dataPlane } = this.#deps;
-    const { overlay: sleeve, lanes } = dataPlane;
-    const fastdp = dataPlane.kernel.overlay;
+    const { sleeve, lanes } = dataPlane;
+    const fastdp = dataPlane.kernel.transport;
     const ipv6Range = hostDeps.ipv6Mapping.range;
     const overlay = [config.ipam?.universe ?? null, ipv6Range].filter((one) => one !== null);
     return new Mesh(

@@ -5,11 +5,11 @@ import { parseIp } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { ArpAddressProber } from '../../workloads/index.js';
 
 export interface PingDeps {
-  readonly overlay: Pick<SleeveOverlay, 'ping' | 'status'>;
+  readonly sleeve: Pick<SleeveTransport, 'ping' | 'status'>;
   readonly probes: Pick<ArpAddressProber, 'ping'>;
   readonly localPeer: PeerName;
   /** Returns the MAC addresses of this host and its workloads. */
@@ -31,9 +31,9 @@ export async function pingTarget(target: PingTarget, deps: PingDeps): Promise<Pi
 async function pingPeer(
   peer: PeerName,
   packetBytes: number,
-  { overlay }: PingDeps,
+  { sleeve }: PingDeps,
 ): Promise<PingReply> {
-  const result = await overlay.ping(peer, packetBytes + ETHERNET_HEADER_BYTES);
+  const result = await sleeve.ping(peer, packetBytes + ETHERNET_HEADER_BYTES);
   if (result === 'no-neighbour') {
     const text = `this router has no connection to ${formatPeerName(peer)}`;
     throw new RequestError('no-neighbour', text, 409);
@@ -56,10 +56,10 @@ async function pingAddress(text: string, deps: PingDeps): Promise<PingReply> {
 
 async function peerOf(
   mac: Mac,
-  { overlay, localPeer, localMacs }: PingDeps,
+  { sleeve, localPeer, localMacs }: PingDeps,
 ): Promise<PeerName | null> {
   if ((await localMacs()).includes(formatMac(mac))) return localPeer;
-  const { macs } = await overlay.status();
+  const { macs } = await sleeve.status();
   return macs.find((entry) => entry.mac === mac)?.peer ?? null;
 }
 

@@ -81,7 +81,7 @@ export class Reporter {
     this.health = new HealthProbeHandler({
       started: isReady,
       mesh: () => peers.peering.runner.status(),
-      loopAgeMs: () => dataPlane.overlay.loopAgeMs(),
+      loopAgeMs: () => dataPlane.sleeve.loopAgeMs(),
       policyProblem: () => policies?.fault() ?? null,
       socketError: () => api.fault(),
       addressError: () => workloads.ipam?.runner.localConflicts().conflict ?? null,

@@ -27,8 +27,8 @@ import {
 } from '../../fastdp/packet/datagram-layout.js';
 import { PartialChecksum } from '../../fastdp/packet/partial-checksum.js';
 import {
-  ENCRYPTED_FRAME_HEADER_BYTES,
-  ENCRYPTED_FRAME_OVERHEAD_BYTES,
+  SEALED_FRAME_HEADER_BYTES,
+  SEALED_FRAME_OVERHEAD_BYTES,
 } from '../../fastdp/packet/sealed-frame.js';
 import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay.js';
 import { GuardedBuffer, GuardedPort } from './guarded-ports.js';
@@ -125,8 +125,8 @@ export class DataPlaneRig {
 
   /** Returns a frame record that BEHIND has encrypted end to end. */
   sealFrame(frame: Uint8Array): Uint8Array {
-    const { bytes } = this.#buffer.take(ENCRYPTED_FRAME_OVERHEAD_BYTES + frame.length);
-    bytes.set(frame, ENCRYPTED_FRAME_HEADER_BYTES);
+    const { bytes } = this.#buffer.take(SEALED_FRAME_OVERHEAD_BYTES + frame.length);
+    bytes.set(frame, SEALED_FRAME_HEADER_BYTES);
     this.#pairKeys.seal(bytes, 0, frame.length);
     return frameRecord(BEHIND, LOCAL, bytes);
   }

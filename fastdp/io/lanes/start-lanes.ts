@@ -1,8 +1,7 @@
 /**
- * Starts the lanes, which are additional data plane threads that run alongside the primary thread.
- * The kernel numbers TAP queues in the order they are opened, and renumbers them when a queue
- * closes. Lanes therefore open their queues one after another, and if one lane stops, all lanes
- * must stop.
+ * Starts the lanes. The kernel numbers TAP queues in the order they are opened, and renumbers them
+ * when a queue closes. Lanes therefore open their queues one after another, and if one lane stops,
+ * all lanes must stop.
  */
 import { availableParallelism } from 'node:os';
 import { errorText } from '../../../core/errors.js';
@@ -10,61 +9,61 @@ import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../../core/limits.js';
 import type { Logger } from '../../../core/log.js';
 import { getExtraThreadUdpPort } from '../../../core/ports.js';
 import type { DataPlaneThreadOptions } from '../messages.js';
-import { SleeveOverlay } from '../sleeve-overlay.js';
+import { SleeveTransport } from '../sleeve-transport.js';
 import type { TapQueueSteering } from '../steering.js';
-import { ExtraThreadTransport } from './lane.js';
+import { LaneTransport } from './lane-transport.js';
 
 /**
- * Returns the default number of lanes (additional data plane threads) for this host's CPU count.
- * Each lane uses about 18 MB and competes with workloads for CPU.
+ * Returns the default number of lanes for this host's CPU count. Each lane uses about 18 MB and
+ * competes with workloads for CPU.
  */
-export function getDefaultExtraThreadCount(): number {
+export function getDefaultLaneCount(): number {
   const cores = availableParallelism();
   return cores >= 16 ? MAX_EXTRA_DATA_PLANE_THREADS : cores >= 8 ? 1 : 0;
 }
 
-export interface ExtraThreadStartupDeps {
+export interface StartLanesDeps {
   /** The primary data plane. It must use the same options and TAP queue steering as the lanes. */
-  readonly primary: SleeveOverlay;
+  readonly primary: SleeveTransport;
   readonly steering: TapQueueSteering;
   readonly log: Logger;
   /**
-   * Called when an additional data plane thread fails to start or stops. `running` is the number of
-   * additional threads that are still running.
+   * Called when a lane fails to start or stops. `running` is the number of lanes that are still
+   * running.
    */
   readonly onError: (running: number, reason: string) => void;
 }
 
-export interface ExtraThreads {
+export interface Lanes {
   /** The lanes. If a lane fails to open, `open` removes it and all later lanes from this list. */
-  readonly transports: readonly ExtraThreadTransport[];
+  readonly transports: readonly LaneTransport[];
   /** Opens as many lanes as possible. Call this after the primary data plane has been opened. */
   open(): Promise<void>;
 }
 
 /**
- * Starts `count` lanes (additional data plane threads), which load their code and then wait to be
- * opened. Closing the primary data plane closes them too.
+ * Starts `count` lanes, which load their code and then wait to be opened. Closing the primary data
+ * plane closes them too.
  */
-export function startExtraDataPlaneThreads(
+export function startLanes(
   count: number,
   options: DataPlaneThreadOptions,
-  { primary, steering, log, onError }: ExtraThreadStartupDeps,
-): ExtraThreads {
+  { primary, steering, log, onError }: StartLanesDeps,
+): Lanes {
   const planes = Array.from({ length: count }, (_, index) => {
     const lane = index + 1;
     const port = getExtraThreadUdpPort(options.port, lane);
-    return new SleeveOverlay({ ...options, lane, port, offloadsTested: true }, log);
+    return new SleeveTransport({ ...options, lane, port, offloadsTested: true }, log);
   });
   primary.lanes = planes;
-  const lanes = planes.map((plane, index) => new ExtraThreadTransport(index + 1, plane, steering));
+  const lanes = planes.map((plane, index) => new LaneTransport(index + 1, plane, steering));
   for (const [index, plane] of planes.entries()) {
     plane.onHeard = (heard) => primary.learnFromLane(heard);
     plane.onDeviceEvent = (event) => {
       if (event.type === 'tap-opened') planes[index + 1]?.reopenTap();
       if (event.type !== 'loop-ended') return;
       for (const lane of lanes) lane.end(event.text);
-      onError(0, `an additional data plane thread has stopped: ${event.text}`);
+      onError(0, `a lane has stopped: ${event.text}`);
     };
   }
   const open = async (): Promise<void> => {
@@ -74,7 +73,7 @@ export function startExtraDataPlaneThreads(
       const [failed] = primary.failedOffloads;
       if (failed !== undefined) {
         throw new Error(
-          `the ${failed} offload failed its self-test; add it to --disable to use additional data plane threads`,
+          `the ${failed} offload failed its self-test; add it to --disable to use lanes`,
         );
       }
       for (const plane of planes) {

@@ -53,7 +53,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
   });
 }
 
-test('NaCl and unencrypted connections do not use additional data plane threads', () => {
+test('NaCl and unencrypted connections do not use lanes', () => {
   for (const key of [KEY, null]) {
     const network = new DataPlaneNetwork();
     const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
@@ -64,7 +64,7 @@ test('NaCl and unencrypted connections do not use additional data plane threads'
   }
 });
 
-test('an additional data plane thread accepts only unicast frames that a neighbour addressed to this host', () => {
+test('a lane accepts only unicast frames that a neighbour addressed to this host', () => {
   const network = new DataPlaneNetwork();
   const [a, b, c] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 }), C];
   const peers = new Set([A, B, c]);

@@ -11,7 +11,7 @@ import type { Family } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { DataPathFeature } from '../../../../fastdp/io/offloads.js';
-import { SleeveOverlay } from '../../../../fastdp/io/sleeve-overlay.js';
+import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
 import type { DataCipher, OverlayEvent } from '../../../../mesh/overlay.js';
 import { generousTimeoutMs } from '../../../support/wait.js';
 import { addNetns, addVethPair, type TestNetns } from '../../sys/netns-lab.js';
@@ -26,7 +26,7 @@ export interface PairOptions {
 }
 
 export interface LabHost {
-  readonly overlay: SleeveOverlay;
+  readonly overlay: SleeveTransport;
   readonly host: TestNetns;
   readonly workload: TestNetns;
   readonly events: OverlayEvent[];
@@ -41,7 +41,7 @@ async function addHost(
   const workload = addNetns(t, `w${index}`);
   const netnsPath = host.path;
   const localPeer = index as PeerName;
-  const overlay = await SleeveOverlay.start(
+  const overlay = await SleeveTransport.start(
     { localPeer, port: 6783, tapName: 'wtap', netnsPath, disabled },
     { log: silentLogger },
   );

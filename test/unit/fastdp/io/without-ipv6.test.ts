@@ -11,10 +11,10 @@ import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.js';
 const TIMEOUT_MS = 120_000;
 
 const PROGRAM = `
-import { SleeveOverlay } from '${new URL('../../../../fastdp/io/sleeve-overlay.js', import.meta.url)}';
+import { SleeveTransport } from '${new URL('../../../../fastdp/io/sleeve-transport.js', import.meta.url)}';
 const say = (text) => console.log('log: ' + text);
 const log = { error: say, warn: say, info: say, debug: () => {} };
-const overlay = await SleeveOverlay.start({ localPeer: 1, port: 6783, tapName: 'wtap' }, { log });
+const overlay = await SleeveTransport.start({ localPeer: 1, port: 6783, tapName: 'wtap' }, { log });
 overlay.onEvent = async ({ type, code }) => {
   console.log([type, code].join(' '));
   const { offloads } = await overlay.status();

@@ -14,7 +14,7 @@ import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { DataPlaneDeviceEvent } from '../../../../fastdp/io/messages.js';
 import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offloads.js';
-import { SleeveOverlay } from '../../../../fastdp/io/sleeve-overlay.js';
+import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { UdpSocketPair } from '../../../../sys/udp/udp-pair.js';
@@ -249,22 +249,22 @@ test('if the sleeve transport fails to start, it reports the cause and releases 
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
   const portOwner = withNetns(netns.path, () => UdpSocketPair.open({ port: 6783 }));
-  await assert.rejects(SleeveOverlay.start(options, deps), {
+  await assert.rejects(SleeveTransport.start(options, deps), {
     code: 'udp-port-in-use',
     message: 'failed to listen on UDP 0.0.0.0:6783: address already in use',
   });
   portOwner.close();
   const nowhere = { ...options, netnsPath: '/run/netns/no-such-name' };
-  await assert.rejects(SleeveOverlay.start(nowhere, deps), { code: 'ENOENT' });
+  await assert.rejects(SleeveTransport.start(nowhere, deps), { code: 'ENOENT' });
   netns.ip('link', 'add', 'other', 'type', 'bridge');
-  await assert.rejects(SleeveOverlay.start({ ...options, tapName: 'other' }, deps), {
+  await assert.rejects(SleeveTransport.start({ ...options, tapName: 'other' }, deps), {
     code: 'EINVAL',
     message: /not a TAP device/,
   });
-  const first = await SleeveOverlay.start(options, deps);
+  const first = await SleeveTransport.start(options, deps);
   t.after(() => first.close());
   const second = { ...options, port: 6784 };
-  await assert.rejects(SleeveOverlay.start(second, deps), { message: /in use by another/ });
+  await assert.rejects(SleeveTransport.start(second, deps), { message: /in use by another/ });
 });
 
 test('closing the sleeve transport frees its UDP port, and calls made after closing do not throw', async (t) => {
@@ -272,7 +272,7 @@ test('closing the sleeve transport frees its UDP port, and calls made after clos
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
   for (let round = 0; round < 2; round++) {
-    const overlay = await SleeveOverlay.start(options, deps);
+    const overlay = await SleeveTransport.start(options, deps);
     assert.equal(overlay.tapName, 'wtap');
     assert.equal(overlay.port, 6783);
     assert.match(overlay.cryptoLibrary, /sodium/);
@@ -290,7 +290,7 @@ test('the data plane loop does not crash on a command with an unknown connection
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
-  const overlay = await SleeveOverlay.start(options, deps);
+  const overlay = await SleeveTransport.start(options, deps);
   t.after(() => overlay.close());
   const failed: string[] = [];
   overlay.onEvent = (event) => {
@@ -321,10 +321,10 @@ test('the sleeve transport opens its TAP device only when `open` is called', asy
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'g');
   const options = { localPeer, port: 6783, tapName: 'weave-tap', netnsPath: netns.path };
-  const unopened = new SleeveOverlay(options, deps.log);
+  const unopened = new SleeveTransport(options, deps.log);
   await unopened.close();
   await assert.rejects(unopened.open(), { code: 'start-cancelled' });
-  const overlay = new SleeveOverlay(options, deps.log);
+  const overlay = new SleeveTransport(options, deps.log);
   t.after(() => overlay.close());
   await overlay.loaded();
   const [, before] = await run(netns, 'ip', 'link', 'show');

@@ -1,7 +1,6 @@
 /**
- * A lane is an additional data plane thread with its own UDP port. This file wraps a lane in the
- * `OverlayTransport` interface, so that each encrypted peer connection can use it as an extra
- * transport.
+ * Wraps a lane (fastdp/README.md) in the `OverlayTransport` interface, so that each encrypted peer
+ * connection can use it as an extra transport.
  */
 
 import type { PeerName } from '../../../core/peer-name.js';
@@ -13,7 +12,7 @@ import type {
   OverlayTransport,
 } from '../../../mesh/overlay.js';
 import { LinkControlMessageType } from '../../link/contact-interface.js';
-import type { SleeveOverlay } from '../sleeve-overlay.js';
+import type { SleeveTransport } from '../sleeve-transport.js';
 import type { TapQueueSteering } from '../steering.js';
 
 const MAX_PORT = 65_535;
@@ -37,13 +36,13 @@ interface LaneLink {
 const isLinkUsable = (link: LaneLink): boolean =>
   link.isUpLocally && link.isUpRemotely && link.hasMtu;
 
-export class ExtraThreadTransport implements OverlayTransport {
+export class LaneTransport implements OverlayTransport {
   readonly name: string;
   readonly isPartial = true;
   readonly isLane = true;
   onEvent: (event: OverlayEvent) => void = () => {};
   readonly #number: number;
-  readonly #plane: SleeveOverlay;
+  readonly #plane: SleeveTransport;
   readonly #steering: TapQueueSteering;
   /** The state of this thread's link for each connection, keyed by connection ID, oldest first. */
   readonly #links = new Map<number, LaneLink>();
@@ -55,10 +54,10 @@ export class ExtraThreadTransport implements OverlayTransport {
   #stopReason: string | null = null;
 
   /**
-   * Wraps an additional data plane thread. `number` is the index of the thread and of its TAP
-   * queue, starting at 1.
+   * Wraps the thread of a lane. `number` is the index of the thread and of its TAP queue, starting
+   * at 1.
    */
-  constructor(number: number, plane: SleeveOverlay, steering: TapQueueSteering) {
+  constructor(number: number, plane: SleeveTransport, steering: TapQueueSteering) {
     this.name = `lane${number}`;
     this.#number = number;
     this.#plane = plane;
@@ -117,8 +116,8 @@ export class ExtraThreadTransport implements OverlayTransport {
   }
 
   /**
-   * Installs routes to direct neighbours only. This additional thread does not handle relayed or
-   * broadcast frames, which go through the primary data plane thread.
+   * Installs routes to direct neighbours only. A lane does not handle relayed or broadcast frames,
+   * which go through the primary data plane thread.
    */
   setForwarding({ peers, unicast, sealed }: ForwardingTables): void {
     const direct = [...unicast].filter(([peer, hop]) => hop === peer && sealed?.has(peer) !== true);
@@ -131,10 +130,7 @@ export class ExtraThreadTransport implements OverlayTransport {
     this.#plane.forgetPeer(peer);
   }
 
-  /**
-   * Stops this lane (an additional data plane thread) permanently. Connections and rekeying
-   * continue without it.
-   */
+  /** Stops this lane permanently. Connections and rekeying continue without it. */
   end(failureReason: string): void {
     this.#stopReason = failureReason;
     for (const connId of [...this.#links.keys()]) this.#fail(connId, failureReason);

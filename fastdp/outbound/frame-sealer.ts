@@ -1,7 +1,7 @@
 /**
- * Applies end-to-end encryption to frames for a peer that is reachable only through relays, so that
- * the relays cannot read them. Fragmentation and ICMP errors are handled here, because relays
- * cannot see the inner packet.
+ * Builds sealed frames for a peer that is reachable only through relays, so that the relays cannot
+ * read them. Fragmentation and ICMP errors are handled here, because relays cannot see the inner
+ * packet.
  */
 
 import type { PeerName } from '../../core/peer-name.js';
@@ -12,10 +12,7 @@ import { copyBytes, MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
 import { buildIcmpTooBig, type IcmpErrorSink, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
-import {
-  ENCRYPTED_FRAME_HEADER_BYTES,
-  ENCRYPTED_FRAME_OVERHEAD_BYTES,
-} from '../packet/sealed-frame.js';
+import { SEALED_FRAME_HEADER_BYTES, SEALED_FRAME_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
 import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-pairs.js';
 import { clampMss } from './clamp-mss.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
@@ -24,16 +21,16 @@ import type { SendTarget } from './send-target.js';
 
 const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };
 
-export interface EndToEndFrameEncryptorDeps {
+export interface FrameSealerDeps {
   readonly pairs: RelayedPeerKeyStore;
   readonly sealer: OutboundDatagramBuilder;
   readonly counters: DataPlaneCounters;
 }
 
-export class EndToEndFrameEncryptor implements FragmentSink {
+export class FrameSealer implements FragmentSink {
   /** Receives locally generated ICMP errors. Must be set before the first frame. */
   onIcmpError: IcmpErrorSink = () => {};
-  readonly #deps: EndToEndFrameEncryptorDeps;
+  readonly #deps: FrameSealerDeps;
   readonly #partialChecksum = new PartialChecksum();
   readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
   readonly #fragment = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
@@ -45,7 +42,7 @@ export class EndToEndFrameEncryptor implements FragmentSink {
   /** The highest MTU that ICMP errors advertise. `FrameForwarder` sets it. */
   workloadMtu = Number.POSITIVE_INFINITY;
 
-  constructor(deps: EndToEndFrameEncryptorDeps) {
+  constructor(deps: FrameSealerDeps) {
     this.#deps = deps;
   }
 
@@ -60,7 +57,7 @@ export class EndToEndFrameEncryptor implements FragmentSink {
     if (path.way === null) return DropReason.noAddress;
     const pair = pairs.toSeal(target.destination as PeerName, nowMs);
     if (pair === null) return pairs.hold(target.destination as PeerName, frame, nowMs);
-    const mtu = Math.min(path.mtu - ENCRYPTED_FRAME_OVERHEAD_BYTES, pair.mtu);
+    const mtu = Math.min(path.mtu - SEALED_FRAME_OVERHEAD_BYTES, pair.mtu);
     if (clampMss(frame, mtu, this.#partialChecksum)) counters.mssClamped += 1;
     const fit = chooseMtuAction(frame, mtu, path, false);
     if (fit === MtuAction.df || fit === MtuAction.nonDf)
@@ -103,9 +100,9 @@ export class EndToEndFrameEncryptor implements FragmentSink {
     frame: FrameBytes,
   ): DropReason {
     const sealed = this.#sealed;
-    sealed.bytes = frame.bytes + ENCRYPTED_FRAME_OVERHEAD_BYTES;
+    sealed.bytes = frame.bytes + SEALED_FRAME_OVERHEAD_BYTES;
     if (sealed.bytes > MAX_FRAME_BYTES) return DropReason.exceedsDatagram;
-    copyBytes(frame.buffer, frame.offset, sealed.buffer, ENCRYPTED_FRAME_HEADER_BYTES, frame.bytes);
+    copyBytes(frame.buffer, frame.offset, sealed.buffer, SEALED_FRAME_HEADER_BYTES, frame.bytes);
     keys.seal(sealed.buffer, 0, frame.bytes);
     return this.#deps.sealer.append(target, df, sealed);
   }

@@ -53,26 +53,20 @@ interface StatusRequest {
 
 type ReadyReport = Extract<DataPlaneThreadMessage, { type: 'ready' }>;
 
-export class SleeveOverlay implements OverlayTransport {
+export class SleeveTransport implements OverlayTransport {
   readonly name = 'sleeve';
   onEvent: (event: OverlayEvent) => void = () => {};
   /** Called when the state of the TAP device or the thread changes. See DataPlaneDeviceEvent. */
   onDeviceEvent: (event: DataPlaneDeviceEvent) => void = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
   onGroupMessage: (message: MulticastSnoopingEvent) => void = () => {};
-  /**
-   * Called when a lane (an additional data plane thread) sees a source MAC address that the primary
-   * thread should learn.
-   */
+  /** Called when a lane sees a source MAC address that the primary thread should learn. */
   onHeard: (heard: ObservedMac) => void = () => {};
+  /** The lanes. The primary data plane includes them in its status, liveness check and shutdown. */
+  lanes: readonly SleeveTransport[] = [];
   /**
-   * The additional data plane threads. The primary data plane includes them in its status, liveness
-   * check and shutdown.
-   */
-  lanes: readonly SleeveOverlay[] = [];
-  /**
-   * The last status of an additional data plane thread. It is kept after the thread exits, so that
-   * summed counters never decrease.
+   * The last status of a lane. It is kept after the thread exits, so that summed counters never
+   * decrease.
    */
   #lastStatus: SleeveStatus | null = null;
   readonly #log: Logger;
@@ -120,8 +114,8 @@ export class SleeveOverlay implements OverlayTransport {
   static async start(
     options: DataPlaneThreadOptions,
     deps: { readonly log: Logger },
-  ): Promise<SleeveOverlay> {
-    const overlay = new SleeveOverlay(options, deps.log);
+  ): Promise<SleeveTransport> {
+    const overlay = new SleeveTransport(options, deps.log);
     await overlay.open();
     return overlay;
   }
@@ -290,7 +284,7 @@ export class SleeveOverlay implements OverlayTransport {
     this.#send({ type: 'heard', heard });
   }
 
-  /** Makes a lane (an additional data plane thread) open its queue on the recreated TAP device. */
+  /** Makes a lane open its queue on the recreated TAP device. */
   reopenTap(): void {
     this.#send({ type: 'reopen-tap' });
   }
@@ -474,7 +468,7 @@ function stuckError(): WeaveError {
   return new WeaveError('data-plane-stuck', 'the data plane is not responding');
 }
 
-/** Adds the counters of an additional data plane thread to the status of the primary thread. */
+/** Adds the counters of a lane to the status of the primary thread. */
 function sumStatus(sum: SleeveStatus, lane: SleeveStatus): SleeveStatus {
   const traffic = new Map(sum.traffic.map((each) => [each.peer, each]));
   for (const each of lane.traffic) {
