@@ -6,7 +6,7 @@ import {
   type JoinTokenRequest,
 } from '../api/join-token-request.js';
 import { DEFAULT_MESH_PORT } from '../core/ports.js';
-import { replaceTargetPort } from '../core/target-address.js';
+import { formatTargetHost, replaceTargetPort } from '../core/target-address.js';
 import type { CommandContext } from './command-interface.js';
 
 export interface JoinInvitation extends Omit<JoinTokenReply, 'port'> {
@@ -19,7 +19,7 @@ export async function requestJoinInvitation(
   { router, host }: CommandContext,
 ): Promise<JoinInvitation> {
   const { port, ...issued } = await router.call(JOIN_TOKEN_ENDPOINT, limits);
-  const address = host.ownAddress() ?? 'THIS_HOST';
+  const address = formatTargetHost(host.ownAddress() ?? 'THIS_HOST');
   return {
     peer: port === DEFAULT_MESH_PORT ? address : replaceTargetPort(address, port),
     ...issued,

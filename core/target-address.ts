@@ -67,8 +67,13 @@ export function parseTargetAddress(text: string): ParsedPeerAddress {
   // As in Weave Net 2, treat port 0 as if no port had been specified.
   const realPort = port !== null && /^0+$/.test(port) ? null : port;
   if (ip === null || !isIpv6(ip)) return { text, host: ip ?? host, ip, port: realPort };
-  return { text: realPort === null ? ip : `[${ip}]:${realPort}`, host: ip, ip, port: realPort };
+  const normalised = realPort === null ? formatTargetHost(ip) : `[${ip}]:${realPort}`;
+  return { text: normalised, host: ip, ip, port: realPort };
 }
+
+/** Formats a host as a peer address without a port, in brackets if it would be ambiguous. */
+export const formatTargetHost = (host: string): string =>
+  WITH_PORT.test(host) ? `[${host}]` : host;
 
 /**
  * Normalises a peer address so that it can be used to look up a connection target. Invalid input is
@@ -101,12 +106,15 @@ export function parseTargetHost(text: string): string {
 }
 
 /**
- * Returns the port from a peer address of the form `host[:port]`, or null if the port is missing or
- * not numeric.
+ * Returns the port from a peer address of the form `host[:port]`, or null if the address is
+ * invalid or has no numeric port.
  */
 export function parseTargetPort(text: string): number | null {
-  const [, port] = /:(\d+)$/.exec(parseIpOrNull(text) === null ? text : '') ?? [];
-  return port === undefined ? null : Number(port);
+  try {
+    return Number(parseTargetAddress(text).port) || null;
+  } catch {
+    return null;
+  }
 }
 
 /**

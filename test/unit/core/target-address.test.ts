@@ -5,7 +5,11 @@ import fc from 'fast-check';
 import { RequestError } from '../../../core/errors.js';
 import { parseUnicastIpOrNull } from '../../../core/host-cidr.js';
 import { formatEndpoint, parseIp } from '../../../core/ip.js';
-import { normalizeTargetAddress, parseTargetAddress } from '../../../core/target-address.js';
+import {
+  normalizeTargetAddress,
+  parseTargetAddress,
+  parseTargetPort,
+} from '../../../core/target-address.js';
 
 test('peer addresses may be a host, host:port, host:service, or IPv6 with or without brackets', () => {
   const cases: readonly (readonly [string, string, string | null])[] = [
@@ -79,4 +83,18 @@ test('any formatted endpoint parses as a peer address', () => {
       assert.deepEqual([target.ip, target.port], [address, `${port}`]);
     }),
   );
+});
+
+test('a normalised peer address can be parsed again, even if its last group looks like a port', () => {
+  for (const text of ['[2001:db8::1:6783]', '2001:db8:0:0:0:0:1:6783', '[2001:db8::1:6783]:0']) {
+    const { ip, port } = parseTargetAddress(normalizeTargetAddress(text));
+    assert.deepEqual([ip, port], ['2001:db8::1:6783', null], text);
+  }
+});
+
+test('the port of a peer address is null if it is missing, zero or a service name', () => {
+  for (const text of ['host1', 'host1:0', 'host1:http', '2001:db8::7', 'no target:1']) {
+    assert.equal(parseTargetPort(text), null, text);
+  }
+  assert.equal(parseTargetPort('[2001:db8::7]:443'), 443);
 });
