@@ -39,7 +39,7 @@ export interface EditFileOptions {
 
 /**
  * Edits a file in place, so that bind mounts keep working. The file is not truncated before it is
- * written, so readers never see an empty file.
+ * written, so readers never see an empty file. If writing fails, the old content is restored.
  * @throws {Error} On file system errors, or if the path is a symlink.
  */
 export function editFile(
@@ -55,18 +55,28 @@ export function editFile(
       throw new Error(`${path} is not a regular file`);
     }
     if (size > MAX_BYTES) throw new Error(`${path} is larger than ${MAX_BYTES} bytes`);
-    const before = readFileSync(file, encoding);
+    const oldBytes = readFileSync(file);
+    const before = oldBytes.toString(encoding);
     const after = edit(before);
     if (after === before) return;
     if (create && size === 0) fchmodSync(file, 0o644);
-    const bytes = Buffer.from(after, encoding);
-    // Loop until all bytes are written. On a nearly full disk, a write can be partial without
-    // failing, and only the next write reports the error.
-    for (let done = 0; done < bytes.length; ) {
-      done += writeSync(file, bytes, done, bytes.length - done, done);
+    try {
+      overwrite(file, Buffer.from(after, encoding));
+    } catch (error) {
+      // The disk is probably full, but the old content fits in the blocks that the file has.
+      overwrite(file, oldBytes);
+      throw error;
     }
-    ftruncateSync(file, bytes.length);
   } finally {
     closeSync(file);
   }
+}
+
+function overwrite(file: number, bytes: Buffer): void {
+  // Loop until all bytes are written. On a nearly full disk, a write can be partial without
+  // failing, and only the next write reports the error.
+  for (let done = 0; done < bytes.length; ) {
+    done += writeSync(file, bytes, done, bytes.length - done, done);
+  }
+  ftruncateSync(file, bytes.length);
 }

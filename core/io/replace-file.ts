@@ -12,7 +12,7 @@ import {
   rmSync,
   writeFileSync,
 } from 'node:fs';
-import { mkdir, open, rename } from 'node:fs/promises';
+import { mkdir, open, rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { errorCode } from '../errors.js';
 
@@ -41,6 +41,9 @@ export function fsyncIfSupported(file: number): void {
 /**
  * Returns the path of the temporary file that is written and then renamed to `path`. The name ends
  * in `.new` so that container runtimes do not load a half-written CNI configuration file.
+ *
+ * The file is always created exclusively, so that a symlink at this path is never followed. This
+ * matters because root also writes to an unprivileged relay's state directory.
  */
 const temporaryFor = (path: string): string => `${path}.new`;
 
@@ -56,10 +59,10 @@ export async function replaceFile(
   const directory = dirname(path);
   const temporary = temporaryFor(path);
   await mkdir(directory, { recursive: true, mode: 0o700 });
-  const file = await open(temporary, 'w', mode);
+  await rm(temporary, { force: true });
+  const file = await open(temporary, 'wx', mode);
   try {
-    // Set the mode explicitly. If the temporary file already existed, `open` has kept its old mode,
-    // which may be too permissive.
+    // Set the mode explicitly, because `open` applies the umask.
     await file.chmod(mode);
     await file.writeFile(content);
     await file.sync().catch(allowUnsynced);
@@ -85,7 +88,6 @@ export function replaceFileSync(path: string, content: string | Uint8Array): voi
   const directory = dirname(path);
   const temporary = temporaryFor(path);
   mkdirSync(directory, { recursive: true, mode: 0o700 });
-  // Never follow a symlink, because root also writes to an unprivileged relay's state directory.
   rmSync(temporary, { force: true });
   synced(temporary, 'wx', (file) => {
     fchmodSync(file, 0o600);

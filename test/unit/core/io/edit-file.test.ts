@@ -1,6 +1,6 @@
 /**
- * Tests in-place file editing, which keeps the inode, preserves unrelated bytes and does not follow
- * symlinks.
+ * Tests editing files in place and replacing them. Neither follows symlinks, and a failure leaves
+ * the old content.
  */
 import assert from 'node:assert/strict';
 import fs, {
@@ -16,6 +16,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { editFile } from '../../../../core/io/edit-file.js';
+import { replaceFile, replaceFileSync } from '../../../../core/io/replace-file.js';
 
 test('editFile keeps the inode, preserves non-UTF-8 bytes and rejects symlinks', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-edit-'));
@@ -38,13 +39,13 @@ test('editFile keeps the inode, preserves non-UTF-8 bytes and rejects symlinks',
   assert.throws(() => editFile(join(folder, 'link'), () => 'c'), { code: 'ELOOP' });
 });
 
-test('editFile leaves no trailing NUL bytes when the disk fills up', (t) => {
+test('editFile restores the old content when the disk fills up', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-edit-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const path = join(folder, 'hosts');
   writeFileSync(path, '127.0.0.1 localhost\n');
   const { writeSync } = fs;
-  let room = 25;
+  const maxFileBytes = 25;
   const write = (
     file: number,
     bytes: Buffer,
@@ -52,10 +53,8 @@ test('editFile leaves no trailing NUL bytes when the disk fills up', (t) => {
     length: number,
     at: number,
   ): number => {
-    if (room === 0) throw new Error('ENOSPC');
-    const count = writeSync(file, bytes, offset, Math.min(length, room), at);
-    room -= count;
-    return count;
+    if (at >= maxFileBytes) throw new Error('ENOSPC');
+    return writeSync(file, bytes, offset, Math.min(length, maxFileBytes - at), at);
   };
   t.mock.method(fs, 'writeSync', write as never);
   syncBuiltinESMExports();
@@ -63,6 +62,20 @@ test('editFile leaves no trailing NUL bytes when the disk fills up', (t) => {
     t.mock.restoreAll();
     syncBuiltinESMExports();
   });
-  assert.throws(() => editFile(path, (text) => `${text}10.32.0.1 web\n`), /ENOSPC/);
-  assert.equal(readFileSync(path, 'utf8'), '127.0.0.1 localhost\n10.32');
+  assert.throws(() => editFile(path, (text) => `10.32.0.1 web\n${text}`), /ENOSPC/);
+  assert.equal(readFileSync(path, 'utf8'), '127.0.0.1 localhost\n');
+});
+
+test('replacing a file does not follow a symlink at the temporary path', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-edit-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const path = join(folder, 'state');
+  const victim = join(folder, 'victim');
+  writeFileSync(victim, 'precious');
+  for (const replace of [replaceFileSync, replaceFile]) {
+    symlinkSync(victim, `${path}.new`);
+    await replace(path, replace.name);
+    assert.equal(readFileSync(victim, 'utf8'), 'precious');
+    assert.equal(readFileSync(path, 'utf8'), replace.name);
+  }
 });
