@@ -20,8 +20,12 @@ export function describeBindError(code: string): string {
 }
 
 /** Returns whether the address is a TCP loopback address. */
-export const isLoopback = (address: ListenAddress | null): boolean =>
-  address?.kind === 'tcp' && /^(127\.|localhost$|::1$)/.test(address.host ?? '');
+export function isLoopback(address: ListenAddress | null): boolean {
+  if (address?.kind !== 'tcp' || address.host === null) return false;
+  const ip = parseUnicastIpOrNull(address.host);
+  if (ip === null) return address.host.toLowerCase() === 'localhost';
+  return ip === '::1' || ip.startsWith('127.');
+}
 
 /**
  * Parses `host:port`, `:port`, `[v6]:port` or `/path`. Returns null for an empty string, which

@@ -103,7 +103,7 @@ function limitConnections(server: Server): (socket: Duplex) => IncomingMessage |
   type Exchange = { readonly request: IncomingMessage; readonly response: ServerResponse };
   /**
    * Open connections and their latest requests, least recently used first. The map holds at most
-   * MAX_CONNECTIONS entries.
+   * MAX_HTTP_CONNECTIONS_PER_LISTENER entries.
    */
   const open = new Map<Duplex, Exchange | null>();
   const isAnswering = (exchange: Exchange | null): boolean =>

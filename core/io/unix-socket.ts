@@ -21,12 +21,16 @@ const POLL_INTERVAL_MS = 1_000;
 /**
  * Binds a server to a Unix socket that only its owner can access. A missing parent directory is
  * created with mode 0700.
- * @throws {WeaveError} `listen-failed` if another process is listening on the path. System errors
- *   are passed through.
+ * @throws {WeaveError} `listen-failed` if another process is listening on the path, or if the path
+ *   holds other data. System errors are passed through.
  */
 export async function bindUnix(server: Server, path: string): Promise<void> {
   mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
   if (existsSync(path)) {
+    // A socket has no content, so this protects a file whose path was given by mistake.
+    if (statSync(path).size > 0) {
+      throw new WeaveError('listen-failed', `${path} already exists and is not a socket`);
+    }
     if (await isListening(path)) {
       throw new WeaveError('listen-failed', `another process is already listening on ${path}`);
     }

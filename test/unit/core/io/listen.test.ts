@@ -2,7 +2,16 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { chmodSync, existsSync, mkdirSync, mkdtempSync, rmSync, statSync } from 'node:fs';
+import {
+  chmodSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
 import { createServer, type RequestListener, type ServerResponse } from 'node:http';
 import { connect, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
@@ -15,6 +24,7 @@ import {
   MAX_HTTP_CONNECTIONS_PER_LISTENER,
   REQUEST_TIMEOUT_MS,
 } from '../../../../core/io/listen.js';
+import { isLoopback, parseListenAddress } from '../../../../core/listen-address.js';
 import { requireNetns } from '../../../support/requirements.js';
 import { waitFor } from '../../../support/wait.js';
 
@@ -134,4 +144,22 @@ test('the process exits if the bind-mounted directory of its socket is deleted',
   const [code] = await once(child, 'exit');
   assert.notEqual(code, 0);
   assert.match(said, /was deleted; the router must restart to recreate the directory/);
+});
+
+test('listening on the path of a file with content fails and keeps the file', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-listen-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const path = join(folder, 'weave.yaml');
+  writeFileSync(path, 'precious');
+  const server = createServer();
+  t.after(() => server.close());
+  await assert.rejects(bindServer(server, { kind: 'unix', path }), /is not a socket/);
+  assert.equal(readFileSync(path, 'utf8'), 'precious');
+});
+
+test('a loopback listen address is recognised in any spelling', () => {
+  const check = (host: string): boolean => isLoopback(parseListenAddress(`${host}:80`) ?? null);
+  const loopback = ['127.0.0.2', 'localhost', 'LocalHost', '[::1]', '[0::1]', '[::ffff:127.0.0.1]'];
+  const others = ['', '0.0.0.0', '[::]', '127.example.com', 'localhost.example.com'];
+  assert.deepEqual([...loopback, ...others].filter(check), loopback);
 });
