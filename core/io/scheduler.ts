@@ -19,7 +19,7 @@ export class Scheduler {
    * @param name What is being checked, for example `the bridge`. The name appears in the health
    *   warning that is raised when `run` fails twice in a row.
    * @param runNow Whether to make the first call immediately.
-   * @returns A function that stops the periodic calls.
+   * @returns A function that stops the periodic calls and clears their warning.
    */
   every(intervalMs: number, name: string, run: () => unknown, runNow = false): () => void {
     let isRunning = false;
@@ -50,7 +50,7 @@ export class Scheduler {
     if (runNow) void check();
     return () => {
       task.stop();
-      this.#tasks.delete(task);
+      if (this.#tasks.delete(task)) this.#health.set(`check of ${name}`, null);
     };
   }
 

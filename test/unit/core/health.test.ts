@@ -66,9 +66,12 @@ test('runs of a periodic health check never overlap, and two consecutive failure
     'periodic check of the bridge failed: EMFILE',
   ]);
   assert.deepEqual(await failWith(), []);
+  await failWith(new Error('EMFILE'));
+  assert.equal((await failWith(new Error('EMFILE'))).length, 1);
   end();
+  assert.deepEqual(problemLines(board), [], 'a stopped check has no warning');
   t.mock.timers.tick(5000);
-  assert.equal(runs.length, 4);
+  assert.equal(runs.length, 6);
   scheduler.every(1000, 'changes, from now on', run, true);
-  assert.equal(runs.length, 5);
+  assert.equal(runs.length, 7);
 });
