@@ -46,13 +46,12 @@ export function addHostsFileEntries(
   { names, addresses, others }: HostsFileChange,
 ): string {
   const { foreign, own, waiting } = split(text);
-  const hides = addresses.length > 0;
-  const hidden = hides ? foreign.filter((line) => definesName(line, names)) : [];
+  const conflicts = (line: string): boolean => addresses.length > 0 && definesName(line, names);
   const added = [...addresses.map((address) => `${address}\t${names.join(' ')}`), ...others];
   return join({
-    foreign: foreign.filter((line) => !hidden.includes(line)),
+    foreign: foreign.filter((line) => !conflicts(line)),
     own: [...new Set([...own, ...added])],
-    waiting: [...waiting, ...hidden],
+    waiting: [...waiting, ...foreign.filter(conflicts)],
   });
 }
 

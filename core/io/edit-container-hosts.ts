@@ -27,6 +27,7 @@ export type ContainerEngineHttpGet = (
  * Finds a container's /etc/hosts. Returns null if none of the engines has the container.
  * @param sockets Unix sockets that serve the Docker API.
  * @throws {HostsFileError} If the container mounts a user-supplied file as /etc/hosts.
+ * @throws The first error from `get`, if no other engine has the container.
  */
 export async function findContainerHostsFile(
   container: string,
@@ -34,12 +35,15 @@ export async function findContainerHostsFile(
   get: ContainerEngineHttpGet,
 ): Promise<ContainerHostsFile | null> {
   const path = `/containers/${encodeURIComponent(container)}/json`;
+  const failures: unknown[] = [];
   for (const socket of sockets) {
     // Use only engine sockets that are owned by root. An engine run by another user could return an
     // arbitrary path, and so trick this process into editing any file.
     if (!existsSync(socket) || statSync(socket).uid !== 0) continue;
-    const { status, body } = await get(socket, path);
-    if (status !== 200) continue;
+    // A stopped engine may leave its socket file behind, and another engine may have the container.
+    const response = await get(socket, path).catch((error: unknown) => void failures.push(error));
+    if (response?.status !== 200) continue;
+    const { body } = response;
     const { HostsPath: file = '', Config: config, Mounts: mounts } = JSON.parse(body) as Inspection;
     if (mounts?.some(({ Destination }) => Destination === '/etc/hosts')) {
       const text = `${container} mounts a custom file as /etc/hosts; edit that file instead`;
@@ -51,6 +55,7 @@ export async function findContainerHostsFile(
     const names = [...new Set([full, full.split('.')[0] as string])];
     return { names, change: (edit) => changeFile(file, edit) };
   }
+  if (failures.length > 0) throw failures[0];
   return null;
 }
 
