@@ -7,6 +7,12 @@ import { DecodeError } from '../errors.js';
 import { GobReader, writeSmallInt, writeUint } from './primitives.js';
 import { WireTypeRegistry } from './wire-types.js';
 
+/**
+ * Maximum size of the type definitions and leading fields that are copied into every part. Real
+ * streams need less than 1 KiB. Without a limit, splitting would take quadratic time.
+ */
+const MAX_REPEATED_BYTES = 16 * 1024;
+
 interface Message {
   /** The encoded message, including its length prefix. */
   readonly bytes: Uint8Array;
@@ -82,6 +88,7 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
       // `head` holds the encoded struct up to the start of the list. These bytes are copied into
       // every part.
       const head = content.subarray(headStart, reader.offset);
+      checkRepeatedBytes(head.length);
       for (let left = reader.count(content.length); left > 0; ) {
         const start = reader.offset;
         let count = 0;
@@ -103,11 +110,23 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
 }
 
 function* messagesOf(stream: Uint8Array): Generator<Message> {
+  let definitionBytes = 0;
   for (let at = 0; at < stream.length; ) {
     const reader = new GobReader(stream.subarray(at));
     const content = reader.bytes();
     const bytes = stream.subarray(at, at + reader.offset);
     at += reader.offset;
-    yield { bytes, content, typeId: new GobReader(content).smallInt() };
+    const typeId = new GobReader(content).smallInt();
+    if (typeId <= 0) definitionBytes += bytes.length;
+    checkRepeatedBytes(definitionBytes);
+    yield { bytes, content, typeId };
   }
+}
+
+function checkRepeatedBytes(bytes: number): void {
+  if (bytes <= MAX_REPEATED_BYTES) return;
+  throw new DecodeError(
+    'gob-definition',
+    `gob stream has more than ${MAX_REPEATED_BYTES} bytes of type definitions or leading fields`,
+  );
 }

@@ -62,3 +62,13 @@ test('splitting a malformed gob stream terminates and throws only DecodeError', 
     }),
   );
 });
+
+test('a gob stream is rejected if too many bytes would be repeated in every part', () => {
+  const Items = [{ Name: 'a', Count: 1n }];
+  const encode = (Note: string): Uint8Array =>
+    new GobEncoder().encode(message, { Time: 1, Note, Items }).finish();
+  const emptyDefinitions = Buffer.alloc(1_000_000, Uint8Array.of(1, 0));
+  const stream = Buffer.concat([emptyDefinitions, encode('')]);
+  assert.throws(() => [...splitGobValues(stream, 100, 1)], DecodeError);
+  assert.throws(() => [...splitGobList(encode('x'.repeat(1_000_000)), 100)], DecodeError);
+});
