@@ -56,7 +56,8 @@ const MAX_WASTED_BYTES = 4096;
  */
 export function copyIfBackedByLargeBuffer(bytes: Uint8Array): Uint8Array {
   const wasted = bytes.buffer.byteLength - bytes.length;
-  return wasted > bytes.length + MAX_WASTED_BYTES ? bytes.slice() : bytes;
+  // Avoid `slice`, which does not copy a Buffer.
+  return wasted > bytes.length + MAX_WASTED_BYTES ? new Uint8Array(bytes) : bytes;
 }
 
 /**

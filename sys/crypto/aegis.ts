@@ -93,7 +93,7 @@ class AegisKey implements AeadBackendKey {
     this.#shared = shared;
     this.#isSealing = isSealing;
     this.#key.bytes.set(key);
-    this.#salt = salt.slice();
+    this.#salt = new Uint8Array(salt);
     for (const at of [0, AAD_SPACE]) this.#aads.bytes.set(context, at);
     this.#ownerId = shared.calls.newOwner();
   }

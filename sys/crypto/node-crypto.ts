@@ -27,7 +27,7 @@ class PortableKey implements AeadBackendKey {
 
   constructor(isSealing: boolean, key: Uint8Array, salt: Uint8Array, context: Uint8Array) {
     this.#isSealing = isSealing;
-    this.#key = key.slice();
+    this.#key = new Uint8Array(key);
     this.#nonce.set(salt);
     this.#aad.set(context);
   }

@@ -1,7 +1,7 @@
-/** Tests that ByteWriter can grow its buffer in the middle of any field type. */
+/** Tests that ByteWriter grows its buffer correctly, and that large buffers are not retained. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteReader, ByteWriter } from '../../../core/bytes.js';
+import { ByteReader, ByteWriter, copyIfBackedByLargeBuffer } from '../../../core/bytes.js';
 
 for (const initialBytes of [1, 2, 3, 5, 7, 256]) {
   test(`ByteWriter keeps all fields intact when its buffer grows from ${initialBytes} bytes`, () => {
@@ -21,3 +21,10 @@ for (const initialBytes of [1, 2, 3, 5, 7, 256]) {
     assert.deepEqual(reader.rest(), Uint8Array.of(5, 6, 7));
   });
 }
+
+test('a small view of a large buffer is copied, even if it is a Buffer', () => {
+  for (const large of [new Uint8Array(65_536), Buffer.alloc(65_536)]) {
+    const copy = copyIfBackedByLargeBuffer(large.fill(7).subarray(1, 3));
+    assert.deepEqual(new Uint8Array(copy.buffer), Uint8Array.of(7, 7));
+  }
+});

@@ -225,7 +225,7 @@ test('decryption fails if a datagram is modified or truncated, or if the key, sa
 
 test('a cipher keeps its own copy of the key and stops working once destroyed', () => {
   for (const { makeSealer, makeOpener, library } of available) {
-    const given = [KEY.slice(), SALT.slice(), CONTEXT.slice()] as const;
+    const given = [Buffer.from(KEY), Buffer.from(SALT), Buffer.from(CONTEXT)] as const;
     const [sealer, opener] = [makeSealer(...given), makeOpener(...given)];
     for (const bytes of given) bytes.fill(0);
     const buffer = new Uint8Array(24 + 8).fill(3);
