@@ -25,18 +25,30 @@ const ENTRY = {
   interfaceIn: 16,
   interfaceOut: 32,
   protocol: 80,
+  negations: 83,
   targetOffset: 88,
   nextOffset: 90,
   bytes: 112,
 } as const;
+/** IPT_INV_VIA_IN, which stands for `! -i`. */
+const NEGATED_INPUT_INTERFACE = 1;
 const INTERFACE_NAME_BYTES = 16;
 /** Field offsets in `struct xt_standard_target`. The standard target has an empty name. */
 const TARGET = { name: 2, verdict: 32 } as const;
 const HOOKS = { input: 1, forward: 2, output: 3 } as const;
 /** Field offsets in `struct xt_entry_match` and in the `struct xt_udp` that follows it. */
-const MATCH = { name: 2, firstPort: 36, lastPort: 38, udpBytes: 48 } as const;
+const MATCH = {
+  name: 2,
+  firstSourcePort: 32,
+  lastSourcePort: 34,
+  firstPort: 36,
+  lastPort: 38,
+  negations: 40,
+  udpBytes: 48,
+} as const;
 const IPPROTO_UDP = 17;
 const ALL_PORTS = [0, 65535] as const;
+const FIRST_UNPRIVILEGED_PORT = 1024;
 const DROP = -1;
 const ACCEPT = -2;
 
@@ -98,10 +110,12 @@ function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilterS
   const drops = (hook: number): boolean =>
     verdictAt(ENTRIES_AT + info.getInt(UNDERFLOW_AT + 4 * hook)) === DROP;
   const nameAt = (at: number): string => entries.getText(at, INTERFACE_NAME_BYTES);
-  // Tests whether a rule has no address, input interface, protocol or match conditions.
+  const negationsOf = (entry: number): number => entries.view.getUint8(entry + ENTRY.negations);
+  // Tests whether a rule has no address, input interface, protocol, match or negated conditions.
   const isForAll = (entry: number): boolean =>
     entries.bytes.subarray(entry, entry + ENTRY.interfaceOut).every((byte) => byte === 0) &&
     entries.getShort(entry + ENTRY.protocol) === 0 &&
+    negationsOf(entry) === 0 &&
     entries.getShort(entry + ENTRY.targetOffset) === ENTRY.bytes;
   const isIn = (hook: number, entry: number): boolean =>
     entry - ENTRIES_AT >= info.getInt(ENTRY_POINT_AT + 4 * hook) &&
@@ -112,9 +126,14 @@ function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilterS
     const matchBytes = entries.getShort(entry + ENTRY.targetOffset) - ENTRY.bytes;
     const match = entry + ENTRY.bytes;
     const isOfPorts =
-      matchBytes === MATCH.udpBytes && entries.getText(match + MATCH.name, 29) === 'udp';
+      matchBytes === MATCH.udpBytes &&
+      entries.getText(match + MATCH.name, 29) === 'udp' &&
+      entries.view.getUint8(match + MATCH.negations) === 0 &&
+      // A client's source port is unknown, so the rule must accept all unprivileged ones.
+      entries.getShort(match + MATCH.firstSourcePort) <= FIRST_UNPRIVILEGED_PORT &&
+      entries.getShort(match + MATCH.lastSourcePort) === ALL_PORTS[1];
     const hasSource = entries.getInt(entry + ENTRY.sourceMask) !== 0;
-    if (protocol !== 0 && protocol !== IPPROTO_UDP) return;
+    if (negationsOf(entry) !== 0 || (protocol !== 0 && protocol !== IPPROTO_UDP)) return;
     if (!isOfPorts && (matchBytes > 0 || hasSource)) return;
     const [first, last] = isOfPorts
       ? [entries.getShort(match + MATCH.firstPort), entries.getShort(match + MATCH.lastPort)]
@@ -129,7 +148,8 @@ function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilterS
     // Treat every rule outside the FORWARD and OUTPUT chains as an input rule. This includes
     // user-defined chains, because the INPUT chain may jump to them.
     const isInput = !isIn(HOOKS.forward, at) && !isIn(HOOKS.output, at);
-    if (verdict === ACCEPT && !isIn(HOOKS.input, at)) {
+    const isInputNegated = (negationsOf(at) & NEGATED_INPUT_INTERFACE) !== 0;
+    if (verdict === ACCEPT && !isIn(HOOKS.input, at) && !isInputNegated) {
       acceptedFrom.add(nameAt(at + ENTRY.interfaceIn));
     }
     if (verdict === ACCEPT && isInput) noteOpen(at);
