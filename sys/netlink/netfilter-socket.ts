@@ -9,6 +9,8 @@ import { getNativeAddress, NativeMemory } from '../memory.js';
 import {
   SO_RCVBUF,
   SO_RCVBUFFORCE,
+  SO_SNDBUF,
+  SO_SNDBUFFORCE,
   SOCK_CLOEXEC,
   SOCK_NONBLOCK,
   SOCK_RAW,
@@ -33,6 +35,8 @@ const RECEIVE_BYTES = 256 * 1024;
  * sends when an nftables table with thousands of rules is replaced.
  */
 const RECEIVE_BUFFER_BYTES = 8 * 1024 * 1024;
+/** Size of the socket send buffer, which limits the size of an nftables transaction. */
+const SEND_BUFFER_BYTES = 8 * 1024 * 1024;
 const POLLIN = 1;
 const POLL_ENTRY_BYTES = 8;
 
@@ -83,6 +87,9 @@ export class NetfilterSocket {
         setIntSocketOption(fd, SOL_NETLINK, NETLINK_ADD_MEMBERSHIP, group);
       if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)) {
         trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUF, RECEIVE_BUFFER_BYTES);
+      }
+      if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUFFORCE, SEND_BUFFER_BYTES)) {
+        trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUF, SEND_BUFFER_BYTES);
       }
       return new NetfilterSocket(fd, receiveBytes);
     } catch (error) {

@@ -173,8 +173,9 @@ function filters(device: number, direction: TcDirection): AttachedProgram[] {
     const request = (): NetlinkWriter =>
       message(RTM_GETTFILTER, flags, device, 0, PARENTS[direction]);
     return socket.dump(request, 'list tc filters').flatMap(({ body }) => {
-      const options = parseNetlinkAttributes(body.subarray(BODY_BYTES)).get(TCA_OPTIONS);
-      if (options === undefined) return [];
+      const filter = parseNetlinkAttributes(body.subarray(BODY_BYTES));
+      const options = filter.get(TCA_OPTIONS);
+      if (parseStringAttribute(filter.get(TCA_KIND)) !== 'bpf' || options === undefined) return [];
       const program = parseNetlinkAttributes(options);
       const id = program.get(TCA_BPF.id)?.readUInt32LE(0);
       return id === undefined

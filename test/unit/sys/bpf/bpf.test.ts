@@ -14,6 +14,7 @@ import {
   attachProgram,
   detachProgram,
   listAttachedPrograms,
+  redirectIngress,
   TcVerdict,
 } from '../../../../sys/netlink/traffic-control.js';
 import { withNetns } from '../../../../sys/netns.js';
@@ -195,5 +196,14 @@ test('attaching an eBPF program replaces a tc filter left by an older Weave Net 
     assert.equal(listAttachedPrograms(index, 'out').length, 1);
     detachProgram(index, 'out', program.name);
     assert.deepEqual(listAttachedPrograms(index, 'out'), []);
+  });
+});
+
+test('a tc filter of another kind is not listed as an eBPF program', (t) => {
+  if (!requireBpf(t)) return;
+  withNetns(addNetns(t, 'tc').path, () => {
+    const index = libc.ifNameToIndex('lo');
+    redirectIngress(index, index);
+    assert.deepEqual(listAttachedPrograms(index, 'in'), []);
   });
 });

@@ -41,6 +41,10 @@ test('nftables set elements are updated atomically and listed with their comment
   const missing = { ...element('c'), set: 'other' };
   assert.throws(() => elements.change([], [element('c'), missing]), { code: 'ENOENT' });
   assert.equal(elements.list('s', 't').length, 2);
+  // This transaction is larger than a socket's default send buffer.
+  const many = Array.from({ length: 4000 }, (_, index) => element(`port${index}`));
+  elements.change([], many);
+  assert.equal(elements.list('s', 't').length, 4002);
 });
 
 test('attaching a chain to a netfilter hook and detaching it are both idempotent', async (t) => {
