@@ -81,6 +81,8 @@ export class SendBatch {
   readonly #address: Float64Array;
   readonly #bytes: Int32Array;
   #count = 0;
+  /** Whether the current flush has waited in vain for buffer space, and so must not wait again. */
+  #isStalled = false;
   #isGsoEnabled: boolean;
   /** The connections for which UDP GSO is disabled, identified by the `tag` argument of `add`. */
   readonly #gsoDisabledTags = new Set<number>();
@@ -213,6 +215,7 @@ export class SendBatch {
   /** Sends all queued messages, and calls `onFailure` for each datagram that cannot be sent. */
   flush(onFailure: SendFailureHandler): void {
     const count = this.#count;
+    this.#isStalled = false;
     for (let slot = 0; slot < count; slot++) this.#write(slot);
     let done = 0;
     while (done < count) {
@@ -324,7 +327,9 @@ export class SendBatch {
       }
       const error = errno() || Errno.EAGAIN;
       if (error === Errno.EINTR) continue;
-      if (error !== Errno.EAGAIN || waited) return -error;
+      if (error !== Errno.EAGAIN) return -error;
+      this.#isStalled ||= waited;
+      if (this.#isStalled) return -error;
       waited = true;
       this.#writable.wait(BUFFER_WAIT_MS);
     }

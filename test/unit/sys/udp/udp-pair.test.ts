@@ -393,3 +393,24 @@ test('the list of destinations where GSO failed is bounded and its entries expir
   assert.equal(refused.has(host(1000), 10), false, 'one refusal is not enough');
   assert.equal(refused.has(host(1), 60_003), false, 'the entry has expired');
 });
+
+test('a flush waits only once for a send buffer that does not drain', (t) => {
+  if (!requireNetns(t)) return;
+  const left = addNetns(t, 'l');
+  addVethPair(left, 'e0', '10.8.0.1/24', addNetns(t, 'r'), 'e0', null);
+  // Datagrams for a neighbour that does not answer ARP requests stay in the send buffer.
+  sysctl(left.name, 'net.ipv4.neigh.e0.retrans_time_ms', '60000');
+  const pair = withNetns(left.path, () => UdpSocketPair.open({ port: 0, bufferBytes: 4096 }));
+  t.after(() => pair.close());
+  const wait = t.mock.method(PollSet.prototype, 'wait');
+  const batch = new SendBatch(pair.dfFd, 8);
+  const memory = new NativeMemory(10_000);
+  const path = way(ENDS[4][1], 6783);
+  for (const flushes of [1, 2]) {
+    for (let i = 0; i < 4; i++) batch.add(memory.address, 10_000, 1000, path, 1);
+    const errors = new Set<number>();
+    batch.flush((_, error) => errors.add(error));
+    assert.deepEqual([...errors], [Errno.EAGAIN]);
+    assert.equal(wait.mock.callCount(), flushes);
+  }
+});
