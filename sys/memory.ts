@@ -1,7 +1,7 @@
 /**
- * Buffers with stable addresses, for system calls. A `Memory` is backed by an ArrayBuffer outside
- * the Buffer pool and the JavaScript heap, so its address stays valid while the object is
- * referenced. Code that passes `address` to the kernel must keep a reference to the Memory.
+ * Buffers with stable addresses, for system calls. A `NativeMemory` is backed by an ArrayBuffer
+ * outside the Buffer pool and the JavaScript heap, so its address stays valid while the object is
+ * referenced. Code that passes `address` to the kernel must keep a reference to the object.
  */
 import koffi from 'koffi';
 import { SocketAddress } from '../core/socket-address.js';
@@ -19,9 +19,9 @@ export const mprotect = declareCFunction<
 const PROT_READ_WRITE = 3;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
 /**
- * The address range in which `Memory.low` allocates buffers. The range ends below 2^31, because V8
- * stores smaller integers without a heap allocation. The range starts above the usual location of
- * the C heap.
+ * The address range in which `NativeMemory.low` allocates buffers. The range ends below 2^31,
+ * because V8 stores smaller integers without a heap allocation. The range starts above the usual
+ * location of the C heap.
  */
 const LOW_END = 0x7fff_0000;
 const LOW_START = 0x4000_0000;
@@ -85,7 +85,7 @@ export class NativeMemory {
 
   /**
    * Allocates zero-filled memory, or wraps existing memory.
-   * @param backing Either a Memory to slice at `offset`, or an ArrayBuffer to wrap entirely.
+   * @param backing Either a NativeMemory to slice at `offset`, or an ArrayBuffer to wrap entirely.
    */
   constructor(byteLength: number, backing?: NativeMemory | ArrayBuffer, offset = 0) {
     if (backing instanceof ArrayBuffer) {
