@@ -8,9 +8,12 @@ import { truncateForErrorMessage } from './text.js';
 export function findClosestWord(typed: string, known: Iterable<string>): string | undefined {
   const word = truncateForErrorMessage(typed);
   const limit = word.length < 3 ? 0 : word.length < 5 ? 1 : 2;
-  const near = [...known].map((one) => ({ one, changes: editDistance(word, one) }));
+  const near = [...known].map((candidate) => ({
+    candidate,
+    changes: editDistance(word, candidate),
+  }));
   return near.filter(({ changes }) => changes <= limit).sort((a, b) => a.changes - b.changes)[0]
-    ?.one;
+    ?.candidate;
 }
 
 /** Returns the Levenshtein distance between two strings. */

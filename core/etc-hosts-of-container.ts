@@ -45,13 +45,13 @@ export function addHostsFileEntries(
   text: string,
   { names, addresses, others }: HostsFileChange,
 ): string {
-  const { foreign, own, waiting } = split(text);
+  const { foreign, own, disabled } = split(text);
   const conflicts = (line: string): boolean => addresses.length > 0 && definesName(line, names);
   const added = [...addresses.map((address) => `${address}\t${names.join(' ')}`), ...others];
   return join({
     foreign: foreign.filter((line) => !conflicts(line)),
     own: [...new Set([...own, ...added])],
-    waiting: [...waiting, ...foreign.filter(conflicts)],
+    disabled: [...disabled, ...foreign.filter(conflicts)],
   });
 }
 
@@ -60,13 +60,13 @@ export function removeHostsFileEntries(
   text: string,
   { names, addresses }: Pick<HostsFileChange, 'names' | 'addresses'>,
 ): string {
-  const { foreign, own, waiting } = split(text);
+  const { foreign, own, disabled } = split(text);
   const remaining = own.filter((line) => !addresses.includes(line.split('\t')[0] ?? ''));
   const isNamed = remaining.some((line) => definesName(line, names));
   return join({
-    foreign: isNamed ? foreign : [...foreign, ...waiting],
+    foreign: isNamed ? foreign : [...foreign, ...disabled],
     own: remaining,
-    waiting: isNamed ? waiting : [],
+    disabled: isNamed ? disabled : [],
   });
 }
 
@@ -74,27 +74,29 @@ interface HostsSections {
   readonly foreign: readonly string[];
   readonly own: readonly string[];
   /** The entries that the container engine wrote and that Weave Net has commented out. */
-  readonly waiting: readonly string[];
+  readonly disabled: readonly string[];
 }
 
 function split(text: string): HostsSections {
   const lines = text.split('\n');
   if (lines.at(-1) === '') lines.pop();
-  const [begin, end] = [lines.indexOf(BEGIN), lines.indexOf(END)];
-  if (begin < 0 || end < begin) return { foreign: lines, own: [], waiting: [] };
+  const begin = lines.indexOf(BEGIN);
+  const end = lines.indexOf(END);
+  if (begin < 0 || end < begin) return { foreign: lines, own: [], disabled: [] };
   const managedLines = lines.slice(begin + 1, end);
   return {
     foreign: [...lines.slice(0, begin), ...lines.slice(end + 1)],
     own: managedLines.filter((line) => !line.startsWith(DISABLED_PREFIX)),
-    waiting: managedLines.flatMap((line) =>
+    disabled: managedLines.flatMap((line) =>
       line.startsWith(DISABLED_PREFIX) ? line.slice(DISABLED_PREFIX.length) : [],
     ),
   };
 }
 
-function join({ foreign, own, waiting }: HostsSections): string {
-  const hidden = waiting.map((line) => `${DISABLED_PREFIX}${line}`);
-  const managedLines = own.length + hidden.length === 0 ? [] : [BEGIN, ...own, ...hidden, END];
+function join({ foreign, own, disabled }: HostsSections): string {
+  const commentedOut = disabled.map((line) => `${DISABLED_PREFIX}${line}`);
+  const managedLines =
+    own.length + commentedOut.length === 0 ? [] : [BEGIN, ...own, ...commentedOut, END];
   return `${[...foreign, ...managedLines].join('\n')}\n`;
 }
 

@@ -44,9 +44,7 @@ export function replaceManagedHostsLines(text: string, managedLines: readonly st
   if (first < 0 && managedLines.length === 0) return text;
   // If the file has no managed lines yet, append them at the end.
   const at = first >= 0 ? first : lines.at(-1) === '' ? lines.length - 1 : lines.length;
-  const [before, after] = [lines.slice(0, at), lines.slice(at)].map((part) =>
-    part.filter((line) => !isManagedLine(line)),
-  ) as [string[], string[]];
-  const all = [...before, ...managedLines, ...after];
+  const after = lines.slice(at).filter((line) => !isManagedLine(line));
+  const all = [...lines.slice(0, at), ...managedLines, ...after];
   return all.at(-1) === '' || first >= 0 ? all.join('\n') : `${all.join('\n')}\n`;
 }

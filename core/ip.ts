@@ -115,7 +115,8 @@ export function networkOf({ address, prefixLength }: Cidr): Cidr {
  * differ.
  */
 export function cidrContains(network: Cidr, address: Ip): boolean {
-  const [a, b] = [ipBytes(network.address), ipBytes(address)];
+  const a = ipBytes(network.address);
+  const b = ipBytes(address);
   if (a.length !== b.length) return false;
   return a.every((byte, index) => {
     return ((byte ^ (b[index] ?? 0)) & mask(network.prefixLength, index)) === 0;

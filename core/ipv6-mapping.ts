@@ -105,13 +105,13 @@ export class Ipv4ToIpv6Mapping {
    */
   diff(present: readonly Cidr[], given: readonly Cidr[]) {
     const has = (list: readonly Cidr[], { address }: Cidr): boolean =>
-      list.some((one) => one.address === address);
+      list.some((entry) => entry.address === address);
     const assigned = present.filter((cidr) => has(given, cidr));
     const expected = this.withDerived(assigned);
     const wasDerived = (cidr: Cidr): boolean => {
       const former = new Ipv4ToIpv6Mapping(isIpv6(cidr.address) ? cidr : null);
-      const derived = assigned.flatMap((one) =>
-        isIpv6(one.address) ? [] : (former.toIpv6(one) ?? []),
+      const derived = assigned.flatMap((entry) =>
+        isIpv6(entry.address) ? [] : (former.toIpv6(entry) ?? []),
       );
       return derived.some((candidate) => formatCidr(candidate) === formatCidr(cidr));
     };
@@ -129,7 +129,9 @@ export class Ipv4ToIpv6Mapping {
     const derived = cidrs
       .filter(({ address }) => !isIpv6(address))
       .map((cidr) => this.toIpv6(cidr));
-    const all = new Map([...cidrs, ...derived].flatMap((one) => (one ? [[one.address, one]] : [])));
+    const all = new Map(
+      [...cidrs, ...derived].flatMap((entry) => (entry ? [[entry.address, entry]] : [])),
+    );
     return [...all.values()];
   }
 

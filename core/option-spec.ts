@@ -80,7 +80,8 @@ export function optionSchemaFromThrowingParser<T>(parse: (value: string) => T) {
     try {
       return parse(value);
     } catch (error) {
-      const [reason, given] = [errorText(error), value.slice(0, 100)];
+      const reason = errorText(error);
+      const given = value.slice(0, 100);
       context.addIssue(reason.includes(given) ? reason : `${reason}, got "${given}"`);
       return z.NEVER;
     }

@@ -246,7 +246,8 @@ export class NoiseHandshake {
   }
 
   #step(token: string): void {
-    const [state, { localStatic: own, random }] = [this.#state, this.#options];
+    const state = this.#state;
+    const { localStatic: own, random } = this.#options;
     const writes = this.#written !== null;
     if (token === 'e') {
       if (writes) state.own = new X25519KeyPair(random.bytes(KEY_BYTES));

@@ -128,7 +128,11 @@ export class GobMessageDecoder {
     if (node.asPairs) {
       return (reader) => {
         const list: (readonly [unknown, unknown])[] = [];
-        for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.most); left > 0; left--) {
+        for (
+          let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
+          left > 0;
+          left--
+        ) {
           const key = readKey(reader);
           list.push([key, readValue(reader)]);
         }
@@ -137,7 +141,11 @@ export class GobMessageDecoder {
     }
     return (reader) => {
       const map = new Map<unknown, unknown>();
-      for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.most); left > 0; left--) {
+      for (
+        let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
+        left > 0;
+        left--
+      ) {
         const key = readKey(reader);
         map.set(key, readValue(reader));
       }
@@ -156,7 +164,7 @@ export class GobMessageDecoder {
     }
     const readElement = this.#readerFor(node.element, (type as { element: number }).element);
     return (reader) => {
-      const count = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.most);
+      const count = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
       if (node.kind === 'array' && count !== node.length) {
         throw new DecodeError(
           'gob-count',

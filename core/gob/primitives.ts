@@ -161,14 +161,14 @@ export class GobReader {
    * message is also limited in proportion to the message size. Without that limit, an attacker
    * could exhaust memory with one-byte elements that each decode to a large object.
    * @param limit Maximum number of elements in the whole message.
-   * @param most Maximum number of elements in this list or map.
+   * @param maxElements Maximum number of elements in this list or map.
    * @throws {DecodeError} `gob-count` if a limit is exceeded.
    */
-  count(limit: number, most = limit): number {
+  count(limit: number, maxElements = limit): number {
     const count = this.uint();
     this.#elements += count;
     const plausible = FREE_ELEMENTS + this.#bytes.length / BYTES_PER_ELEMENT;
-    const isTooLong = count > this.remaining || count > most;
+    const isTooLong = count > this.remaining || count > maxElements;
     if (isTooLong || this.#elements > Math.min(limit, plausible)) {
       throw new DecodeError(
         'gob-count',

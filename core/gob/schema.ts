@@ -33,7 +33,7 @@ export interface ListNode {
   /** Number of elements in an array, or 0 for a slice. */
   readonly length: number;
   /** Maximum number of elements. Longer lists are rejected before they are decoded. */
-  readonly most: number;
+  readonly maxElements: number;
 }
 
 export interface MapNode {
@@ -47,7 +47,7 @@ export interface MapNode {
    */
   readonly asPairs: boolean;
   /** Maximum number of entries. Larger maps are rejected before they are decoded. */
-  readonly most: number;
+  readonly maxElements: number;
 }
 
 interface OptionalNode {
@@ -119,9 +119,9 @@ export function struct<F extends Readonly<Record<string, Schema<unknown>>>>(
 export function slice<T>(
   element: Schema<T>,
   name = '',
-  most = Number.POSITIVE_INFINITY,
+  maxElements = Number.POSITIVE_INFINITY,
 ): Schema<readonly T[]> {
-  return { node: { kind: 'slice', name, element: element.node, length: 0, most } };
+  return { node: { kind: 'slice', name, element: element.node, length: 0, maxElements } };
 }
 
 /**
@@ -129,7 +129,7 @@ export function slice<T>(
  * struct.
  */
 export function array<T>(element: Schema<T>, length: number, name = ''): Schema<readonly T[]> {
-  return { node: { kind: 'array', name, element: element.node, length, most: length } };
+  return { node: { kind: 'array', name, element: element.node, length, maxElements: length } };
 }
 
 /**
@@ -141,8 +141,10 @@ export function map<K extends string | number | bigint | boolean, V>(
   value: Schema<V>,
   name = '',
 ): Schema<ReadonlyMap<K, V>> {
-  const most = Number.POSITIVE_INFINITY;
-  return { node: { kind: 'map', name, key: key.node, value: value.node, asPairs: false, most } };
+  const maxElements = Number.POSITIVE_INFINITY;
+  return {
+    node: { kind: 'map', name, key: key.node, value: value.node, asPairs: false, maxElements },
+  };
 }
 
 /**
@@ -153,9 +155,11 @@ export function pairs<K, V>(
   key: Schema<K>,
   value: Schema<V>,
   name = '',
-  most = Number.POSITIVE_INFINITY,
+  maxElements = Number.POSITIVE_INFINITY,
 ): Schema<readonly (readonly [K, V])[]> {
-  return { node: { kind: 'map', name, key: key.node, value: value.node, asPairs: true, most } };
+  return {
+    node: { kind: 'map', name, key: key.node, value: value.node, asPairs: true, maxElements },
+  };
 }
 
 /**

@@ -105,9 +105,9 @@ export function createRequestListener(application: HttpApplication): RequestList
   const find = (path: string, method: string): RouteMatch | null => {
     const route = fixed.get(`${method} ${path}`);
     if (route !== undefined) return { route, params: {} };
-    for (const { route: one, matches } of matching) {
-      const result = one.method === method && matches(path);
-      if (result !== false) return { route: one, params: result.params };
+    for (const { route: candidate, matches } of matching) {
+      const result = candidate.method === method && matches(path);
+      if (result !== false) return { route: candidate, params: result.params };
     }
     return null;
   };

@@ -82,7 +82,8 @@ const statOf = (path: string): Stats | undefined => statSync(path, { throwIfNoEn
  */
 export function recreateUnixSocketWhenDeleted(server: Server, path: string): void {
   const directory = dirname(path);
-  let [file, directoryStats] = [statOf(path), statOf(directory)];
+  let file = statOf(path);
+  let directoryStats = statOf(directory);
   let isBinding = false;
   const rebind = async (): Promise<void> => {
     const listener = createServer({ allowHalfOpen: true }, (socket) => {
@@ -102,16 +103,18 @@ export function recreateUnixSocketWhenDeleted(server: Server, path: string): voi
       clearInterval(timer);
       return;
     }
-    const [fileNow, currentDirectoryStats] = [statOf(path), statOf(directory)];
+    const fileNow = statOf(path);
+    const currentDirectoryStats = statOf(directory);
     if (currentDirectoryStats?.nlink === 0) {
       throw new WeaveError(
         'folder-deleted',
         `${directory} was deleted; the router must restart to recreate the directory`,
       );
     }
-    if (fileNow !== undefined && fileNow.ino === file?.ino)
-      [file, directoryStats] = [fileNow, currentDirectoryStats];
-    else if (!isBinding) {
+    if (fileNow !== undefined && fileNow.ino === file?.ino) {
+      file = fileNow;
+      directoryStats = currentDirectoryStats;
+    } else if (!isBinding) {
       isBinding = true;
       // If binding fails, for example on a full disk, the next check retries it.
       void rebind()

@@ -135,7 +135,7 @@ export class BpfMap {
   get(key: Uint8Array): Uint8Array | null {
     this.#key.bytes.set(key);
     if (tryBpfSyscall(BpfCommand.lookup, this.#elementAttr) >= 0) return this.#value.bytes.slice();
-    this.#expectAbsent('look up in');
+    this.#throwUnlessAbsent('look up in');
     return null;
   }
 
@@ -169,7 +169,7 @@ export class BpfMap {
   delete(key: Uint8Array): boolean {
     this.#key.bytes.set(key);
     if (tryBpfSyscall(BpfCommand.delete, this.#deleteAttr) >= 0) return true;
-    this.#expectAbsent('delete from');
+    this.#throwUnlessAbsent('delete from');
     return false;
   }
 
@@ -196,7 +196,7 @@ export class BpfMap {
     libc.close(this.fd);
   }
 
-  #expectAbsent(description: string): void {
+  #throwUnlessAbsent(description: string): void {
     if (errno() !== Errno.ENOENT) throw sysError('bpf', `${description} map ${this.name}`);
   }
 }

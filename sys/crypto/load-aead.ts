@@ -33,7 +33,8 @@ const AEGIS = [
  * Returns the OpenSSL backend if it passes the self-test, or the node:crypto fallback otherwise.
  */
 export function loadAesGcmBackend(): AeadFactory {
-  const [aead, portable] = [loadOpensslGcmBackend(), createNodeCryptoGcmBackend()];
+  const aead = loadOpensslGcmBackend();
+  const portable = createNodeCryptoGcmBackend();
   return aead !== null && passesSelfTest(aead, () => sealTestVectors(portable)) ? aead : portable;
 }
 
@@ -51,7 +52,8 @@ function passesSelfTest(aead: AeadFactory, expected: () => readonly string[]): b
     if (`${sealed}` !== `${expected()}`) return false;
     return sealed.every((text) => {
       const opener = aead.makeOpener(...SECRETS);
-      const [forged, genuine] = [Buffer.from(text, 'hex'), Buffer.from(text, 'hex')];
+      const forged = Buffer.from(text, 'hex');
+      const genuine = Buffer.from(text, 'hex');
       forged[0] = 1;
       const isRight =
         !opener.open(forged, 0, forged.length) && opener.open(genuine, 0, genuine.length);

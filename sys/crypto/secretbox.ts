@@ -111,8 +111,13 @@ export async function loadSodiumNativeSecretbox(): Promise<Secretbox | null> {
         if (boxBytes < TAG) return false;
         const text = asBuffer(buffer, offset + TAG, offset + boxBytes);
         const tag = asBuffer(buffer, offset, offset + TAG);
-        const [n, k] = [nonce as Buffer, key as Buffer];
-        return sodium.crypto_secretbox_open_detached(text, text, tag, n, k);
+        return sodium.crypto_secretbox_open_detached(
+          text,
+          text,
+          tag,
+          nonce as Buffer,
+          key as Buffer,
+        );
       },
     };
   } catch {

@@ -56,7 +56,7 @@ export class Conntrack {
           // If an entry involves none of the requested addresses, the kernel must have ignored the
           // filter, as kernels before Linux 5.8 do. This dump then covers the whole address family,
           // so skip the remaining dumps for that family.
-          if (!DIRECTIONS.some((one) => isIn(addresses, entry, one))) done.add(family);
+          if (!DIRECTIONS.some((tuple) => isIn(addresses, entry, tuple))) done.add(family);
           else if (this.#delete(body.readUInt8(0), entry)) count += 1;
         }
       }

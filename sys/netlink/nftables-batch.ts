@@ -171,8 +171,10 @@ export class NftablesBatch {
   }
 }
 
-/** Verdict codes. */
-const [DROP, ACCEPT, GOTO] = [0, 1, -4];
+// Verdict codes.
+const DROP = 0;
+const ACCEPT = 1;
+const GOTO = -4;
 
 const verdict = (code: number, chain?: string): Expression => ({
   name: 'immediate',

@@ -39,7 +39,9 @@ const MESSAGE_GET_RULE = (NFNL_SUBSYS_NFTABLES << 8) | 7;
 const MESSAGE_GET_SET = (NFNL_SUBSYS_NFTABLES << 8) | 10;
 const MESSAGE_GET_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 13;
 const SET = { name: 2, flags: 3, keyType: 4, dataType: 6, timeout: 11 } as const;
-const [SET_CONSTANT, SET_TIMEOUT, SET_FILLED_BY_RULES] = [0x2, 0x10, 0x20];
+const SET_CONSTANT = 0x2;
+const SET_TIMEOUT = 0x10;
+const SET_FILLED_BY_RULES = 0x20;
 const ELEMENTS = 3;
 const ELEMENT_TIMEOUT = 4;
 const META_OIFNAME = 7;
@@ -96,9 +98,8 @@ export function hashNftablesTable(family: number, table: string): string {
       for (const type of Object.values(SET)) hash.update(set.get(type) ?? EMPTY);
       if ((flags & SET_FILLED_BY_RULES) !== 0) continue;
       for (const elements of list(MESSAGE_GET_ELEMENTS, parseStringAttribute(set.get(SET.name)))) {
-        for (const part of (flags & SET_TIMEOUT) === 0 ? [elements] : permanentElements(elements)) {
-          hash.update(part);
-        }
+        const parts = (flags & SET_TIMEOUT) === 0 ? [elements] : permanentElements(elements);
+        for (const part of parts) hash.update(part);
       }
     }
     return hash.digest('hex');

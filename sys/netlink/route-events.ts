@@ -112,7 +112,8 @@ function isGlobalAddressChange(type: number, body: Buffer): boolean {
   // The kernel also sends RTM_NEWADDR when an IPv6 router advertisement renews an address's
   // lifetime, which can happen every few seconds. Treat the address as new only if its update time
   // is within one second of its creation time. Both times are in hundredths of a second.
-  const [madeAt, changedAt] = [times.readUInt32LE(8), times.readUInt32LE(12)];
+  const madeAt = times.readUInt32LE(8);
+  const changedAt = times.readUInt32LE(12);
   return changedAt - madeAt < 100;
 }
 

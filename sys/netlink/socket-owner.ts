@@ -37,7 +37,8 @@ export interface TcpEndpoint {
  * would report root as its owner.
  */
 export function findTcpSocketOwnerUid(local: TcpEndpoint, remote: TcpEndpoint): number | null {
-  const [localBytes, remoteBytes] = [addressBytes(local.address), addressBytes(remote.address)];
+  const localBytes = addressBytes(local.address);
+  const remoteBytes = addressBytes(remote.address);
   const id = Buffer.alloc(ID_BYTES);
   id.writeUInt16BE(local.port, 0);
   id.writeUInt16BE(remote.port, 2);

@@ -21,7 +21,7 @@ test('adding and removing peers in /etc/hosts preserves all other lines', () => 
     const fewer = replaceManagedHostsLines(`${after}192.0.2.7 printer\n`, LINES.slice(1));
     assert.doesNotMatch(fewer, /p1\.weave/);
     assert.match(fewer, /\n192\.0\.2\.7 printer\n$/);
-    const [text = ''] = [replaceManagedHostsLines(after, [])];
+    const text = replaceManagedHostsLines(after, []);
     assert.equal(text, before.endsWith('\n') || before === '' ? before : `${before}\n`);
   }
 });

@@ -11,8 +11,9 @@ const bytes = fc
 
 test('a SocketAddress round-trips any IP address and compares by address and port', () => {
   fc.assert(
-    fc.property(bytes, bytes, fc.integer({ min: 0, max: 65535 }), (one, other, port) => {
-      const [a, b] = [ipFromBytes(one), ipFromBytes(other)];
+    fc.property(bytes, bytes, fc.integer({ min: 0, max: 65535 }), (first, other, port) => {
+      const a = ipFromBytes(first);
+      const b = ipFromBytes(other);
       const address = SocketAddress.of({ ip: a, port });
       const { family, w0, w1, w2, w3 } = address;
       const again = new SocketAddress(family, port, w0, w1, w2, w3);

@@ -22,7 +22,8 @@ test('the test host runs little-endian Linux', () => {
 });
 
 test('Memory.low allocates below 2^31 even if its preferred address is already mapped', () => {
-  const [NOTHING, PRIVATE_ANONYMOUS] = [0, 0x22];
+  const NOTHING = 0;
+  const PRIVATE_ANONYMOUS = 0x22;
   const bytes = 2 ** 28;
   const taken = mmap(2 ** 30, bytes, NOTHING, PRIVATE_ANONYMOUS, -1, 0);
   assert.ok(NativeMemory.low(2 ** 24).address < 2 ** 31);

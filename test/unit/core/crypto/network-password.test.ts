@@ -15,7 +15,8 @@ const BYTES = Uint8Array.from({ length: 48 }, (_, i) => i);
 const TEXT = 'weave3-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKissLS4v';
 
 test('a generated network password contains the pre-shared key and the CA seed', () => {
-  const [psk, caSeed] = [BYTES.subarray(0, 16), BYTES.subarray(16)];
+  const psk = BYTES.subarray(0, 16);
+  const caSeed = BYTES.subarray(16);
   assert.equal(formatNetworkPassword(psk, caSeed), TEXT);
   const parsed = parseNetworkPassword(encodeUtf8(TEXT));
   assert.equal(toHex(parsed.psk), toHex(psk));

@@ -69,7 +69,8 @@ function parsePattern(protocol: string): NoisePattern {
 function createHandshake(vector: Vector, initiator: boolean): NoiseHandshake {
   const given = (input: Inputs): string | undefined =>
     vector[`${initiator ? 'init' : 'resp'}_${input}`] as string | undefined;
-  const [own, theirs] = [given('static'), given('remote_static')];
+  const own = given('static');
+  const theirs = given('remote_static');
   const psks = given('psks') as readonly string[] | undefined;
   return new NoiseHandshake(parsePattern(vector.protocol_name), {
     initiator,
@@ -87,7 +88,8 @@ test('Noise handshake and transport messages match test vectors from other imple
     const ends = [createHandshake(vector, true), createHandshake(vector, false)] as const;
     let ciphers: { sealer: MessageCipher; opener: MessageCipher }[] = [];
     vector.messages.forEach(({ payload, ciphertext }, turn) => {
-      const [from, to] = [turn % 2, 1 - (turn % 2)] as [0 | 1, 0 | 1];
+      const from = turn % 2 === 0 ? 0 : 1;
+      const to = from === 0 ? 1 : 0;
       if (!ends[0].isComplete) {
         const message = ends[from].write(fromHex(payload));
         assert.equal(toHex(message), ciphertext, `${what}, message ${turn}`);
@@ -154,8 +156,10 @@ const renew = (
 };
 
 test('a Noise handshake still accepts the genuine message after rejecting forged ones', () => {
-  const [a, b] = [newKey(), newKey()];
-  const [initiatorSide, responderSide] = [renew(true, a, b), renew(false, b, a)];
+  const a = newKey();
+  const b = newKey();
+  const initiatorSide = renew(true, a, b);
+  const responderSide = renew(false, b, a);
   const ask = initiatorSide.write();
   const forge = (noise: NoiseHandshake, message: Uint8Array): void =>
     fc.assert(
@@ -184,13 +188,16 @@ test('a Noise handshake still accepts the genuine message after rejecting forged
 });
 
 test('a Noise handshake rejects a message created with a different prologue', () => {
-  const [a, b] = [newKey(), newKey()];
+  const a = newKey();
+  const b = newKey();
   const other = renew(false, b, a, encodeUtf8('renew'));
   assert.throws(() => other.read(renew(true, a, b, encodeUtf8('pair')).write()), DecodeError);
 });
 
 test("an attacker who steals a host's private key cannot impersonate other peers to that host", () => {
-  const [victim, other, attackerKey] = [newKey(), newKey(), newKey()];
+  const victim = newKey();
+  const other = newKey();
+  const attackerKey = newKey();
   // The attacker can compute the static secret that the victim shares with the other peer. For
   // every other key agreement, it has to use its own key.
   const agreeWith = (key: Uint8Array): Uint8Array =>
@@ -213,8 +220,11 @@ test("knowing the pre-shared key does not let a man in the middle claim another 
     };
     return new NoiseHandshake(NOISE_XX_PATTERN, { ...options, psks: [new Uint8Array(32).fill(7)] });
   };
-  const [a, b, middle] = [newKey(), newKey(), newKey()];
-  const [caller, called] = [meet(true, a), meet(false, b)];
+  const a = newKey();
+  const b = newKey();
+  const middle = newKey();
+  const caller = meet(true, a);
+  const called = meet(false, b);
   const pairs = [
     [caller, meet(false, middle)],
     [meet(true, middle), called],

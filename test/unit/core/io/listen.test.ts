@@ -72,7 +72,8 @@ test('after an event loop stall, the HTTP server times out idle connections but 
   const [said] = await once(server.stdout, 'data');
   const address = String(said).trim();
   const port = Number(address.split(':').at(-1));
-  const [asking, silent] = [connect(port, '127.0.0.1'), connect(port, '127.0.0.1')];
+  const asking = connect(port, '127.0.0.1');
+  const silent = connect(port, '127.0.0.1');
   t.after(() => asking.destroy());
   const answers = [asking, silent].map((socket) => once(socket, 'data'));
   await Promise.all([asking, silent].map((socket) => once(socket, 'connect')));
@@ -127,8 +128,9 @@ test('the process exits if the bind-mounted directory of its socket is deleted',
   if (!requireNetns(t)) return;
   const folder = mkdtempSync(join(tmpdir(), 'weave-listen-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const [source, target] = ['source', 'target'].map((name) => join(folder, name));
-  for (const one of [source, target]) mkdirSync(one as string);
+  const source = join(folder, 'source');
+  const target = join(folder, 'target');
+  for (const directory of [source, target]) mkdirSync(directory);
   const module = new URL('../../../../core/io/listen.js', import.meta.url);
   const program = `import { listen } from '${module}';
     await listen({ kind: 'unix', path: '${target}/socket' }, () => {}, () => {});

@@ -7,7 +7,8 @@ import { test } from 'node:test';
 import { singleFlight } from '../../../../core/io/single-flight.js';
 
 test('concurrent singleFlight calls wait for the current run to finish and then share a single new run', async () => {
-  let [count, state] = [0, 'old'];
+  let count = 0;
+  let state = 'old';
   const ask = singleFlight(async () => {
     count += 1;
     const seen = state;

@@ -79,5 +79,5 @@ test('an Ed25519 library is used only if it passes the self-test', async () => {
     alsoAccepting(CASES.mixedOrderR),
     correct,
   ];
-  assert.equal(await loadEd25519Backend(candidates.map((one) => () => one)), correct);
+  assert.equal(await loadEd25519Backend(candidates.map((backend) => () => backend)), correct);
 });

@@ -76,7 +76,8 @@ test('encrypting and decrypting a batch gives the same result as processing each
       [64, 100],
       [45, 99],
     ] as const) {
-      const [sealer, opener] = [makeSealer(KEY, SALT, CONTEXT), makeOpener(KEY, SALT, CONTEXT)];
+      const sealer = makeSealer(KEY, SALT, CONTEXT);
+      const opener = makeOpener(KEY, SALT, CONTEXT);
       const group = new Uint8Array(OFFSET + count * STRIDE);
       for (let i = 0; i < group.length; i++) group[i] = (i * 7) & 0xff;
       const single = group.slice();
@@ -226,7 +227,8 @@ test('decryption fails if a datagram is modified or truncated, or if the key, sa
 test('a cipher keeps its own copy of the key and stops working once destroyed', () => {
   for (const { makeSealer, makeOpener, library } of available) {
     const given = [Buffer.from(KEY), Buffer.from(SALT), Buffer.from(CONTEXT)] as const;
-    const [sealer, opener] = [makeSealer(...given), makeOpener(...given)];
+    const sealer = makeSealer(...given);
+    const opener = makeOpener(...given);
     for (const bytes of given) bytes.fill(0);
     const buffer = new Uint8Array(24 + 8).fill(3);
     sealer.seal(buffer, 0, 8);
@@ -240,7 +242,8 @@ test('a cipher keeps its own copy of the key and stops working once destroyed', 
 
 test('the AEAD wrappers reject offsets and lengths that are out of bounds', () => {
   for (const { makeSealer, makeOpener } of available) {
-    const [sealer, opener] = [makeSealer(KEY, SALT, CONTEXT), makeOpener(KEY, SALT, CONTEXT)];
+    const sealer = makeSealer(KEY, SALT, CONTEXT);
+    const opener = makeOpener(KEY, SALT, CONTEXT);
     const buffer = new Uint8Array(64);
     const huge = new Uint8Array(70_000);
     for (const [at, bytes] of [

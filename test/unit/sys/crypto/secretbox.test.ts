@@ -66,7 +66,8 @@ test('secretbox decryption fails if the message is modified or truncated, or if 
 test('the secretbox wrapper rejects offsets and lengths that are out of bounds', () => {
   const box = loadSystemSecretbox();
   if (box === null) return;
-  const [nonce, key] = [new Uint8Array(24), new Uint8Array(32)];
+  const nonce = new Uint8Array(24);
+  const key = new Uint8Array(32);
   const buffer = new Uint8Array(64);
   assert.throws(() => box.seal(buffer, 0, 49, nonce, key), RangeError);
   assert.throws(() => box.seal(buffer, -1, 10, nonce, key), RangeError);

@@ -23,7 +23,8 @@ test('a gratuitous ARP packet has the format specified by RFC 5227', () => {
 
 test('a gratuitous ARP packet reaches the other end of a veth pair', (t) => {
   if (!requireNetns(t)) return;
-  const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
+  const left = addNetns(t, 'l');
+  const right = addNetns(t, 'r');
   addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24');
   const ETH_P_ARP_BE = 0x0608;
   const listener = withNetns(right.path, () =>

@@ -16,7 +16,8 @@ const message = (type: number, text: string, flags = 0): NetlinkMessage => ({
   port: 0,
   body: Buffer.from(text),
 });
-const [a, b] = [message(RTM_NEWLINK, 'a'), message(RTM_NEWLINK, 'b')];
+const a = message(RTM_NEWLINK, 'a');
+const b = message(RTM_NEWLINK, 'b');
 const end = message(NLMSG_DONE, '');
 
 test('an interrupted netlink dump is retried until it is consistent', () => {

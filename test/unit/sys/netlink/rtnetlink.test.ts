@@ -19,7 +19,8 @@ const WAIT_MS = 500;
 
 test("the kernel sends a gratuitous ARP for an interface's address when asked to through netlink", (t) => {
   if (!requireNetns(t)) return;
-  const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
+  const left = addNetns(t, 'l');
+  const right = addNetns(t, 'r');
   addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', null);
   const listener = withNetns(right.path, () =>
     libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, ETH_P_ARP_BE),
@@ -70,7 +71,8 @@ for (const { family, own, gateway, far, any } of [
 ] as const) {
   test(`IPv${family} addresses, routes and policy rules can be added, listed and deleted`, (t) => {
     if (!requireNetns(t)) return;
-    const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
+    const left = addNetns(t, 'l');
+    const right = addNetns(t, 'r');
     addVethPair(left, 'e0', null, right, 'e0', null);
     const netlink = withNetns(left.path, () => new RouteNetlink());
     t.after(() => netlink.close());
@@ -79,7 +81,7 @@ for (const { family, own, gateway, far, any } of [
     const addressesOnLink = (): string[] =>
       netlink
         .addresses(family)
-        .filter((one) => one.isGlobal && one.device === device)
+        .filter((entry) => entry.isGlobal && entry.device === device)
         .map(formatCidr);
     netlink.addAddress(device, cidr);
     assert.deepEqual(addressesOnLink(), [own]);
@@ -123,7 +125,8 @@ for (const { family, own, gateway, far, any } of [
 
 test('a cached path MTU is not listed as a route', (t) => {
   if (!requireNetns(t)) return;
-  const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
+  const left = addNetns(t, 'l');
+  const right = addNetns(t, 'r');
   addVethPair(left, 'e0', null, right, 'e0', null);
   left.ip('addr', 'add', '192.0.2.1/24', 'dev', 'e0');
   // A tunnel records the MTU of its underlay as an exception when a packet does not fit.

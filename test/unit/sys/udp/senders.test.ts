@@ -16,7 +16,8 @@ const senderIp = (number: number, isIpv6: boolean): Ip =>
   );
 
 test('the UDP sender address cache stays correct during a flood of new senders', () => {
-  const [senders, memory] = [new SenderAddressCache(), new NativeMemory(SOCKADDR_BYTES)];
+  const senders = new SenderAddressCache();
+  const memory = new NativeMemory(SOCKADDR_BYTES);
   const find = (ip: Ip, port: number): SocketAddress => {
     memory.setSocketAddress(0, SocketAddress.of({ ip, port }));
     return senders.find(memory, 0);

@@ -81,7 +81,8 @@ for (const family of FAMILIES) {
   for (const gro of [true, false]) {
     test(`batched UDP datagrams arrive intact and in order (IPv${family}, GRO ${gro})`, (t) => {
       if (!requireIpv6(t, family)) return;
-      const [a, b] = [open(family), open(family, 0, gro)];
+      const a = open(family);
+      const b = open(family, 0, gro);
       t.after(() => [a, b].map((pair) => pair.close()));
       const sizes = [1400, 1400, 1400, 200, 1400, 1, 60000, 65507, 33, 33, 33, 33];
       const { memory, offsets } = filled(sizes);
@@ -119,7 +120,8 @@ test('an empty UDP datagram is delivered to the receiver', async (t) => {
 
 for (const grouping of [true, false]) {
   test(`a batch queued as one buffer arrives as separate datagrams (GSO ${grouping})`, (t) => {
-    const [a, b] = [UdpSocketPair.open({ port: 0 }), UdpSocketPair.open({ port: 0 })];
+    const a = UdpSocketPair.open({ port: 0 });
+    const b = UdpSocketPair.open({ port: 0 });
     t.after(() => [a, b].map((pair) => pair.close()));
     const sizes = [50, ...Array<number>(63).fill(900), 300];
     const { memory, offsets } = filled(sizes);
@@ -179,7 +181,8 @@ test('IPv4 and IPv6 sockets can be bound to the same port independently', (t) =>
 });
 
 test('UDP GSO can be disabled for one connection without affecting others', (t) => {
-  const [a, b] = [UdpSocketPair.open({ port: 0 }), UdpSocketPair.open({ port: 0 })];
+  const a = UdpSocketPair.open({ port: 0 });
+  const b = UdpSocketPair.open({ port: 0 });
   t.after(() => [a, b].map((pair) => pair.close()));
   const memory = new NativeMemory(4 * 100);
   const batch = new SendBatch(a.plainFd, 16);
@@ -200,7 +203,9 @@ test('UDP GSO can be disabled for one connection without affecting others', (t) 
 for (const family of FAMILIES) {
   test(`interleaved datagrams are coalesced into one message per destination (IPv${family})`, (t) => {
     if (!requireIpv6(t, family)) return;
-    const [a, b, c] = [open(family), open(family), open(family)];
+    const a = open(family);
+    const b = open(family);
+    const c = open(family);
     t.after(() => [a, b, c].map((pair) => pair.close()));
     const sizes = [700, 700, 700, 700, 700, 700, 90, 700, 700, 700];
     const { memory, offsets } = filled(sizes);
@@ -225,7 +230,8 @@ for (const family of FAMILIES) {
 
   test(`a failed GSO send reports an error for each of its datagrams (IPv${family})`, (t) => {
     if (!requireNetns(t) || !requireIpv6(t, family)) return;
-    const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
+    const left = addNetns(t, 'l');
+    const right = addNetns(t, 'r');
     const [here, there] = ENDS[family];
     const length = PREFIX[family];
     addVethPair(left, 'e0', `${here}/${length}`, right, 'e0', `${there}/${length}`, 1300);
@@ -245,7 +251,8 @@ for (const family of FAMILIES) {
 
   test(`datagrams larger than the MTU fail with DF set and are fragmented without it (IPv${family})`, (t) => {
     if (!requireNetns(t) || !requireIpv6(t, family)) return;
-    const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
+    const left = addNetns(t, 'l');
+    const right = addNetns(t, 'r');
     const [here, there] = ENDS[family];
     const length = PREFIX[family];
     addVethPair(left, 'e0', `${here}/${length}`, right, 'e0', `${there}/${length}`, 1300);
@@ -317,7 +324,8 @@ for (const family of FAMILIES) {
 
 test('source address selection prefers a stable address over a temporary IPv6 address', (t) => {
   if (!requireNetns(t) || !requireIpv6(t)) return;
-  const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
+  const left = addNetns(t, 'l');
+  const right = addNetns(t, 'r');
   addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24');
   assert.equal(
     withNetns(left.path, () => selectSourceAddress(parseIp('10.8.0.2'))),
@@ -348,15 +356,14 @@ test('source address selection prefers a stable address over a temporary IPv6 ad
 
 test('if UDP GSO keeps failing for one destination, it is disabled for that destination for one minute', (t) => {
   const SO_NO_CHECK = 11;
-  const [a, b] = [UdpSocketPair.open({ port: 0 }), UdpSocketPair.open({ port: 0 })];
+  const a = UdpSocketPair.open({ port: 0 });
+  const b = UdpSocketPair.open({ port: 0 });
   t.after(() => [a, b].map((pair) => pair.close()));
   let nowMs = 1000;
   const batch = new SendBatch(a.dfFd, 8, true, () => nowMs);
   const { memory } = filled([500, 500]);
-  const [one, other] = [LOOPBACK[4], parseIp('127.0.0.9')].map((ip) => way(ip, b.port)) as [
-    UnderlayPath,
-    UnderlayPath,
-  ];
+  const failing = way(LOOPBACK[4], b.port);
+  const other = way(parseIp('127.0.0.9'), b.port);
   /** Sends two datagrams and returns the number of messages that were needed. */
   const send = (to: UnderlayPath): number => {
     const before = batch.counters.messages;
@@ -366,16 +373,16 @@ test('if UDP GSO keeps failing for one destination, it is disabled for that dest
     assert.equal(receive(b, 2).length, 2);
     return batch.counters.messages - before;
   };
-  assert.equal(send(one), 1);
+  assert.equal(send(failing), 1);
   // The kernel rejects GSO on a socket that has UDP checksums disabled.
   setIntSocketOption(a.dfFd, SOL_SOCKET, SO_NO_CHECK, 1);
-  for (let i = 0; i < 6; i++) assert.equal(send(one), 2);
+  for (let i = 0; i < 6; i++) assert.equal(send(failing), 2);
   assert.equal(batch.counters.groupRefusals, 4, 'GSO is not tried after the fourth failure');
   setIntSocketOption(a.dfFd, SOL_SOCKET, SO_NO_CHECK, 0);
   assert.equal(send(other), 1);
-  assert.equal(send(one), 2);
+  assert.equal(send(failing), 2);
   nowMs += 60_000;
-  assert.equal(send(one), 1);
+  assert.equal(send(failing), 1);
   assert.equal(batch.counters.failures, 0);
 });
 
