@@ -123,10 +123,7 @@ export interface AllowRuleChangeEffect {
 /** The `weave allow` section of the report. It is only present while there are rules. */
 export interface AllowRulesReport {
   readonly Rules: readonly string[];
-  /**
-   * Where each entry of `Rules` comes from, such as `added by host1`. It is absent if the network
-   * has no password.
-   */
+  /** Where each entry of `Rules` comes from, such as `added by host1`. */
   readonly Origins?: Readonly<Record<string, string>>;
   /** The rules that currently match nothing. It is empty until the names have been synchronised. */
   readonly Unmatched: readonly UnmatchedRule[];

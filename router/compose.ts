@@ -38,7 +38,7 @@ import { createLanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
 import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import { createMulticastFeature } from '../multicast/index.js';
-import { createAllowRulesFeature } from '../policy/allow/index.js';
+import { assertNoSavedRules, createAllowRulesFeature } from '../policy/allow/index.js';
 import { createNetworkPolicyFeature } from '../policy/network-policy/index.js';
 import { loadEd25519Backend } from '../sys/crypto/ed25519.js';
 import {
@@ -96,6 +96,7 @@ export class RouterInstance {
     this.#use('Docker plugin socket', pluginSocket);
     const takeOver = createRouterHandover(this, this.#deps.processEnv);
     await lockAndLoadState(this.context, takeOver, () => this.#isReset);
+    if (!this.context.members.isEncrypted) assertNoSavedRules(this.context.store.state);
     const { ipam, previousRange } = resolveAllocationRange(this.context.config, this.context);
     this.context = { ...this.context, config: { ...this.context.config, ipam } };
     this.host = this.#use('firewall', await inspectHost(this.context));
@@ -232,7 +233,10 @@ export class RouterInstance {
     const residents = names && { names, workloads: workloads.workloads.registry, vms, nickname };
     const { isGatewayFor, listOffers, listRouted } = lans;
     const networks = { isGatewayFor, listOffers, listRouted, range: config.ipam?.universe ?? null };
-    rules.connect({ mesh, authority, ...networks, hasRemoteNames: isSynced }, residents);
+    rules.connect(
+      authority && { mesh, authority, ...networks, hasRemoteNames: isSynced },
+      residents,
+    );
     return { ...parts, peers, multicast, roundTrips, lans, exitNode, workloads, membership };
   }
 

@@ -300,5 +300,7 @@ async function listRules(context: CommandContext): Promise<void> {
     ...(refused.length === 0 ? [] : ['Denied on this host in the last hour:']),
     ...indented(refused.map(formatDeniedTraffic)),
   ];
+  if (!report.Router.Encryption)
+    context.note('Access rules need a network password, and this network has none.');
   printResult(context, joinLines(lines), { rules, origins, unmatched, unenforced, refused });
 }

@@ -486,7 +486,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #hasAuthority(name: PeerName, recordType: number): boolean {
     if (!this.#deps.roles || name === this.#deps.self) return true;
     const needed = AUTHORITY_BY_TYPE.get(recordType) ?? 'member';
-    return needed === 'member' || (needed === 'admin' && this.#origins.get(name)?.isAdmin === true);
+    return needed === 'member' || this.#origins.get(name)?.isAdmin === true;
   }
 
   /** Shows or hides a host's records after its promotion or demotion. */

@@ -29,7 +29,6 @@ export const HOST_RECORD_TYPE = {
   facts: 4,
   roundTrips: 5,
   linkCosts: 6,
-  rules: 16,
   ruleFault: 17,
   routes: 18,
   services: 19,
@@ -46,7 +45,6 @@ export const HOST_RECORD_TYPE = {
  *
  *   member        The record describes only its origin, or needs an admin's separate approval.
  *   admin         The record changes how hosts treat other hosts or their traffic.
- *   no-password   A network with a password uses CA-signed trust records instead.
  *
  * All records end when their origin's key is revoked. A subscriber that keeps a copy must delete it
  * once `Mesh.isRemoved` returns true.
@@ -57,7 +55,6 @@ export const RECORD_AUTHORITY: Readonly<Record<keyof typeof HOST_RECORD_TYPE, Re
   facts: 'member',
   roundTrips: 'member',
   linkCosts: 'member',
-  rules: 'no-password',
   ruleFault: 'member',
   routes: 'member',
   services: 'admin',
@@ -67,7 +64,7 @@ export const RECORD_AUTHORITY: Readonly<Record<keyof typeof HOST_RECORD_TYPE, Re
   absent: 'admin',
   versionLimit: 'member',
 };
-export type RecordAuthority = 'member' | 'admin' | 'no-password';
+export type RecordAuthority = 'member' | 'admin';
 
 export interface SignedRecord {
   readonly origin: PeerName;

@@ -1,8 +1,11 @@
 /** The entry point of `weave allow`: access rules between named workloads and hosts. */
 import type { RouterFeature } from '../../api/feature.js';
+import { WeaveError } from '../../core/errors.js';
 import { createAllowRuleRoutes } from './routes.js';
 import { createRuleFault, type RuleFault } from './rule-faults.js';
 import { RuleService, type RuleServiceDeps } from './rule-service.js';
+import { listSavedRules } from './rule-source.js';
+import type { AllowRulesState } from './state.js';
 
 export interface AllowRulesConfig {
   readonly bridge: string;
@@ -30,6 +33,18 @@ export interface AllowRulesFeature
   stop(): Promise<void>;
 }
 
+/**
+ * Checks that a router without a password has no saved rules, whose targets it would leave open.
+ * @throws {WeaveError} `rules-need-password`
+ */
+export function assertNoSavedRules(state: AllowRulesState): void {
+  if (listSavedRules(state).size === 0) return;
+  throw new WeaveError(
+    'rules-need-password',
+    "this host has saved access rules, which need a network password, but it has none; start it with the password, or discard the rules and the rest of its state with 'weave reset --force'",
+  );
+}
+
 export function createAllowRulesFeature(
   config: AllowRulesConfig,
   deps: RuleServiceDeps,
@@ -43,7 +58,6 @@ export function createAllowRulesFeature(
       const rules = service.report();
       return rules === null ? {} : { extras: { Rules: rules } };
     },
-    takeEvents: () => service.takeEvents(),
     start: () => service.start(),
     connect: (...args) => service.connect(...args),
     admit: (id) => service.admit(id),

@@ -4,7 +4,6 @@
  * store.
  */
 
-import type { NetworkEvent } from '../../api/overview.js';
 import type { PolicyExplanationReply } from '../../api/policies.js';
 import { parsePort } from '../../api/policies.js';
 import type {
@@ -97,8 +96,7 @@ export interface RuleServiceDeps extends EnforcerDeps {
 
 export interface RuleNetworkDeps {
   readonly mesh: Mesh;
-  /** The network's certificate authority, or null if the network has no password. */
-  readonly authority: PolicyAuthority | null;
+  readonly authority: PolicyAuthority;
   /** Returns whether a host is an approved gateway for the LAN that contains an address. */
   readonly isGatewayFor: (host: PeerName, address: Ip) => boolean;
   /** Returns the routed networks and their gateways. */
@@ -140,6 +138,7 @@ export class RuleService {
   #enforcerSync: Promise<void> = Promise.resolve();
   readonly #probeQueue = new SerialQueue();
   #hasTables = false;
+  #isUnencrypted = false;
   #isStopped = false;
   #endWatch: (() => Promise<void>) | null = null;
 
@@ -178,14 +177,20 @@ export class RuleService {
   /**
    * Subscribes to allow rules from other hosts and to changes in the DNS name table. Call this
    * before the mesh starts.
+   * @param network Null if the network has no password, and therefore no rules.
    */
-  connect(network: RuleNetworkDeps, identities: LocalIdentitySources | null): void {
+  connect(network: RuleNetworkDeps | null, identities: LocalIdentitySources | null): void {
     const { store, env } = this.#deps;
     const { scheduler } = env;
+    if (network === null) {
+      this.#isUnencrypted = true;
+      scheduler.every(500, 'rules', () => this.#syncEnforcer());
+      return;
+    }
     const { mesh, authority } = network;
     const { records: recordStore } = mesh;
     const onChange = (): void => this.#applySavedRules();
-    const source = createRuleSource({ mesh, authority, store, env, onChange });
+    const source = createRuleSource({ authority, store, env, onChange });
     recordStore.subscribe(HOST_RECORD_TYPE.ruleFault, {
       decode: decodeRuleFault,
       onRecords: (host, [code]) =>
@@ -205,14 +210,11 @@ export class RuleService {
         names: identities.names,
         publishers: createPublisherCheck(network),
         records: recordStore,
-        nicknameOf: (peer) =>
-          authority?.nicknameOf(peer) ??
-          mesh.topology.peers.get(peer)?.nickname ??
-          formatPeerName(peer),
+        nicknameOf: authority.nicknameOf,
         onChange: update,
       });
     }
-    authority?.members.subscribe(update);
+    authority.members.subscribe(update);
     source.check();
     update();
     scheduler.every(500, 'rules', () => this.#check());
@@ -289,7 +291,7 @@ export class RuleService {
    */
   get #mayDeleteTables(): boolean {
     if (this.#enforcer !== null || this.#options.exemption !== null) return true;
-    return this.#network?.hasRemoteNames() === true;
+    return this.#isUnencrypted || this.#network?.hasRemoteNames() === true;
   }
 
   #syncEnforcer(): Promise<void> {
@@ -374,7 +376,7 @@ export class RuleService {
     source.check();
     this.#assertAllRulesParsed();
     const rules = parseRuleFile(text, this.#createRuleParser(identities));
-    if (mode !== 'check') authority?.assertAdmin();
+    if (mode !== 'check') authority.assertAdmin();
     const effect = await this.#effect(rules, identities);
     const changes = source.diff(new Set(rules.map(formatCanonicalRule)));
     const targets = new Set(rules.map(({ to }) => to));
@@ -410,6 +412,11 @@ export class RuleService {
 
   #requireIdentities(): LocalIdentitySources {
     if (this.#identities !== null) return this.#identities;
+    if (this.#isUnencrypted) {
+      const text =
+        'access rules need a network password, because without one any machine that can connect could remove them; set the same password on all hosts, and restart their routers';
+      throw new RequestError('no-password', text, 409);
+    }
     const text = 'allow rules require DNS, which is disabled on this host';
     throw new RequestError('names-off', text, 409);
   }
@@ -432,7 +439,7 @@ export class RuleService {
     const { store } = this.#deps;
     const { source, authority } = this.#network as Network;
     source.set(changes);
-    await Promise.all([this.#enforcerSync, store.flush(), authority?.flush()]);
+    await Promise.all([this.#enforcerSync, store.flush(), authority.flush()]);
     await this.#enforcer?.settle();
     await this.#check();
     if (store.saveError === null) return;
@@ -526,11 +533,6 @@ export class RuleService {
     return this.#ruleNames.describeRemoval(hosts, this.#rules);
   }
 
-  /** Returns the rule changes since the last call, if the network has no password. */
-  takeEvents(): readonly NetworkEvent[] {
-    return this.#network?.source.takeEvents() ?? [];
-  }
-
   /** Returns the number of neighbours that have confirmed the last change signed on this host. */
   countConfirmations(): number {
     return this.#network?.mesh.membershipConfirmations().length ?? 0;
@@ -583,7 +585,7 @@ export class RuleService {
       .map(({ data }) => ({ name: after.displayName(data as Ip), isThisHost: false }));
     const localResult = isNarrowed(self) ? [{ name: identities.nickname(), isThisHost: true }] : [];
     return {
-      isSigned: this.#network?.authority?.members.isAdmin === true,
+      isSigned: this.#network?.authority.members.isAdmin === true,
       deniedConnections: [
         ...new Set([...blockedConnections(null, self), ...blockedWorkloadConnections]),
       ],
@@ -636,7 +638,7 @@ export class RuleService {
   /** Builds the rules section of the status report. Returns null if there are no rules. */
   report(): AllowRulesReport | null {
     if (this.#network === null || !this.#hasRules) return null;
-    const { mesh, source, authority } = this.#network;
+    const { mesh, source } = this.#network;
     const { records: recordStore, topology } = mesh;
     const isComplete = this.#identities !== null && this.#network.hasRemoteNames();
     const unenforced = [...topology.peers].flatMap(([name, { nickname }]) => {
@@ -647,7 +649,7 @@ export class RuleService {
     });
     return {
       Rules: this.#rules.map(formatAllowRule),
-      ...(authority === null ? {} : { Origins: source.describeOrigins() }),
+      Origins: source.describeOrigins(),
       Unmatched: isComplete ? this.#findUnmatched(this.#rules) : [],
       Unenforced: unenforced.sort(),
       NameWarnings: this.#ruleNames.listWarnings(),

@@ -1,11 +1,8 @@
 /**
- * Synchronises the access rules in `state.json` with the other hosts. In a network with a password,
- * an admin signs each rule with the CA key. In a network without a password, rules are unsigned and
- * any host may change them. When a password is set or removed, the saved rules are converted to the
- * other form, so that they keep being enforced.
+ * Keeps the access rules in `state.json` in step with the network's rules, which an admin signs
+ * with the CA key.
  */
 
-import type { NetworkEvent } from '../../api/overview.js';
 import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -16,17 +13,13 @@ import {
   isEnforcedPolicy,
   type PolicyAuthority,
   type PolicyFormat,
-  type SavedPolicy,
 } from '../../mesh/members/enforced-policies.js';
-import type { Mesh } from '../../mesh/mesh.js';
 import {
   type AllowRule,
   formatAllowRule,
   formatRuleArguments,
   parseCanonicalRule,
 } from './rule.js';
-import { RuleEventTracker } from './rule-events.js';
-import { AllowRuleReplicator } from './shared-rules.js';
 import type { AllowRulesState } from './state.js';
 
 export interface RuleChange {
@@ -49,87 +42,24 @@ export interface RuleSource {
    * is a set of rules in canonical text form.
    */
   diff(wanted: ReadonlySet<string>): RuleChange[];
-  /**
-   * Returns the rule change events since the last call. In a network with a password, the list is
-   * always empty, because router/peers/member-monitor.ts generates the events.
-   */
-  takeEvents(): readonly NetworkEvent[];
   /** Describes where each rule comes from. The keys are the results of `formatAllowRule`. */
   describeOrigins(): Record<string, string>;
 }
 
 export interface RuleSourceDeps {
-  readonly mesh: Pick<Mesh, 'records' | 'topology'>;
-  readonly authority: PolicyAuthority | null;
+  readonly authority: PolicyAuthority;
   readonly store: Pick<StoredState<AllowRulesState>, 'state' | 'update'>;
-  readonly env: Pick<Env, 'clock' | 'health' | 'log'>;
+  readonly env: Pick<Env, 'health' | 'log'>;
   /** Called after the rules in `store` have changed. */
   readonly onChange: () => void;
 }
 
 /** Returns the saved access rules that this host must enforce, in canonical text form. */
-export const listSavedRules = ({ rules, signedRules }: AllowRulesState): Set<string> =>
-  new Set(
-    [...rules.filter((one) => one.isActive), ...signedRules.entries.filter(isEnforcedPolicy)].map(
-      ({ text }) => text,
-    ),
-  );
+export const listSavedRules = ({ signedRules }: AllowRulesState): Set<string> =>
+  new Set(signedRules.entries.filter(isEnforcedPolicy).map(({ text }) => text));
 
-export const createRuleSource = (deps: RuleSourceDeps): RuleSource =>
-  deps.authority === null ? createUnsignedSource(deps) : createSignedSource(deps, deps.authority);
-
-function createUnsignedSource({ mesh, store, env, onChange }: RuleSourceDeps): RuleSource {
-  const { records: recordStore, topology } = mesh;
-  const self = topology.self.name;
-  const { rules, signedRules } = store.state;
-  if (signedRules.entries.length > 0) {
-    const converted = signedRules.entries
-      .filter(isEnforcedPolicy)
-      .map(({ text }) => ({ text, version: 0, isActive: true }));
-    store.update({ rules: [...rules, ...converted], signedRules: { caKey: null, entries: [] } });
-  }
-  const replicator = new AllowRuleReplicator(store.state.rules, {
-    self,
-    recordStore,
-    rank: () =>
-      [...topology.peers.keys()].filter((one) => one < self && recordStore.isOrigin(one)).length,
-    wallMs: () => env.clock.wallMs(),
-    onChange: (records) => {
-      store.update({ rules: [...records] });
-      onChange();
-    },
-  });
-  const events = new RuleEventTracker(store.state.rules, {
-    self,
-    nicknameOf: (name) => topology.peers.get(name)?.nickname ?? '',
-    wallMs: () => env.clock.wallMs(),
-  });
-  return {
-    get hasUnparsableRules() {
-      return replicator.hasUnparsableRules;
-    },
-    check: () => replicator.check(env.clock.nowMs()),
-    assertAllowed: ({ text, isActive }) => {
-      if (!isActive && !listSavedRules(store.state).has(text)) throw unknownRuleError();
-    },
-    set: (changes) => replicator.set(changes),
-    diff: (wanted) => diffRules(wanted, listSavedRules(store.state), listSavedRules(store.state)),
-    takeEvents: () => events.update(store.state.rules),
-    describeOrigins: () => ({}),
-  };
-}
-
-function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): RuleSource {
-  const { store, env, onChange } = deps;
+export function createRuleSource({ authority, store, env, onChange }: RuleSourceDeps): RuleSource {
   const { members } = authority;
-  const { rules, signedRules } = store.state;
-  if (rules.length > 0) {
-    const converted = rules
-      .filter(({ isActive }) => isActive)
-      .map(({ text }): SavedPolicy => ({ text, author: null, version: 0, status: 'pending' }));
-    const entries = [...signedRules.entries, ...converted];
-    store.update({ rules: [], signedRules: { ...signedRules, entries } });
-  }
   const policies = new EnforcedPolicies(store.state.signedRules, RULE_FORMAT, {
     ...authority,
     log: env.log,
@@ -138,7 +68,7 @@ function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): R
       onChange();
     },
   });
-  const find = (text: string) => policies.entries.find((one) => one.text === text);
+  const find = (text: string) => policies.entries.find((entry) => entry.text === text);
   return {
     get hasUnparsableRules() {
       return policies.hasIgnoredEntries;
@@ -160,14 +90,17 @@ function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): R
       else policies.discard(changes.map(({ text }) => text));
     },
     diff: (wanted) => {
-      const signed = policies.entries.filter(({ status }) => status === 'signed');
-      return diffRules(
-        wanted,
-        new Set(signed.map(({ text }) => text)),
-        listSavedRules(store.state),
+      // A wanted rule that only this host enforces is added too, so that all hosts receive it.
+      const signed = new Set(
+        policies.entries.flatMap(({ text, status }) => (status === 'signed' ? text : [])),
       );
+      const added = [...wanted].filter((text) => !signed.has(text));
+      const removed = [...listSavedRules(store.state)].filter((text) => !wanted.has(text));
+      return [
+        ...added.map((text) => ({ text, isActive: true })),
+        ...removed.map((text) => ({ text, isActive: false })),
+      ];
     },
-    takeEvents: () => [],
     describeOrigins: () =>
       Object.fromEntries(
         policies.entries
@@ -181,21 +114,6 @@ function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): R
       ),
   };
 }
-
-/**
- * Returns the rules to add and remove in order to arrive at the `wanted` set.
- * @param shared The rules that all hosts know. A wanted rule that is missing from this set is
- *   added, even if this host already enforces it.
- * @param enforced The rules that this host enforces.
- */
-const diffRules = (
-  wanted: ReadonlySet<string>,
-  shared: ReadonlySet<string>,
-  enforced: ReadonlySet<string>,
-): RuleChange[] => [
-  ...[...wanted].flatMap((text) => (shared.has(text) ? [] : { text, isActive: true })),
-  ...[...enforced].flatMap((text) => (wanted.has(text) ? [] : { text, isActive: false })),
-];
 
 const RULE_FORMAT: PolicyFormat = {
   type: 'rule',

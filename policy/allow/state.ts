@@ -9,16 +9,6 @@ const peerName = z
   .min(0)
   .transform((name) => name as PeerName);
 
-const ruleRecord = z.object({
-  text: z.string(),
-  version: z
-    .int()
-    .min(0)
-    .max(2 ** 48 - 2),
-  isActive: z.boolean(),
-  author: peerName.optional(),
-});
-
 const ip = z.string().transform((text, context) => {
   const address = parseIpOrNull(text);
   if (address === null) context.addIssue('expected an IP address');
@@ -33,7 +23,7 @@ export const staticRecordSchema = z.object({
 });
 export type StaticRecord = z.infer<typeof staticRecordSchema>;
 
-/** The ID of a host key, or null in a network without a password. */
+/** The ID of a host key, or null if the host has no certificate. */
 const keyId = z
   .string()
   .regex(/^[\da-f]{32}$/)
@@ -77,9 +67,7 @@ export type RuleNamesState = z.infer<typeof ruleNamesSchema>;
 export const EMPTY_RULE_NAMES: RuleNamesState = ruleNamesSchema.parse({});
 
 export const allowRulesStateSchema = z.object({
-  /** The rules of a network without a password, including removed ones. See shared-rules.ts. */
-  rules: z.array(ruleRecord).default([]),
-  /** The rules of a network with a password. They are enforced even if `members.json` is lost. */
+  /** The access rules. They are enforced even if `members.json` is lost. */
   signedRules: savedPoliciesSchema,
   ruleNames: ruleNamesSchema.default(EMPTY_RULE_NAMES),
 });

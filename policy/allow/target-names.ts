@@ -39,7 +39,7 @@ export interface PublisherCheck {
 
 export function createPublisherCheck(network: {
   readonly mesh: Pick<Mesh, 'isRemoved' | 'topology'>;
-  readonly authority: Pick<PolicyAuthority, 'members'> | null;
+  readonly authority: Pick<PolicyAuthority, 'members'>;
   readonly isGatewayFor: (host: PeerName, address: Ip) => boolean;
   readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]>;
 }): PublisherCheck {
@@ -47,16 +47,14 @@ export function createPublisherCheck(network: {
   return {
     self: mesh.topology.self.name,
     hasRole: (origin, address) =>
-      // In a network without a password, all hosts are equally trusted.
-      authority === null ||
       authority.members.hasAdminCertificate(origin) ||
       (address !== null && isGatewayFor(origin, address)),
     gatewaysOf: (address) =>
       [...listOffers()]
         .filter(([, lans]) => lans.some((lan) => cidrContains(parseCidr(lan), address)))
         .map(([host]) => host)
-        .filter((host) => authority === null || isGatewayFor(host, address)),
-    keyIdOf: (origin) => authority?.members.store.acceptedKeyOf(origin)?.keyId ?? null,
+        .filter((host) => isGatewayFor(host, address)),
+    keyIdOf: (origin) => authority.members.store.acceptedKeyOf(origin)?.keyId ?? null,
     isRemoved: (origin, keyId) => mesh.isRemoved(origin, keyId),
   };
 }

@@ -17,7 +17,6 @@ import { DnsNameRegistry } from '../../dns/names.js';
 import { isNameServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
 import { LocalDnsZone } from '../../dns/zone-answers.js';
 import { decodeRouteRecord } from '../../host/lan-gateway/route-record.js';
-import { decodeRuleRecords, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 
@@ -185,27 +184,18 @@ const resolvConf: FuzzTarget = {
   },
 };
 
-const rulePages: FuzzTarget = {
-  name: 'rules-and-routes',
+const routeRecords: FuzzTarget = {
+  name: 'routes',
   seeds: [
-    encodeRuleRecords(
-      ['web [db]:53/UDP', '10.0.0.0/8 [fd00::/64]'].map((text) => ({
-        text,
-        version: 7,
-        isActive: true,
-      })),
-    ),
     Buffer.from(
       '{"addresses":["10.32.0.1"],"offers":[{"network":"192.168.1.0/24","rank":1,"site":null,"sameLan":[],"isActive":true,"nic":null,"probeTargets":[]}],"locallyRouted":[],"unreachable":[],"notAccepted":[],"isForwarding":true}',
     ),
   ],
   run(input) {
-    for (const decode of [decodeRuleRecords, decodeRouteRecord]) {
-      try {
-        decode(input);
-      } catch (error) {
-        if (!(error instanceof DecodeError)) throw error;
-      }
+    try {
+      decodeRouteRecord(input);
+    } catch (error) {
+      if (!(error instanceof DecodeError)) throw error;
     }
   },
 };
@@ -215,5 +205,5 @@ export const targets: FuzzTarget[] = [
   gossipTarget(addressSeeds),
   pages,
   resolvConf,
-  rulePages,
+  routeRecords,
 ];

@@ -11,13 +11,12 @@ import { encodeUtf8 } from '../../core/bytes.js';
 import { silentLogger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
-import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { RuleService } from '../../policy/allow/rule-service.js';
 import {
   createRuleSource,
   listSavedRules,
   type RuleSource,
 } from '../../policy/allow/rule-source.js';
-import { encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { allowRulesStateSchema } from '../../policy/allow/state.js';
 import { testEnv } from '../support/env.js';
 import { authorityOf, MemoryState, POLICY_PASSWORD } from '../support/policy-authority.js';
@@ -62,14 +61,14 @@ class Host {
     return problemLines(this.env.health).join('\n');
   }
 
-  start(password: Uint8Array | null, peers: readonly Host[] = []): void {
+  start(password: Uint8Array, peers: readonly Host[] = []): void {
     this.node?.kill();
     this.node = this.#network.addNode({ name: this.#name, channels: [], password });
-    const { mesh, members } = this.node;
-    const authority = members && authorityOf(members, () => mesh.isMembershipSynced());
+    const { mesh } = this.node;
+    const authority = authorityOf(this.members, () => mesh.isMembershipSynced());
     const onChange = (): void => void this.history.add(this.rules);
     this.history.clear();
-    this.source = createRuleSource({ mesh, authority, store: this.store, env: this.env, onChange });
+    this.source = createRuleSource({ authority, store: this.store, env: this.env, onChange });
     onChange();
     this.node.connect(peers.map(({ node }) => node));
   }
@@ -107,16 +106,11 @@ function scenario(
 }
 const BOTH = 'app [db], web [db]';
 
-scenario('a worker cannot change rules, even by publishing unsigned records', (h1, h2, run) => {
+scenario('a worker cannot change rules', (h1, h2, run) => {
   h1.node.input(() => h1.members.prepareRotation().apply());
   run(10);
   assert.throws(() => h2.set('any [db]'), { code: 'not-admin' });
   assert.throws(() => h2.set('web [db]', false), { code: 'not-admin' });
-  const forged = encodeRuleRecords([
-    { text: 'any [db]', version: 2 ** 40, isActive: true },
-    { text: 'web [db]', version: 2 ** 40, isActive: false },
-  ]);
-  h2.node.input(() => h2.node.mesh.records.publish(HOST_RECORD_TYPE.rules, 0, forged));
   run();
   assert.deepEqual([h1.rules, h2.rules, h2.warnings], [BOTH, BOTH, '']);
   assert.equal(h2.source.describeOrigins()['web -> db'], 'added by host1');
@@ -191,14 +185,6 @@ scenario("a host that joins another network adopts that network's rules", (h1, h
   assert.equal(h2.warnings, '');
 });
 
-scenario('rules stay in force when a host loses or gains its password', (_, h2, run) => {
-  for (const password of [null, NEW_PASSWORD]) {
-    h2.start(password);
-    run(5);
-    assert.deepEqual([...h2.history], [BOTH]);
-  }
-});
-
 scenario(
   'an unparsable access rule from a newer release is reported until it is removed',
   (h1, h2, run) => {
@@ -208,5 +194,27 @@ scenario(
       run(5);
       assert.deepEqual([h2.source.hasUnparsableRules, h2.rules], [isActive, BOTH]);
     }
+  },
+);
+
+scenario(
+  'a host with an unparsable rule does not claim to know whether traffic is allowed',
+  (h1, h2, run) => {
+    const env = { ...h2.env, scheduler: { every: () => {} } };
+    const store = new MemoryState(allowRulesStateSchema.parse({}));
+    // An exempt host installs nothing, so it needs no real host dependencies.
+    const service = new RuleService({ exemption: {} } as never, { env, store } as never);
+    const { mesh } = h2.node;
+    const network = {
+      mesh,
+      authority: authorityOf(h2.members, () => true),
+      hasRemoteNames: () => false,
+    };
+    const text = 'web [b] on Mondays';
+    h1.node.input(() => h1.members.setPolicies([{ type: 'rule', text, isActive: true }]));
+    run(5);
+    h2.node.input(() => service.connect(network as never, { names: { table: {} } } as never));
+    const lines = ['unknown: some rules require a newer version; upgrade Weave Net on this host'];
+    assert.deepEqual(service.explain('10.32.0.1', '10.32.0.2', '80'), { allowed: null, lines });
   },
 );

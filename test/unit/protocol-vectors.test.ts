@@ -50,7 +50,6 @@ import {
   decodeMulticastSubscriptions,
   encodeMulticastSubscriptions,
 } from '../../multicast/group-subscriptions.js';
-import { decodeRuleRecords, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { RouterInfoExchange } from '../../router/peers/router-info.js';
 import { loadAesGcmBackend, loadAndTestAegisBackend } from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
@@ -461,9 +460,6 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
       ).bytes,
     };
   },
-  '8.2 rules': ({ rules }) => ({
-    [records.HOST_RECORD_TYPE.rules]: roundTrip(rules, encodeRuleRecords, decodeRuleRecords).bytes,
-  }),
   '8.2 host state': ({ uid, state, absent }) =>
     publishedRecords((store) => {
       const deps = { records: store, uidOf: () => BigInt(uid), nowMs: () => 0, onChange: () => {} };

@@ -25,7 +25,7 @@ test('the threat model lists every control message and gossip channel', () => {
 });
 
 test('the threat model gives the role that each record type requires', () => {
-  const senders = { member: /^member/, admin: /^admin/, 'no-password': /^no host/ };
+  const senders = { member: /^member/, admin: /^admin/ };
   for (const [name, type] of Object.entries(HOST_RECORD_TYPE)) {
     const authority = RECORD_AUTHORITY[name as keyof typeof HOST_RECORD_TYPE];
     assert.match(findRow(`type ${type}:`)?.[1] ?? '', senders[authority], name);

@@ -39,7 +39,6 @@ import { decodeTopology, encodeTopology } from '../../mesh/topology/topology-cod
 import { decodeMulticastSubscriptions } from '../../multicast/group-subscriptions.js';
 import { decodeRuleNameNotices } from '../../policy/allow/name-notices.js';
 import { decodeRuleFault } from '../../policy/allow/rule-faults.js';
-import { decodeRuleBatch, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { formatPolicyText } from '../../router/peers/member-directory.js';
 import { decodeRouterInfo } from '../../router/peers/router-info.js';
 import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
@@ -102,13 +101,6 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
   linkCosts: [
     'mesh/topology/link-costs.ts',
     (s) => decodeLinkCosts(afterHeader(9, withLength(s('outages')))),
-  ],
-  rules: [
-    'policy/allow/shared-rules.ts',
-    (s) =>
-      decodeRuleBatch(
-        encodeRuleRecords([{ text: `${s('web')} [${s('db')}]`, version: 1, isActive: true }]),
-      ),
   ],
   ruleFault: ['policy/allow/rule-faults.ts', (s) => decodeRuleFault(encodeUtf8(s('no-dns')))],
   routes: [

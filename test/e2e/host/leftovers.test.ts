@@ -11,6 +11,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { promisify } from 'node:util';
+import { PASSWORD } from '../../support/e2e.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
@@ -135,7 +136,7 @@ async function launch(
   attach: string,
   kinds: readonly string[],
 ): Promise<readonly string[]> {
-  await machine.weave("launch --no-discovery --password='' --ipalloc-range 10.32.0.0/12");
+  await machine.weave(`launch --no-discovery --password=${PASSWORD} --ipalloc-range 10.32.0.0/12`);
   await machine.weave('setup');
   await machine.weave(attach);
   await machine.weave('allow nobody blue');

@@ -64,7 +64,7 @@ e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
   const args = [...ARGS, '--ipalloc-init', 'consensus=2'];
-  await startMesh(hosts, { args });
+  await startMesh(hosts, { args, password: PASSWORD });
   const db = new VirtualMachine(h1, 'db', 50);
   const [near, far] = [new VirtualMachine(h1, 'near', 1), new VirtualMachine(h2, 'far', 2)];
   const [address, nearAddress, farAddress] = await Promise.all([
@@ -138,7 +138,7 @@ e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t
     'an idle VM keeps its bridge port binding and DNS name across a router restart',
     async () => {
       await h1.stopRouter();
-      await h1.startRouter({ args, peers: [h2.address] });
+      await h1.startRouter({ args, password: PASSWORD, peers: [h2.address] });
       await h1.waitEstablished(h2);
       await ask(near, { type: Type.discover });
       await waitForName(h2, 'db', address);

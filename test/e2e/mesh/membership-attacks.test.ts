@@ -481,15 +481,6 @@ e2e(
       policy(attacker, 'route', `8.0.0.0/8 ${stolen.name} ${attacker.state.keyId}`),
     ]);
     session.publish(changes, relabelRecord(changes, caKey), ...forgeTakeovers(attacker, caKey));
-    // Without a password, rules travel as host records, which a worker can sign.
-    const text = encodeUtf8(OPEN_RULE);
-    const content = new ByteWriter().u48be(Date.now()).u8(1).u8(text.length).bytes(text).finish();
-    const recordType = HOST_RECORD_TYPE.rules;
-    const record = { origin: identity.name, recordType, number: 0, version: Date.now(), content };
-    const signature = signRecord(identity.hostKey, record);
-    for (const payload of encodeSignedRecords([{ ...record, signature }])) {
-      session.gossip('records', payload);
-    }
     await session.sync();
     await database.assertStaysClosed();
     assert.equal(session.caKey, caKey);

@@ -111,10 +111,6 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     const { stdout } = await h1.weave('doctor');
     await shell(h2, `nft 'flush ${chain}'`);
     assert.match(stdout, /FAULT +routes: .*192\.168\.1\.9 did not reply; the cause is unknown/);
-
-    await h1.weaveOk('allow', 'web', `${PRINTER}/32:${IPP}`);
-    await waitForOutput('route', /not probed because access rules block pings/);
-    await h1.weaveOk('allow', '--remove', 'web', `${PRINTER}/32:${IPP}`);
   },
 
   'a host uses a public range only after accepting it, and can decline any route': async (

@@ -1,16 +1,21 @@
 /**
  * Tests that hosts route neither unattached containers into the overlay, nor one overlay subnet to
- * another. The network has no password, so it uses the kernel fast path where that is available.
+ * another. The underlay is trusted, so they use the kernel fast path where that is available.
  * The scenarios build on each other.
  *
  *   containers ── bridges ── [h1] ── underlay ── [h2] ── LAN: printer
  *                    near ────┘                   └──── far
  */
 import assert from 'node:assert/strict';
-import { e2eWithSharedFixture } from '../../support/e2e.js';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
-import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
+import {
+  changeRule,
+  Member,
+  NAMED_KERNEL_ARGS,
+  startNamed,
+} from '../../support/lab/named-hosts.js';
 import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { NamespaceSockets } from '../../support/traffic/station.js';
@@ -73,7 +78,7 @@ async function setUp(lab: Lab) {
     lab.sysctl(host.netns, 'net/ipv6/conf/all/forwarding', '1');
     host.givesGateway = true;
   }
-  await startNamed([h1, h2]);
+  await startNamed([h1, h2], { password: PASSWORD, args: NAMED_KERNEL_ARGS });
   const containers = BRIDGES.map((bridge, index) => addBridge(h1, bridge, index + 1));
   lab.nft(
     h1.netns,

@@ -7,7 +7,7 @@
  * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';
-import { writeFileSync } from 'node:fs';
+import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
@@ -118,7 +118,7 @@ e2e(
   async (lab) => {
     const { hosts } = switchedHosts(lab, 3);
     const [h1, h2, h3] = hosts as [Host, Host, Host];
-    await startNamed([h1, h2]);
+    await startNamed([h1, h2], { password: PASSWORD });
     const db = await Member.attach(h2, ['db'], [PORT]);
     const state = async (): Promise<string> => {
       const script = 'nft list tables | sort; ip -d link show weave | grep -o "nf_call_ip[^ ]* ."';
@@ -143,20 +143,40 @@ e2e(
     await waitFor('the rule', 5000, async () => (await h2.weaveOk('allow')).includes('web -> db'));
     await h1.weaveOk('reset');
     assert.equal((await lab.exec(h1.netns, ['nft', 'list', 'tables'])).stdout, '');
-    await h3.startRouter({ args: [...NAMED_ARGS, '--no-dns'], peers: [h2.address] });
-    const expected = 'web -> db tcp/5432\nNot enforced on: host3 (DNS is disabled)\n';
+    await h3.startRouter({
+      args: [...NAMED_ARGS, '--no-dns'],
+      password: PASSWORD,
+      peers: [h2.address],
+    });
+    const expected =
+      /^web -> db tcp\/5432 \(added by .*\)\nNot enforced on: host3 \(DNS is disabled\)\n/;
     for (const host of [h3, h2]) {
       await waitFor('the rule to reach the new host', 20_000, async () =>
-        (await host.weaveOk('allow')).startsWith(expected),
+        expected.test(await host.weaveOk('allow')),
       );
     }
     assert.match(await h2.weaveOk('status'), /Not enforced: host3/);
+
+    // A host that has lost its password must not start with its targets open.
+    await h2.stopRouter();
+    for (const name of readdirSync(h2.folder)) {
+      if (name.includes('members.json')) rmSync(join(h2.folder, name));
+    }
+    const refused = h2.spawnRouter({ args: NAMED_ARGS });
+    await waitFor('the refusal', 20_000, () =>
+      readFileSync(refused.logPath, 'utf8').includes("'weave reset --force'"),
+    );
+    assert.match(await state(), /weave-rules/);
+
+    await h1.startRouter({ args: NAMED_ARGS });
+    assert.match((await h1.weave('allow', 'web', 'db')).stderr, /need a network password/);
+    assert.match((await h1.weave('allow')).stderr, /need a network password/);
   },
 );
 
 e2e('allow rules apply to a VM that starts while the router is down', [], async (lab) => {
   const [host] = switchedHosts(lab, 1).hosts as [Host];
-  await startNamed([host]);
+  await startNamed([host], { password: PASSWORD });
   const [web, attacker] = [await Member.attach(host, ['web']), await Member.attach(host, ['evil'])];
   const machine = new VirtualMachine(host, 'vm', 1);
   const db = new NamespaceSockets(lab, machine.netns, [PORT], 'eth0');
@@ -186,7 +206,7 @@ e2e('allow rules apply to a VM that starts while the router is down', [], async 
 
 e2e('allow rules coexist with other tools that change the firewall', [], async (lab, t) => {
   const [host] = switchedHosts(lab, 1).hosts as [Host];
-  await startNamed([host]);
+  await startNamed([host], { password: PASSWORD });
   const [db, other] = [
     await Member.attach(host, ['db'], [PORT]),
     await Member.attach(host, ['other'], [PORT]),

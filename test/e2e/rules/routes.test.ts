@@ -53,13 +53,9 @@ e2eOnBothPaths(
 
     await h1.weaveOk('route', 'add', LAN);
     await h2.weaveOk('route', 'add', LAN);
-    // The kernel data path runs without a password, so its routes need no approval.
-    const approvals = lab.kernelForwards
-      ? ''
-      : '  host1 was approved by host1.\n  host2 was approved by host2.\n';
     const expected =
       `${LAN} is routed through host1, falling back to host2.\n` +
-      approvals +
+      '  host1 was approved by host1.\n  host2 was approved by host2.\n' +
       `  host4 uses its own route to ${LAN} instead.\nOn this host:\n`;
     await waitFor('the route list', 15_000, async () =>
       (await h3.weaveOk('route')).startsWith(expected),
@@ -77,6 +73,9 @@ e2eOnBothPaths(
       async () => !(await app.reaches(PRINTER, IPP)),
     );
     assert.equal(await print(web, printer), '192.168.1.1');
+    await waitFor('the skipped probe', 20_000, async () =>
+      (await h3.weaveOk('route')).includes('not probed because access rules block pings'),
+    );
     await changeRule(h3, `web printer:${IPP}`, 'remove');
 
     await h1.stopRouter('SIGKILL');

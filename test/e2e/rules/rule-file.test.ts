@@ -75,12 +75,12 @@ e2e(
 );
 
 e2e(
-  'access rules that have no effect are reported, and rule changes are logged even in an unencrypted network',
+  'access rules that have no effect are reported, and rule changes are logged',
   [],
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2);
     const [h1, h2] = hosts as [Host, Host];
-    await startNamed(hosts);
+    await startNamed(hosts, { password: PASSWORD });
     await Member.attach(h1, ['web']);
     const db = await Member.attach(h2, ['db']);
     const printer = lab.addNetns('printer');

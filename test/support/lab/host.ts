@@ -154,7 +154,7 @@ export class Host {
 
   /** Starts the router without waiting for it. */
   spawnRouter(given: RouterOptions = {}): BackgroundProcess {
-    const options = this.lab.kernelForwards ? withoutPassword(given) : given;
+    const options = this.lab.kernelForwards ? withoutEncryption(given) : given;
     this.router = this.lab.start(this.netns, this.kind.argv(this, options), {
       label: this.label,
       cwd: this.folder,
@@ -336,6 +336,8 @@ export class Host {
   }
 }
 
-function withoutPassword({ password: _, ...options }: RouterOptions): RouterOptions {
-  return options;
+/** Drops the password, unless the options already exempt the underlay from encryption. */
+function withoutEncryption(options: RouterOptions): RouterOptions {
+  const { password: _, ...others } = options;
+  return options.args?.includes('--trusted-subnets') ? options : others;
 }

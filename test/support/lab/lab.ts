@@ -59,7 +59,8 @@ export class Lab {
   /** Temporary directory that is removed when the lab closes. */
   readonly folder: string;
   /**
-   * Whether routers use the kernel data path. If so, any password that the test sets is ignored.
+   * Whether routers use the kernel data path. If so, a password is ignored unless the test
+   * also sets `--trusted-subnets`.
    */
   kernelForwards = false;
   /** Whether routers run their DNS server. */

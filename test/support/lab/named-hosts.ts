@@ -8,9 +8,13 @@ import { NamespaceSockets } from '../traffic/station.js';
 import { waitFor } from '../wait.js';
 import type { Host, RouterOptions } from './host.js';
 import type { Lab } from './lab.js';
+import { NEAR_SUBNETS } from './underlay.js';
 import { Workload } from './workload.js';
 
 export const NAMED_ARGS = ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'];
+
+/** Lets a network with a password, which access rules need, use the kernel data path. */
+export const NAMED_KERNEL_ARGS = [...NAMED_ARGS, '--trusted-subnets', NEAR_SUBNETS];
 
 /** A workload or a host on the overlay. */
 export class Member extends NamespaceSockets {
@@ -46,7 +50,8 @@ export async function startNamed(
   hosts: readonly Host[],
   options: RouterOptions = {},
 ): Promise<void> {
-  await startMesh(hosts, { args: NAMED_ARGS, ...options });
+  const args = hosts[0]?.lab.kernelForwards ? NAMED_KERNEL_ARGS : NAMED_ARGS;
+  await startMesh(hosts, { args, ...options });
   for (const host of hosts) {
     await waitFor('names of all hosts', 20_000, async () => {
       const status = await host.weaveOk('status');

@@ -237,8 +237,9 @@ test('the preview of a removal lists the source names that stay reserved for the
 });
 
 test('the preview of a removal says that a host that enforces no rules cannot list the names', async () => {
-  const rules = [{ text: formatCanonicalRule(parseRule('web', 'db')), version: 1, isActive: true }];
-  const store = new MemoryState(allowRulesStateSchema.parse({ rules }));
+  const text = formatCanonicalRule(parseRule('web', 'db'));
+  const signedRules = { caKey: null, entries: [{ text, author: 1, version: 1, status: 'signed' }] };
+  const store = new MemoryState(allowRulesStateSchema.parse({ signedRules }));
   const hostDeps = { nft: { watch: () => null, listChains: () => [] }, netns: {} };
   const service = new RuleService(
     { bridge: 'weave', dnsPort: null, exemption: createRuleFault('kubernetes') },

@@ -41,7 +41,6 @@ test('the state store starts empty and restores saved state when reopened', asyn
     configuredTargets: [],
     exposures: null,
     externalPorts: [],
-    rules: [],
     routeApprovals: { caKey: null, entries: [] },
     signedRules: { caKey: null, entries: [] },
     ruleNames: {
