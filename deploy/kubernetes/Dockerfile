@@ -3,7 +3,7 @@ FROM node:24-bookworm-slim AS build
 WORKDIR /src
 COPY package.json package-lock.json .npmrc tsconfig.json ./
 RUN npm ci
-# Build the AEGIS-256 library.
+# Build the AEGIS-256 library. `npm run build` needs the compiler too, for /w/w.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev python3-pip
 COPY deploy/package/libaegis.sh ./
 RUN mkdir dist && sh libaegis.sh dist

@@ -12,7 +12,7 @@ import { parseProgramOptions } from '../../core/io/program-options.js';
 import { NODE_VERSION } from './executables.js';
 import { writeSbomAndLicences } from './inventory.js';
 import { stripNativeCode } from './native-code.js';
-import { copyRuntimeFiles } from './node-programs.js';
+import { assertWaitProgramBuilt, copyRuntimeFiles } from './node-programs.js';
 import { fetchPackage } from './npm-package.js';
 
 const root = fileURLToPath(new URL('../../..', import.meta.url));
@@ -20,6 +20,7 @@ const { out } = parseProgramOptions({
   options: { out: { type: 'string', default: join(root, 'dist-packages/image') } },
 }).values;
 const architecture = process.arch === 'arm64' ? 'arm64' : 'x64';
+assertWaitProgramBuilt(root, architecture);
 const cache = join(root, 'dist-packages/runtimes');
 const node = fetchPackage(`node-linux-${architecture}@${NODE_VERSION}`, cache);
 

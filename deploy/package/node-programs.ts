@@ -88,16 +88,27 @@ function copyPackage(from: string, to: string, architecture: Architecture): void
 export function copyRuntimeFiles(root: string, lib: string, architecture: Architecture): void {
   copyFileSync(join(root, 'package.json'), join(lib, 'package.json'));
   const dist = join(root, 'dist');
-  const others = `aegis/${architecture === 'x64' ? 'arm64' : 'x64'}.so`;
+  const other = architecture === 'x64' ? 'arm64' : 'x64';
+  const foreign = [`aegis/${other}.so`, `wait/${other}`];
+  const isNeeded = (path: string): boolean => !FOR_DEVELOPERS.test(path) && !foreign.includes(path);
   cpSync(dist, join(lib, 'dist'), {
     recursive: true,
-    filter: (source) => !FOR_DEVELOPERS.test(relative(dist, source)) && !source.endsWith(others),
+    filter: (source) => isNeeded(relative(dist, source)),
   });
   for (const needed of neededPackages(root)) {
     const [from, to] = [join(root, needed), join(lib, needed)];
     if (IN_DASHBOARD_BUNDLE.test(needed)) cpSync(join(from, 'LICENSE'), join(to, 'LICENSE'));
     else copyPackage(from, to, architecture);
   }
+}
+
+/** Throws unless `/w/w` has been compiled, because a package's user could not build it later. */
+export function assertWaitProgramBuilt(root: string, architecture: Architecture): void {
+  const directory = join(root, 'dist/wait', architecture);
+  if (['wait', 'no-wait'].every((name) => existsSync(join(directory, name)))) return;
+  throw new Error(
+    `/w/w has not been built; install gcc for ${architecture}, and run 'npm run build'`,
+  );
 }
 
 /**
@@ -128,6 +139,7 @@ export function buildNodePrograms(
   architecture: Architecture,
   cache: string,
 ): void {
+  assertWaitProgramBuilt(root, architecture);
   const directory = join(out, `weave-linux-${architecture}`);
   rmSync(directory, { recursive: true, force: true });
   const lib = join(directory, 'lib');

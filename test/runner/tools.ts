@@ -42,6 +42,9 @@ const STATIC_BUSYBOX = {
   '/var/lib/dpkg/info/busybox-static.list': 'busybox-static',
 };
 
+/** The Docker API proxy and the packages need `/w/w`, which the build compiles from C. */
+const C_COMPILER = { gcc: 'gcc', '/usr/include/string.h': 'libc6-dev' };
+
 export const TOOLS: Readonly<Record<string, Tool>> = {
   busybox: small({ busybox: 'busybox-static' }),
   conntrack: small({ conntrack: 'conntrack' }),
@@ -61,7 +64,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   // source.
   aegis: large({}),
   'apt-ftparchive': large({ 'apt-ftparchive': 'apt-utils' }),
-  binutils: large({ strip: 'binutils' }),
+  binutils: large({ strip: 'binutils', ...C_COMPILER }),
   chromium: large({ chromium: 'chromium' }),
   'cni-plugins': large(CNI_PLUGINS),
   createrepo_c: large({ createrepo_c: 'createrepo-c' }),
@@ -77,6 +80,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   dnf: large({ dnf: 'dnf' }),
   dnsmasq: large({ dnsmasq: 'dnsmasq-base' }),
   fish: large({ fish: 'fish' }),
+  gcc: large(C_COMPILER),
   gpg: large({ gpg: 'gpg', 'gpg-agent': 'gpg-agent' }),
   gstreamer: large({
     'gst-launch-1.0': 'gstreamer1.0-tools',
@@ -107,7 +111,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   wireguard: large({ 'wg-quick': 'wireguard-tools', 'wireguard-go': 'wireguard-go' }),
   zsh: large({ zsh: 'zsh' }),
 
-  docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX }),
+  docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX, ...C_COMPILER }),
   'docker-compose': service({ 'docker-compose': 'docker-compose' }),
   firewalld: service({ firewalld: 'firewalld', 'dbus-daemon': 'dbus-daemon' }),
   // test/support/cluster/programs.ts downloads Kubernetes itself.

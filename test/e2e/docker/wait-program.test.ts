@@ -1,11 +1,16 @@
-/** Runs the generated wait program natively, and under qemu-user for the other architecture. */
+/**
+ * Runs the wait program natively, and under qemu-user for the other architecture.
+ *
+ * @tools cross-compiler gcc qemu-aarch64
+ */
 import assert from 'node:assert/strict';
-import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { buildWaitProgram } from '../../../docker/wait/wait-program.js';
+import {
+  getWaitBuildDirectory,
+  getWaitMountSource,
+  installWaitProgram,
+} from '../../../docker/wait/install.js';
 import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
 import { run } from '../../support/shell.js';
 
 /** Starts the given command, then creates the interface, and finally sets its NOTRAILERS flag. */
@@ -25,18 +30,21 @@ for (const [architecture, qemu] of [
       const emulator =
         architecture === process.arch ? [] : [(await run(['which', qemu])).stdout.trim()];
       if (emulator[0] === '') return t.skip(`needs ${qemu}`);
-      const [{ folder }] = switchedHosts(lab, 1).hosts as [Host];
-      const install = (waits: boolean): string[] => {
-        const path = join(folder, `w-${waits}`);
-        writeFileSync(path, buildWaitProgram(architecture, waits), { mode: 0o755 });
-        return [...emulator, path];
-      };
-      const command = [...install(true), 'grep', 'SigBlk', '/proc/self/status'];
+      const built = getWaitBuildDirectory(architecture);
+      const compiler =
+        architecture === process.arch ? 'gcc' : `${qemu.slice('qemu-'.length)}-linux-gnu-gcc`;
+      if ((await run(['which', compiler])).code !== 0) return t.skip(`needs ${compiler}`);
+      await installWaitProgram(lab.folder, built);
+      const commandFor = (waits: boolean): string[] => [
+        ...emulator,
+        join(getWaitMountSource(lab.folder, waits), 'w'),
+      ];
+      const command = [...commandFor(true), 'grep', 'SigBlk', '/proc/self/status'];
       const waited = await run(['unshare', '-n', 'sh', '-c', SCENARIO, 'sh', ...command]);
       assert.match(waited.stdout, /^ready\nSigBlk:\t0+\n$/);
 
       const immediate = ['env', '-C', '/bin', '-i', 'PATHS=x', 'a.b=c'];
-      const program = install(false);
+      const program = commandFor(false);
       const cases: [path: string, args: string[], code: number, output: string][] = [
         ['/none:/etc/passwd:/usr/bin', ['printenv', 'a.b'], 0, 'c'],
         ['/none:', ['echo', 'a b', '', 'c'], 0, 'a b  c'],
@@ -44,6 +52,12 @@ for (const [architecture, qemu] of [
         ['/none', ['echo'], 127, 'exec: "echo": executable file not found in $PATH'],
         ['/bin', ['/none'], 127, 'exec: "/none": no such file or directory'],
         ['/bin', ['/etc'], 126, 'exec: "/etc": permission denied'],
+        [
+          '/'.repeat(5000),
+          ['echo'],
+          126,
+          'exec: "echo": cannot execute the file; check its format and architecture',
+        ],
         ['/bin', [], 127, 'No command specified'],
       ];
       for (const [path, args, code, output] of cases) {

@@ -1,10 +1,11 @@
-/** Tests the permissions of the Docker API proxy socket. */
+/** Tests the permissions of the Docker API proxy socket, and the installation of `/w/w`. */
 import assert from 'node:assert/strict';
 import { chmodSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { DockerProxyService } from '../../../docker/proxy-service.js';
+import { installWaitProgram } from '../../../docker/wait/install.js';
 import { testEnv } from '../../support/env.js';
 
 test("the proxy socket copies the Docker socket's permissions when Docker starts after the router", async (t) => {
@@ -30,4 +31,11 @@ test("the proxy socket copies the Docker socket's permissions when Docker starts
   chmodSync(engine, 0o660);
   service.copyEngineSocketPermissions();
   assert.equal(mode(), 0o660);
+});
+
+test('if the wait program has not been built, the error says how to build it', async () => {
+  await assert.rejects(installWaitProgram('/none/target', '/none/build'), {
+    code: 'wait-program-missing',
+    message: /install gcc .* run 'npm run build' in \//,
+  });
 });
