@@ -35,11 +35,6 @@ const TCA_BPF = { fd: 6, name: 7, flags: 8, id: 11 } as const;
 const DIRECT_ACTION = 1;
 /** The `tcm_info` value for priority 1 and all protocols (ETH_P_ALL in network byte order). */
 const ALL_PROTOCOLS_INFO = (1 << 16) | 0x0300;
-/**
- * The `tcm_info` value for a tc filter that never matches: it has priority 1 and the reserved
- * EtherType 0xffff.
- */
-const NO_PROTOCOL_INFO = (1 << 16) | 0xffff;
 const ROOT_PARENT = 0xffff_ffff;
 const TBF_HANDLE = 0x1_0000;
 const TCA_TBF = { parameters: 1, rate64: 4, burst: 6 } as const;
@@ -72,8 +67,7 @@ interface LoadedProgram {
 }
 
 /**
- * Attaches a program, atomically replacing the previous one. Returns true if it was attached with
- * TCX, or false if it is a tc filter.
+ * Attaches a program, atomically replacing the previous one. Uses TCX if the kernel supports it.
  * @param device The interface index.
  * @throws {SysError} `ENODEV` if the interface does not exist. If the kernel lacks clsact or
  *   cls_bpf, the code is `EOPNOTSUPP` or `ENOENT`.
@@ -82,48 +76,27 @@ export function attachProgram(
   device: number,
   direction: TcDirection,
   program: LoadedProgram,
-): boolean {
-  const usesTcx = attachTcx(device, direction, program);
+): void {
   // If the program was attached with TCX, remove any tc filter of the same name that a previous
   // router process left behind. Otherwise, fall back to a tc filter.
-  if (usesTcx) detachFilter(device, direction, program.name);
+  if (attachTcx(device, direction, program)) detachFilter(device, direction, program.name);
   else attachFilter(device, direction, program);
-  return usesTcx;
 }
 
-/**
- * Attaches an eBPF program as a classic tc filter, even if the kernel supports TCX. Use this
- * function for programs that any version of the router must be able to remove.
- */
+/** Attaches an eBPF program as a classic tc filter, even if the kernel supports TCX. */
 export function attachFilter(device: number, direction: TcDirection, program: LoadedProgram): void {
-  putFilter(device, direction, program, ALL_PROTOCOLS_INFO);
-}
-
-/**
- * Installs a placeholder tc filter that makes later `attachFilter` calls on this interface and
- * direction fail with `EINVAL`. This works because the kernel rejects a filter whose priority is
- * already in use for a different EtherType.
- * @param fd The descriptor of any loaded eBPF program.
- */
-export function installPlaceholderTcFilter(
-  device: number,
-  direction: TcDirection,
-  fd: number,
-): void {
-  putFilter(device, direction, { fd, name: 'none' }, NO_PROTOCOL_INFO);
-}
-
-function putFilter(
-  device: number,
-  direction: TcDirection,
-  program: LoadedProgram,
-  kind: number,
-): void {
   const socket = new Netlink(NETLINK_ROUTE);
   try {
     addClsact(socket, device);
     const flags = CHANGE | NLM_F_CREATE;
-    const writer = message(RTM_NEWTFILTER, flags, device, HANDLE, PARENTS[direction], kind)
+    const writer = message(
+      RTM_NEWTFILTER,
+      flags,
+      device,
+      HANDLE,
+      PARENTS[direction],
+      ALL_PROTOCOLS_INFO,
+    )
       .attributeText(TCA_KIND, 'bpf')
       .nest(TCA_OPTIONS, (options) =>
         options

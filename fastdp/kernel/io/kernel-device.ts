@@ -10,10 +10,8 @@ import { Errno, libc, sysError } from '../../../sys/libc.js';
 import { hasErrno } from '../../../sys/netlink/netlink.js';
 import { type NetlinkLink, RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 import {
-  attachFilter,
   attachProgram,
   detachProgram,
-  installPlaceholderTcFilter,
   listAttachedPrograms,
   type TcDirection,
 } from '../../../sys/netlink/traffic-control.js';
@@ -170,16 +168,7 @@ export class VxlanFastPathDevice {
     const attach = (device: number, direction: TcDirection, name: string, code: Uint8Array) => {
       const program = BpfProgram.load(name, code);
       try {
-        if (device === tap) {
-          // Use a tc filter on the TAP device, so that Weave Net versions without TCX support can
-          // still detach the program.
-          attachFilter(device, direction, program);
-        } else if (attachProgram(device, direction, program)) {
-          // The program was attached with TCX, which older Weave Net versions cannot see. Block tc
-          // filters on the device, so that after a downgrade the older version has to recreate the
-          // device instead of reusing it.
-          installPlaceholderTcFilter(device, direction, program.fd);
-        }
+        attachProgram(device, direction, program);
       } finally {
         program.close();
       }

@@ -29,16 +29,13 @@ import { BpfMacAddressMap } from '../../../../fastdp/kernel/io/mac-map.js';
 import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
 import type { VxlanPeerRoute } from '../../../../fastdp/kernel/kernel-paths.js';
 import { ANY_VNI, makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
-import { BpfProgram } from '../../../../sys/bpf/bpf.js';
-import { BpfAssembler } from '../../../../sys/bpf/bpf-assembler.js';
-import { listTcxPrograms } from '../../../../sys/bpf/tcx.js';
 import { hasTxChecksumOffload } from '../../../../sys/ethernet/ethtool.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { Tap } from '../../../../sys/ethernet/tap.js';
 import { libc } from '../../../../sys/libc.js';
 import { NativeMemory } from '../../../../sys/memory.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
-import { attachFilter, detachProgram, TcVerdict } from '../../../../sys/netlink/traffic-control.js';
+import { detachProgram } from '../../../../sys/netlink/traffic-control.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { requireBpf, requireTool, requireTun } from '../../../support/requirements.js';
 import {
@@ -457,21 +454,6 @@ test('the VXLAN device, eBPF programs and eBPF maps stay in the kernel across a 
     removeVxlanDevice('vethwe-vxlan', 'vethwe-tap');
   });
   assert.throws(() => a.host.ip('link', 'show', 'vethwe-vxlan'));
-});
-
-test('an older router that supports only tc filters cannot reuse a device with tcx-attached eBPF programs', (t) => {
-  if (!requireTun(t) || !requireBpf(t)) return;
-  const { host, device } = addSide(t, 'a', 1);
-  withNetns(host.path, () => {
-    if (listTcxPrograms(device.index, 'out').length === 0) return t.skip('needs Linux 6.6');
-    const code = new BpfAssembler().set(0, TcVerdict.pass).exit().assemble();
-    const program = BpfProgram.load('weave_out', code);
-    t.after(() => program.close());
-    assert.throws(() => attachFilter(device.index, 'out', program), /EINVAL/);
-    // An older version could not detach a tcx program from the TAP device, and would lose every
-    // frame it writes.
-    assert.deepEqual(listTcxPrograms(libc.ifNameToIndex('vethwe-tap'), 'in'), []);
-  });
 });
 
 test('repair() reattaches detached eBPF programs and restores the device MTU', (t) => {
