@@ -13,8 +13,8 @@
 import { errorCode } from '../../core/errors.js';
 import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
 import { createUnderlayPath } from '../../core/socket-address.js';
-import { addBridge, addBridgePort, setLinkUp } from '../../sys/ethernet/link.js';
 import { NativeMemory } from '../../sys/memory.js';
+import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../sys/netns.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
@@ -79,8 +79,18 @@ function untested(error: unknown): string {
   return `self-test could not be run (${errorCode(error)})`;
 }
 
+/** Runs `action` with a netlink socket in the test's namespace. */
+function withNetlink(action: (netlink: RouteNetlink) => void): void {
+  const netlink = new RouteNetlink();
+  try {
+    action(netlink);
+  } finally {
+    netlink.close();
+  }
+}
+
 function testUdp(offloads: OffloadStateTracker): void {
-  setLinkUp('lo');
+  withNetlink((netlink) => netlink.setUp(netlink.link('lo').index));
   for (const address of LOOPBACKS.filter(isUsable)) {
     verifyUdpOffloads(offloads, {
       cut: (sent) => exchangeDatagrams(address, sent, true, false),
@@ -142,18 +152,26 @@ function exchangeDatagrams(
 
 function testTap(offloads: OffloadStateTracker, devices: TapDevice[]): void {
   if (!offloads.enabled('tap-checksum')) return;
-  addBridge(BRIDGE);
+  const ports: string[] = [];
   const open = (name: string, deviceOffloads: OffloadStateTracker): TapDevice => {
     const device = new TapDevice({ name, persist: false, offloads: deviceOffloads }, () => {});
     devices.push(device);
-    addBridgePort(BRIDGE, name);
-    setLinkUp(name);
+    ports.push(name);
     return device;
   };
   const writer = open('wtest-writer', new OffloadStateTracker());
   const plain = open('wtest-plain', new OffloadStateTracker(['tap-checksum']));
   const segmenting = open('wtest-cutting', new OffloadStateTracker());
-  setLinkUp(BRIDGE);
+  withNetlink((netlink) => {
+    netlink.addBridge({ name: BRIDGE, mac: '02:00:00:00:ff:ff', mtu: 1500 });
+    const bridge = netlink.link(BRIDGE).index;
+    for (const name of ports) {
+      const { index } = netlink.link(name);
+      netlink.setMaster(index, bridge);
+      netlink.setUp(index);
+    }
+    netlink.setUp(bridge);
+  });
   // Sends frames through the bridge and returns the frames that `reader` receives. The bridge
   // floods frames to both reading devices, so frames left over from the previous call are discarded
   // first.

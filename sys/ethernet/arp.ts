@@ -4,7 +4,7 @@
  * Source: packet(7), RFC 5227 section 3.
  */
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
-import { createIfreq, runInterfaceIoctl } from './link.js';
+import { createIfreq, runInterfaceIoctl } from './interface-ioctl.js';
 import { sendFrame } from './packet-socket.js';
 
 const SIOCGIFHWADDR = 0x8927;

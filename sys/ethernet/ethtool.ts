@@ -4,7 +4,7 @@
  */
 
 import { NativeMemory } from '../memory.js';
-import { createIfreq, runInterfaceIoctl } from './link.js';
+import { createIfreq, runInterfaceIoctl } from './interface-ioctl.js';
 
 const SIOCETHTOOL = 0x8946;
 const GET_DRIVER = 0x3;

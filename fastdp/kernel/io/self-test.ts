@@ -6,10 +6,10 @@
 import { errorText } from '../../../core/errors.js';
 import { parseIp } from '../../../core/ip.js';
 import { silentLogger } from '../../../core/log.js';
-import { setLinkUp } from '../../../sys/ethernet/link.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { Tap } from '../../../sys/ethernet/tap.js';
 import { NativeMemory } from '../../../sys/memory.js';
+import { RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../map-layout.js';
@@ -40,10 +40,14 @@ export function testKernelForwarding(): string | null {
 }
 
 function test(): string | null {
-  setLinkUp('lo');
   const tap = Tap.open({ name: TAP });
   try {
-    setLinkUp(TAP);
+    const netlink = new RouteNetlink();
+    try {
+      for (const name of ['lo', TAP]) netlink.setUp(netlink.link(name).index);
+    } finally {
+      netlink.close();
+    }
     const options = { name: VXLAN, port: PORT, tapName: TAP, mayAdopt: false };
     const device = VxlanFastPathDevice.open(options, silentLogger);
     try {

@@ -1,0 +1,31 @@
+/** Runs the interface ioctls that arp.ts and ethtool.ts need. Source: netdevice(7). */
+import { checkSyscall, libc } from '../libc.js';
+import { NativeMemory } from '../memory.js';
+import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket.js';
+
+/** Size of `struct ifreq`: the interface name followed by a request-specific union. */
+const IFREQ_BYTES = 40;
+
+/** Allocates a `struct ifreq` for the named interface. */
+export function createIfreq(name: string): NativeMemory {
+  const request = new NativeMemory(IFREQ_BYTES);
+  request.setText(0, name);
+  return request;
+}
+
+/**
+ * Runs an interface ioctl on a temporary socket.
+ * @param operation Describes the operation in the SysError that is thrown on failure.
+ */
+export function runInterfaceIoctl(
+  request: number,
+  argument: NativeMemory,
+  operation: string,
+): void {
+  const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
+  try {
+    checkSyscall(libc.ioctl(fd, request, argument.address), 'ioctl', operation);
+  } finally {
+    libc.close(fd);
+  }
+}
