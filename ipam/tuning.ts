@@ -1,8 +1,5 @@
-/**
- * Timeouts and sizes that the IPAM protocol leaves to the implementation. `LEGACY_IPAM_TUNING` has
- * the values that Weave Net 2 uses. Tests need those values to replay recordings of Weave Net 2.
- */
-import { PEER_LEAVE_VERSION_INCREMENT, TAKEOVER_VERSION_INCREMENT } from './ring/ring.js';
+/** Timeouts and sizes that the IPAM protocol leaves to the implementation. */
+import { TAKEOVER_VERSION_INCREMENT } from './ring/ring.js';
 import {
   type RingConflict,
   type RingConflictResolution,
@@ -73,18 +70,6 @@ export const DEFAULT_IPAM_TUNING: IpamTuning = {
   restingAddresses: 1024,
   claimBlockSize: 16,
   takeOverIncrement: TAKEOVER_VERSION_INCREMENT,
-  resolve: resolveRingConflictBetweenV3Peers,
-};
-
-export const LEGACY_IPAM_TUNING: IpamTuning = {
-  ...DEFAULT_IPAM_TUNING,
-  freeReportMs: 0,
-  startHoldMs: 0,
-  stallHoldMs: 0,
-  handshakeEnabled: false,
-  restingAddresses: 0,
-  claimBlockSize: 1,
-  takeOverIncrement: PEER_LEAVE_VERSION_INCREMENT,
   resolve: resolveRingConflictBetweenV3Peers,
 };
 

@@ -15,7 +15,8 @@ import type {
   IpamResult,
   IpamSnapshot,
 } from '../../../ipam/interfaces.js';
-import { DEFAULT_IPAM_TUNING, type IpamTuning, LEGACY_IPAM_TUNING } from '../../../ipam/tuning.js';
+import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
+import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
 import type { HostKeys } from './host-keys.js';
 import { toLegacyIpamMessage } from './ipam-legacy.js';
 import { SeededRandom } from './seeded-random.js';

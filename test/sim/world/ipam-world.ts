@@ -13,7 +13,8 @@ import {
   type IpamGossipState,
 } from '../../../ipam/peers/codec.js';
 import { cidrToRange } from '../../../ipam/space/range.js';
-import { DEFAULT_IPAM_TUNING, type IpamTuning, LEGACY_IPAM_TUNING } from '../../../ipam/tuning.js';
+import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
+import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
 import { EventQueue } from './event-queue.js';
 import type { HostKeys } from './host-keys.js';
 import { IpamInvariantChecker } from './ipam-contacts.js';

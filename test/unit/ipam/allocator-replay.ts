@@ -18,9 +18,9 @@ import {
   encodeIpamState,
   encodeIpamUnicast,
 } from '../../../ipam/peers/codec.js';
-import { LEGACY_IPAM_TUNING } from '../../../ipam/tuning.js';
 import { WorkloadRegistry } from '../../../workloads/registry/workload-registry.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
+import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
 import { type RangeVector, type RingVector, rangeFromVector } from './ring/ring-vectors.js';
 import {
   type GossipStateVector,

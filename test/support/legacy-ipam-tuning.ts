@@ -1,0 +1,14 @@
+/** The IPAM tuning of Weave Net 2, for simulating its peers and replaying its recordings. */
+import { PEER_LEAVE_VERSION_INCREMENT } from '../../ipam/ring/ring.js';
+import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../ipam/tuning.js';
+
+export const LEGACY_IPAM_TUNING: IpamTuning = {
+  ...DEFAULT_IPAM_TUNING,
+  freeReportMs: 0,
+  startHoldMs: 0,
+  stallHoldMs: 0,
+  handshakeEnabled: false,
+  restingAddresses: 0,
+  claimBlockSize: 1,
+  takeOverIncrement: PEER_LEAVE_VERSION_INCREMENT,
+};
