@@ -38,7 +38,11 @@ import { createLanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
 import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import { createMulticastFeature } from '../multicast/index.js';
-import { assertNoSavedRules, createAllowRulesFeature } from '../policy/allow/index.js';
+import {
+  assertNoSavedRules,
+  createRuleEnforcement,
+  startAllowRulesFeature,
+} from '../policy/allow/index.js';
 import { createNetworkPolicyFeature } from '../policy/network-policy/index.js';
 import { loadEd25519Backend } from '../sys/crypto/ed25519.js';
 import {
@@ -139,8 +143,8 @@ export class RouterInstance {
   ): Promise<HostNetworkingComponents> {
     const { config, env, store } = this.context;
     const { name, host, hostDeps } = found;
-    const rules = createAllowRulesFeature(config, { env, store, host, hostDeps });
-    this.#use('allow rules', rules);
+    const rules = createRuleEnforcement(config, { env, store, host, hostDeps });
+    this.#use('rule enforcement', rules);
     const preload = async (): Promise<void> => {
       await preloadWorkloadModules(config);
       await preloadDockerModules(config);
@@ -224,19 +228,25 @@ export class RouterInstance {
     const membership = startMembership(this.context, peers, {
       ipam,
       nodeOf,
-      describeEndingNames: rules.describeRemoval,
+      describeEndingNames: (hosts) => allow.describeRemoval(hosts),
       ...(kubernetes && { storeInSecret: kubernetes.storeNewPassword.bind(kubernetes) }),
     });
     this.#use('membership', membership);
 
     const nickname = (): string => mesh.topology.self.nickname;
-    const residents = names && { names, workloads: workloads.workloads.registry, vms, nickname };
+    const identities = names && { names, workloads: workloads.workloads.registry, vms, nickname };
     const { isGatewayFor, listOffers, listRouted } = lans;
     const networks = { isGatewayFor, listOffers, listRouted, range: config.ipam?.universe ?? null };
-    rules.connect(
-      authority && { mesh, authority, ...networks, hasRemoteNames: isSynced },
-      residents,
-    );
+    const allow = startAllowRulesFeature({
+      ...shared,
+      ...networks,
+      mesh,
+      authority,
+      identities,
+      enforcement: rules,
+      hasRemoteNames: isSynced,
+    });
+    this.#use('allow rules', allow);
     return { ...parts, peers, multicast, roundTrips, lans, exitNode, workloads, membership };
   }
 

@@ -7,7 +7,7 @@ import type { ExitNodeFeature } from '../host/exit-node/index.js';
 import type { HostFeature } from '../host/index.js';
 import type { LanGateway } from '../host/lan-gateway/index.js';
 import type { MulticastFeature } from '../multicast/index.js';
-import type { AllowRulesFeature } from '../policy/allow/index.js';
+import type { RuleEnforcement } from '../policy/allow/index.js';
 import type { NetworkPolicyFeature } from '../policy/network-policy/index.js';
 import type { WorkloadsFeature } from '../workloads/index.js';
 import type { DataPlaneFeature } from './data-plane/index.js';
@@ -34,7 +34,7 @@ export interface RunningComponents {
  */
 export interface HostNetworkingComponents {
   readonly found: HostFeature;
-  readonly rules: AllowRulesFeature;
+  readonly rules: RuleEnforcement;
   readonly dataPlane: DataPlaneFeature;
   /**
    * Whether the nftables rules of the previous router process are still installed. If they are,

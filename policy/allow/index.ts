@@ -1,11 +1,27 @@
 /** The entry point of `weave allow`: access rules between named workloads and hosts. */
 import type { RouterFeature } from '../../api/feature.js';
-import { WeaveError } from '../../core/errors.js';
+import { RequestError, WeaveError } from '../../core/errors.js';
+import type { Ip } from '../../core/ip.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import type { KnownTargetsDeps } from './known-targets.js';
 import { createAllowRuleRoutes } from './routes.js';
+import { RuleCommands } from './rule-commands.js';
+import { RuleDiagnostics } from './rule-diagnostics.js';
+import {
+  type EnforcementNetwork,
+  RuleEnforcement,
+  type RuleEnforcementDeps,
+} from './rule-enforcement.js';
+import { RuleFaultExchange } from './rule-fault-exchange.js';
 import { createRuleFault, type RuleFault } from './rule-faults.js';
-import { RuleService, type RuleServiceDeps } from './rule-service.js';
-import { listSavedRules } from './rule-source.js';
+import { createRuleSource, listSavedRules } from './rule-source.js';
 import type { AllowRulesState } from './state.js';
+import { createPublisherCheck } from './target-names.js';
+
+export type { RuleEnforcement };
+
+const CHECK_INTERVAL_MS = 500;
 
 export interface AllowRulesConfig {
   readonly bridge: string;
@@ -22,16 +38,16 @@ export interface AllowRulesConfig {
   readonly kubernetes: object | null;
 }
 
-/**
- * The router feature that enforces `weave allow` rules. It starts in two phases. Call `start`
- * before any frame is forwarded, so that traffic to workloads is blocked initially. Call `connect`
- * once DNS and the mesh are available, so that the traffic which the rules permit can flow.
- */
+export interface AllowRulesDeps extends RuleEnforcementDeps, KnownTargetsDeps, EnforcementNetwork {
+  /** The network's certificate authority, or null if the network has no password. */
+  readonly authority: PolicyAuthority | null;
+  /** Returns whether a host is an approved gateway for the LAN that contains an address. */
+  readonly isGatewayFor: (host: PeerName, address: Ip) => boolean;
+}
+
 export interface AllowRulesFeature
   extends RouterFeature,
-    Pick<RuleService, 'start' | 'connect' | 'admit' | 'describeRemoval'> {
-  stop(): Promise<void>;
-}
+    Pick<RuleDiagnostics, 'describeRemoval'> {}
 
 /**
  * Checks that a router without a password has no saved rules, whose targets it would leave open.
@@ -45,25 +61,88 @@ export function assertNoSavedRules(state: AllowRulesState): void {
   );
 }
 
-export function createAllowRulesFeature(
+/** Creates the part that enforces the saved rules. Start it before any frame is forwarded. */
+export function createRuleEnforcement(
   config: AllowRulesConfig,
-  deps: RuleServiceDeps,
-): AllowRulesFeature {
+  deps: RuleEnforcementDeps,
+): RuleEnforcement {
   const { bridge, dns } = config;
   const dnsPort = dns?.listen.clientPort ?? null;
-  const service = new RuleService({ bridge, dnsPort, exemption: exemptionReason(config) }, deps);
+  return new RuleEnforcement({ bridge, dnsPort, exemption: exemptionReason(config) }, deps);
+}
+
+/**
+ * Connects the running enforcement to DNS and to the network's rules, and serves `weave allow`.
+ * Call this before the mesh starts.
+ */
+export function startAllowRulesFeature(deps: AllowRulesDeps): AllowRulesFeature {
+  const { authority, enforcement, identities, mesh, env } = deps;
+  if (authority === null) return startWithoutPassword(deps);
+  const source = createRuleSource({
+    ...deps,
+    authority,
+    onChange: () => enforcement.applySavedRules(),
+  });
+  const faults = new RuleFaultExchange({ ...deps, source });
+  const parts = { ...deps, authority, source, faults };
+  const commands = identities && new RuleCommands({ ...parts, identities });
+  const diagnostics = new RuleDiagnostics(parts);
+
+  enforcement.connect(deps);
+  if (identities !== null) {
+    enforcement.names.connect({
+      names: identities.names,
+      publishers: createPublisherCheck(parts),
+      records: mesh.records,
+      nicknameOf: authority.nicknameOf,
+      onChange: () => enforcement.rebuild(),
+    });
+  }
+  authority.members.subscribe(() => enforcement.rebuild());
+  source.check();
+  enforcement.rebuild();
+  env.scheduler.every(CHECK_INTERVAL_MS, 'rules', async () => {
+    source.check();
+    await enforcement.check();
+    faults.update();
+  });
+
   return {
-    routes: createAllowRuleRoutes(service),
+    routes: createAllowRuleRoutes({
+      commands: () =>
+        commands ?? refuse('names-off', 'allow rules require DNS, which is disabled on this host'),
+      diagnostics,
+      countConfirmations: () => mesh.membershipConfirmations().length,
+    }),
     report: () => {
-      const rules = service.report();
+      const rules = diagnostics.report();
       return rules === null ? {} : { extras: { Rules: rules } };
     },
-    start: () => service.start(),
-    connect: (...args) => service.connect(...args),
-    admit: (id) => service.admit(id),
-    describeRemoval: (hosts) => service.describeRemoval(hosts),
-    stop: () => service.stop(),
+    describeRemoval: (hosts) => diagnostics.describeRemoval(hosts),
   };
+}
+
+/** A network without a password has no rules, but the tables of earlier rules must be deleted. */
+function startWithoutPassword(deps: AllowRulesDeps): AllowRulesFeature {
+  const { enforcement, env } = deps;
+  enforcement.connect({ ...deps, identities: null });
+  env.scheduler.every(CHECK_INTERVAL_MS, 'rules', () => enforcement.check());
+  return {
+    routes: createAllowRuleRoutes({
+      commands: () =>
+        refuse(
+          'no-password',
+          'access rules need a network password, because without one any machine that can connect could remove them; set the same password on all hosts, and restart their routers',
+        ),
+      diagnostics: { probeTargets: async () => [], explain: () => null },
+      countConfirmations: () => 0,
+    }),
+    describeRemoval: () => [],
+  };
+}
+
+function refuse(code: string, message: string): never {
+  throw new RequestError(code, message, 409);
 }
 
 /**

@@ -2,7 +2,8 @@
 import * as z from 'zod';
 import { AllowRuleEndpoints } from '../../api/rules.js';
 import { createGetRoute, createPostRoute, type Route } from '../../core/io/route-helpers.js';
-import type { RuleService } from './rule-service.js';
+import type { RuleCommands } from './rule-commands.js';
+import type { RuleDiagnostics } from './rule-diagnostics.js';
 
 const argument = z.string().max(300);
 const ruleRequest = z.strictObject({
@@ -16,23 +17,32 @@ const fileRequest = z.strictObject({
   mode: z.enum(['check', 'preview', 'apply']),
 });
 
-export const createAllowRuleRoutes = (
-  rules: Pick<
-    RuleService,
-    'change' | 'applyFile' | 'exportFile' | 'probeTargets' | 'countConfirmations' | 'explain'
-  >,
-): Route[] => [
-  createPostRoute(AllowRuleEndpoints.change, ruleRequest, (request) => rules.change(request)),
-  createPostRoute(AllowRuleEndpoints.applyFile, fileRequest, (request) => rules.applyFile(request)),
-  createGetRoute(AllowRuleEndpoints.exportFile, () => ({ text: rules.exportFile() })),
+interface AllowRuleHandlers {
+  /** @throws {RequestError} If this host cannot change or export rules. */
+  readonly commands: () => Pick<RuleCommands, 'change' | 'applyFile' | 'exportFile'>;
+  readonly diagnostics: Pick<RuleDiagnostics, 'probeTargets' | 'explain'>;
+  /** Returns the number of neighbours that have confirmed the last change signed on this host. */
+  readonly countConfirmations: () => number;
+}
+
+export const createAllowRuleRoutes = ({
+  commands,
+  diagnostics,
+  countConfirmations,
+}: AllowRuleHandlers): Route[] => [
+  createPostRoute(AllowRuleEndpoints.change, ruleRequest, (request) => commands().change(request)),
+  createPostRoute(AllowRuleEndpoints.applyFile, fileRequest, (request) =>
+    commands().applyFile(request),
+  ),
+  createGetRoute(AllowRuleEndpoints.exportFile, () => ({ text: commands().exportFile() })),
   createPostRoute(
     AllowRuleEndpoints.probe,
     z.strictObject({}),
-    async () => ({ results: await rules.probeTargets() }),
+    async () => ({ results: await diagnostics.probeTargets() }),
     { mayBlock: true },
   ),
-  createGetRoute(AllowRuleEndpoints.confirmations, () => ({ count: rules.countConfirmations() })),
+  createGetRoute(AllowRuleEndpoints.confirmations, () => ({ count: countConfirmations() })),
   createGetRoute(AllowRuleEndpoints.explain, ({ from = '', to = '', port = '' }) =>
-    rules.explain(from, to, port),
+    diagnostics.explain(from, to, port),
   ),
 ];

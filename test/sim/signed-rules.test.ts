@@ -11,7 +11,7 @@ import { encodeUtf8 } from '../../core/bytes.js';
 import { silentLogger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
-import { RuleService } from '../../policy/allow/rule-service.js';
+import { RuleDiagnostics } from '../../policy/allow/rule-diagnostics.js';
 import {
   createRuleSource,
   listSavedRules,
@@ -200,21 +200,12 @@ scenario(
 scenario(
   'a host with an unparsable rule does not claim to know whether traffic is allowed',
   (h1, h2, run) => {
-    const env = { ...h2.env, scheduler: { every: () => {} } };
-    const store = new MemoryState(allowRulesStateSchema.parse({}));
-    // An exempt host installs nothing, so it needs no real host dependencies.
-    const service = new RuleService({ exemption: {} } as never, { env, store } as never);
-    const { mesh } = h2.node;
-    const network = {
-      mesh,
-      authority: authorityOf(h2.members, () => true),
-      hasRemoteNames: () => false,
-    };
     const text = 'web [b] on Mondays';
     h1.node.input(() => h1.members.setPolicies([{ type: 'rule', text, isActive: true }]));
     run(5);
-    h2.node.input(() => service.connect(network as never, { names: { table: {} } } as never));
+    const deps = { source: h2.source, identities: {}, enforcement: { rules: [] } };
+    const diagnostics = new RuleDiagnostics(deps as never);
     const lines = ['unknown: some rules require a newer version; upgrade Weave Net on this host'];
-    assert.deepEqual(service.explain('10.32.0.1', '10.32.0.2', '80'), { allowed: null, lines });
+    assert.deepEqual(diagnostics.explain('10.32.0.1', '10.32.0.2', '80'), { allowed: null, lines });
   },
 );

@@ -76,27 +76,37 @@ export class FakeRouter {
       }),
       ...createAllowRuleRoutes({
         countConfirmations: () => 0,
-        change: async ({ from, to, action }) => {
-          calls.push(`${action} ${formatAllowRule(parseRule(from, to))}`);
-          return {
-            target: to,
-            rules: [],
-            unknown: [],
-            isExternal: false,
-            deniedConnections: [],
-            restrictedHosts: [],
-            isSigned: false,
-          };
-        },
-        applyFile: async ({ text, mode }) => {
-          const added = parseRuleFile(text, parseRule).map((rule) => formatRuleFileLine(rule, '.'));
-          calls.push(`${mode} ${added.join(', ')}`);
-          const effect = { deniedConnections: [], restrictedHosts: [], isSigned: false };
-          return { ...effect, added, removed: [], opened: [], count: added.length, unmatched: [] };
-        },
-        exportFile: () => '',
-        probeTargets: async () => [],
-        explain: () => null,
+        commands: () => ({
+          change: async ({ from, to, action }) => {
+            calls.push(`${action} ${formatAllowRule(parseRule(from, to))}`);
+            return {
+              target: to,
+              rules: [],
+              unknown: [],
+              isExternal: false,
+              deniedConnections: [],
+              restrictedHosts: [],
+              isSigned: false,
+            };
+          },
+          applyFile: async ({ text, mode }) => {
+            const added = parseRuleFile(text, parseRule).map((rule) =>
+              formatRuleFileLine(rule, '.'),
+            );
+            calls.push(`${mode} ${added.join(', ')}`);
+            const effect = { deniedConnections: [], restrictedHosts: [], isSigned: false };
+            return {
+              ...effect,
+              added,
+              removed: [],
+              opened: [],
+              count: added.length,
+              unmatched: [],
+            };
+          },
+          exportFile: () => '',
+        }),
+        diagnostics: { probeTargets: async () => [], explain: () => null },
       }),
       ...createCniApiRoutes({
         run: async ({ command, containerId }) => {

@@ -10,9 +10,10 @@ import { DnsNameTable } from '../../../../dns/name-table.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/record.js';
 import type { LocalSubjects } from '../../../../policy/allow/local-names.js';
 import { formatCanonicalRule, parseRule } from '../../../../policy/allow/rule.js';
+import { RuleDiagnostics } from '../../../../policy/allow/rule-diagnostics.js';
+import { RuleEnforcement } from '../../../../policy/allow/rule-enforcement.js';
 import { createRuleFault } from '../../../../policy/allow/rule-faults.js';
 import { RuleNames } from '../../../../policy/allow/rule-names.js';
-import { RuleService } from '../../../../policy/allow/rule-service.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from '../../../../policy/allow/rule-tables.js';
 import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../policy/allow/state.js';
 import { isTargetMatched } from '../../../../policy/allow/unmatched-rules.js';
@@ -241,13 +242,14 @@ test('the preview of a removal says that a host that enforces no rules cannot li
   const signedRules = { caKey: null, entries: [{ text, author: 1, version: 1, status: 'signed' }] };
   const store = new MemoryState(allowRulesStateSchema.parse({ signedRules }));
   const hostDeps = { nft: { watch: () => null, listChains: () => [] }, netns: {} };
-  const service = new RuleService(
+  const enforcement = new RuleEnforcement(
     { bridge: 'weave', dnsPort: null, exemption: createRuleFault('kubernetes') },
     { store, hostDeps, env: {} } as never,
   );
-  await service.start();
-  assert.match(service.describeRemoval(new Set([ADMIN])).join(), /cannot list the names/);
-  assert.deepEqual(service.describeRemoval(new Set()), []);
+  await enforcement.start();
+  const diagnostics = new RuleDiagnostics({ enforcement } as never);
+  assert.match(diagnostics.describeRemoval(new Set([ADMIN])).join(), /cannot list the names/);
+  assert.deepEqual(diagnostics.describeRemoval(new Set()), []);
 });
 
 test("a router that starts without saved rules keeps the previous router's tables", async () => {
@@ -257,7 +259,7 @@ test("a router that starts without saved rules keeps the previous router's table
   const host = { filter: { apply: (script: string) => scripts.push(script) } };
   const store = new MemoryState(allowRulesStateSchema.parse({}));
   const options = { bridge: 'weave', dnsPort: null, exemption: null };
-  await new RuleService(options, { store, host, hostDeps, env: {} } as never).start();
+  await new RuleEnforcement(options, { store, host, hostDeps, env: {} } as never).start();
   assert.deepEqual(scripts, []);
 });
 

@@ -1,0 +1,157 @@
+/**
+ * Explains what the access rules do, for `weave status`, `weave doctor`, `weave trace` and
+ * `weave remove`. Nothing here changes the rules or the tables.
+ */
+
+import type { PolicyExplanationReply } from '../../api/policies.js';
+import { parsePort } from '../../api/policies.js';
+import type { AllowRulesReport, RuleTargetProbeResult } from '../../api/rules.js';
+import { RequestError } from '../../core/errors.js';
+import { type Ip, parseCidr, parseIpOrNull } from '../../core/ip.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { SerialQueue } from '../../core/serial-queue.js';
+import { truncateText } from '../../core/text.js';
+import { createKnownTargets, type KnownTargetsDeps, listHostEntries } from './known-targets.js';
+import { formatAllowRule, isNamedEndpoint } from './rule.js';
+import { getLocalHostIdentityForRules, type LocalIdentitySources } from './rule-enforcer.js';
+import type { RuleEvaluator } from './rule-evaluator.js';
+import type { RuleFaultExchange } from './rule-fault-exchange.js';
+import { createRuleFault } from './rule-faults.js';
+import type { RuleSource } from './rule-source.js';
+import {
+  chooseProbeSources,
+  listLanTargets,
+  planTargetProbes,
+  runTargetProbes,
+} from './target-probe.js';
+import { findUnmatchedRules } from './unmatched-rules.js';
+
+export interface RuleDiagnosticsDeps extends KnownTargetsDeps {
+  readonly source: Pick<RuleSource, 'hasUnparsableRules' | 'describeOrigins'>;
+  readonly faults: Pick<RuleFaultExchange, 'listUnenforced'>;
+  /** Null if DNS is disabled. */
+  readonly identities: LocalIdentitySources | null;
+  readonly hasRemoteNames: () => boolean;
+}
+
+export class RuleDiagnostics {
+  readonly #deps: RuleDiagnosticsDeps;
+  readonly #probeQueue = new SerialQueue();
+
+  constructor(deps: RuleDiagnosticsDeps) {
+    this.#deps = deps;
+  }
+
+  /** Builds the rules section of the status report. Returns null if there are no rules. */
+  report(): AllowRulesReport | null {
+    const { enforcement, source, faults, identities, hasRemoteNames, env } = this.#deps;
+    if (enforcement.rules.length === 0 && !source.hasUnparsableRules) return null;
+    const isComplete = identities !== null && hasRemoteNames();
+    return {
+      Rules: enforcement.rules.map(formatAllowRule),
+      Origins: source.describeOrigins(),
+      Unmatched: isComplete
+        ? findUnmatchedRules(this.#createEvaluator(), createKnownTargets(this.#deps, identities))
+        : [],
+      Unenforced: faults.listUnenforced(),
+      NameWarnings: enforcement.names.listWarnings(),
+      Denied: enforcement.enforcer?.refusals.list(env.clock.nowMs()) ?? [],
+    };
+  }
+
+  /**
+   * Tests in the kernel that each local target drops a packet that no rule allows.
+   * @throws {RequestError} If the kernel cannot trace packets.
+   */
+  probeTargets(): Promise<RuleTargetProbeResult[]> {
+    return this.#probeQueue.run('', async () => {
+      const { enforcement, identities, mesh, listOffers, host, hostDeps, env } = this.#deps;
+      const { enforcer } = enforcement;
+      if (enforcer === null || identities === null) return [];
+      const { bridge, dnsPort } = enforcement.options;
+      const { ports, evaluator } = enforcer.describePorts();
+      // A port without carrier, such as that of a stopped VM, receives no frames at all.
+      const links = hostDeps.ip.links(hostDeps.netns.host);
+      const running = new Set(links.flatMap(({ index, carrier }) => (carrier ? index : [])));
+      const self = getLocalHostIdentityForRules(this.#deps, identities);
+      const lans = (listOffers().get(mesh.topology.self.name) ?? []).map(parseCidr);
+      const targets = [
+        { ...self, portIndex: null },
+        ...listLanTargets(lans, evaluator),
+        ...ports.flatMap((port) =>
+          running.has(port.index) ? { ...port, portIndex: port.index } : [],
+        ),
+      ];
+      const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
+      const sources = chooseProbeSources(exposed, hostDeps.ipv6Mapping);
+      const probes = planTargetProbes(targets, evaluator, sources, [dnsPort]);
+      return await runTargetProbes(probes, bridge, hostDeps, () => env.clock.nowMs());
+    });
+  }
+
+  /** Returns a warning for each target name that would end if the given hosts were removed. */
+  describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
+    if (hosts.size === 0) return [];
+    const {
+      options: { exemption },
+      rules,
+      names,
+    } = this.#deps.enforcement;
+    const usesNames = rules.some(({ from, to }) => [from, to].some(isNamedEndpoint));
+    if (exemption !== null && usesNames) {
+      return [
+        `this host does not enforce access rules (${exemption.text}), so it cannot list the names that end with this removal, which may leave their addresses open; run this command on an admin that enforces rules, or first check 'weave allow' and 'weave status dns' on a worker that does`,
+      ];
+    }
+    return names.describeRemoval(hosts, rules);
+  }
+
+  /**
+   * Explains whether the rules allow a connection. Returns null if there are no rules.
+   * @param from The source, as an IP address or a host's peer name. `to` has the same form.
+   * @param port The destination port, in the syntax of `parsePort`.
+   * @throws {RequestError} If an endpoint or the port is invalid.
+   */
+  explain(from: string, to: string, port: string): PolicyExplanationReply | null {
+    const { identities, enforcement, faults } = this.#deps;
+    if (identities === null) return null;
+    // Report the result as unknown if a newer version of Weave Net has published a rule that this
+    // version cannot parse. That rule might allow or block the connection.
+    if (this.#deps.source.hasUnparsableRules)
+      return { allowed: null, lines: [`unknown: ${createRuleFault('version').text}`] };
+    if (enforcement.rules.length === 0) return null;
+    const evaluator = this.#createEvaluator();
+    const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
+    const { number, protocol } = parsePort(port);
+    const attempt = { from: source, protocol, port: number ?? 0 };
+    const { rules, allowing, isAllowed } = evaluator.evaluate(evaluator.subjectAt(target), attempt);
+    const name = evaluator.displayName(target);
+    const service = `${protocol.toLowerCase()}/${number}`;
+    const lines =
+      allowing !== undefined
+        ? [`allowed by the rule ${formatAllowRule(allowing)}`]
+        : isAllowed
+          ? [`${name} has no rules, so it accepts all traffic`]
+          : [`${service} is refused: ${name} accepts only`, ...rules.map(formatAllowRule)];
+    const unenforced = faults.listUnenforced();
+    if (!isAllowed && unenforced.length > 0)
+      lines.push(`not enforced on: ${unenforced.join(', ')}`);
+    return { allowed: isAllowed, lines };
+  }
+
+  #addressOf(end: string, identities: LocalIdentitySources): Ip {
+    const host = listHostEntries(identities).find(({ origin }) => formatPeerName(origin) === end);
+    const address = parseIpOrNull(host?.data ?? end);
+    if (address !== null) return address;
+    throw new RequestError(
+      'endpoint-invalid',
+      `cannot find an overlay address for ${truncateText(end, 100)}`,
+    );
+  }
+
+  /** Creates an evaluator that predicts how each target's own host applies the rules. */
+  #createEvaluator(): RuleEvaluator {
+    const { names, rules } = this.#deps.enforcement;
+    return names.createEvaluator(rules, 'predict');
+  }
+}
