@@ -363,5 +363,5 @@ export function isFastdpHeartbeatMissing(
   { State }: ConnectionStatusReport,
   extra: ExtendedStatusReport['Connections'][number] | undefined,
 ): boolean {
-  return State === 'established' && extra?.FastdpError?.startsWith('no heartbeat') === true;
+  return State === 'established' && extra?.IsFastdpSilent === true;
 }

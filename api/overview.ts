@@ -139,6 +139,8 @@ export interface NetworkEvent {
   readonly host: string;
   /** Description of the event, without the host name. */
   readonly text: string;
+  /** Identifies the events that the log must recognise later, so that it does not repeat them. */
+  readonly kind?: 'restarted' | 'stopped' | 'relayed' | undefined;
 }
 
 /** The reply to `GET /history`. */

@@ -408,6 +408,8 @@ export interface ExtendedStatusReport {
      * the connection carries no traffic.
      */
     readonly FastdpError: string | null;
+    /** Present if fastdp is not in use because its heartbeats do not get through. */
+    readonly IsFastdpSilent?: true;
     readonly ErrorCode: string | null;
     readonly ProtocolVersion: number | null;
     /**

@@ -29,9 +29,6 @@ const GONE_AFTER_MS = 2 * 60_000;
 const PROBLEM_DEDUP_MS = 10 * 60_000;
 /** The problems that every start of a router causes briefly. They are not logged. */
 const TRANSIENT_CODES = new Set(['not-ready', 'allocation-delayed', 'no-owners', 'route-blocked']);
-const RESTARTED = 'had its router restarted';
-const STOPPED = 'was stopped';
-const RELAYED = 'is relayed through other hosts';
 /** The states in which a remote host cannot exchange traffic with this host. */
 const ABSENT: readonly HostState[] = ['connecting', 'stopped', 'unreachable'];
 
@@ -72,7 +69,12 @@ interface KnownHost extends HostIdentity {
   readonly version: string | null;
 }
 
-type Add = (level: NetworkEvent['level'], host: string, text: string) => void;
+type Add = (
+  level: NetworkEvent['level'],
+  host: string,
+  text: string,
+  kind?: NetworkEvent['kind'],
+) => void;
 
 export class NetworkEventLog {
   #list: readonly NetworkEvent[];
@@ -127,8 +129,14 @@ export class NetworkEventLog {
    */
   update(now: NetworkSnapshot, nowMs: number, wallMs: number): readonly NetworkEvent[] {
     const found: NetworkEvent[] = [];
-    const add: Add = (level, host, text) =>
-      found.push({ atSeconds: Math.floor(wallMs / 1000), level, host, text });
+    const add: Add = (level, host, text, kind) =>
+      found.push({
+        atSeconds: Math.floor(wallMs / 1000),
+        level,
+        host,
+        text,
+        ...(kind && { kind }),
+      });
     const [self, ...others] = now.hosts;
     const localNickname = self?.nickname ?? '';
     if (this.#previousVersion !== now.version) {
@@ -187,8 +195,10 @@ export class NetworkEventLog {
     const hasRestarted = known.uid !== null && run.uid !== known.uid;
     // An upgrade and an outage have their own events, and a crash loop is logged once.
     const isExplained = hasRebooted || host.version !== known.version || Boolean(known.loggedState);
-    const isRepeated = this.#list.find((one) => one.host === host.nickname)?.text === RESTARTED;
-    if (hasRestarted && !isExplained && !isRepeated) add('ok', host.nickname, RESTARTED);
+    const isRepeated =
+      this.#list.find((event) => event.host === host.nickname)?.kind === 'restarted';
+    if (hasRestarted && !isExplained && !isRepeated)
+      add('ok', host.nickname, 'had its router restarted', 'restarted');
   }
 
   #compare(host: HostStatusSummary, snapshot: NetworkSnapshot, nowMs: number, add: Add): KnownHost {
@@ -219,9 +229,11 @@ export class NetworkEventLog {
     // it is not a failure and every host is in that state after the router restarts.
     if (state !== loggedState && state === known?.state && state !== 'connecting') {
       const recovery = loggedState === 'relayed' ? 'is connected directly' : 'has recovered';
-      const text = isHealthy ? recovery : fault || (isRelayed ? RELAYED : STOPPED);
-      if (loggedState !== null || !this.#isAlreadyLogged({ level, host: nickname, text })) {
-        add(level, nickname, text);
+      const kind = isHealthy || fault ? undefined : isRelayed ? 'relayed' : 'stopped';
+      const outage = isRelayed ? 'is relayed through other hosts' : 'was stopped';
+      const text = isHealthy ? recovery : fault || outage;
+      if (loggedState !== null || !this.#isAlreadyLogged({ level, host: nickname, kind })) {
+        add(level, nickname, text, kind);
       }
       loggedState = state;
     }
@@ -241,10 +253,10 @@ export class NetworkEventLog {
    * Returns whether the most recent event for this host already describes the given state. This
    * check stops the router from logging the same event again after it restarts.
    */
-  #isAlreadyLogged({ level, host, text }: Omit<NetworkEvent, 'atSeconds'>): boolean {
+  #isAlreadyLogged({ level, host, kind }: Omit<NetworkEvent, 'atSeconds' | 'text'>): boolean {
     const last = this.#list.find((event) => event.host === host);
-    if (text === STOPPED || text === RELAYED) return last?.text === text;
-    return (last?.level ?? 'ok') === level && last?.text !== STOPPED;
+    if (kind !== undefined) return last?.kind === kind;
+    return (last?.level ?? 'ok') === level && last?.kind !== 'stopped';
   }
 
   #findNewProblems({ problems }: NetworkSnapshot, nowMs: number): Problem[] {

@@ -7,6 +7,7 @@ const networkEvent = z.object({
   level: z.enum(HEALTH_LEVELS),
   host: z.string(),
   text: z.string(),
+  kind: z.enum(['restarted', 'stopped', 'relayed']).optional(),
 });
 
 export const dashboardStateSchema = z.object({

@@ -161,6 +161,7 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
     overlay: choice?.overlay ?? null,
     overlayReason: choice?.reason ?? null,
     transportError: choice?.fault ?? null,
+    ...(choice?.isPreferredSilent && { isPreferredTransportSilent: true }),
     attributes: choice?.attributes ?? {},
     lastError: isHeld
       ? { code: 'addresses-first', text: source.dataHold }

@@ -81,6 +81,8 @@ export interface SelectedTransport {
   readonly reason: string;
   /** Why the preferred overlay transport is not in use, or null if it is. */
   readonly fault: string | null;
+  /** Whether the preferred transport is unused only because its heartbeats do not get through. */
+  readonly isPreferredSilent: boolean;
   readonly attributes: OverlayAttributes;
 }
 
@@ -353,10 +355,13 @@ export class TransportSelector {
     if (connection === undefined) return null;
     const inUse = selectOverlay(connection.candidates);
     if (inUse === undefined) return null;
+    const preferred = connection.candidates.find(({ overlay }) => overlay === this.#overlays[0]);
     return {
       overlay: inUse.overlay.name,
       reason: explainChoice(connection, inUse),
       fault: this.#fallbackReason(connection, inUse),
+      isPreferredSilent:
+        preferred !== inUse && (preferred?.state === 'prepared' || preferred?.state === 'held'),
       attributes: { ...inUse.attributes, ...laneAttributes(connection.candidates) },
     };
   }

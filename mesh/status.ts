@@ -61,6 +61,8 @@ export interface ConnectionStatus {
    * preferred transport is in use, or if the connection has no transport.
    */
   readonly transportError: string | null;
+  /** Present if the preferred transport is unused because its heartbeats do not get through. */
+  readonly isPreferredTransportSilent?: true;
   readonly attributes: OverlayAttributes;
   /** Why the last attempt or session ended, as a stable code and a human-readable message. */
   readonly lastError: { readonly code: string; readonly text: string } | null;

@@ -23,7 +23,7 @@ import type {
   DataPlaneThreadOptions,
 } from './messages.js';
 import { runOffloadSelfTest } from './offload-self-test.js';
-import { OffloadStateTracker, SELF_TEST_PASSED } from './offloads.js';
+import { OffloadStateTracker } from './offloads.js';
 import { TcpBacklog } from './tcp-backlog.js';
 import { ThreadStartBarrier } from './thread-gate.js';
 
@@ -78,7 +78,7 @@ const log = createForwardingLogger((level, text, fields) =>
 
 function testOffloads(offloads: OffloadStateTracker): () => void {
   if (start.options.offloadsTested === true) {
-    for (const { name } of offloads.status()) offloads.confirm(name, SELF_TEST_PASSED);
+    for (const { name } of offloads.status()) offloads.pass(name);
     return () => {};
   }
   const end = runOffloadSelfTest(offloads);

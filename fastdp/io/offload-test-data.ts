@@ -5,7 +5,7 @@
 import { checksumAdd, checksumFinish, foldChecksum } from '../packet/checksum.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
 import { TCP, type TransportProtocol, UDP } from '../packet/transport.js';
-import { type OffloadStateTracker, SELF_TEST_PASSED } from './offloads.js';
+import type { OffloadStateTracker } from './offloads.js';
 
 const TCP_ACK = 0x10;
 const TCP_PSH = 0x08;
@@ -66,7 +66,7 @@ export function verifyUdpOffloads(
   const sent = makeDatagrams();
   if (offloads.enabled('udp-segment')) {
     const mismatch = findPacketMismatch(sent, exchanges.cut(sent));
-    if (mismatch === null) offloads.confirm('udp-segment', SELF_TEST_PASSED);
+    if (mismatch === null) offloads.pass('udp-segment');
     else offloads.fail('udp-segment', `self-test failed: ${mismatch}`);
   }
   if (offloads.enabled('udp-gro')) {
@@ -74,7 +74,7 @@ export function verifyUdpOffloads(
       sent,
       exchanges.joined(sent, offloads.enabled('udp-segment')),
     );
-    if (mismatch === null) offloads.confirm('udp-gro', SELF_TEST_PASSED);
+    if (mismatch === null) offloads.pass('udp-gro');
     else offloads.fail('udp-gro', `self-test failed: ${mismatch}`);
   }
 }
@@ -111,7 +111,7 @@ export function verifyTapOffloads(
       offloads.fail('tap-segmentation', `self-test failed over ${family}: ${segmentationMismatch}`);
   }
   for (const name of ['tap-checksum', 'tap-join', 'tap-segmentation', 'tap-udp'] as const) {
-    offloads.confirm(name, SELF_TEST_PASSED);
+    offloads.pass(name);
   }
 }
 

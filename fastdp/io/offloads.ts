@@ -41,9 +41,6 @@ export const DATA_PATH_FEATURES = [
 ] as const;
 export type DataPathFeature = (typeof DATA_PATH_FEATURES)[number];
 
-/** Status text for an offload that passed the self-test. */
-export const SELF_TEST_PASSED = 'passed the self-test';
-
 /** The state of one offload. This is plain data so that it can be sent between threads. */
 export interface OffloadState {
   readonly name: OffloadName;
@@ -55,6 +52,8 @@ export interface OffloadState {
   readonly reason: string;
   /** Whether the offload failed, as opposed to being turned off or unsupported. */
   readonly failed: boolean;
+  /** Present if the offload is enabled and has passed the self-test. */
+  readonly passed?: true;
 }
 
 /**
@@ -82,6 +81,18 @@ export class OffloadStateTracker {
   confirm(name: OffloadName, reason: string): void {
     if (!this.enabled(name)) return;
     this.#states.set(name, { name, enabled: true, reason, failed: false });
+  }
+
+  /** Records that an offload passed the self-test. Does nothing if the offload is disabled. */
+  pass(name: OffloadName): void {
+    if (!this.enabled(name)) return;
+    this.#states.set(name, {
+      name,
+      enabled: true,
+      reason: 'passed the self-test',
+      failed: false,
+      passed: true,
+    });
   }
 
   /** Disables an offload because it failed. Only the first reason is kept. */

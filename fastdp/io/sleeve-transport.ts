@@ -31,7 +31,7 @@ import type {
   DataPlaneThreadOptions,
   SleeveStatus,
 } from './messages.js';
-import { type OffloadName, SELF_TEST_PASSED } from './offloads.js';
+import type { OffloadName } from './offloads.js';
 
 /** Timeout for a status request. A healthy loop responds within milliseconds. */
 const STATUS_TIMEOUT_MS = 3000;
@@ -167,10 +167,7 @@ export class SleeveTransport implements OverlayTransport {
   /** Whether every offload is enabled and passed the self-test. */
   get hasPassedTest(): boolean {
     const tested = this.#ready?.offloads ?? [];
-    return (
-      tested.length > 0 &&
-      tested.every(({ enabled, reason }) => enabled && reason === SELF_TEST_PASSED)
-    );
+    return tested.length > 0 && tested.every(({ passed }) => passed);
   }
 
   get failedOffloads(): readonly OffloadName[] {

@@ -330,6 +330,8 @@ function buildExtras(input: ReportInput): ExtendedStatusReport {
       Overlay: connection.overlay,
       OverlayReason: connection.overlayReason && escapeUnprintable(connection.overlayReason),
       FastdpError: explainFastdpUnavailable(connection, input.kernel ?? null),
+      ...(input.kernel?.status &&
+        connection.isPreferredTransportSilent && { IsFastdpSilent: true }),
       ErrorCode: connection.lastError?.code ?? null,
       ProtocolVersion: connection.protocolVersion,
       Peer: connection.peer === null ? null : formatPeerName(connection.peer.name),

@@ -90,7 +90,7 @@ test('weave doctor checks whether the firewall blocks peers, local services, ext
 test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
   const inKernel = {
     ...report,
-    WeaveNet: { Connections: [{ FastdpError: 'no heartbeat for 5 s' }] },
+    WeaveNet: { Connections: [{ IsFastdpSilent: true }] },
   };
   const trials = buildFirewallProbes({
     ...FACTS,

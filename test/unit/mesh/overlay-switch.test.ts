@@ -200,6 +200,7 @@ test('traffic uses a fallback transport only while the preferred transport is do
   const choice = overlaySwitch.choice(7);
   assert.equal(choice?.overlay, 'sleeve');
   assert.match(choice?.reason ?? '', /fastdp is currently not working: no heartbeat for 5 s/);
+  assert.equal(choice?.isPreferredSilent, true);
   fastdp.onEvent({ type: 'established', connId: 7 });
   assert.equal(overlaySwitch.choice(7)?.overlay, 'fastdp');
   const fault = 'no heartbeat for 5 s';
