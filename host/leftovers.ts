@@ -43,17 +43,14 @@ import type { NftChainInfo } from '../core/nftables.js';
 import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { SERVICES_TABLE } from './cluster-services/service-rules.js';
-import { describeExitRoutes, removeExitRoutes } from './exit-node/exit-routes.js';
 import { EXIT_TABLES } from './exit-node/exit-rules.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/foreign-chain-scripts.js';
 import { removeAcceptChain } from './firewall/foreign-chains.js';
 import { ENABLED_FORWARDING_CHAIN, TRANSIT_TABLES } from './firewall/transit-rules.js';
 import type { HostDeps, NftTableName } from './linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from './linux/interface-names.js';
-import { describeLanRoutes } from './linux/lan-routes.js';
 import type { LinkState } from './linux/link-state.js';
-import { describeReplyRoutes } from './linux/reply-routes.js';
-import { describeUnderlayRoutes } from './linux/underlay-routes.js';
+import { describePolicyRouting, removePolicyRouting } from './linux/policy-routing.js';
 
 export interface RemovableHostResource {
   /** A human-readable name for this kind of resource. */
@@ -168,18 +165,8 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
   return [
     {
       description: 'routes',
-      find: () => [
-        ...describeReplyRoutes(host),
-        ...describeUnderlayRoutes(host),
-        ...describeLanRoutes(host),
-        ...describeExitRoutes(host),
-      ],
-      remove: () => {
-        removeExitRoutes(host);
-        ip.syncReplyRoutes(host, null, true);
-        ip.syncLanRoutes(host, { routes: [], sources: [] });
-        ip.syncUnderlayRoutes(host, null);
-      },
+      find: () => describePolicyRouting(host),
+      remove: () => removePolicyRouting(host),
     },
     {
       description: 'interfaces',

@@ -8,9 +8,10 @@ import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-wri
 import { renderDeleteTablesScript } from '../firewall/table-change.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { runInsideNetns } from '../linux/inside-netns.js';
+import { removePolicyRouting } from '../linux/policy-routing.js';
 import type { HostRouteManager } from '../routes/host-routes.js';
 import { readExitPlan } from './exit-plan.js';
-import { removeExitRoutes, syncExitRoutes } from './exit-routes.js';
+import { syncExitRoutes } from './exit-routes.js';
 import { EXIT_TABLES, renderExitRules } from './exit-rules.js';
 import { readListeningPorts } from './listening-ports.js';
 
@@ -101,7 +102,7 @@ export class ExitNodeRouteInstaller {
   async remove(): Promise<void> {
     this.#installed = '';
     this.#listeningPorts = null;
-    removeExitRoutes(this.#deps.netns.host);
+    removePolicyRouting(this.#deps.netns.host, ['exit']);
     this.#host.routes.check();
     const tables = EXIT_TABLES.filter(({ family }) => family === 'ip' || this.#deps.hasIpv6);
     this.#setScript(renderDeleteTablesScript(tables));

@@ -53,8 +53,8 @@ import type { UnmasqueradedLan } from '../firewall/unmasqueraded-lans.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { createLanProber, type LanProber } from '../linux/lan-prober.js';
-import { NO_SOURCE } from '../linux/lan-routes.js';
 import { isDefaultRoute, type LinkState, type RouteState } from '../linux/link-state.js';
+import { NO_SOURCE } from '../linux/policy-routing.js';
 import {
   type Gateway,
   type GatewaySelection,

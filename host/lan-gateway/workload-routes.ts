@@ -15,8 +15,8 @@ import { createWarning, type Problem } from '../../core/problem.js';
 import type { HostNetwork } from '../host-network.js';
 import { readCarrierChanges } from '../linux/carrier-changes.js';
 import type { HostDeps, LanRoutingPlan } from '../linux/host-deps.js';
-import { NO_SOURCE } from '../linux/lan-routes.js';
 import { type AttachedWorkload, isDefaultRoute, type RouteState } from '../linux/link-state.js';
+import { NO_SOURCE } from '../linux/policy-routing.js';
 
 /** The number of `sync` calls after which workloads are rescanned even if nothing has changed. */
 const MAX_IDLE_SYNCS = 60;

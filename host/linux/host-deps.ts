@@ -153,11 +153,11 @@ export interface IpTool {
    */
   syncReplyRoutes(netns: NetnsHandle, overlayAddress: Cidr | null, routesChanged: boolean): void;
   /**
-   * Installs routing rules that keep the mesh's own traffic off the overlay, or removes them if
-   * `plan` is null. Call this at startup and whenever routes change. Idempotent.
+   * Installs routing rules that keep the mesh's own traffic off the overlay. Call this at startup
+   * and whenever routes change. Idempotent.
    * @throws {SysError} If the netlink request fails.
    */
-  syncUnderlayRoutes(netns: NetnsHandle, plan: UnderlayRoutingPlan | null): void;
+  syncUnderlayRoutes(netns: NetnsHandle, plan: UnderlayRoutingPlan): void;
   /**
    * Replaces the kernel routes to LANs behind other hosts (`weave route`). Returns whether anything
    * changed.

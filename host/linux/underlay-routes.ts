@@ -8,18 +8,16 @@ import {
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   REPLY_ROUTING_TABLE,
-  ROUTING_RULE_PROTOCOL_ID,
   UNDERLAY_ROUTING_TABLE,
 } from '../../api/host-resources.js';
 import {
   type Cidr,
   cidrContains,
+  FAMILIES,
   type Family,
-  formatCidr,
   getAddressBitLength,
   ipFamily,
   isLinkLocal,
-  parseCidr,
 } from '../../core/ip.js';
 import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
 import { DEFAULT_MESH_PORT, getExtraThreadUdpPort } from '../../core/ports.js';
@@ -31,21 +29,20 @@ import {
 } from '../../sys/netlink/route-messages.js';
 import type { NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { NetnsHandle, UnderlayRoutingPlan } from './host-deps.js';
+import {
+  ANY_ADDRESS,
+  createRoutingRule,
+  POLICY_ROUTING,
+  syncPolicyRouting,
+  uniqueByDestination,
+} from './policy-routing.js';
 import { withNetlink } from './with-netlink.js';
 
-/**
- * The default priority of the first routing rule that keeps mesh traffic on the underlay. The value
- * places the rule after the source-based rules that administrators typically add, and before the
- * router's other rules.
- */
-const FIRST_PRIORITY = 32_750;
 /**
  * The number of consecutive priorities that the underlay routing rules occupy. The rules that match
  * on source port, destination port and source address each have their own priority.
  */
 const PRIORITIES = 3;
-const FAMILIES = [4, 6] as const;
-const ANY: Readonly<Record<Family, Cidr>> = { 4: parseCidr('0.0.0.0/0'), 6: parseCidr('::/0') };
 
 /**
  * The number of consecutive port numbers that the router uses, starting at `--port`. They carry
@@ -68,19 +65,18 @@ const MAX_OWN_ADDRESSES = 16;
 export class UnderlayRouteManager {
   #known: readonly KernelRouteEntry[] = [];
 
-  /** Updates the underlay table and its rules, or removes them if `plan` is null. */
-  sync(netns: NetnsHandle, plan: UnderlayRoutingPlan | null): void {
+  /** Updates the underlay table and its rules. */
+  sync(netns: NetnsHandle, plan: UnderlayRoutingPlan): void {
     withNetlink(netns, (netlink) => {
-      this.#known = FAMILIES.flatMap((family) => this.#keepFamily(netlink, family, plan));
+      this.#known = FAMILIES.flatMap((family) => this.#syncFamily(netlink, family, plan));
     });
   }
 
-  #keepFamily(
+  #syncFamily(
     netlink: RouteNetlink,
     family: Family,
-    plan: UnderlayRoutingPlan | null,
+    plan: UnderlayRoutingPlan,
   ): readonly KernelRouteEntry[] {
-    const before = netlink.routes(family, UNDERLAY_ROUTING_TABLE);
     const links = netlink.links();
     const overlay = overlayDevices(links, plan);
     const all = netlink.routes(family).filter((route) => route.device !== 0);
@@ -91,50 +87,40 @@ export class UnderlayRouteManager {
     // one of those ports.
     const toOverlay = over.filter((route) => isOverlaySubnet(route.destination, plan));
     const overlayRules = rulesOver(netlink, family, overlay, plan);
-    const usesExitNode = plan !== null && netlink.routes(family, EXIT_ROUTING_TABLE).length > 0;
+    const usesExitNode = netlink.routes(family, EXIT_ROUTING_TABLE).length > 0;
     const isDiverted = usesExitNode || over.length > toOverlay.length || overlayRules.length > 0;
     const devices = new Set(links.flatMap(({ index }) => (overlay.has(index) ? [] : index)));
     // After a router restart, recover the remembered routes from the underlay routing table in the
     // kernel.
-    const kept = (this.#known.length > 0 ? this.#known : before).filter(
+    const known =
+      this.#known.length > 0 ? this.#known : netlink.routes(family, UNDERLAY_ROUTING_TABLE);
+    const kept = known.filter(
       ({ destination, device }) => ipFamily(destination.address) === family && devices.has(device),
     );
-    const last = { ...UNREACHABLE, destination: ANY[family] };
-    const wanted = isDiverted ? unique([...others, ...toOverlay, ...kept, last]) : [];
+    const last = { ...UNREACHABLE, destination: ANY_ADDRESS[family] };
+    const wanted = isDiverted ? uniqueByDestination([...others, ...toOverlay, ...kept, last]) : [];
     // The kernel rejects a route over an interface that is down. Such a route stays remembered.
     const down = new Set(links.flatMap(({ index, isUp }) => (isUp ? [] : index)));
     const usable = wanted.filter(({ device }) => !down.has(device));
-    syncRouteTable(netlink, before, isDiverted ? [...usable, last] : [], UNDERLAY_ROUTING_TABLE);
     const localAddresses = isDiverted ? listUnderlayAddresses(netlink, family, devices) : [];
     const first = Math.min(
-      FIRST_PRIORITY,
+      POLICY_ROUTING.underlay.priority,
       ...overlayRules.map((rule) => rule.priority - PRIORITIES),
     );
-    const rules =
-      isDiverted && plan !== null
-        ? rulesFor(family, plan, localAddresses, Math.max(first, 1), usesExitNode)
-        : [];
-    setRules(netlink, family, rules);
+    const rules = isDiverted
+      ? rulesFor(family, plan, localAddresses, Math.max(first, 1), usesExitNode)
+      : [];
+    const routes = { [UNDERLAY_ROUTING_TABLE]: isDiverted ? [...usable, last] : [] };
+    syncPolicyRouting(netlink, { purpose: 'underlay', families: [family], routes, rules });
     if (isDiverted) return wanted.filter((route) => route.device !== 0);
     // Remember the underlay's default route even after it has been deleted, because users typically
     // delete it just before they add a default route over the overlay.
-    return unique([...others, ...kept.filter(({ destination }) => destination.prefixLength === 0)]);
+    return uniqueByDestination([
+      ...others,
+      ...kept.filter(({ destination }) => destination.prefixLength === 0),
+    ]);
   }
 }
-
-/** Returns human-readable descriptions of the installed underlay routes and rules. */
-export const describeUnderlayRoutes = (netns: NetnsHandle): string[] =>
-  withNetlink(netns, (netlink) =>
-    FAMILIES.flatMap((family) => [
-      ...listUnderlayRules(netlink, family).map(({ priority }) => `rule ${priority}`),
-      ...netlink
-        .routes(family, UNDERLAY_ROUTING_TABLE)
-        .map(({ destination }) => `${formatCidr(destination)} via the underlay`),
-    ]),
-  );
-
-const listUnderlayRules = (netlink: RouteNetlink, family: Family): readonly RoutingRule[] =>
-  netlink.rules(family).filter(({ table }) => table === UNDERLAY_ROUTING_TABLE);
 
 /**
  * Returns the indexes of all interfaces whose traffic goes over the overlay. These are the bridge,
@@ -142,13 +128,13 @@ const listUnderlayRules = (netlink: RouteNetlink, family: Family): readonly Rout
  */
 function overlayDevices(
   links: readonly NetlinkLink[],
-  plan: UnderlayRoutingPlan | null,
+  plan: UnderlayRoutingPlan,
 ): ReadonlySet<number> {
-  const bridge = links.find(({ name }) => name === plan?.bridge);
+  const bridge = links.find(({ name }) => name === plan.bridge);
   const isOver = ({ index, peerIndex, peerNetnsId, remote }: NetlinkLink): boolean =>
     index === bridge?.index ||
     (peerIndex === bridge?.index && peerNetnsId === null) ||
-    (remote !== null && (plan?.overlay ?? []).some((network) => cidrContains(network, remote)));
+    (remote !== null && plan.overlay.some((network) => cidrContains(network, remote)));
   return new Set(links.filter(isOver).map(({ index }) => index));
 }
 
@@ -161,7 +147,7 @@ const rulesOver = (
   netlink: RouteNetlink,
   family: Family,
   overlay: ReadonlySet<number>,
-  plan: UnderlayRoutingPlan | null,
+  plan: UnderlayRoutingPlan,
 ): readonly RoutingRule[] =>
   netlink
     .rules(family)
@@ -174,9 +160,9 @@ const rulesOver = (
           .some((route) => overlay.has(route.device) && !isOverlaySubnet(route.destination, plan)),
     );
 
-const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan | null): boolean =>
+const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan): boolean =>
   isLinkLocal(destination) ||
-  (plan?.overlay ?? []).some(
+  plan.overlay.some(
     (network) =>
       network.prefixLength <= destination.prefixLength &&
       cidrContains(network, destination.address),
@@ -189,45 +175,6 @@ const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan | null): b
  */
 const UNREACHABLE = { device: 0, gateway: null };
 
-/** Removes routes whose destination already appeared earlier in the list. */
-function unique(routes: readonly KernelRouteEntry[]): KernelRouteEntry[] {
-  const found = new Map<string, KernelRouteEntry>();
-  for (const route of routes) {
-    const key = formatCidr(route.destination);
-    if (!found.has(key)) found.set(key, route);
-  }
-  return [...found.values()];
-}
-
-/**
- * Updates a routing table from `before` to `wanted`, keeping the first route to each destination.
- * Returns whether anything changed.
- */
-export function syncRouteTable(
-  netlink: RouteNetlink,
-  before: readonly KernelRouteEntry[],
-  wanted: readonly KernelRouteEntry[],
-  table: number,
-): boolean {
-  const routes = unique(wanted);
-  const [old, now] = [new Set(before.map(routeKey)), new Set(routes.map(routeKey))];
-  const removed = before.filter((route) => !now.has(routeKey(route)));
-  const added = routes.filter((route) => !old.has(routeKey(route)));
-  // Never leave a destination without a route, because its packets would use the next table. IPv6
-  // routes are deleted first, because the kernel can keep several of them for one destination.
-  const replaced = new Set(added.map(({ destination }) => formatCidr(destination)));
-  const isReplaced = ({ destination }: KernelRouteEntry): boolean =>
-    replaced.has(formatCidr(destination));
-  const isIpv6Route = ({ destination }: KernelRouteEntry): boolean =>
-    ipFamily(destination.address) === 6;
-  for (const route of removed.filter(isIpv6Route)) netlink.deleteRoute(route, table);
-  for (const route of added) netlink.replaceRoute(route, table);
-  for (const route of removed) {
-    if (!isIpv6Route(route) && !isReplaced(route)) netlink.deleteRoute(route, table);
-  }
-  return removed.length + added.length > 0;
-}
-
 /** Returns this host's underlay addresses. */
 const listUnderlayAddresses = (
   netlink: RouteNetlink,
@@ -236,7 +183,7 @@ const listUnderlayAddresses = (
 ): readonly Cidr[] =>
   netlink
     .addresses(family)
-    .filter((one) => one.device !== LOOPBACK && underlay.has(one.device) && !isLinkLocal(one))
+    .filter((cidr) => cidr.device !== LOOPBACK && underlay.has(cidr.device) && !isLinkLocal(cidr))
     .slice(0, MAX_OWN_ADDRESSES)
     .map(({ address }) => ({ address, prefixLength: getAddressBitLength(address) }));
 
@@ -291,15 +238,13 @@ function rulesFor(
   const servers = usesExitNode && family === 6 ? { sourcePorts: SERVER_PORTS } : {};
   // Match only locally generated packets. Traffic from containers to the same ports still follows
   // the user's route.
-  const any = {
-    source: ANY[family],
-    destination: ANY[family],
+  const rule = createRoutingRule(family, {
+    priority: first,
+    table: UNDERLAY_ROUTING_TABLE,
     isLocalOrigin: true,
-    suppressPrefixLength: null,
-  };
-  const rule = { ...any, table: UNDERLAY_ROUTING_TABLE, protocol: ROUTING_RULE_PROTOCOL_ID };
+  });
   return [
-    ...sources.map((range) => ({ ...rule, priority: first, sourcePorts: range })),
+    ...sources.map((range) => ({ ...rule, sourcePorts: range })),
     ...dialled.map((match) => ({ ...rule, priority: first + 1, ...match })),
     // Also use the underlay routing table for packets from this host's underlay addresses. This is
     // needed for strict reverse path filtering, which looks up routes without port numbers and so
@@ -307,25 +252,3 @@ function rulesFor(
     ...localAddresses.map((source) => ({ ...rule, priority: first + 2, source, ...servers })),
   ];
 }
-
-function setRules(netlink: RouteNetlink, family: Family, wanted: readonly RoutingRule[]): void {
-  const present = listUnderlayRules(netlink, family);
-  // Compare the rules including their port numbers, because `--port` may have changed since the
-  // rules were installed.
-  const missing = new Map(wanted.map((rule) => [ruleKey(rule), rule]));
-  // Leave correct rules in place, so that the mesh is not diverted even briefly.
-  for (const rule of present) if (!missing.delete(ruleKey(rule))) netlink.deleteRule(rule);
-  for (const rule of missing.values()) netlink.addRule(rule);
-}
-
-const ruleKey = ({
-  priority,
-  source,
-  destination,
-  sourcePorts,
-  destinationPorts,
-}: RoutingRule): string =>
-  JSON.stringify([priority, [source, destination].map(formatCidr), sourcePorts, destinationPorts]);
-
-const routeKey = ({ destination, device, gateway }: KernelRouteEntry): string =>
-  `${formatCidr(destination)} ${device} ${gateway}`;

@@ -4,6 +4,10 @@ import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import { createIpTool } from '../../../../host/linux/ip-tool.js';
+import {
+  describePolicyRouting,
+  removePolicyRouting,
+} from '../../../../host/linux/policy-routing.js';
 import { requireNetns } from '../../../support/requirements.js';
 import { addNetns, sysctl } from '../../sys/netns-lab.js';
 
@@ -139,8 +143,41 @@ test('policy routing keeps router-to-router traffic on the underlay without chan
   ip.syncUnderlayRoutes(host, plan);
   assert.match(portTo('203.0.113.1'), /dev eth0/);
   assert.match(portTo('203.0.113.1', 80), /dev br0/);
-  ip.syncUnderlayRoutes(host, null);
+  removePolicyRouting(host);
   assert.doesNotMatch(netns.ip('rule'), /proto 87/);
+});
+
+test('replaces the underlay rule for one peer with a rule for its port, and removes everything', (t) => {
+  if (!requireNetns(t)) return;
+  const netns = hostWithOverlay(t);
+  const host = handle(netns.path);
+  const ip = createIpTool(host);
+  const before = netns.ip('rule') + netns.ip('route', 'show', 'table', 'all', 'proto', 'boot');
+  const plan = {
+    bridge: 'br0',
+    overlay: [parseCidr('10.2.0.0/16')],
+    meshPort: 6783,
+    peerPorts: [443],
+    peerEndpoints: [{ ip: parseIp('203.0.113.1'), port: 443 }],
+  };
+  const route = { destination: parseCidr('192.168.1.0/24'), device: '', gateway: null };
+  ip.syncLanRoutes(host, { routes: [route], sources: plan.overlay });
+  ip.syncReplyRoutes(host, parseCidr('10.2.0.1/16'), true);
+  // A route in this table shows that the host uses an exit node.
+  netns.ip('route', 'add', 'unreachable', 'default', 'table', '22353');
+  ip.syncUnderlayRoutes(host, plan);
+  assert.match(netns.ip('rule'), /from all to 203\.0\.113\.1 iif lo dport 443 /);
+  removePolicyRouting(host, ['exit']);
+  ip.syncUnderlayRoutes(host, plan);
+  assert.match(netns.ip('rule'), /from all iif lo dport 443 /);
+  assert.doesNotMatch(netns.ip('rule'), /203\.0\.113\.1/);
+  assert.ok(describePolicyRouting(host).includes('192.168.1.0/24 in table 22352'));
+  removePolicyRouting(host);
+  assert.deepEqual(describePolicyRouting(host), []);
+  assert.equal(
+    netns.ip('rule') + netns.ip('route', 'show', 'table', 'all', 'proto', 'boot'),
+    before,
+  );
 });
 
 /**

@@ -1,0 +1,256 @@
+/**
+ * Installs, lists and removes all of the router's policy routing rules and routing tables. The
+ * module for each purpose describes what it wants as a `PolicyRoutingSpec`.
+ *
+ * All functions throw a `SysError` if a netlink request fails.
+ */
+import {
+  EXIT_DNS_ROUTING_TABLE,
+  EXIT_ROUTING_TABLE,
+  LAN_ROUTING_TABLE,
+  REPLY_ROUTING_TABLE,
+  ROUTING_RULE_PROTOCOL_ID,
+  UNDERLAY_ROUTING_TABLE,
+} from '../../api/host-resources.js';
+import {
+  type Cidr,
+  FAMILIES,
+  type Family,
+  formatCidr,
+  ipFamily,
+  parseCidr,
+} from '../../core/ip.js';
+import { Errno } from '../../sys/libc.js';
+import { hasErrno } from '../../sys/netlink/netlink.js';
+import {
+  type KernelRouteEntry,
+  type RoutingRule,
+  RT_TABLE_MAIN,
+} from '../../sys/netlink/route-messages.js';
+import type { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import type { NetnsHandle } from './host-deps.js';
+import { withNetlink } from './with-netlink.js';
+
+/**
+ * The first `ip rule` priority and the routing tables of each purpose, in order of evaluation. The
+ * rules come just before the main table (32766), so that other programs' rules take precedence.
+ */
+export const POLICY_ROUTING = {
+  /** Three priorities. They move ahead of any rule that diverts traffic over the overlay. */
+  underlay: { priority: 32_750, tables: [UNDERLAY_ROUTING_TABLE] },
+  lan: { priority: 32_760, tables: [LAN_ROUTING_TABLE] },
+  exit: { priority: 32_761, tables: [EXIT_ROUTING_TABLE, EXIT_DNS_ROUTING_TABLE] },
+  /** Four priorities. Three of the rules look up the main table. */
+  reply: { priority: 32_762, tables: [REPLY_ROUTING_TABLE] },
+} as const;
+
+export type RoutingPurpose = keyof typeof POLICY_ROUTING;
+const PURPOSES = Object.keys(POLICY_ROUTING) as RoutingPurpose[];
+
+export interface PolicyRoutingSpec {
+  readonly purpose: RoutingPurpose;
+  /** The address families to update. The others are left unchanged. */
+  readonly families: readonly Family[];
+  /**
+   * The routes of the purpose's tables, keyed by table ID. A table that is omitted is emptied. Only
+   * the first route to each destination is installed.
+   */
+  readonly routes: Readonly<Record<number, readonly KernelRouteEntry[]>>;
+  readonly rules: readonly RoutingRule[];
+}
+
+export const ANY_ADDRESS: Readonly<Record<Family, Cidr>> = {
+  4: parseCidr('0.0.0.0/0'),
+  6: parseCidr('::/0'),
+};
+/**
+ * A routing rule with this source (0.0.0.0) matches new outgoing connections, because the kernel
+ * looks up a connection's route before it chooses a source address.
+ */
+export const NO_SOURCE = parseCidr('0.0.0.0/32');
+
+/** Creates a rule that matches all of a family's packets, unless `fields` restricts it. */
+export const createRoutingRule = (
+  family: Family,
+  fields: Pick<RoutingRule, 'priority' | 'table'> & Partial<RoutingRule>,
+): RoutingRule => ({
+  source: ANY_ADDRESS[family],
+  destination: ANY_ADDRESS[family],
+  isLocalOrigin: false,
+  suppressPrefixLength: null,
+  protocol: ROUTING_RULE_PROTOCOL_ID,
+  ...fields,
+});
+
+/**
+ * Makes a purpose's tables and rules match the spec. Routes and rules that are already correct stay
+ * in place, so their traffic is not diverted even briefly. Returns whether anything changed.
+ * @param beforeAddingRules Called if a rule is missing, once the tables are complete.
+ */
+export function syncPolicyRouting(
+  netlink: RouteNetlink,
+  spec: PolicyRoutingSpec,
+  beforeAddingRules = (): void => {},
+): boolean {
+  // A rule must never lead to an incomplete table, so rules are added last and removed first.
+  const changes =
+    spec.rules.length === 0
+      ? [syncRules(netlink, spec, beforeAddingRules), syncTables(netlink, spec)]
+      : [syncTables(netlink, spec), syncRules(netlink, spec, beforeAddingRules)];
+  return changes.includes(true);
+}
+
+/** Returns whether the installed rules are exactly the given ones. Reads no routing table. */
+export function hasExactRules(netlink: RouteNetlink, spec: RuleSpec): boolean {
+  const { missing, stale } = compareRules(netlink, spec);
+  return missing.length + stale.length === 0;
+}
+
+/** Removes all rules and routes. The underlay's go last, because they protect the mesh. */
+export const removePolicyRouting = (netns: NetnsHandle, purposes = PURPOSES.toReversed()): void =>
+  withNetlink(netns, (netlink) => {
+    for (const purpose of purposes) {
+      syncPolicyRouting(netlink, { purpose, families: FAMILIES, routes: {}, rules: [] });
+    }
+  });
+
+/** Returns human-readable descriptions of all installed rules and routes. */
+export const describePolicyRouting = (netns: NetnsHandle): string[] =>
+  withNetlink(netns, (netlink) =>
+    PURPOSES.flatMap((purpose) =>
+      FAMILIES.flatMap((family) => [
+        ...readRules(netlink, purpose, family).map(
+          ({ priority }) => `IPv${family} rule ${priority}`,
+        ),
+        ...POLICY_ROUTING[purpose].tables.flatMap((table) =>
+          netlink
+            .routes(family, table)
+            .map(({ destination }) => `${formatCidr(destination)} in table ${table}`),
+        ),
+      ]),
+    ),
+  );
+
+/**
+ * Returns the installed rules of a purpose. A rule belongs to the purpose whose table it looks up.
+ * The reply rules for the main table are recognised by their `protocol` attribute, or else by their
+ * destination, because tools that save and restore rules may drop that attribute.
+ */
+export function readRules(
+  netlink: RouteNetlink,
+  purpose: RoutingPurpose,
+  family: Family,
+): RoutingRule[] {
+  const all = netlink.rules(family);
+  const tables: readonly number[] = POLICY_ROUTING[purpose].tables;
+  const rules = all.filter(({ table }) => tables.includes(table));
+  if (purpose !== 'reply') return rules;
+  const ranges = rules.map(({ destination }) => formatCidr(destination));
+  const mainRules = all.filter(
+    ({ protocol, table, source, destination, suppressPrefixLength }) =>
+      table === RT_TABLE_MAIN &&
+      (protocol === ROUTING_RULE_PROTOCOL_ID ||
+        (ranges.includes(formatCidr(destination)) &&
+          (source.prefixLength > 0 || suppressPrefixLength !== null))),
+  );
+  return [...mainRules, ...rules];
+}
+
+type RuleSpec = Omit<PolicyRoutingSpec, 'routes'>;
+
+function compareRules(
+  netlink: RouteNetlink,
+  { purpose, families, rules }: RuleSpec,
+): { missing: RoutingRule[]; stale: RoutingRule[] } {
+  const missing = new Map(rules.map((rule) => [ruleKey(rule), rule]));
+  const stale: RoutingRule[] = [];
+  for (const rule of families.flatMap((family) => readRules(netlink, purpose, family))) {
+    if (!missing.delete(ruleKey(rule))) stale.push(rule);
+  }
+  return { missing: [...missing.values()], stale };
+}
+
+function syncRules(netlink: RouteNetlink, spec: RuleSpec, beforeAdding: () => void): boolean {
+  const { missing, stale } = compareRules(netlink, spec);
+  if (missing.length > 0) beforeAdding();
+  // Add before deleting, so that no packet misses both the old rule and its replacement. The kernel
+  // takes a rule without an address for a duplicate of one with an address (`rule_exists`), so such
+  // a rule has to wait until the old one is gone.
+  const deferred: RoutingRule[] = [];
+  for (const rule of missing) {
+    try {
+      netlink.addRule(rule);
+    } catch (error) {
+      if (!hasErrno(error, Errno.EEXIST)) throw error;
+      deferred.push(rule);
+    }
+  }
+  for (const rule of stale) netlink.deleteRule(rule);
+  for (const rule of deferred) netlink.addRule(rule);
+  return missing.length + stale.length > 0;
+}
+
+function syncTables(netlink: RouteNetlink, spec: PolicyRoutingSpec): boolean {
+  let hasChanged = false;
+  for (const family of spec.families) {
+    for (const table of POLICY_ROUTING[spec.purpose].tables) {
+      if (syncTable(netlink, family, table, spec.routes[table] ?? [])) hasChanged = true;
+    }
+  }
+  return hasChanged;
+}
+
+function syncTable(
+  netlink: RouteNetlink,
+  family: Family,
+  table: number,
+  routes: readonly KernelRouteEntry[],
+): boolean {
+  const installed = netlink.routes(family, table);
+  const wanted = uniqueByDestination(routes).filter(
+    ({ destination }) => ipFamily(destination.address) === family,
+  );
+  const installedKeys = new Set(installed.map(routeKey));
+  const wantedKeys = new Set(wanted.map(routeKey));
+  const stale = installed.filter((route) => !wantedKeys.has(routeKey(route)));
+  const missing = wanted.filter((route) => !installedKeys.has(routeKey(route)));
+  if (family === 6) {
+    // Delete first, because the kernel can keep several IPv6 routes for one destination.
+    for (const route of stale) netlink.deleteRoute(route, table);
+    for (const route of missing) netlink.replaceRoute(route, table);
+  } else {
+    // Never leave a destination without a route, because its packets would use the next table.
+    for (const route of missing) netlink.replaceRoute(route, table);
+    const replaced = new Set(missing.map(({ destination }) => formatCidr(destination)));
+    for (const route of stale) {
+      if (!replaced.has(formatCidr(route.destination))) netlink.deleteRoute(route, table);
+    }
+  }
+  return stale.length + missing.length > 0;
+}
+
+/** Removes routes whose destination already appeared earlier in the list. */
+export function uniqueByDestination(routes: readonly KernelRouteEntry[]): KernelRouteEntry[] {
+  const found = new Map<string, KernelRouteEntry>();
+  for (const route of routes) {
+    const key = formatCidr(route.destination);
+    if (!found.has(key)) found.set(key, route);
+  }
+  return [...found.values()];
+}
+
+/** Identifies a rule. It omits the mark, which is not listed, and `protocol`, which may be lost. */
+const ruleKey = (rule: RoutingRule): string =>
+  JSON.stringify([
+    rule.priority,
+    rule.table,
+    formatCidr(rule.source),
+    formatCidr(rule.destination),
+    rule.isLocalOrigin,
+    rule.suppressPrefixLength,
+    rule.sourcePorts,
+    rule.destinationPorts,
+  ]);
+
+const routeKey = ({ destination, device, gateway }: KernelRouteEntry): string =>
+  `${formatCidr(destination)} ${device} ${gateway}`;
