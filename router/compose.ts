@@ -34,7 +34,7 @@ import {
 import { dockerStateSection } from '../docker/state.js';
 import { startExitNodeFeature } from '../host/exit-node/index.js';
 import type { HostFeature } from '../host/index.js';
-import { createLanGateway } from '../host/lan-gateway/index.js';
+import { startLanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
 import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import { createMulticastFeature } from '../multicast/index.js';
@@ -207,7 +207,7 @@ export class RouterInstance {
         store.state.memberNicknames[formatPeerName(peer)] ||
         formatPeerName(peer),
     };
-    const lans = createLanGateway(config, { ...shared, mesh, authority, isSynced });
+    const lans = startLanGateway(config, { ...shared, mesh, authority, isSynced });
     this.#use('LAN gateway', lans);
     const exitNode = await startExitNodeFeature(config, {
       ...shared,

@@ -4,7 +4,11 @@
  */
 import type { RouterFeature } from '../../api/feature.js';
 import type { Cidr } from '../../core/ip.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { Mesh } from '../../mesh/mesh.js';
+import { type ClusterDns, ServiceDirectory } from '../cluster-services/service-directory.js';
 import { OfferEventTracker } from './offer-events.js';
+import { RouteDirectory } from './route-directory.js';
 import { LanRouteService, type LanRouteServiceDeps } from './route-service.js';
 import { createLanGatewayApiRoutes } from './routes.js';
 
@@ -22,7 +26,10 @@ export interface LanGatewayConfig {
  */
 export interface LanGateway
   extends RouterFeature,
-    Pick<LanRouteService, 'isGatewayFor' | 'listOffers' | 'listRouted' | 'clusterDns'> {
+    Pick<RouteDirectory, 'isGatewayFor' | 'listOffers'>,
+    Pick<LanRouteService, 'listRouted'> {
+  /** Returns the DNS settings of the Kubernetes cluster, or null if this host has joined none. */
+  clusterDns(): ClusterDns | null;
   /**
    * Stops the periodic route check and waits for a running check to finish, so that `weave reset`
    * can remove the routes.
@@ -33,27 +40,49 @@ export interface LanGateway
 }
 
 /**
- * Creates the LAN gateway feature. Call this before the mesh starts, so that the feature receives
- * every route that other hosts advertise.
+ * Starts the LAN gateway feature, and restores the saved routes. Call this before the mesh starts,
+ * so that the feature receives every route that other hosts advertise.
  */
-export function createLanGateway(config: LanGatewayConfig, deps: LanRouteServiceDeps): LanGateway {
+export function startLanGateway(
+  config: LanGatewayConfig,
+  deps: Omit<LanRouteServiceDeps, 'directory' | 'services'> & { readonly mesh: Mesh },
+): LanGateway {
   const { bridge, dockerBridges, ipam, kubernetes } = config;
+  const { mesh, authority, store, env, isSynced } = deps;
+  const range = ipam?.universe ?? null;
+  const hasLeft = (peer: PeerName): boolean =>
+    mesh.isRemoved(peer) || ['left', 'removed'].includes(mesh.peerState(peer));
+  const directory = new RouteDirectory({ ...deps, hasLeft });
+  // On a Kubernetes node, kube-proxy implements Services.
+  const services =
+    range === null || kubernetes !== null
+      ? null
+      : new ServiceDirectory({
+          records: mesh.records,
+          store,
+          range,
+          isTrusted: (peer) => authority?.members.hasAdminCertificate(peer) ?? true,
+          nowMs: () => env.clock.nowMs(),
+          canReach: (peer) => mesh.canReach(peer),
+          hasLeft,
+        });
   const service = new LanRouteService(
-    { bridge, dockerBridges, range: ipam?.universe ?? null, isClusterNode: kubernetes !== null },
-    deps,
+    { bridge, dockerBridges, range },
+    { ...deps, directory, services },
   );
-  const { mesh, env, isSynced } = deps;
+  service.start();
   const events = new OfferEventTracker({
-    listOffers: () => (isSynced() ? service.listOffers() : null),
+    listOffers: () => (isSynced() ? directory.listOffers() : null),
     nicknameOf: (name) =>
       (mesh.canReach(name) ? mesh.topology.peers.get(name)?.nickname : null) ?? null,
     hasLeft: (name) => mesh.hasLeftPermanently(name),
     wallMs: () => env.clock.wallMs(),
   });
   return {
-    routes: createLanGatewayApiRoutes(service),
+    routes: createLanGatewayApiRoutes(service, directory),
     report: () => {
-      const [routes, uses] = [service.list(), service.summarise()];
+      const routes = service.list();
+      const uses = service.summarise();
       return {
         problems: service.problems(),
         extras: {
@@ -63,10 +92,10 @@ export function createLanGateway(config: LanGatewayConfig, deps: LanRouteService
       };
     },
     takeEvents: () => events.poll(),
-    listOffers: () => service.listOffers(),
+    listOffers: () => directory.listOffers(),
     listRouted: () => service.listRouted(),
-    isGatewayFor: (gateway, address) => service.isGatewayFor(gateway, address),
-    clusterDns: () => service.clusterDns(),
+    isGatewayFor: (gateway, address) => directory.isGatewayFor(gateway, address),
+    clusterDns: () => services?.dns ?? null,
     check: () => service.check(),
     stopChecks: () => service.stop(),
   };

@@ -55,7 +55,7 @@ export class LanSurvey {
   }
 
   /**
-   * Probes a LAN. Returns false without probing if the next probe is not due yet.
+   * Probes a LAN, unless the next probe is not due yet.
    * @param device The interface through which this host reaches the network.
    * @param others The other gateways that advertise a route to the same subnet.
    * @param suggested Further machines to ping while another gateway is lost (see lan-monitor.ts).
@@ -65,7 +65,7 @@ export class LanSurvey {
     device: string,
     others: readonly Gateway[],
     suggested: readonly Ip[] | null,
-  ): Promise<boolean> {
+  ): Promise<void> {
     const last = this.#states.get(network);
     const gatewayAddresses = others.flatMap(({ offer }) => offer.nic?.address ?? []);
     const known = this.probeTargets(network);
@@ -79,13 +79,12 @@ export class LanSurvey {
       known.length === 0 && candidates.length > 0,
     ]);
     const isUnchanged = last?.inputs === inputs;
-    if (isUnchanged && this.#nowMs() < last.dueMs) return false;
+    if (isUnchanged && this.#nowMs() < last.dueMs) return;
 
     const probeTargets = (await this.#prober.ping(candidates)).slice(0, MAX_PROBE_TARGETS);
     const intervalMs = nextBackoffMs(PROBE_BACKOFF, isUnchanged ? last.intervalMs : 0);
     const dueMs = this.#nowMs() + intervalMs;
     this.#states.set(network, { inputs, intervalMs, dueMs, probeTargets });
-    return true;
   }
 
   /** Returns the neighbours to ping. Those of a silent LAN are kept, to notice when it recovers. */

@@ -3,6 +3,7 @@ import * as z from 'zod';
 import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check.js';
 import { LanRouteEndpoints } from '../../api/rules.js';
 import { createGetRoute, createPostRoute, type Route } from '../../core/io/route-helpers.js';
+import type { RouteDirectory } from './route-directory.js';
 import { siteSchema } from './route-record.js';
 import type { LanRouteService } from './route-service.js';
 
@@ -16,8 +17,13 @@ const routeRequest = z.strictObject({
 
 export const createLanGatewayApiRoutes = (
   service: Pick<LanRouteService, 'change' | 'list' | 'diagnose'>,
+  directory: Pick<RouteDirectory, 'update'>,
 ): Route[] => [
-  createGetRoute(LanRouteEndpoints.list, () => service.list()),
+  createGetRoute(LanRouteEndpoints.list, () => {
+    // The user may have run `weave route` on another host since the last periodic check.
+    directory.update();
+    return service.list();
+  }),
   createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ checks: await service.diagnose() }), {
     mayBlock: true,
   }),

@@ -6,6 +6,7 @@
 import { errorText } from '../../core/errors.js';
 import { type Cidr, cidrsOverlap, formatCidr } from '../../core/ip.js';
 import { createWarning, type Fix, fixByRunning, type Problem } from '../../core/problem.js';
+import type { SelectedServices } from '../cluster-services/service-directory.js';
 import { parseRoutedNetwork } from './parse-network.js';
 import { decideRoute } from './route-consent.js';
 import type { LanGatewayState } from './state.js';
@@ -20,11 +21,33 @@ export interface ServiceRangeStatus {
 }
 
 export interface ServiceRangeHost {
-  /** The networks to which this host already has a route, not counting default routes. */
+  /** The networks to which this host already has a route. */
   readonly networks: readonly Cidr[];
   readonly choices: LanGatewayState['routeChoices'];
   readonly hasOverlayAddress: boolean;
 }
+
+/** Returns the ranges to route to the bridge, a status line for each range, and the warnings. */
+export function planServiceRanges(
+  services: SelectedServices | null,
+  isSynced: boolean,
+  host: ServiceRangeHost,
+): { ranges: Cidr[]; summary: string[]; warnings: Problem[] } {
+  const statuses = (services?.ranges ?? []).map((range) => planServiceRange(range, host));
+  const ranges = statuses.flatMap(({ installed }) => installed ?? []);
+  const warnings = statuses.flatMap(({ warning }) => warning ?? []);
+  if (isSynced && services?.ports === null)
+    warnings.push(...ranges.map(formatCidr).map(describeUnknownServices));
+  return { ranges, summary: statuses.map(({ text }) => text), warnings };
+}
+
+const describeUnknownServices = (range: string): Problem =>
+  createWarning(
+    'services-unknown',
+    `Services/${range}`,
+    `the Kubernetes Services in ${range} may be unreachable, because no node has sent the list of Services since this router started`,
+    `if the cluster no longer exists, run 'weave route decline ${range}'`,
+  );
 
 export function planServiceRange(range: string, host: ServiceRangeHost): ServiceRangeStatus {
   const refuse = (reason: string, fix?: Fix | string): ServiceRangeStatus => ({
@@ -48,8 +71,10 @@ export function planServiceRange(range: string, host: ServiceRangeHost): Service
     const text = `${range} (Kubernetes Services) was declined on this host`;
     return { installed: null, text, warning: null };
   }
-  // Ignore /1 routes, because VPN clients use 0.0.0.0/1 and 128.0.0.0/1 as a default route.
-  const conflict = host.networks.find((one) => one.prefixLength > 1 && cidrsOverlap(one, network));
+  // Ignore default routes, including the pair 0.0.0.0/1 and 128.0.0.0/1 that VPN clients use.
+  const conflict = host.networks.find(
+    (cidr) => cidr.prefixLength > 1 && cidrsOverlap(cidr, network),
+  );
   if (conflict !== undefined) {
     return refuse(
       `the range overlaps ${formatCidr(conflict)}, which this host already uses`,

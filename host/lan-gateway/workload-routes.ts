@@ -16,7 +16,6 @@ import type { HostNetwork } from '../host-network.js';
 import { readCarrierChanges } from '../linux/carrier-changes.js';
 import type { HostDeps, LanRoutingPlan } from '../linux/host-deps.js';
 import { type AttachedWorkload, isDefaultRoute, type RouteState } from '../linux/link-state.js';
-import { NO_SOURCE } from '../linux/policy-routing.js';
 
 /** The number of `sync` calls after which workloads are rescanned even if nothing has changed. */
 const MAX_IDLE_SYNCS = 60;
@@ -116,5 +115,5 @@ function planRoutes(
     const isCovered = own.some((one) => one.destination.prefixLength <= network.prefixLength);
     return isCovered ? [] : [{ destination: network, gateway, device }, ...own];
   });
-  return { routes, sources: [NO_SOURCE, subnet] };
+  return { routes, sources: [subnet] };
 }

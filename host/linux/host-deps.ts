@@ -87,7 +87,7 @@ export interface UnderlayRoutingPlan {
 export interface LanRoutingPlan {
   /** The IPv4 routes to install. */
   readonly routes: readonly RouteState[];
-  /** The source networks to which the routes apply. */
+  /** The source networks to which the routes apply. They also apply to new outgoing connections. */
   readonly sources: readonly Cidr[];
   /** Whether to keep all installed routes and rules, and only add the missing ones. */
   readonly keepsExisting?: boolean;

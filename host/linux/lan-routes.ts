@@ -8,6 +8,7 @@ import type { KernelRouteEntry } from '../../sys/netlink/route-messages.js';
 import type { LanRoutingPlan, NetnsHandle } from './host-deps.js';
 import {
   createRoutingRule,
+  NO_SOURCE,
   POLICY_ROUTING,
   readRules,
   syncPolicyRouting,
@@ -22,7 +23,7 @@ export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean
     const routes = plan.routes.map(({ destination, gateway, device }): KernelRouteEntry => {
       return { destination, gateway, device: device === '' ? 0 : netlink.link(device).index };
     });
-    const sources = routes.length === 0 ? [] : plan.sources;
+    const sources = routes.length === 0 ? [] : [NO_SOURCE, ...plan.sources];
     const rules = sources.map((source) => createRoutingRule(4, { priority, table, source }));
     if (plan.keepsExisting) {
       routes.unshift(...netlink.routes(4, table));

@@ -65,15 +65,18 @@ export class FakeRouter {
       ...createFirewallProbeRoutes({
         probeFirewall: async (packets) => packets.map(() => ({ refusal: null, source: null })),
       }),
-      ...createLanGatewayApiRoutes({
-        change: async ({ action, network }) => {
-          if (network !== EXIT_ROUTE && ['add', 'remove', 'accept', 'decline'].includes(action))
-            parseRoutedNetwork(network);
-          return { isSigned: false };
+      ...createLanGatewayApiRoutes(
+        {
+          change: async ({ action, network }) => {
+            if (network !== EXIT_ROUTE && ['add', 'remove', 'accept', 'decline'].includes(action))
+              parseRoutedNetwork(network);
+            return { isSigned: false };
+          },
+          list: () => [],
+          diagnose: async () => [],
         },
-        list: () => [],
-        diagnose: async () => [],
-      }),
+        { update: () => {} },
+      ),
       ...createAllowRuleRoutes({
         countConfirmations: () => 0,
         commands: () => ({
