@@ -163,10 +163,10 @@ export class CniService {
   }
 
   connectedPods(): readonly AttachedPodInterface[] {
-    return this.#network.connectedPods().map((one) => {
-      if (one.ips.length > 0) return one;
-      const ident = formatCniAttachmentId(one.network, one.containerId, one.interface);
-      return { ...one, ips: this.#commands.addressesOf(ident) };
+    return this.#network.connectedPods().map((pod) => {
+      if (pod.ips.length > 0) return pod;
+      const ident = formatCniAttachmentId(pod.network, pod.containerId, pod.interface);
+      return { ...pod, ips: this.#commands.addressesOf(ident) };
     });
   }
 

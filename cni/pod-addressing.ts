@@ -98,7 +98,7 @@ export async function addRoutes(
   const routes: PodRoute[] = [];
   for (const { address, gateway: known } of result.ips) {
     const isSameFamily = createIpFamilyFilter(address.address);
-    const isFirst = !ips.some((one) => isSameFamily(one.address));
+    const isFirst = !ips.some((earlier) => isSameFamily(earlier.address));
     const familyRoutes = isFirst
       ? result.routes.filter(({ destination }) => isSameFamily(destination))
       : [];
@@ -131,7 +131,7 @@ export function planPodRoutes({
 }: Pick<CniAttachmentResult, 'ips' | 'routes'>): readonly PlannedRoute[] {
   return ips.flatMap(({ address, gateway }, index) => {
     const isSameFamily = createIpFamilyFilter(address.address);
-    if (ips.findIndex((one) => isSameFamily(one.address)) !== index) return [];
+    if (ips.findIndex((other) => isSameFamily(other.address)) !== index) return [];
     const planned = routes
       .map((route) => ({
         destination: networkOf(route.destination),

@@ -65,11 +65,11 @@ export function formatCniResult(
   return {
     cniVersion: version,
     ...(interfaces.length === 0 ? {} : { interfaces }),
-    ips: ips.map((one) => ({
+    ips: ips.map((ip) => ({
       // CNI 1.0.0 removed the `version` field.
-      ...(version.startsWith('0.') ? { version: `${ipFamily(one.address.address)}` } : {}),
+      ...(version.startsWith('0.') ? { version: `${ipFamily(ip.address.address)}` } : {}),
       ...place,
-      ...formatAddress(one),
+      ...formatAddress(ip),
     })),
     ...routesField(routes),
     dns,

@@ -166,7 +166,7 @@ export class CniCommandHandler {
   }
 
   async #allocate({ request, config, ident }: Attachment, signal: AbortSignal) {
-    const { cidrs } = await this.#obtain(
+    const { cidrs } = await this.#obtainAddress(
       ident,
       config,
       parseRequestedIpsAndMac(config, request),
@@ -180,7 +180,7 @@ export class CniCommandHandler {
    * one, and otherwise allocates a free address. Calling it again for the same interface returns
    * the same address.
    */
-  async #obtain(
+  async #obtainAddress(
     ident: string,
     config: CniConfig,
     { addresses: wanted }: RequestedPodIpsAndMac,
@@ -252,7 +252,7 @@ export class CniCommandHandler {
     const requested = parseRequestedIpsAndMac(config, request);
     const granted = usesThirdPartyIpam
       ? null
-      : await this.#obtain(ident, config, requested, signal);
+      : await this.#obtainAddress(ident, config, requested, signal);
     try {
       const offer =
         granted === null
@@ -316,9 +316,9 @@ export class CniCommandHandler {
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     const find = (): Cidr | undefined => {
       const all = network.bridgeAddresses().filter(createIpFamilyFilter(address.address));
-      const hostAddresses = all.filter((one) => !isLinkLocal(one));
+      const hostAddresses = all.filter((cidr) => !isLinkLocal(cidr));
       return (
-        hostAddresses.find((one) => cidrContains(networkOf(address), one.address)) ??
+        hostAddresses.find((cidr) => cidrContains(networkOf(address), cidr.address)) ??
         hostAddresses[0]
       );
     };
@@ -415,7 +415,10 @@ export class CniCommandHandler {
   ): Promise<void> {
     const { network, addresses } = this.#deps;
     const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
-    const present = [...network.idents(prefix), ...held.filter((one) => one.startsWith(prefix))];
+    const present = [
+      ...network.idents(prefix),
+      ...held.filter((ident) => ident.startsWith(prefix)),
+    ];
     const dead = new Set(present.filter((ident) => !validIdents.has(ident)));
     const removals = [...dead].map((ident) =>
       this.#queue.run(ident, async () => {

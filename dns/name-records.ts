@@ -127,7 +127,10 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
   };
   const names: DnsNameEntry[] = [];
   for (let count = 1; reader.remaining > 0; count++) {
-    const [hostname, containerId, type, data] = [text(), text(), text(), text()];
+    const hostname = text();
+    const containerId = text();
+    const type = text();
+    const data = text();
     const word = reader.u64be();
     const version = Number(BigInt.asUintN(VERSION_BITS, word));
     if (count > MAX_DNS_NAMES_PER_SIGNED_RECORD || version > MAX_NAME_ENTRY_VERSION) {

@@ -82,7 +82,7 @@ export class DnsNameTable {
    * The number of registered names under each parent domain. MAX_DOMAINS limits the size of the
    * map, although short names may exceed that limit (see ALWAYS_ALLOWED_LABELS).
    */
-  readonly #below = new Map<string, number>();
+  readonly #subdomainCounts = new Map<string, number>();
   /**
    * Records when each peer's DNS entries last changed, as a value of the table's `revision`
    * counter. Only peers that have entries in the table are included.
@@ -183,7 +183,7 @@ export class DnsNameTable {
    * with a dot.
    */
   hasNamesBelow(name: string): boolean {
-    return this.#below.has(name);
+    return this.#subdomainCounts.has(name);
   }
 
   /**
@@ -276,10 +276,11 @@ export class DnsNameTable {
    * index needs its own limit, because a single 254-character name can add 126 parent domains.
    */
   #hasRoomForParents(entry: DnsNameEntry): boolean {
-    if (!isLiveNameEntry(entry) || this.#below.size < MAX_DOMAINS) return true;
+    if (!isLiveNameEntry(entry) || this.#subdomainCounts.size < MAX_DOMAINS) return true;
     const name = canonicalizeDomainName(entry.hostname);
     return (
-      this.#below.has(parentDomain(name)) || name.split('.').length - 1 <= ALWAYS_ALLOWED_LABELS
+      this.#subdomainCounts.has(parentDomain(name)) ||
+      name.split('.').length - 1 <= ALWAYS_ALLOWED_LABELS
     );
   }
 
@@ -328,7 +329,7 @@ export class DnsNameTable {
       return;
     }
     const name = canonicalizeDomainName(entry.hostname);
-    if (removeFrom(this.#byName, name, identity)) this.#countBelow(name, -1);
+    if (removeFrom(this.#byName, name, identity)) this.#countSubdomain(name, -1);
     if (isAddress(entry)) removeFrom(this.#byReverse, toReverseLookupName(entry), identity);
     if (entry.origin === this.localPeer) {
       removeFrom(this.#byContainer, entry.containerId, identity);
@@ -337,7 +338,7 @@ export class DnsNameTable {
 
   #index(identity: string, entry: DnsNameEntry): void {
     const name = canonicalizeDomainName(entry.hostname);
-    if (addTo(this.#byName, name, identity, entry)) this.#countBelow(name, 1);
+    if (addTo(this.#byName, name, identity, entry)) this.#countSubdomain(name, 1);
     if (isAddress(entry)) addTo(this.#byReverse, toReverseLookupName(entry), identity, entry);
     if (entry.origin === this.localPeer) {
       addTo(this.#byContainer, entry.containerId, identity, entry);
@@ -350,11 +351,11 @@ export class DnsNameTable {
     else this.#tombstones.set(origin, count);
   }
 
-  #countBelow(name: string, step: 1 | -1): void {
+  #countSubdomain(name: string, step: 1 | -1): void {
     for (let above = parentDomain(name); above !== ROOT_DOMAIN; above = parentDomain(above)) {
-      const count = (this.#below.get(above) ?? 0) + step;
-      if (count === 0) this.#below.delete(above);
-      else this.#below.set(above, count);
+      const count = (this.#subdomainCounts.get(above) ?? 0) + step;
+      if (count === 0) this.#subdomainCounts.delete(above);
+      else this.#subdomainCounts.set(above, count);
     }
   }
 }

@@ -45,7 +45,7 @@ export const MAX_PENDING_DNS_ENTRIES = 10_000;
  * How long the clock skew warning stays active after DNS entries were rejected. Neighbours resend
  * rejected entries within this time, which renews the warning until the clocks are corrected.
  */
-const SKEW_KNOWN_MS = 150_000;
+const SKEW_WARNING_MS = 150_000;
 
 const CHECK_INTERVAL_MS = 500;
 const EXPIRE_INTERVAL_MS = 60_000;
@@ -254,13 +254,13 @@ export class DnsNameRegistry {
     for (const entry of message.entries) {
       if (entry.origin === this.#options.localPeer) {
         const correction = this.#correct(entry, nowS);
-        const isOther = correction !== null && correction.hostname !== entry.hostname;
-        const right = [
-          ...(isOther || correction === null ? [entry] : []),
+        const isRespelled = correction !== null && correction.hostname !== entry.hostname;
+        const current = [
+          ...(isRespelled || correction === null ? [entry] : []),
           ...(correction === null ? [] : [correction]),
         ];
-        relayed.push(...right);
-        accepted.push(...right);
+        relayed.push(...current);
+        accepted.push(...current);
         if (correction !== null) corrected.push(correction);
       } else if (this.publishesSignedNames(entry.origin)) {
         relayed.push(entry);
@@ -308,7 +308,7 @@ export class DnsNameRegistry {
    */
   clockSkewS(nowMs: number): number | null {
     const skew = this.#skew;
-    return skew === null || nowMs - skew.atMs > SKEW_KNOWN_MS ? null : skew.seconds;
+    return skew === null || nowMs - skew.atMs > SKEW_WARNING_MS ? null : skew.seconds;
   }
 
   /** Schedules the removal of a peer's names after it has left the topology. */

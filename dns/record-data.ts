@@ -109,7 +109,8 @@ export function toReverseLookupName({ type, data }: DnsRecordData): string {
   const [head = '', tail] = data.split('::');
   const groupsOf = (part: string | undefined): string[] =>
     part === undefined || part === '' ? [] : part.split(':');
-  const [front, back] = [groupsOf(head), groupsOf(tail)];
+  const front = groupsOf(head);
+  const back = groupsOf(tail);
   const zeros = new Array<string>(8 - front.length - back.length).fill('0');
   const nibbles = [...front, ...zeros, ...back].map((group) => group.padStart(4, '0')).join('');
   return `${[...nibbles].reverse().join('.')}.ip6.arpa.`;

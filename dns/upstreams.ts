@@ -101,7 +101,7 @@ export class UpstreamResolvers {
    * Returns the loop-detection queries that should be sent now. The caller must send each query and
    * report its result to `noteProbeEnd`.
    */
-  dueProbes(nowMs: number): readonly ResolverLoopProbe[] {
+  startProbes(nowMs: number): readonly ResolverLoopProbe[] {
     const due = this.#servers.filter(
       ({ probeName, probedMs, failedMs, isLoop }) =>
         probeName === '' ||

@@ -131,7 +131,7 @@ export class LocalDnsZone {
     }
     if (isApex && type === 'SOA') return this.#positive([this.#soa(null)]);
     const chain: DnsZoneRecord[] = [];
-    const end = type === 'CNAME' ? entries : this.#follow(entries, chain);
+    const end = type === 'CNAME' ? entries : this.#followCnames(entries, chain);
     const owner = chain.length === 0 ? null : (chain.at(-1)?.data as string);
     const records = this.#recordsOf(end, type, owner);
     if (records.length === 0) return { ...this.#negative('NOERROR', domain), chain };
@@ -160,7 +160,7 @@ export class LocalDnsZone {
       ) ?? entries[0];
     const zone = this.#reverseZone(name);
     if (first !== undefined) {
-      const record = { owner: null, type: 'PTR', data: first.hostname, ...this.#common() };
+      const record = { owner: null, type: 'PTR', data: first.hostname, ...this.#classAndTtl() };
       if (type === 'PTR' || type === 'ANY') return this.#positive([record as DnsZoneRecord]);
       return this.#negative('NOERROR', zone?.owner ?? name);
     }
@@ -191,7 +191,9 @@ export class LocalDnsZone {
     const address = addressOf(numbers, tree);
     const network = this.#deps
       .overlayNetworks()
-      .find((one) => one.prefixLength <= labelBits * numbers.length && cidrContains(one, address));
+      .find(
+        (cidr) => cidr.prefixLength <= labelBits * numbers.length && cidrContains(cidr, address),
+      );
     if (network === undefined) return null;
     const count = Math.max(1, Math.ceil(network.prefixLength / labelBits));
     const texts = numbers.slice(0, count).map((number) => number.toString(radix));
@@ -205,13 +207,18 @@ export class LocalDnsZone {
    * Follows CNAME records and appends them to `chain`. A CNAME is ignored if its name also has
    * other records.
    */
-  #follow(entries: readonly DnsNameEntry[], chain: DnsZoneRecord[]): readonly DnsNameEntry[] {
+  #followCnames(entries: readonly DnsNameEntry[], chain: DnsZoneRecord[]): readonly DnsNameEntry[] {
     let at = entries;
     let owner: string | null = null;
     for (let step = 0; step < MAX_CHAIN; step++) {
       const alias = at.find(({ type }) => type === 'CNAME');
       if (alias === undefined || at.some(({ type }) => type !== 'CNAME')) return at;
-      chain.push({ owner, type: 'CNAME', data: alias.data, ...this.#common() } as DnsZoneRecord);
+      chain.push({
+        owner,
+        type: 'CNAME',
+        data: alias.data,
+        ...this.#classAndTtl(),
+      } as DnsZoneRecord);
       owner = alias.data;
       at = [...this.#deps.table.lookUp(alias.data.toLowerCase())];
     }
@@ -242,7 +249,7 @@ export class LocalDnsZone {
           owner,
           type: wanted,
           data: wanted === 'SRV' ? parseSrv(text) : text,
-          ...this.#common(),
+          ...this.#classAndTtl(),
         }) as DnsZoneRecord,
     );
   }
@@ -295,10 +302,10 @@ export class LocalDnsZone {
       ...SOA_TIMERS,
       minimum: ttlSeconds,
     };
-    return { owner, type: 'SOA', data, ...this.#common() } as DnsZoneRecord;
+    return { owner, type: 'SOA', data, ...this.#classAndTtl() } as DnsZoneRecord;
   }
 
-  #common(): { readonly class: 'IN'; readonly ttl: number } {
+  #classAndTtl(): { readonly class: 'IN'; readonly ttl: number } {
     return { class: 'IN', ttl: this.#options.ttlSeconds };
   }
 }

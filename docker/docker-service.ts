@@ -208,7 +208,7 @@ export class DockerService implements WorkloadListener {
     this.#stopChecks();
     await this.#proxy?.stop();
     this.#proxy = null;
-    await Promise.all(this.#listening.splice(0).map((one) => one.close()));
+    await Promise.all(this.#listening.splice(0).map((socket) => socket.close()));
   }
 
   /**
@@ -243,7 +243,7 @@ export class DockerService implements WorkloadListener {
       const release = (): Promise<void> => this.#ipam.drop(address);
       const plan = { engine: socket, container, network, aliases };
       await this.#reconnections.start(plan, release);
-      const lease = this.#leases.list().findLast((one) => one.endpoint?.network === network);
+      const lease = this.#leases.list().findLast((other) => other.endpoint?.network === network);
       await this.#configurator.setUpPending();
       return lease === undefined ? null : formatCidr(lease.cidr);
     }

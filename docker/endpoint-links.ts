@@ -41,7 +41,7 @@ export class KernelVethManager implements EndpointVethManager {
     const isBelowBridgeMtu = mtu !== null && mtu < (ip.link(netns.host, this.#bridge)?.mtu ?? 0);
     const { link } = await connector.attach({
       netns: netns.host,
-      interfaceName: this.farEnd(endpoint),
+      interfaceName: this.containerVethName(endpoint),
       portName: getEndpointHostVethName(endpoint),
       alias: '',
       addresses: [],
@@ -55,7 +55,7 @@ export class KernelVethManager implements EndpointVethManager {
     return link.mac;
   }
 
-  farEnd(endpoint: string): string {
+  containerVethName(endpoint: string): string {
     return `${WEAVE_INTERFACE_NAME_PREFIX}g${endpoint.slice(0, ID_CHARS)}`;
   }
 

@@ -53,7 +53,8 @@ export class ContainerNetworkConfigurator {
       const { engines, host } = this.#deps;
       const pending = this.#pendingLeases(renamed);
       const networks = new Set(pending.flatMap(({ endpoint }) => endpoint?.network ?? []));
-      for (const socket of networks.size > 0 ? await engines.responsiveSockets() : []) {
+      if (networks.size === 0) return;
+      for (const socket of await engines.responsiveSockets()) {
         for (const network of networks) {
           const found = await engines.network(socket, network);
           const attachments = await host.attachments();

@@ -38,7 +38,7 @@ export interface EndpointVethManager {
    * Returns the temporary name of the container-side veth interface. The engine renames the
    * interface when it moves it into the container.
    */
-  farEnd(endpoint: string): string;
+  containerVethName(endpoint: string): string;
   /** Removes an endpoint's veth pair, if it exists. */
   remove(endpoint: string): Promise<void>;
 }
@@ -178,13 +178,13 @@ export class NetworkDriver {
     const others = leases.list().flatMap(({ endpoint }) => endpoint ?? []);
     // A container can join several of the plugin's networks, but the multicast route may be added
     // for only one of those networks. Docker would fail to add the same route twice.
-    const isTaken = others.some((one) => one.sandbox === sandbox && one.hasMulticastRoute);
+    const isTaken = others.some((other) => other.sandbox === sandbox && other.hasMulticastRoute);
     const hasMulticastRoute = (networks.get(NetworkID)?.hasMulticast ?? true) && !isTaken;
     this.#updateEndpoint(EndpointID, { sandbox, hasMulticastRoute });
     const route = { Destination: '224.0.0.0/4', RouteType: ROUTE_TYPE_CONNECTED, NextHop: '' };
     return {
       InterfaceName: {
-        SrcName: links.farEnd(EndpointID),
+        SrcName: links.containerVethName(EndpointID),
         DstName: '',
         DstPrefix: INTERFACE_PREFIX,
       },

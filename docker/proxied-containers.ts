@@ -57,7 +57,8 @@ export class ProxiedContainers {
     const { workloads } = this.#deps;
     for (const container of containers) {
       const { id, isRunning } = container;
-      const [stored, wanted] = [workloads.registry.getSpec(id), this.#specFor(container)];
+      const stored = workloads.registry.getSpec(id);
+      const wanted = this.#specFor(container);
       this.#attachIfNew(container);
       if (stored === null || wanted === null) continue;
       this.#updateSpec(container, stored, wanted);

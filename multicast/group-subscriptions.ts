@@ -133,7 +133,7 @@ export function encodeMulticastSubscriptions({ uid, needs }: GroupRecord): Uint8
   if (typeof needs === 'string') return writer.u8(1).bytes(encodeUtf8(needs)).finish();
   const groups = [...needs].sort();
   const ofFamily = (family: IpFamily): MulticastGroup[] =>
-    groups.filter((one) => getMulticastGroupFamily(one) === family);
+    groups.filter((group) => getMulticastGroupFamily(group) === family);
   writer.u8(0).u16be(ofFamily(4).length);
   for (const group of [...ofFamily(4), ...ofFamily(6)]) writer.bytes(multicastGroupToBytes(group));
   return writer.finish();

@@ -57,7 +57,7 @@ export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps)
       const status = service.status();
       const hasSenders = streams.length > 0;
       const hasListeners = status.groups.some(({ listeners }) =>
-        listeners.some((one) => one.workloads.length > 0),
+        listeners.some((listener) => listener.workloads.length > 0),
       );
       const workloads = hasSenders || hasListeners ? await workloadNames() : [];
       const ports = hasSenders ? deps.ports() : null;

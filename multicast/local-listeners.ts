@@ -79,10 +79,10 @@ interface Membership {
   readonly listeners: Map<Mac, number>;
   /**
    * The state of the last member queries, which are sent after the group's last listener leaves.
-   * `asked` is the number of queries sent, and `nextMs` is the time of the next query or timeout.
+   * `nextMs` is the time of the next query or timeout.
    * The field is null while the group has listeners.
    */
-  search: { asked: number; nextMs: number } | null;
+  search: { queriesSent: number; nextMs: number } | null;
 }
 
 export class LocalMulticastListenerTable {
@@ -229,21 +229,21 @@ export class LocalMulticastListenerTable {
   #remove(membership: Membership, mac: Mac, nowMs: number): void {
     membership.listeners.delete(mac);
     this.#listenerCount--;
-    if (membership.listeners.size === 0) membership.search = { asked: 0, nextMs: nowMs };
+    if (membership.listeners.size === 0) membership.search = { queriesSent: 0, nextMs: nowMs };
   }
 
   #queryLastMember(
     group: MulticastGroup,
-    search: { asked: number; nextMs: number },
+    search: { queriesSent: number; nextMs: number },
     nowMs: number,
   ): void {
-    if (search.asked < LAST_MEMBER_QUERIES) {
+    if (search.queriesSent < LAST_MEMBER_QUERIES) {
       const query = { group, to: null, responseMs: LAST_MEMBER_RESPONSE_MS };
       const wasQueued = this.#queueQuery(
         { ...query, family: getMulticastGroupFamily(group) },
         nowMs,
       );
-      if (wasQueued) search.asked++;
+      if (wasQueued) search.queriesSent++;
       search.nextMs = wasQueued
         ? nowMs + LAST_MEMBER_INTERVAL_MS
         : this.#queryLimit.nextTokenMs(nowMs);

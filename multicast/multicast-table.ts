@@ -86,7 +86,7 @@ export class MulticastTable {
    * component's name and the value is its reason.
    */
   readonly #reasons = new Map<string, MulticastFloodReason>();
-  readonly #budget: TokenBucket;
+  readonly #publishLimit: TokenBucket;
   #backoffUntilMs = Number.NEGATIVE_INFINITY;
   /**
    * The time at which to check whether the published subscriptions need updating, or null if no
@@ -103,7 +103,7 @@ export class MulticastTable {
     this.#localPeer = localPeer;
     this.#deps = deps;
     this.#local = new LocalMulticastListenerTable(nowMs);
-    this.#budget = new TokenBucket(PUBLISH_LIMIT, nowMs);
+    this.#publishLimit = new TokenBucket(PUBLISH_LIMIT, nowMs);
     this.#subscriptions = new GroupSubscriptionTable(deps);
     this.#subscriptions.onNeeds = (host, needs) => {
       const macs =
@@ -213,9 +213,9 @@ export class MulticastTable {
     // "all groups". A host that has published nothing also receives all groups, so null is replaced
     // with a reason code for the comparison.
     if (covers(published ?? 'starting', needs) && covers(needs, published ?? 'starting')) return;
-    if (!this.#budget.tryTake(nowMs)) {
+    if (!this.#publishLimit.tryTake(nowMs)) {
       if (covers(published ?? 'starting', needs)) {
-        this.#publishAtMs = this.#budget.nextTokenMs(nowMs);
+        this.#publishAtMs = this.#publishLimit.nextTokenMs(nowMs);
         return;
       }
       needs = 'change-rate';

@@ -26,7 +26,7 @@ export function buildMulticastReport(
   ports: PortSecurityReport | null,
   nicknameOf: (peer: PeerName) => string,
 ): MulticastStatusReport {
-  const known = new Map(workloads.map((one) => [one.mac, one]));
+  const known = new Map(workloads.map((workload) => [workload.mac, workload]));
   const nameOf = (mac: Mac): string =>
     escapeUnprintable(known.get(formatMac(mac))?.name ?? formatMac(mac));
   const host = (peer: PeerName) => ({
@@ -93,9 +93,11 @@ export function buildMulticastStatusRows(multicast: MulticastStatusReport | unde
     .filter(isInUse)
     .map(({ Group: group, Senders: senders, Listeners: listeners }) => ({
       group,
-      from: senders.map((one) => `${one.Workload}, ${one.FramesPerSecond} frames/s`),
-      to: listeners.map((one) =>
-        one.Workloads.length === 0 ? hostOf(one) : `${hostOf(one)} (${one.Workloads.join(', ')})`,
+      from: senders.map((sender) => `${sender.Workload}, ${sender.FramesPerSecond} frames/s`),
+      to: listeners.map((host) =>
+        host.Workloads.length === 0
+          ? hostOf(host)
+          : `${hostOf(host)} (${host.Workloads.join(', ')})`,
       ),
     }));
   const reasons = [...new Set(everything.map(({ Reason }) => Reason))];

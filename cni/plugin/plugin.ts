@@ -72,7 +72,7 @@ export async function runCniPlugin(
     if (command === 'VERSION') return print(versions(version));
     const request = makeRequest(plugin, command, config, deps.env);
     const waits = command === 'ADD' && isKubernetesPod(deps.env['CNI_ARGS'] ?? '');
-    const ask = waits ? (one: CniRequest) => askWithRetries(one, deps) : deps.ask;
+    const ask = waits ? (sent: CniRequest) => askWithRetries(sent, deps) : deps.ask;
     return print(await perform(request, stdin, { ...deps, ask }));
   } catch (error) {
     const isCniError = error instanceof CniError;
@@ -150,7 +150,8 @@ function makeRequest(
   const request = { plugin, command: command as CniCommand, ...attachment, config };
   if (command !== 'ADD') return request;
   const args = env['CNI_ARGS'] ?? '';
-  const [pod, requested] = [parsePodIdFromCniArgs(args), parseAddressesFromCniArgs(args)];
+  const pod = parsePodIdFromCniArgs(args);
+  const requested = parseAddressesFromCniArgs(args);
   return {
     ...request,
     ...(pod === undefined ? {} : { pod }),

@@ -124,7 +124,7 @@ export class DnsServer {
   readonly #listeners: DnsListeners;
   readonly #resolvConf: ResolvConfWatcher | null;
   readonly #resolvConfPath: string | null;
-  #configured: readonly string[] = [];
+  #configuredUpstreams: readonly string[] = [];
   #timer: PeriodicTask | null = null;
 
   constructor(options: DnsServerOptions, deps: DnsServerDeps) {
@@ -195,7 +195,7 @@ export class DnsServer {
     // If the listening addresses have changed, filter the list of upstream resolvers again. This
     // ensures that the server never forwards queries to one of its own addresses.
     if (describe() !== before) {
-      this.#setUpstreams(this.#configured);
+      this.#setUpstreams(this.#configuredUpstreams);
       this.#deps.onAddresses?.(this.#listeners.addresses);
     }
     this.#probe();
@@ -342,8 +342,8 @@ export class DnsServer {
   /** Sets the upstream resolvers, skipping host names and this server's own addresses. */
   #setUpstreams(servers: readonly string[]): void {
     const { log } = this.#deps;
-    const isNew = servers !== this.#configured;
-    this.#configured = servers;
+    const isNew = servers !== this.#configuredUpstreams;
+    this.#configuredUpstreams = servers;
     const usable = servers.filter(
       (server) => isNameServerAddress(server) && !this.#answersOnPort53(server),
     );
@@ -359,7 +359,7 @@ export class DnsServer {
   }
 
   #probe(): void {
-    for (const probe of this.#upstreams.dueProbes(this.#deps.clock.nowMs())) {
+    for (const probe of this.#upstreams.startProbes(this.#deps.clock.nowMs())) {
       const questions = [{ type: 'TXT', name: probe.name }] as const;
       const query = encode({ type: 'query', flags: RECURSION_DESIRED, questions: [...questions] });
       void this.#forwarder.probe(probe.address, query).then((isAnswered) => {

@@ -138,7 +138,7 @@ export class DnsListeners {
    * Returns the addresses to listen on. Docker bridges that already have another DNS server are
    * skipped.
    */
-  #wanted(): readonly string[] {
+  #wantedAddresses(): readonly string[] {
     const { host, clientPort = 0, bridges: [overlay, ...docker] = [] } = this.#options;
     if (!this.#isWildcard) return [host as string];
     const addresses = listHostInterfaceAddresses().filter(({ isLinkLocal }) => !isLinkLocal);
@@ -161,12 +161,12 @@ export class DnsListeners {
 
   async #refresh(): Promise<void> {
     if (this.#closed) return;
-    const wanted = this.#wanted();
+    const wanted = this.#wantedAddresses();
     const { port } = this.#options;
     const previous = this.#activePort;
     let chosen = { port, failed: await this.#bindAll(wanted, port) };
-    for (const offset of this.#isOnBridges ? FALLBACK_PORT_OFFSETS : []) {
-      if (!isPortInUse(chosen.failed)) break;
+    for (const offset of FALLBACK_PORT_OFFSETS) {
+      if (!this.#isOnBridges || !isPortInUse(chosen.failed)) break;
       const failed = await this.#bindAll(wanted, port + offset);
       if (!isPortInUse(failed)) chosen = { port: port + offset, failed };
     }
@@ -184,7 +184,7 @@ export class DnsListeners {
   async #bindAll(addresses: readonly string[], port: number): Promise<Map<string, string>> {
     const open = new Set(this.#bindingsOn(port).map(({ address }) => address));
     const failed = new Map<string, string>();
-    for (const address of new Set(addresses.filter((one) => !open.has(one)))) {
+    for (const address of new Set(addresses.filter((wanted) => !open.has(wanted)))) {
       await this.#bind(address, port).catch((error: unknown) => {
         failed.set(address, errorCode(error));
       });
@@ -243,6 +243,6 @@ function portsInUse(port: number): (address: string) => boolean {
     const hex = Buffer.from(ipBytes(parseIp(address)).reverse())
       .toString('hex')
       .toUpperCase();
-    return bound.some((one) => /^0+$/.test(one) || one === hex);
+    return bound.some((local) => /^0+$/.test(local) || local === hex);
   };
 }

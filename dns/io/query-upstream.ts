@@ -116,10 +116,9 @@ function isResponseTo(query: Buffer, answer: Buffer): boolean {
   // A server that refuses a query may omit the question section.
   if (answer.readUInt16BE(4) === 0) return true;
   const end = findDnsQuestionEnd(query);
-  const [asked, repeated] = [query, answer].map((bytes) =>
-    bytes.toString('latin1', DNS_HEADER_BYTES, end).toLowerCase(),
-  );
-  return asked === repeated;
+  const questionOf = (message: Buffer): string =>
+    message.toString('latin1', DNS_HEADER_BYTES, end).toLowerCase();
+  return questionOf(query) === questionOf(answer);
 }
 
 /** Returns the offset of the end of the question section. The message must be well-formed. */

@@ -18,7 +18,7 @@ export class ResolvConfWatcher {
   readonly #path: string;
   readonly #log: Logger;
   readonly #onServers: (servers: readonly string[]) => void;
-  #seen = '';
+  #fileStamp = '';
   #lastError = '';
   #timer: PeriodicTask | null = null;
 
@@ -52,15 +52,15 @@ export class ResolvConfWatcher {
   check(): void {
     try {
       const { mtimeMs, ino, size } = statSync(this.#path);
-      const seen = `${mtimeMs} ${ino} ${size}`;
-      if (seen === this.#seen) return;
+      const fileStamp = `${mtimeMs} ${ino} ${size}`;
+      if (fileStamp === this.#fileStamp) return;
       const text = readRegularFileOrNull(this.#path, MAX_FILE_BYTES);
       if (text === null)
         throw new Error(
           `${this.#path} is not a regular file or is larger than ${MAX_FILE_BYTES} bytes`,
         );
       const servers = parseNameServers(text);
-      this.#seen = seen;
+      this.#fileStamp = fileStamp;
       this.#lastError = '';
       this.#onServers(servers);
     } catch (error) {

@@ -272,7 +272,8 @@ test('CNI ADD uses the address, gateway and routes from a third-party IPAM plugi
 });
 
 test('CNI ADD accepts a static IP and MAC from runtimeConfig, args or CNI_ARGS', async () => {
-  const [ip, mac] = ['10.32.7.7', '02:00:00:00:07:07'];
+  const ip = '10.32.7.7';
+  const mac = '02:00:00:00:07:07';
   const ways: [object, Partial<CniRequest>][] = [
     [{ runtimeConfig: { ips: [ip], mac } }, {}],
     [{ args: { cni: { ips: [`${ip}/12`], mac } } }, {}],

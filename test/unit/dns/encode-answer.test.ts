@@ -43,7 +43,9 @@ test('a truncated DNS response contains as many addresses as fit, chosen at rand
     const bytes = encodeDnsResponse(verdict.query, verdict.content, limit, random);
     const { answers = [], flag_tc: isCut } = decode(bytes);
     assert.ok(isCut && bytes.length <= 512 && bytes.length > 512 - 16);
-    const addresses = answers.map((one) => (one as unknown as { readonly data: string }).data);
+    const addresses = answers.map(
+      (answer) => (answer as unknown as { readonly data: string }).data,
+    );
     assert.equal(new Set(addresses).size, addresses.length);
     for (const address of addresses) seen.add(address);
   }

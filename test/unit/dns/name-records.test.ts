@@ -22,12 +22,10 @@ import { RecordStore } from '../../../mesh/records/record-store.js';
 import { entry as topologyEntry } from '../../support/topology.js';
 import { entry } from './entries.js';
 
-const [ALICE, BOB, MALLORY, LEGACY] = [11, 12, 13, 14] as PeerName[] as [
-  PeerName,
-  PeerName,
-  PeerName,
-  PeerName,
-];
+const ALICE = 11 as PeerName;
+const BOB = 12 as PeerName;
+const MALLORY = 13 as PeerName;
+const LEGACY = 14 as PeerName;
 const START_MS = 1_700_000_000_000;
 type Sent = readonly [channel: string, payload: Uint8Array];
 
@@ -124,7 +122,8 @@ const unsigned = (...entries: DnsNameEntry[]): Sent => [
 
 test('unsigned gossip cannot add or remove the DNS names of a host whose public key is known', () => {
   const world = new TestNetwork();
-  const [alice, bob] = [world.host(ALICE), world.host(BOB)];
+  const alice = world.host(ALICE);
+  const bob = world.host(BOB);
   alice.add('web');
   alice.add('db', '10.32.0.2');
   bob.hear(ALICE, alice.sent);
@@ -146,7 +145,8 @@ test('unsigned gossip cannot add or remove the DNS names of a host whose public 
 
 test('v3 peers exchange DNS names with Weave Net 2 peers through unsigned gossip', () => {
   const world = new TestNetwork();
-  const [alice, bob] = [world.host(ALICE), world.host(BOB)];
+  const alice = world.host(ALICE);
+  const bob = world.host(BOB);
   alice.add('web');
   bob.hear(ALICE, alice.sent);
   const theirs = entry({ origin: LEGACY, hostname: 'old.weave.local.' });
@@ -172,7 +172,8 @@ test('v3 peers exchange DNS names with Weave Net 2 peers through unsigned gossip
 
 test('unsigned DNS names are accepted for a host only while its public key is unknown', () => {
   const world = new TestNetwork();
-  const [alice, bob] = [world.host(ALICE), world.host(BOB)];
+  const alice = world.host(ALICE);
+  const bob = world.host(BOB);
   const key = world.keys.get(ALICE) as HostKey;
   alice.add('web');
   world.keys.delete(ALICE);
@@ -224,7 +225,8 @@ test('DNS changes are not broadcast on the legacy channel when all peers are v3 
 
 test('changing one DNS name republishes only the signed gossip record that contains that name', () => {
   const world = new TestNetwork();
-  const [alice, bob] = [world.host(ALICE), world.host(BOB)];
+  const alice = world.host(ALICE);
+  const bob = world.host(BOB);
   for (let i = 0; i < 300; i++) alice.add(`n${i}`);
   const pages = alice
     .state()
@@ -239,7 +241,7 @@ test('changing one DNS name republishes only the signed gossip record that conta
   alice.add('new');
   const news = alice.sent
     .slice(before)
-    .flatMap(([name, one]) => (name === 'records' ? decodeSignedRecords(one) : []));
+    .flatMap(([name, payload]) => (name === 'records' ? decodeSignedRecords(payload) : []));
   assert.deepEqual(
     news.map(({ number, content }) => [number, decodeDnsNameEntries(content, ALICE).length]),
     [
@@ -264,7 +266,8 @@ test('the DNS record codec round-trips A and AAAA entries and enforces size limi
 
 test("reverse lookups on every host prefer a chosen name to a container's automatic name", () => {
   const world = new TestNetwork();
-  const [alice, bob] = [world.host(ALICE).names, world.host(BOB).names];
+  const alice = world.host(ALICE).names;
+  const bob = world.host(BOB).names;
   const registerAndExpect = (label: string, isDerived: boolean, expected: string): void => {
     alice.register(`${label}.weave.local.`, 'c1', { type: 'A', data: '10.32.0.1' }, isDerived);
     bob.replace(ALICE, decodeDnsNameEntries(encodeDnsNameEntries(alice.own()), ALICE));

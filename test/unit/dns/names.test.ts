@@ -269,7 +269,8 @@ test('a gossiped tombstone with a future timestamp removes a live DNS entry and 
 });
 
 test('a forged DNS entry with the maximum version number cannot remove or restore a local DNS name', () => {
-  const [us, others] = [new NamesFixture(), new DnsNameTable()];
+  const us = new NamesFixture();
+  const others = new DnsNameTable();
   us.names.onBroadcast = (entries) => void others.merge(entries.filter(isUsable));
   const isUsable = ({ version }: DnsNameEntry): boolean => version <= MAX_NAME_ENTRY_VERSION;
   const seen = (): string[] => [...others.lookUp('web.weave.local.')].map(({ data }) => data);
@@ -387,7 +388,7 @@ test('when a peer reaches its DNS entry limit, its tombstones are evicted to mak
   rig.gossip(many.slice(MAX_DNS_ENTRIES_PER_PEER));
   assert.equal(rig.addresses(`h${MAX_DNS_ENTRIES_PER_PEER}.weave.local.`).length, 1);
   assert.equal(rig.names.counters['names-refused'], 0);
-  rig.gossip(many.map((one) => ({ ...one, hostname: `again-${one.hostname}`, tombstone: 0 })));
+  rig.gossip(many.map((old) => ({ ...old, hostname: `again-${old.hostname}`, tombstone: 0 })));
   assert.equal(rig.names.table.size, MAX_DNS_ENTRIES_PER_PEER);
   assert.ok((rig.names.counters['names-refused'] ?? 0) > 0);
   assert.deepEqual(rig.warnings, ['names-full']);

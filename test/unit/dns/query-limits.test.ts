@@ -8,8 +8,9 @@ import { SeededRandom } from '../../sim/world/seeded-random.js';
 test('a client that floods the DNS server is rate-limited without affecting other clients', () => {
   const limits = new DnsQueryLimiter(() => true);
   const served = (nowMs: number): number =>
-    Array.from({ length: 20_000 }, () => limits.admit('a', nowMs)).filter((one) => one === 'serve')
-      .length;
+    Array.from({ length: 20_000 }, () => limits.admit('a', nowMs)).filter(
+      (verdict) => verdict === 'serve',
+    ).length;
   assert.deepEqual([served(1000), served(1000), served(1500)], [10_000, 0, 5_000]);
   assert.equal(limits.admit('b', 1500), 'serve');
 });
@@ -59,7 +60,7 @@ function upstreamsWith(...addresses: string[]) {
   });
   upstreams.set(addresses);
   const probed = (nowMs: number): readonly string[] =>
-    upstreams.dueProbes(nowMs).map(({ address }) => address);
+    upstreams.startProbes(nowMs).map(({ address }) => address);
   return { upstreams, loops, probed };
 }
 
@@ -80,7 +81,7 @@ test('a failing upstream resolver is moved to the end of the list and reported i
 
 test('the router detects a DNS forwarding loop when its own probe query comes back to it', () => {
   const { upstreams, loops, probed } = upstreamsWith('a', 'b', 'c');
-  const [a, b, c] = upstreams.dueProbes(0);
+  const [a, b, c] = upstreams.startProbes(0);
   assert.ok(a !== undefined && b !== undefined && c !== undefined);
   // systemd-resolved and unbound never forward special-use names such as `.invalid`.
   assert.match(a.name, /^[0-9a-f]{16}\.weave-loop-probe\.example\.com\.$/);
@@ -103,7 +104,7 @@ test('the router detects a DNS forwarding loop when its own probe query comes ba
 test('the DNS forwarding loop warning is raised when a loop appears and cleared when the loop is fixed', () => {
   const { upstreams, probed } = upstreamsWith('127.0.0.53');
   const probe = (nowMs: number, comesBack: boolean): void => {
-    const [sent] = upstreams.dueProbes(nowMs);
+    const [sent] = upstreams.startProbes(nowMs);
     assert.ok(sent !== undefined);
     if (comesBack) upstreams.noteQuery(sent.name);
     upstreams.noteProbeEnd(sent, !comesBack);

@@ -37,7 +37,8 @@ async function textOf(message: IncomingMessage): Promise<string> {
 
 async function start(t: TestContext, ...interceptors: RequestInterceptor[]) {
   const folder = mkdtempSync(join(tmpdir(), 'proxy-'));
-  const [engineSocket, socketPath] = [join(folder, 'engine'), join(folder, 'proxy')];
+  const engineSocket = join(folder, 'engine');
+  const socketPath = join(folder, 'proxy');
   const seen: Seen[] = [];
   const engine = createServer(async (message, response) => {
     const line = `${message.method} ${message.url}`;

@@ -87,7 +87,8 @@ test('the Docker plugin socket is not opened if Docker becomes available while t
     answer = () => void response.end('{"Components":[]}');
     if (asked.length > 1) answer();
   });
-  const [engineSocket, meshSocket] = [join(folder, 'engine.sock'), join(folder, 'mesh.sock')];
+  const engineSocket = join(folder, 'engine.sock');
+  const meshSocket = join(folder, 'mesh.sock');
   engine.listen(engineSocket);
   await once(engine, 'listening');
   t.after(() => engine.close());

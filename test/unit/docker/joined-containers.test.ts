@@ -7,7 +7,8 @@ import { ContainerNetworkConfigurator } from '../../../docker/joined-containers.
 import { DockerLeases } from '../../../docker/leases.js';
 import type { AttachedWorkload } from '../../../host/linux/link-state.js';
 
-const [WEB, NETWORK] = ['c'.repeat(64), 'n'.repeat(64)];
+const WEB = 'c'.repeat(64);
+const NETWORK = 'n'.repeat(64);
 const CIDR = parseCidr('10.36.0.1/21');
 
 test('a restarted container is tracked by its new bridge port, and its DNS names are registered only once', async () => {

@@ -97,7 +97,7 @@ class PluginRig {
           this.links.set(endpoint, mac ?? '0e:00:00:00:00:01');
           return mac ?? '0e:00:00:00:00:01';
         },
-        farEnd: (endpoint) => `vethweg${endpoint.slice(0, 8)}`,
+        containerVethName: (endpoint) => `vethweg${endpoint.slice(0, 8)}`,
         remove: async (endpoint) => void this.links.delete(endpoint),
       },
       ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00:1:2::/96')),
@@ -152,7 +152,8 @@ const POOL = 'weave-10.36.0.0/16-10.36.0.0/16';
 
 test('the Docker network and IPAM drivers respond in the format that container engines expect', async () => {
   const rig = new PluginRig();
-  const [NetworkID, EndpointID] = [NETWORK, endpointId(7)];
+  const NetworkID = NETWORK;
+  const EndpointID = endpointId(7);
   assert.deepEqual(JSON.parse((await rig.send('Plugin.Activate', '')).text), {
     Implements: ['NetworkDriver', 'IpamDriver'],
   });
@@ -190,7 +191,9 @@ test('the IPAM driver accepts the release of an IPv6 address with an empty pool 
 
 test("a stopped container's address is reserved for its restart rather than given to a new container", async () => {
   const rig = new PluginRig();
-  const [a, b, c] = [container('a').id, container('b').id, container('c').id];
+  const a = container('a').id;
+  const b = container('b').id;
+  const c = container('c').id;
   assert.equal(await rig.start('a', 1), '10.36.0.1/16');
   assert.equal(await rig.start('b', 2), '10.36.0.2/16');
   await rig.stop('10.36.0.1/16', 1);

@@ -11,7 +11,8 @@ import { testEnv } from '../../support/env.js';
 test("the proxy socket copies the Docker socket's permissions when Docker starts after the router", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'proxy-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const [engine, path] = [join(folder, 'engine'), join(folder, 'proxy')];
+  const engine = join(folder, 'engine');
+  const path = join(folder, 'proxy');
   const config = {
     socketPath: path,
     isDefault: true,

@@ -11,7 +11,8 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { decodeMulticastSubscriptions } from '../../../multicast/group-subscriptions.js';
 import { MulticastTable } from '../../../multicast/multicast-table.js';
 
-const [LOCAL, OTHER] = [1, 2] as [PeerName, PeerName];
+const LOCAL = 1 as PeerName;
+const OTHER = 2 as PeerName;
 const groupOf = (last: number): MulticastGroup =>
   readMulticastGroup(Uint8Array.of(239, 1, 0, last), 0, 4);
 
@@ -41,7 +42,7 @@ class Host {
   }
 
   report(isLeaving: boolean, ...last: readonly number[]): void {
-    const reports = last.map((one) => ({ group: groupOf(one), isLeaving }));
+    const reports = last.map((octet) => ({ group: groupOf(octet), isLeaving }));
     this.table.handleMessage({ type: 'report', mac: 5 as Mac, reports }, this.nowMs);
   }
 

@@ -75,7 +75,7 @@ export class DnsServerFixture {
   }
 
   writeResolvConf(servers: readonly string[]): void {
-    writeFileSync(this.resolvConfPath, servers.map((one) => `nameserver ${one}\n`).join(''));
+    writeFileSync(this.resolvConfPath, servers.map((server) => `nameserver ${server}\n`).join(''));
   }
 
   /** Sends a query over UDP. Returns the response, or null on timeout. */
