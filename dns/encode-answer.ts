@@ -98,11 +98,10 @@ export function encodeDnsResponse(
   random: Random,
 ): Buffer {
   const opt = query.edns === null ? [] : [encodeOpt(content.rcode)];
-  const answers = content.chain.map(encodeRecord);
-  let remainingBytes =
-    limitBytes - DNS_HEADER_BYTES - query.question.length - sizeOf([...answers, ...opt]);
+  const answers: Buffer[] = [];
+  let remainingBytes = limitBytes - DNS_HEADER_BYTES - query.question.length - sizeOf(opt);
   let isTruncated = false;
-  for (const record of rotateRandomly(content.records, random)) {
+  for (const record of [...content.chain, ...rotateRandomly(content.records, random)]) {
     const bytes = encodeRecord(record);
     isTruncated = bytes.length > remainingBytes;
     if (isTruncated) break;
@@ -133,13 +132,10 @@ export function encodeDnsResponse(
 const sizeOf = (parts: readonly Uint8Array[]): number =>
   parts.reduce((sum, part) => sum + part.length, 0);
 
-/**
- * Yields the list rotated by a random offset, so that each record is equally likely to come first.
- */
-function* rotateRandomly<T>(list: readonly T[], random: Random): Generator<T> {
+/** Rotates a list by a random offset, so that each record is equally likely to come first. */
+function rotateRandomly<T>(list: readonly T[], random: Random): T[] {
   const start = list.length < 2 ? 0 : randomIntBelow(random, list.length);
-  yield* list.slice(start);
-  yield* list.slice(0, start);
+  return [...list.slice(start), ...list.slice(0, start)];
 }
 
 function encodeOpt(rcode: Rcode): Buffer {

@@ -20,6 +20,7 @@ import {
   type DnsGossipMessage,
   type DnsNameEntry,
   isLiveNameEntry,
+  isNewerNameEntry,
   MAX_CONTAINER_ID_CHARS,
   MAX_NAME_ENTRY_VERSION,
 } from './name-entry.js';
@@ -290,11 +291,11 @@ export class DnsNameRegistry {
       );
     });
     const tombstone = this.#nowS();
-    for (const known of this.table.entriesOf(origin)) {
-      if (!isLiveNameEntry(known) || wanted.has(computeNameEntryKey(known))) continue;
-      changes.push({ ...known, version: known.version + 1, tombstone });
-    }
-    this.#put(changes, true);
+    const removals = [...this.table.entriesOf(origin)]
+      .filter((known) => isLiveNameEntry(known) && !wanted.has(computeNameEntryKey(known)))
+      .map((known) => ({ ...known, version: known.version + 1, tombstone }));
+    // Apply the removals first, because they make room if the host is at its limit.
+    this.#put([...removals, ...changes], true);
   }
 
   /** Returns whether the peer is in the topology. */
@@ -489,7 +490,7 @@ export class DnsNameRegistry {
     }
     const key = computeNameEntryKey(entry);
     const before = pending.entries.get(key);
-    if (before !== undefined && before.version > entry.version) return;
+    if (before !== undefined && !isNewerNameEntry(entry, before)) return;
     pending.entries.set(key, entry);
     if (before === undefined) this.#pendingCount++;
     this.#counters['names-pending']++;

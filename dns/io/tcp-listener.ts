@@ -34,7 +34,7 @@ export async function listenForDnsOverTcp(
 ): Promise<DnsSocketListener> {
   /** Number of open connections per client. The map holds at most MAX_CONNECTIONS entries. */
   const perClient = new Map<string, number>();
-  const server = createServer((socket) => {
+  const server = createServer({ allowHalfOpen: true }, (socket) => {
     const client = socket.remoteAddress ?? '';
     const clientConnections = perClient.get(client) ?? 0;
     if (!isServed(client) || clientConnections >= MAX_CONNECTIONS_PER_CLIENT) {
@@ -87,7 +87,9 @@ function trackSockets(server: Server): ReadonlySet<Socket> {
 function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void {
   let received: Buffer = Buffer.alloc(0);
   let outstanding = 0;
-  socket.setTimeout(FIRST_QUERY_TIMEOUT_MS, () => {
+  let isTakingMessages = false;
+  socket.setTimeout(FIRST_QUERY_TIMEOUT_MS);
+  socket.on('timeout', () => {
     // Disconnect the client if it is idle or is not reading its responses. Keep the connection if
     // the client is only waiting for this server to respond.
     if (outstanding === 0 || socket.writableNeedDrain) socket.destroy();
@@ -106,6 +108,9 @@ function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void
     takeMessages();
   };
   const takeMessages = (): void => {
+    // `handle` may reply synchronously. Recursing for each query would overflow the stack.
+    if (isTakingMessages) return;
+    isTakingMessages = true;
     while (outstanding < MAX_OUTSTANDING && !socket.destroyed && !socket.writableNeedDrain) {
       if (received.length < 2) break;
       const end = 2 + received.readUInt16BE(0);
@@ -116,9 +121,11 @@ function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void
       socket.setTimeout(IDLE_TIMEOUT_MS);
       handle(message, client, reply);
     }
+    isTakingMessages = false;
     // Stop reading from the socket while too many queries are pending, or while the client is not
     // reading its responses. This backpressure limits the size of the receive buffer.
     if (outstanding >= MAX_OUTSTANDING || socket.writableNeedDrain) socket.pause();
+    else if (socket.readableEnded && outstanding === 0) socket.end();
     else socket.resume();
   };
   socket.on('data', (chunk: Buffer) => {
@@ -126,4 +133,5 @@ function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void
     takeMessages();
   });
   socket.on('drain', takeMessages);
+  socket.on('end', takeMessages);
 }

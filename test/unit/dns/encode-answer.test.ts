@@ -82,3 +82,21 @@ test("a reverse lookup prefers a name that the user chose to the host's automati
   const answer = zone.resolve('1.0.32.10.in-addr.arpa.', 'PTR');
   assert.equal(answer.kind === 'answer' && answer.records[0]?.data, 'b.weave.local.');
 });
+
+test("a CNAME chain that exceeds the client's size limit is truncated", () => {
+  const table = new DnsNameTable();
+  const nameAt = (step: number): string => `${'a'.repeat(60)}${step}.weave.local.`;
+  for (let step = 0; step < 5; step++) {
+    table.merge([entry({ hostname: nameAt(step), type: 'CNAME', data: nameAt(step + 1) })]);
+  }
+  const zone = new LocalDnsZone(
+    { domain: 'weave.local.', ttlSeconds: 1 },
+    { table, overlayNetworks: () => [] },
+  );
+  const query = encode({ type: 'query', questions: [{ type: 'A', name: nameAt(0) }] });
+  const verdict = classifyDnsQuery(query, zone, () => false);
+  assert.ok(verdict.kind === 'answer');
+  const bytes = encodeDnsResponse(verdict.query, verdict.content, 512, new SeededRandom(1));
+  assert.ok(bytes.length <= 512, `${bytes.length} bytes`);
+  assert.ok(decode(bytes).flag_tc);
+});

@@ -468,3 +468,23 @@ test('only large DNS updates are marked as bulk gossip traffic', () => {
   const news = [names.slice(0, 3), names].map((entries) => new DnsGossipUpdate(entries, 0).isBulk);
   assert.deepEqual(news, [false, true]);
 });
+
+test('a pending tombstone is not replaced by a live entry of the same version', () => {
+  const rig = new NamesFixture();
+  rig.known.delete(REMOTE_PEER);
+  rig.gossip([entry({ version: 1, tombstone: rig.nowS })]);
+  rig.gossip([entry({ version: 1 })]);
+  rig.known.add(REMOTE_PEER);
+  rig.pass(1_000);
+  assert.deepEqual([rig.all().length, rig.live()], [1, []]);
+});
+
+test('a host at its limit of names can replace a name in one signed record', () => {
+  const rig = new NamesFixture();
+  const names = Array.from({ length: MAX_DNS_ENTRIES_PER_PEER }, (_, index) =>
+    entry({ containerId: `c${index}` }),
+  );
+  rig.names.replace(REMOTE_PEER, names);
+  rig.names.replace(REMOTE_PEER, [...names.slice(1), entry({ hostname: 'new.weave.local.' })]);
+  assert.deepEqual(rig.addresses('new.weave.local.'), ['10.32.0.1']);
+});

@@ -1,8 +1,10 @@
-/** Tests the per-client connection limit of the DNS server's TCP listener. */
+/** Tests the limits and the connection handling of the DNS server's TCP listener. */
 import assert from 'node:assert/strict';
-import { connect } from 'node:net';
-import { test } from 'node:test';
-import { listenForDnsOverTcp } from '../../../../dns/io/tcp-listener.js';
+import { once } from 'node:events';
+import { connect, Socket } from 'node:net';
+import { buffer } from 'node:stream/consumers';
+import { type TestContext, test } from 'node:test';
+import { type DnsTcpQueryHandler, listenForDnsOverTcp } from '../../../../dns/io/tcp-listener.js';
 
 /** Sends a one-byte message on a new connection. Resolves to whether the server replied. */
 function isAnswered(port: number): Promise<boolean> {
@@ -25,4 +27,49 @@ test('closed DNS connections do not count towards the per-client connection limi
   for (let count = 1; count <= 100; count++) {
     assert.ok(await isAnswered(listener.port), `connection ${count} was refused`);
   }
+});
+
+const MESSAGE = Buffer.of(0, 1, 42);
+
+async function connectTo(t: TestContext, handle: DnsTcpQueryHandler): Promise<Socket> {
+  const listener = await listenForDnsOverTcp('127.0.0.1', 0, handle, () => true);
+  t.after(() => listener.close());
+  const socket = connect(listener.port, '127.0.0.1');
+  t.after(() => socket.destroy());
+  await once(socket, 'connect');
+  return socket;
+}
+
+test('a DNS client that half-closes its connection still receives a forwarded answer', async (t) => {
+  const socket = await connectTo(t, (message, _client, reply) => setTimeout(reply, 50, message));
+  socket.end(MESSAGE);
+  assert.deepEqual(await buffer(socket), MESSAGE);
+});
+
+test('thousands of pipelined DNS queries are all answered', async (t) => {
+  const socket = await connectTo(t, (message, _client, reply) => reply(message));
+  const messages = Buffer.concat(Array.from({ length: 10_000 }, () => MESSAGE));
+  socket.end(messages);
+  assert.equal((await buffer(socket)).length, messages.length);
+});
+
+test('an idle DNS connection is closed even if an answer took longer than the idle timeout', {
+  timeout: 20_000,
+}, async (t) => {
+  const { setTimeout: setSocketTimeout } = Socket.prototype;
+  let answer = (): void => {};
+  t.mock.method(
+    Socket.prototype,
+    'setTimeout',
+    function (this: Socket, ms: number, onTimeout?: () => void) {
+      const isIdleTimeout = ms === 8_000;
+      if (isIdleTimeout) this.once('timeout', () => answer());
+      return setSocketTimeout.call(this, isIdleTimeout ? 20 : ms, onTimeout);
+    },
+  );
+  const socket = await connectTo(t, (message, _client, reply) => {
+    answer = () => reply(message);
+  });
+  socket.write(MESSAGE);
+  assert.deepEqual(await buffer(socket), MESSAGE);
 });
