@@ -110,8 +110,7 @@ export class CniService {
     this.#bootId = `${readKernelBootId()} ${hostDeps.netns.host.inode}`;
     this.#spoolReplayer = new CniSpoolReplayer(directory, {
       env,
-      perform: async (request) =>
-        'result' in (await this.#commands.run(request, new AbortController().signal)),
+      perform: (request) => this.#commands.run(request, new AbortController().signal),
     });
   }
 

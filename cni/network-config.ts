@@ -153,6 +153,12 @@ const IPAM_FIELDS: ReadonlySet<string> = new Set([
   ...['cniVersion', 'name', 'dns', 'runtimeConfig', 'args', 'prevResult'],
   'cni.dev/valid-attachments',
 ]);
+/** The top-level configuration fields that DEL and GC read, apart from `ipam.type`. */
+const REMOVAL_FIELDS: ReadonlySet<string> = new Set([
+  'cniVersion',
+  'name',
+  'cni.dev/valid-attachments',
+]);
 /**
  * Configuration fields that the CNI specification defines for the container runtime. The plugin
  * ignores them without logging a warning.
@@ -187,7 +193,14 @@ export function parseCniConfig(
   // A third-party IPAM plugin parses the `ipam` section itself. The router only needs to know
   // whether that section lists routes.
   const part = usesThirdPartyIpam ? { type: ipam['type'], routes: ipam['routes'] && [] } : ipam;
-  const parsed = schema.safeParse({ ...Object.fromEntries(entries), ipam: part });
+  // DEL and GC read only the fields that identify attachments, so that a mistake in another field
+  // cannot prevent a pod from being removed.
+  const isRemoval = command === 'DEL' || command === 'GC';
+  const fields = isRemoval ? entries.filter(([key]) => REMOVAL_FIELDS.has(key)) : entries;
+  const parsed = schema.safeParse({
+    ...Object.fromEntries(fields),
+    ipam: isRemoval ? { type: ipam['type'] } : part,
+  });
   if (!parsed.success) {
     const issues = parsed.error.issues.map(
       ({ path, message }) => `${path.join('.') || 'network configuration'}: ${message}`,
@@ -196,8 +209,7 @@ export function parseCniConfig(
   }
   const config = parsed.data;
   checkVersion(config.cniVersion);
-  // Skip the remaining checks for DEL and GC, so that existing attachments can always be removed.
-  if (command === 'DEL' || command === 'GC') return config;
+  if (isRemoval) return config;
   const check = (fields: object, known: readonly string[], prefix: string): void => {
     for (const name of unknownFields(fields, known, prefix)) {
       const why = UNSUPPORTED_FIELDS[name];

@@ -4,7 +4,7 @@
  */
 
 import * as z from 'zod';
-import type { CniRequest } from '../api/cni.js';
+import { CniErrorCode, type CniReply, type CniRequest } from '../api/cni.js';
 import {
   createSpoolDirectory,
   listSpooledRequests,
@@ -17,13 +17,16 @@ import { createWarning } from '../core/problem.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import { cniRequestSchema } from './request-schema.js';
 
+/** The errors that are caused by the request itself, so that repeating it cannot help. */
+const PERMANENT_ERRORS: readonly number[] = [
+  CniErrorCode.incompatibleVersion,
+  CniErrorCode.invalidConfig,
+];
+
 export interface CniSpoolReplayerDeps {
   readonly env: Env;
-  /**
-   * Executes a CNI request that was read from the spool directory, and returns whether it
-   * succeeded. On success, the caller deletes the request's file.
-   */
-  readonly perform: (request: CniRequest) => Promise<boolean>;
+  /** Executes a CNI request that was read from the spool directory. */
+  readonly perform: (request: CniRequest) => Promise<CniReply>;
 }
 
 export class CniSpoolReplayer {
@@ -77,28 +80,33 @@ export class CniSpoolReplayer {
   }
 
   async #drainNow(): Promise<void> {
-    const { perform } = this.#deps;
-    const { log, health } = this.#deps.env;
-    const key = 'spooled CNI requests';
+    let failure: string | null = null;
     try {
       for (const path of listSpooledRequests(this.#directory)) {
-        const request = cniRequestSchema.safeParse(readSpooledRequest(path));
-        if (!request.success) {
-          const fields = { path, error: z.prettifyError(request.error) };
-          log.warn('discarding malformed spooled CNI request', fields);
-        }
-        if (!request.success || (await perform(request.data))) removeSpooledRequest(path);
+        failure = (await this.#replay(path)) ?? failure;
       }
-      health.set(key, null);
     } catch (error) {
-      health.set(
-        key,
-        createWarning(
-          'cni-replay-failed',
-          'pods',
-          `failed to replay spooled CNI requests (will retry): ${errorText(error)}`,
-        ),
-      );
+      failure = errorText(error);
     }
+    const text = `failed to replay spooled CNI requests (will retry): ${failure}`;
+    this.#deps.env.health.set(
+      'spooled CNI requests',
+      failure === null ? null : createWarning('cni-replay-failed', 'pods', text),
+    );
+  }
+
+  /** Executes a request and deletes its file. Returns an error message if it must be retried. */
+  async #replay(path: string): Promise<string | null> {
+    const { perform, env } = this.#deps;
+    const request = cniRequestSchema.safeParse(readSpooledRequest(path));
+    const reply = request.success
+      ? await perform(request.data)
+      : { error: { code: CniErrorCode.invalidConfig, msg: z.prettifyError(request.error) } };
+    if ('error' in reply) {
+      if (!PERMANENT_ERRORS.includes(reply.error.code)) return reply.error.msg;
+      env.log.warn('discarding malformed spooled CNI request', { path, error: reply.error.msg });
+    }
+    removeSpooledRequest(path);
+    return null;
   }
 }

@@ -187,7 +187,7 @@ async function perform(
   const { command, config, containerId, ifName, plugin } = request;
   const type = (config['ipam'] as { readonly type?: unknown } | undefined)?.type;
   const delegatedIpam = plugin === 'weave-net' && isThirdPartyIpam(type) ? type : null;
-  if (delegatedIpam === null || command === 'DEL') {
+  if (delegatedIpam === null || command === 'DEL' || command === 'GC') {
     const reply = await ask(request);
     if (reply === null && command === 'DEL') {
       await spool(formatCniAttachmentId(String(config['name']), containerId, ifName), request);

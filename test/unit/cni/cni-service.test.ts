@@ -1,6 +1,5 @@
 /**
- * Tests releasing pod addresses after a reboot, including when the router is killed immediately
- * afterwards.
+ * Tests releasing pod addresses after a reboot, and replaying spooled requests.
  */
 
 import assert from 'node:assert/strict';
@@ -9,6 +8,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { formatCniAttachmentId } from '../../../api/cni.js';
+import {
+  createSpoolDirectory,
+  listSpooledRequests,
+  spoolRequest,
+} from '../../../api/io/cni-spool.js';
 import { CniService, type CniServiceDeps } from '../../../cni/cni-service.js';
 import { cniStoreSection } from '../../../cni/state.js';
 import { silentLogger } from '../../../core/log.js';
@@ -51,4 +55,48 @@ test('after a reboot, stale pod addresses are released only once, even if the ro
   // Start again without shutting down the previous service, as if it had been killed.
   await start();
   assert.deepEqual(released, [pod]);
+});
+
+test('a spooled DEL that fails is reported and retried, unless it can never succeed', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
+  t.after(() => rmSync(folder, { recursive: true, force: true }));
+  const spool = join(folder, 'cni');
+  createSpoolDirectory(spool);
+  const request = {
+    plugin: 'weave-ipam',
+    command: 'DEL',
+    containerId: 'c1',
+    netns: '',
+    ifName: 'eth0',
+  };
+  spoolRequest(spool, 'valid', { ...request, config: { name: 'net' } });
+  spoolRequest(spool, 'invalid', { ...request, config: { name: 'no spaces' } });
+  const health = newHealth();
+  const setHealth = t.mock.method(health, 'set');
+  const problems = (): string => JSON.stringify(setHealth.mock.calls.at(-1)?.arguments[1]);
+  let isDiskFull = true;
+  const release = async (): Promise<void> => {
+    if (isDiskFull) throw new Error('the disk is full');
+  };
+  let poll = async (): Promise<void> => {};
+  const every = (_ms: number, _name: string, task: () => Promise<void>): void => {
+    poll = task;
+  };
+  const section = { loaded: { bootId: '' }, keep() {}, touch() {}, flush() {} };
+  const service = new CniService(
+    { bridge: 'weave', procPath: '/proc', dbPrefix: join(folder, 'db-') },
+    {
+      hostDeps: { netns: { host: { inode: 1 } } },
+      ipam: { runner: { release } },
+      workloads: { registry: { getSpec: () => null } },
+      workloadStore: { section: () => section },
+      env: { ...testEnv({ health }), scheduler: { every } },
+    } as unknown as CniServiceDeps,
+  );
+  await service.start({ ready: () => true, expose: async () => [] });
+  assert.match(problems(), /the disk is full/);
+  assert.equal(listSpooledRequests(spool).length, 1);
+  isDiskFull = false;
+  await poll();
+  assert.deepEqual([problems(), listSpooledRequests(spool)], ['null', []]);
 });

@@ -460,3 +460,26 @@ test('a pod can request a static IPv4 or IPv6 address', async () => {
   const apart = { runtimeConfig: { ips: ['10.32.7.7', 'fd00::a20:708'] } };
   assert.match(errorOf(await dualHost().call('ADD', apart)), /^7 .* IPv6 address derived from it/);
 });
+
+test('DEL and GC remove a pod even if settings that they do not need are invalid', async () => {
+  for (const command of ['DEL', 'GC'] as const) {
+    const host = new FakeHost();
+    const { signal } = new AbortController();
+    const pod = {
+      plugin: 'weave-net',
+      containerId: 'pod',
+      netns: '/run/netns/pod',
+      ifName: 'eth0',
+    } as const;
+    await host.verbs.run({ ...pod, command: 'ADD', config: { name: 'net' } }, signal);
+    assert.deepEqual([host.pods.size, host.held.size], [1, 1]);
+    const config = {
+      name: 'net',
+      mtu: '1400',
+      ipam: { subnet: '10.32.0.0' },
+      'cni.dev/valid-attachments': [],
+    };
+    assert.deepEqual(await host.verbs.run({ ...pod, command, config }, signal), { result: null });
+    assert.deepEqual([host.pods.size, host.held.size], [0, 0]);
+  }
+});

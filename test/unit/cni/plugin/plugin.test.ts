@@ -142,3 +142,14 @@ test('the CNI plugin returns a result or a CNI error for any input and environme
   );
   assert.equal(new CniError(4, 'x').details, '');
 });
+
+test('during GC, a third-party IPAM plugin releases addresses only after the router has removed the interfaces', async () => {
+  const given = {
+    env: { CNI_COMMAND: 'GC' },
+    config: { name: 'net', ipam: { type: 'host-local' } },
+  };
+  assert.deepEqual((await call(given)).delegated, []);
+  assert.deepEqual((await call({ ...given, reply: { result: null } })).delegated, [
+    'GC host-local',
+  ]);
+});
