@@ -115,7 +115,7 @@ export class LocalMulticastListenerTable {
   }
 
   /**
-   * Explains why the list of local groups may be incomplete, for example "it has just started".
+   * Explains why the list of local groups may be incomplete, as a code such as `starting`.
    * While there is such a reason, this host must receive every multicast group. The value is null
    * if the list is complete.
    */

@@ -203,18 +203,16 @@ export class MulticastTable {
 
   #publish(nowMs: number): void {
     this.#publishAtMs = null;
-    const published = this.#subscriptions.of(this.#localPeer);
+    // A host that has published nothing receives all groups, like a host that is starting.
+    const published = this.#subscriptions.of(this.#localPeer) ?? 'starting';
     let needs = this.#localSubscription;
     if (nowMs < this.#backoffUntilMs) {
       this.#publishAtMs = this.#backoffUntilMs;
       return;
     }
-    // Skip publishing if the subscriptions have not changed. A subscription that is a string means
-    // "all groups". A host that has published nothing also receives all groups, so null is replaced
-    // with a reason code for the comparison.
-    if (covers(published ?? 'starting', needs) && covers(needs, published ?? 'starting')) return;
+    if (isSameSubscription(published, needs)) return;
     if (!this.#publishLimit.tryTake(nowMs)) {
-      if (covers(published ?? 'starting', needs)) {
+      if (covers(published, needs)) {
         this.#publishAtMs = this.#publishLimit.nextTokenMs(nowMs);
         return;
       }
@@ -227,6 +225,9 @@ export class MulticastTable {
 }
 
 const NO_RECORD_REASON = 'the host has just started or is running Weave Net 2';
+
+const isSameSubscription = (a: MulticastSubscription, b: MulticastSubscription): boolean =>
+  typeof a === 'string' ? a === b : covers(a, b) && covers(b, a);
 
 /** Returns true if the published groups include every group in `needs`. */
 function covers(published: MulticastSubscription, needs: MulticastSubscription): boolean {

@@ -113,3 +113,15 @@ test('a router component can temporarily subscribe the host to all multicast gro
     ['legacy-containers', ''],
   );
 });
+
+test('a host publishes its new reason for receiving all multicast groups', () => {
+  const host = new Host();
+  host.table.handleMessage({ type: 'missed' }, host.nowMs);
+  host.run(100);
+  host.table.needEverything('rules', 'legacy-containers', host.nowMs);
+  host.run(100_000);
+  assert.deepEqual(
+    host.published.map((text) => text.replace(/^\d+ /, '')),
+    ['report-rate', 'legacy-containers'],
+  );
+});
