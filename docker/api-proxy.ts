@@ -130,14 +130,15 @@ export class DockerApiProxy {
   #accept(client: Socket): void {
     client.on('error', () => client.destroy());
     let received = Buffer.alloc(0);
+    const abandon = (): void => void client.destroy();
     const take = (): void => {
       received = Buffer.concat([received, (client.read() as Buffer | null) ?? Buffer.alloc(0)]);
       const end = received.indexOf(END_OF_HEAD);
       if (end < 0) {
-        if (received.length > MAX_HEAD_BYTES || client.readableEnded) client.destroy();
+        if (received.length > MAX_HEAD_BYTES) client.destroy();
         return;
       }
-      client.off('readable', take);
+      client.off('readable', take).off('end', abandon);
       const head = received.toString('latin1', 0, end);
       const [method, target] = head.split(' ', 2);
       if (this.#route(method, target) !== null) {
@@ -147,7 +148,7 @@ export class DockerApiProxy {
         this.#relay(client, withoutKeepAlive(head), received.subarray(end + END_OF_HEAD.length));
       }
     };
-    client.on('readable', take);
+    client.on('readable', take).on('end', abandon);
   }
 
   /** Relays bytes between the client and the engine. Either side may half-close the connection. */

@@ -309,15 +309,13 @@ export class DockerEngineClient {
   }
 
   /** Returns a container's network aliases, keyed by network ID. */
-  async aliases(container: string): Promise<ReadonlyMap<string, readonly string[]>> {
-    for (const socket of await this.responsiveSockets()) {
-      const response = inspection.safeParse(await get(socket, `/containers/${container}/json`));
-      const networks = Object.values(response.data?.NetworkSettings.Networks ?? {});
-      if (response.success) {
-        return new Map(networks.map(({ NetworkID, Aliases }) => [NetworkID, Aliases ?? []]));
-      }
-    }
-    return new Map();
+  async aliases(
+    socket: string,
+    container: string,
+  ): Promise<ReadonlyMap<string, readonly string[]>> {
+    const response = inspection.safeParse(await get(socket, `/containers/${container}/json`));
+    const networks = Object.values(response.data?.NetworkSettings.Networks ?? {});
+    return new Map(networks.map(({ NetworkID, Aliases }) => [NetworkID, Aliases ?? []]));
   }
 
   /**

@@ -134,7 +134,7 @@ export class DockerService implements WorkloadListener {
     });
     const defaultSubnet = config.meshSocket === null ? null : (ipam?.defaultSubnet ?? null);
     this.#networks = new DockerNetworkManager(
-      { managed: config.managed, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
+      { ...config, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
       workloadStore.loaded.networks,
       { engines, onChange, env },
     );
@@ -237,15 +237,16 @@ export class DockerService implements WorkloadListener {
     const { network } = endpoint;
     for (const socket of await this.#engines.responsiveSockets()) {
       if ((await this.#engines.resolveContainerId(socket, container.id)) === null) continue;
-      const aliases = (await this.#engines.aliases(container.id)).get(network) ?? [];
+      const aliases = (await this.#engines.aliases(socket, container.id)).get(network) ?? [];
       // Free the old address while the container is disconnected. Otherwise, the container would
       // get the same address when it reconnects.
       const release = (): Promise<void> => this.#ipam.drop(address);
       const plan = { engine: socket, container, network, aliases };
       await this.#reconnections.start(plan, release);
-      const lease = this.#leases.list().findLast((other) => other.endpoint?.network === network);
+      const joined = (await this.#engines.network(socket, network))?.Containers?.[container.id];
+      const lease = joined === undefined ? null : this.#leases.findByEndpoint(joined.EndpointID);
       await this.#configurator.setUpPending();
-      return lease === undefined ? null : formatCidr(lease.cidr);
+      return lease === null ? null : formatCidr(lease.cidr);
     }
     return null;
   }

@@ -3,6 +3,8 @@
  * when an engine appears, and recreates it after `docker system prune`.
  */
 
+import { basename } from 'node:path/posix';
+import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
 import { createWarning, type Problem } from '../core/problem.js';
@@ -16,17 +18,11 @@ import {
 import type { DockerConfig } from './options.js';
 
 const DEFAULT_NETWORK = 'weave';
-/**
- * The name of the local-scope network driver. Docker derives it from the name of the plugin's
- * socket file.
- */
-const LOCAL_SCOPE_DRIVER_NAME = 'weavemesh';
-const GLOBAL_DRIVER = 'weave';
 /** How long an engine may take to finish deleting a network after it has notified the plugin. */
 const REMOVAL_MS = 1000;
 
-export interface DockerNetworkManagerOptions {
-  readonly managed: DockerConfig['managed'];
+export interface DockerNetworkManagerOptions
+  extends Pick<DockerConfig, 'managed' | 'meshSocket' | 'globalSocket'> {
   /**
    * The subnet of the `weave` network in CIDR notation, or null if that network should not be
    * created.
@@ -51,6 +47,8 @@ export class DockerNetworkManager implements NetworkSettingsStore {
    * deletion, or if `takeDeletion` has already reported it.
    */
   #removedAtMs: number | null = null;
+  readonly #meshDriver: string;
+  readonly #globalDriver: string;
 
   constructor(
     options: DockerNetworkManagerOptions,
@@ -60,6 +58,12 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     this.#options = options;
     this.#networks = new Map(stored);
     this.#deps = deps;
+    // Docker names a driver after its socket file.
+    this.#meshDriver = basename(options.meshSocket ?? DOCKER_PLUGIN_SOCKET_PATHS.mesh, '.sock');
+    this.#globalDriver = basename(
+      options.globalSocket ?? DOCKER_PLUGIN_SOCKET_PATHS.network,
+      '.sock',
+    );
   }
 
   list(): [string, DockerNetworkSettings][] {
@@ -132,7 +136,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     const present = await engines.network(socket, DEFAULT_NETWORK);
     if (present !== null) {
       const subnets = present.IPAM.Config?.map(({ Subnet }) => Subnet) ?? [];
-      const usesPlugin = present.Driver === LOCAL_SCOPE_DRIVER_NAME;
+      const usesPlugin = present.Driver === this.#meshDriver;
       if (usesPlugin && subnets.includes(subnet)) return;
       if (!usesPlugin || (await engines.hasContainers(socket, DEFAULT_NETWORK))) {
         throw new Error(
@@ -143,7 +147,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
       await engines.deleteNetwork(socket, present.Id);
     }
     const options = { [MULTICAST_OPTION]: 'true' };
-    const plan = { name: DEFAULT_NETWORK, driver: LOCAL_SCOPE_DRIVER_NAME, subnet, options };
+    const plan = { name: DEFAULT_NETWORK, driver: this.#meshDriver, subnet, options };
     await engines.createNetwork(socket, plan);
     log.info('created a Docker network', { network: DEFAULT_NETWORK, subnet });
   }
@@ -168,6 +172,6 @@ export class DockerNetworkManager implements NetworkSettingsStore {
   }
 
   async #listNetworks(socket: string): Promise<readonly DockerNetwork[]> {
-    return await this.#deps.engines.networks(socket, [LOCAL_SCOPE_DRIVER_NAME, GLOBAL_DRIVER]);
+    return await this.#deps.engines.networks(socket, [this.#meshDriver, this.#globalDriver]);
   }
 }

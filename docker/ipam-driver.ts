@@ -233,7 +233,13 @@ export class IpamDriver {
 
   async #useAny(pool: AddressPool, signal: AbortSignal): Promise<Cidr> {
     const { leases } = this.#deps;
-    const previous = await this.#findPrevious(pool.range);
+    const starting = await this.#findRestarting(pool.range);
+    // Choose a reservation and take it without awaiting in between, because a concurrent request
+    // may want the same one.
+    const previous = leases
+      .released(pool.range)
+      .filter(({ cidr: { address } }) => this.#addresses.runner.findOwner(address) === address)
+      .find(({ container }) => starting.has(container?.id ?? ''));
     const { address } = previous?.cidr ?? (await this.#allocate(pool.range, signal));
     const cidr = { address, prefixLength: pool.subnet.prefixLength };
     leases.use(cidr);
@@ -241,27 +247,20 @@ export class IpamDriver {
   }
 
   /**
-   * Finds the address lease that a restarting container had before it stopped. Returns null if
-   * there is none.
+   * Returns the IDs of the containers that have a reservation in `range` and are starting again.
    *
    * Docker's address request does not identify the container, so this method looks for any stopped
    * container that Docker is now starting. As a result, two containers that start at the same time
    * may swap addresses.
    */
-  async #findPrevious(range: Cidr): Promise<DockerLease | null> {
+  async #findRestarting(range: Cidr): Promise<ReadonlySet<string>> {
     const { leases, findStarting } = this.#deps;
     const stopped = leases.released(range).slice(-MAX_INSPECTED);
     const ids = stopped.flatMap(({ container }) => container?.id ?? []);
-    if (ids.length === 0) return null;
+    if (ids.length === 0) return new Set();
     // If the engine does not respond, assume that it is starting up and restoring all of its
     // containers.
-    const starting = (await findStarting(ids)) ?? new Set(ids);
-    // Read the leases again, because a concurrent request may have reused one of the reserved
-    // addresses.
-    const left = leases
-      .released(range)
-      .filter(({ cidr: { address } }) => this.#addresses.runner.findOwner(address) === address);
-    return left.find(({ container }) => starting.has(container?.id ?? '')) ?? null;
+    return (await findStarting(ids)) ?? new Set(ids);
   }
 
   async #allocate(range: Cidr, signal: AbortSignal): Promise<Cidr> {

@@ -3,6 +3,7 @@
  * steps that Docker does not perform: setting interface sysctls, sending a gratuitous ARP and
  * registering DNS names.
  */
+import { SHORT_CONTAINER_ID_LENGTH } from '../api/find-endpoint.js';
 import { isContainerId } from '../core/containers.js';
 import { parseHostName } from '../core/domain-name.js';
 import { formatCidr } from '../core/ip.js';
@@ -93,6 +94,9 @@ export class ContainerNetworkConfigurator {
     const { engines, leases, links, names } = this.#deps;
     const { cidr, endpoint, container: before } = lease;
     if (endpoint === null) return;
+    // The container can leave the network during any await, and its address can then be reused.
+    const hasLeft = (): boolean => leases.at(cidr.address)?.endpoint?.id !== endpoint.id;
+    if (hasLeft()) return;
     const port = getEndpointHostVethName(endpoint.id);
     const attachment = attachments.find(({ portName }) => portName === port);
     // Skip the container for now if Docker has not yet moved its interface into place and brought
@@ -102,9 +106,13 @@ export class ContainerNetworkConfigurator {
     if (!isKnown) leases.update(cidr.address, { container });
     this.#registerPort(container.id, port, attachments);
     await links.complete(attachment, container.id);
-    const aliases = (await engines.aliases(container.id)).get(endpoint.network) ?? [];
+    const aliases =
+      (await engines.aliases(container.engine, container.id)).get(endpoint.network) ?? [];
+    if (hasLeft()) return;
     this.#configured.add(endpoint.id);
-    const chosen = aliases.filter((alias) => !container.id.startsWith(alias));
+    // Docker adds the container's short ID to the aliases.
+    const shortId = container.id.slice(0, SHORT_CONTAINER_ID_LENGTH);
+    const chosen = aliases.filter((alias) => alias !== shortId);
     const valid = [container.name, ...chosen].flatMap(validName);
     // If the container was renamed, remove its old name from DNS, because another container may now
     // use that name.

@@ -175,7 +175,10 @@ export class NetworkDriver {
 
   join({ NetworkID, EndpointID }: DockerEndpointRequest, sandbox: string) {
     const { leases, links, networks } = this.#deps;
-    const others = leases.list().flatMap(({ endpoint }) => endpoint ?? []);
+    const others = leases
+      .list()
+      .flatMap(({ endpoint }) => endpoint ?? [])
+      .filter(({ id }) => id !== EndpointID);
     // A container can join several of the plugin's networks, but the multicast route may be added
     // for only one of those networks. Docker would fail to add the same route twice.
     const isTaken = others.some((other) => other.sandbox === sandbox && other.hasMulticastRoute);

@@ -22,9 +22,8 @@ export interface PendingContainerReconnect {
 export interface ContainerReconnectorDeps {
   readonly engines: Pick<
     DockerEngineClient,
-    'responsiveSockets' | 'resolveContainerId' | 'network' | 'connect' | 'disconnect'
-  > &
-    Pick<DockerEngineClient, 'aliases'>;
+    'responsiveSockets' | 'resolveContainerId' | 'network' | 'connect' | 'disconnect' | 'aliases'
+  >;
   readonly env: Env;
   /** Persists the pending reconnections, and resolves when they are on disk. */
   readonly save: () => Promise<unknown>;
@@ -96,7 +95,7 @@ export class ContainerReconnector {
     const { engine, container, network, aliases } = reconnection;
     try {
       // The user may have reconnected the container or deleted the network in the meantime.
-      const isConnected = (await engines.aliases(container.id)).has(network);
+      const isConnected = (await engines.aliases(engine, container.id)).has(network);
       if (!isConnected && (await engines.network(engine, network)) !== null) {
         await engines.connect(engine, network, container.id, { aliases });
       }

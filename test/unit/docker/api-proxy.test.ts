@@ -247,3 +247,12 @@ test('the Docker proxy accepts TCP clients only with a certificate from the conf
   const [response] = await ask(trusted);
   assert.match(await textOf(response), /Memory/);
 });
+
+test('the Docker proxy closes a connection that ends before its request is complete', {
+  timeout: 20_000,
+}, async (t) => {
+  const { socketPath } = await start(t);
+  for (const text of ['', 'GET /_ping HTTP/1.1\r\n']) {
+    await once(connect({ path: socketPath, allowHalfOpen: true }).end(text).resume(), 'close');
+  }
+});

@@ -1,11 +1,12 @@
-/** Tests how the Docker service handles stopped containers and its own shutdown. */
+/** Tests address conflicts, the default network and the shutdown of the Docker service. */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { existsSync, mkdtempSync, rmSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { test } from 'node:test';
+import { text } from 'node:stream/consumers';
+import { type TestContext, test } from 'node:test';
 import { type Ip, parseCidr, parseIp } from '../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
 import { DockerService, type DockerServiceDeps } from '../../../docker/docker-service.js';
@@ -51,6 +52,7 @@ function makeService({
           loaded: { leases: stored, networks: [], reconnections: [] },
           keep: (part: string, list: () => unknown) => void kept.set(part, list),
           touch: () => {},
+          saved: async () => null,
         }),
       },
       hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
@@ -100,4 +102,74 @@ test('the Docker plugin socket is not opened if Docker becomes available while t
   answer();
   await listed;
   assert.deepEqual([asked.length, existsSync(meshSocket)], [1, false]);
+});
+
+/** Starts a fake engine. `respond` returns the body of a response, or null for status 404. */
+async function startEngine(t: TestContext, respond: (path: string) => unknown) {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-docker-'));
+  t.after(() => rmSync(folder, { recursive: true, force: true }));
+  const posted = new Map<string, Record<string, unknown>>();
+  const engine = createServer(async (request, response) => {
+    const path = request.url ?? '';
+    if (request.method === 'POST') posted.set(path, JSON.parse(await text(request)));
+    const body = request.method === 'POST' ? {} : respond(path);
+    response.writeHead(body === null ? 404 : 200).end(JSON.stringify(body));
+  });
+  const socket = join(folder, 'engine.sock');
+  await once(engine.listen(socket), 'listening');
+  t.after(() => engine.close());
+  return { folder, socket, posted };
+}
+
+test("the default network uses the driver that is named after the plugin's socket", async (t) => {
+  const { folder, socket, posted } = await startEngine(t, (path) => {
+    if (path === '/version') return {};
+    return path === '/networks/weave' ? null : [];
+  });
+  const { service } = makeService({
+    meshSocket: join(folder, 'mesh.sock'),
+    engineSockets: [socket],
+  });
+  t.after(() => service.stop());
+  await service.handleContainersListed();
+  assert.equal(posted.get('/networks/create')?.['Driver'], 'mesh');
+});
+
+/**
+ * Renumbers a container that stops in the meantime, so that it gets no new endpoint. Another
+ * container is on the same network.
+ * @param pings The number of `/version` requests that the engine answers.
+ */
+async function renumberStopping(t: TestContext, pings: number) {
+  let pingsLeft = pings;
+  const { socket, posted } = await startEngine(t, (path) => {
+    if (path === '/version') return pingsLeft-- > 0 ? {} : null;
+    if (path === '/networks/net')
+      return { Id: 'net', Name: 'weave', Driver: 'weavemesh', IPAM: {} };
+    const Networks = posted.size > 0 ? {} : { weave: { NetworkID: 'net', Aliases: ['www'] } };
+    return { Id: 'web', NetworkSettings: { Networks } };
+  });
+  const leaseOf = (id: string, address: string): StoredLease => ({
+    cidr: `${address}/16`,
+    isReleased: false,
+    isExternal: false,
+    endpoint: { id, network: 'net', sandbox: '', hasMulticastRoute: false },
+    container: { id, name: id, engine: socket },
+  });
+  const { service } = makeService({
+    stored: [leaseOf('web', ADDRESS), leaseOf('db', '10.36.0.6')],
+    held: new Map([ADDRESS, '10.36.0.6'].map((address) => [parseIp(address), address])),
+    engineSockets: [socket],
+  });
+  const address = await service.renumber(parseIp(ADDRESS));
+  return { address, connected: posted.get('/networks/net/connect') };
+}
+
+test("renumbering a container never reports another container's address", async (t) => {
+  assert.equal((await renumberStopping(t, Number.POSITIVE_INFINITY)).address, null);
+});
+
+test('a renumbered container keeps its aliases if the engine misses a health check', async (t) => {
+  const { connected } = await renumberStopping(t, 1);
+  assert.deepEqual(connected?.['EndpointConfig'], { Aliases: ['www'] });
 });

@@ -65,3 +65,50 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
   const expected = 'web.,shop. 10.36.0.1/21,fd00::a24:1/117';
   assert.deepEqual(named, [expected, expected]);
 });
+
+/** Sets up one container, and returns the names that were registered for it. */
+async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]): Promise<string[]> {
+  const leases = new DockerLeases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
+  const endpoint = {
+    id: '1'.repeat(64),
+    network: NETWORK,
+    sandbox: '/run/x',
+    hasMulticastRoute: false,
+  };
+  leases.use(CIDR);
+  leases.update(CIDR.address, { endpoint });
+  const named: string[] = [];
+  const attachment = { portName: 'vethwed11111111', isUp: true, cidrs: ['10.36.0.1/21'] };
+  await new ContainerNetworkConfigurator({
+    leases,
+    engines: {
+      responsiveSockets: async () => ['/run/docker.sock'],
+      network: async () =>
+        ({ Containers: { [id]: { Name: 'web', EndpointID: endpoint.id } } }) as never,
+      aliases: async () => new Map([[NETWORK, aliases(leases)]]),
+    },
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    links: { complete: async () => {} },
+    host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
+    workloads: {
+      containerState: () => 'running',
+      expect: () => {},
+      registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
+    },
+    names: { workloadAttached: async (_id, _cidrs, names) => void named.push(...names) },
+  }).setUpPending();
+  return named;
+}
+
+test("an alias is registered even if the container's ID starts with it", async () => {
+  const id = 'db'.padEnd(64, '0');
+  assert.deepEqual(await namesOf(id, () => ['db', id.slice(0, 12)]), ['web.', 'db.']);
+});
+
+test('no names are registered for a container that leaves the network while it is being set up', async () => {
+  const leave = (leases: DockerLeases): string[] => {
+    leases.update(CIDR.address, { isReleased: true, endpoint: null });
+    return [];
+  };
+  assert.deepEqual(await namesOf(WEB, leave), []);
+});

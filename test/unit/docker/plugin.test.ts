@@ -310,6 +310,8 @@ test("the Docker plugin adds a multicast route only for a container's first mult
   assert.equal(await join(NETWORK, 2, '/run/a'), true);
   assert.equal(await join(NETWORK, 3, '/run/a'), false);
   assert.equal(await join(NETWORK, 4, '/run/b'), true);
+  const repeated = { NetworkID: NETWORK, EndpointID: endpointId(4), SandboxKey: '/run/b' };
+  assert.notEqual((await rig.ask('NetworkDriver.Join', repeated))['StaticRoutes'], null);
 });
 
 test("the Docker plugin applies the MTU given in the network's driver options", async () => {
@@ -376,4 +378,13 @@ test("a late ReleaseAddress request does not release a running container's addre
   rig.isPresent = async () => true;
   await rig.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address: address });
   assert.equal(rig.leases.at(address)?.isReleased, false);
+});
+
+test('two concurrent requests never receive the same reserved address', async () => {
+  const rig = new PluginRig();
+  await rig.start('a', 1);
+  await rig.stop('10.36.0.1/16', 1);
+  rig.starting = null;
+  const request = () => rig.ipam.requestAddress({ PoolID: POOL, Address: '', Options: {} });
+  assert.deepEqual(await Promise.all([request(), request()]), ['10.36.0.1/16', '10.36.0.2/16']);
 });
