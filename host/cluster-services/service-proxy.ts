@@ -117,5 +117,5 @@ export class ServiceProxy {
 /** Returns an nft script that updates only the chains and map elements that have changed. */
 function renderUpdate(before: NftTableSpec | null, after: NftTableSpec | null): string {
   if (after === null) return renderDeleteTablesScript([SERVICES_TABLE]);
-  return renderTableDiffScript(before && [before], [after]);
+  return renderTableDiffScript(before === null ? [] : [before], [after]);
 }

@@ -52,7 +52,9 @@ export function compileServiceTable(input: ServiceRulesInput): NftTableSpec | nu
   ];
   return {
     ...SERVICES_TABLE,
-    sets: { services: { type: 'ipv4_addr . inet_proto . inet_service : verdict', elements } },
+    sets: {
+      services: { declaration: 'type ipv4_addr . inet_proto . inet_service : verdict;', elements },
+    },
     chains: {
       ...Object.fromEntries(services.map(([name, port]) => [name, { rules: balanceRules(port) }])),
       'translate-prerouting': {

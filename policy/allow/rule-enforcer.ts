@@ -13,7 +13,7 @@ import { parseMac } from '../../core/mac.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
 import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
-import { type NftTableSpec, renderTableDiffScript } from '../../host/firewall/table-change.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/table-change.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
@@ -126,8 +126,7 @@ export class AllowRuleEnforcer {
       rules: {
         start: compile,
         compile,
-        renderAll: (tables) => renderTableDiffScript(null, tables),
-        renderChange: (before, after) => renderTableDiffScript(before, after) || null,
+        ...NFT_TABLE_RENDERER,
         adapt: (error) => this.#disableLabels(error),
       },
       observer: {

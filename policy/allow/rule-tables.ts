@@ -142,7 +142,10 @@ function addressSets(name: string, all: Iterable<Ip>): Sets {
   return Object.fromEntries(
     FAMILIES.map((family) => [
       `${name}${family}`,
-      { type: `ipv${family}_addr`, elements: addresses.filter((one) => ipFamily(one) === family) },
+      {
+        declaration: `type ipv${family}_addr;`,
+        elements: addresses.filter((one) => ipFamily(one) === family),
+      },
     ]),
   );
 }
@@ -454,7 +457,10 @@ function portTable(
     const elements = ports.flatMap(({ index, addresses }) =>
       addresses.filter((one) => ipFamily(one) === family).map((one) => `${index} . ${one}`),
     );
-    return [`port-addresses${family}`, { type: `iface_index . ipv${family}_addr`, elements }];
+    return [
+      `port-addresses${family}`,
+      { declaration: `type iface_index . ipv${family}_addr;`, elements },
+    ];
   });
   // Match the IP version with `meta protocol`, because that expression also matches IP packets in
   // VLAN-tagged frames.
@@ -465,8 +471,8 @@ function portTable(
     sets: {
       ...sets,
       ...Object.fromEntries(ownedAddresses),
-      known: { type: 'iface_index', elements: known.map(({ index }) => `${index}`) },
-      ports: { type: 'iface_index : verdict', elements: verdicts },
+      known: { declaration: 'type iface_index;', elements: known.map(({ index }) => `${index}`) },
+      ports: { declaration: 'type iface_index : verdict;', elements: verdicts },
     },
     chains: {
       ...chains,
