@@ -7,25 +7,22 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import type { ManagedNftTables, NftTableManager } from './firewall-writer.js';
-import { renderTransitRules, TRANSIT_TABLES, type TransitRulesInput } from './transit-rules.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from './table-change.js';
+import { buildTransitTables, TRANSIT_TABLES, type TransitRulesInput } from './transit-rules.js';
 
 export class TransitFilter {
-  readonly #tables: ManagedNftTables<string>;
+  readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
   readonly #env: Pick<Env, 'health'>;
   #input: TransitRulesInput | null = null;
 
   constructor(filter: NftTableManager, env: Pick<Env, 'health'>) {
     this.#env = env;
-    const compile = (): string => (this.#input === null ? '' : renderTransitRules(this.#input));
+    const compile = (): NftTableSpec[] =>
+      this.#input === null ? [] : buildTransitTables(this.#input);
     this.#tables = filter.keep({
       tables: TRANSIT_TABLES,
       gatherMs: 0,
-      rules: {
-        start: compile,
-        compile,
-        renderAll: (script) => script,
-        renderChange: (before, after) => (before === after ? null : after),
-      },
+      rules: { start: compile, compile, ...NFT_TABLE_RENDERER },
     });
     this.#tables.handleSynced();
   }

@@ -19,6 +19,7 @@ import type { NftTableName } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
 import { renderAttachedMarkRules } from './isolation-rules.js';
+import type { NftChains, NftTableSpec } from './table-change.js';
 
 export interface TransitRulesInput {
   readonly bridge: string;
@@ -45,46 +46,46 @@ export const ENABLED_FORWARDING_CHAIN = 'enabled-forwarding';
 
 const TRANSIT_MARK = '0x574e5452';
 
-/** Returns a script that replaces the transit tables in one transaction. */
-export function renderTransitRules(input: TransitRulesInput): string {
-  const tables = {
-    bridge: bridgeChain(input),
-    ip: ipChains(4, input),
-    ...(input.hasIpv6 && { ip6: ipChains(6, input) }),
-  };
-  const lines = Object.entries(tables).flatMap(([family, body]) => {
-    const table = `table ${family} ${TRANSIT_NFT_TABLE}`;
-    return [`add ${table}`, `delete ${table}`, `${table} {`, ...body, '}'];
-  });
-  return `${lines.join('\n')}\n`;
+export function buildTransitTables(input: TransitRulesInput): NftTableSpec[] {
+  const name = TRANSIT_NFT_TABLE;
+  const declaration = 'type ether_addr; flags dynamic, timeout; timeout 2s; size 65535;';
+  const sets = { 'remote-senders': { declaration } };
+  const tables: NftTableSpec[] = [
+    { family: 'bridge', name, sets: {}, chains: bridgeChain(input) },
+    { family: 'ip', name, sets, chains: ipChains(4, input) },
+  ];
+  if (input.hasIpv6) tables.push({ family: 'ip6', name, sets, chains: ipChains(6, input) });
+  return tables;
 }
 
-function bridgeChain({ bridgeMac, overlay, lans }: TransitRulesInput): string[] {
+function bridgeChain({ bridgeMac, overlay, lans }: TransitRulesInput): NftChains {
   const allowed = [...overlay, ...lans.offered];
   const accept = (family: Family, match: string): string[] =>
     formatUniqueSubnets(allowed.filter(({ address }) => ipFamily(address) === family)).map(
       (network) => `${match} ${network} accept`,
     );
-  return [
-    'chain prerouting {',
-    // Run before br_netfilter (priority 0), which invokes the IP prerouting hook.
-    'type filter hook prerouting priority -100; policy accept;',
-    // The kernel only routes frames that are addressed to the host itself (packet type 0).
-    'meta pkttype != 0 accept',
-    ...renderAttachedMarkRules(lans.attachedPorts ?? [], lans.remote ?? []),
-    ...accept(4, 'ip daddr'),
-    ...accept(6, 'ip6 daddr'),
-    `iifname != "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
-    // The kernel also routes frames that are addressed to the bridge port's MAC address instead of
-    // the bridge's. Drop these frames, because the forward chain would mistake them for bridged
-    // traffic and accept them.
-    `ether daddr != ${bridgeMac} counter drop`,
-    `meta mark set ${TRANSIT_MARK}`,
-    '}',
-  ];
+  return {
+    prerouting: {
+      // Run before br_netfilter (priority 0), which invokes the IP prerouting hook.
+      hook: 'type filter hook prerouting priority -100; policy accept;',
+      rules: [
+        // The kernel only routes frames that are addressed to the host itself (packet type 0).
+        'meta pkttype != 0 accept',
+        ...renderAttachedMarkRules(lans.attachedPorts ?? [], lans.remote ?? []),
+        ...accept(4, 'ip daddr'),
+        ...accept(6, 'ip6 daddr'),
+        `iifname != "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
+        // The kernel also routes frames that are addressed to the bridge port's MAC address instead of
+        // the bridge's. Drop these frames, because the forward chain would mistake them for bridged
+        // traffic and accept them.
+        `ether daddr != ${bridgeMac} counter drop`,
+        `meta mark set ${TRANSIT_MARK}`,
+      ],
+    },
+  };
 }
 
-function ipChains(family: Family, input: TransitRulesInput): string[] {
+function ipChains(family: Family, input: TransitRulesInput): NftChains {
   const { bridge, lans, usesConntrack } = input;
   const nonPublic = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
   const toInternet = family === 4 ? `ip daddr != ${nonPublic}` : 'ip6 daddr 2000::/3';
@@ -94,41 +95,43 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
   );
   const attached = (lans.attached ?? []).filter(({ address }) => ipFamily(address) === family);
   const ip = family === 4 ? 'ip' : 'ip6';
-  return [
-    'set remote-senders {',
-    'type ether_addr; flags dynamic, timeout; timeout 2s; size 65535;',
-    '}',
-    'chain prerouting {',
-    'type filter hook prerouting priority -390; policy accept;',
-    `meta mark ${TRANSIT_MARK} goto record-sender`,
-    '}',
-    'chain record-sender {',
-    'update @remote-senders { ether saddr } meta mark set 0 accept',
-    // If the `remote-senders` set is full, the update above fails. Drop the packet in that case.
-    'counter drop',
-    '}',
-    'chain forward {',
-    'type filter hook forward priority -10; policy accept;',
-    'tcp flags & syn == syn jump clamp-mss',
-    `ether saddr @remote-senders iifname "${bridge}" goto transit`,
-    '}',
-    'chain transit {',
-    // With br_netfilter, bridged frames also traverse the forward hook.
-    `oifname "${bridge}" ether daddr != ${input.bridgeMac} accept`,
-    ...[...overlay, ...offered].map((network) => `${ip} daddr ${network} accept`),
-    // Accept connections that DNAT has translated, because they go to a service that the
-    // administrator has published on purpose. Examples are Docker's published ports, Kubernetes
-    // Services, and the service import rules of Weave Net 2.
-    ...(usesConntrack ? ['ct direction reply accept', 'ct status dnat accept'] : []),
-    ...formatUniqueSubnets(attached).map((network) => `${ip} daddr ${network} counter drop`),
-    ...(lans.isExitNode === true ? [`${toInternet} accept`] : []),
-    'counter drop',
-    '}',
+  return {
+    prerouting: {
+      hook: 'type filter hook prerouting priority -390; policy accept;',
+      rules: [`meta mark ${TRANSIT_MARK} goto record-sender`],
+    },
+    'record-sender': {
+      rules: [
+        'update @remote-senders { ether saddr } meta mark set 0 accept',
+        // If the `remote-senders` set is full, the update above fails. Drop the packet in that case.
+        'counter drop',
+      ],
+    },
+    forward: {
+      hook: 'type filter hook forward priority -10; policy accept;',
+      rules: [
+        'tcp flags & syn == syn jump clamp-mss',
+        `ether saddr @remote-senders iifname "${bridge}" goto transit`,
+      ],
+    },
+    transit: {
+      rules: [
+        // With br_netfilter, bridged frames also traverse the forward hook.
+        `oifname "${bridge}" ether daddr != ${input.bridgeMac} accept`,
+        ...[...overlay, ...offered].map((network) => `${ip} daddr ${network} accept`),
+        // Accept connections that DNAT has translated, because they go to a service that the
+        // administrator has published on purpose. Examples are Docker's published ports, Kubernetes
+        // Services, and the service import rules of Weave Net 2.
+        ...(usesConntrack ? ['ct direction reply accept', 'ct status dnat accept'] : []),
+        ...formatUniqueSubnets(attached).map((network) => `${ip} daddr ${network} counter drop`),
+        ...(lans.isExitNode === true ? [`${toInternet} accept`] : []),
+        'counter drop',
+      ],
+    },
     ...clampMssChain(bridge),
-    ...(family === 4 && lans.hasEnabledForwarding === true
-      ? [`chain ${ENABLED_FORWARDING_CHAIN} {`, '}']
-      : []),
-  ];
+    ...(family === 4 &&
+      lans.hasEnabledForwarding === true && { [ENABLED_FORWARDING_CHAIN]: { rules: [] } }),
+  };
 }
 
 /**
@@ -136,9 +139,11 @@ function ipChains(family: Family, input: TransitRulesInput): string[] {
  * Such connections then work even if one end ignores ICMP "fragmentation needed" errors. `rt mtu`
  * takes the smaller MTU of the two directions.
  */
-const clampMssChain = (bridge: string): string[] => [
-  'chain clamp-mss {',
-  `iifname "${bridge}" oifname != "${bridge}" tcp option maxseg size set rt mtu`,
-  `iifname != "${bridge}" oifname "${bridge}" tcp option maxseg size set rt mtu`,
-  '}',
-];
+const clampMssChain = (bridge: string): NftChains => ({
+  'clamp-mss': {
+    rules: [
+      `iifname "${bridge}" oifname != "${bridge}" tcp option maxseg size set rt mtu`,
+      `iifname != "${bridge}" oifname "${bridge}" tcp option maxseg size set rt mtu`,
+    ],
+  },
+});
