@@ -16,11 +16,11 @@ import type { LinkState } from '../linux/link-state.js';
 import type { ManagedNftTables, NftTableManager } from './firewall-writer.js';
 import { ThirdPartyFirewallManager } from './foreign-chains.js';
 import {
+  buildHostTables,
   type DnsRedirect,
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
   type RoutedLanSubnets,
-  renderHostRuleset,
   usesConntrack,
 } from './host-ruleset.js';
 import {
@@ -28,6 +28,7 @@ import {
   listContainerBridges,
   listLanBridges,
 } from './isolation-rules.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from './table-change.js';
 import { TransitFilter } from './transit-filter.js';
 
 /**
@@ -68,7 +69,7 @@ export interface HostFirewallDeps extends HostDeps {
 export class HostFirewall {
   readonly #options: HostFirewallOptions;
   readonly #deps: HostFirewallDeps;
-  readonly #rules: ManagedNftTables<string>;
+  readonly #rules: ManagedNftTables<readonly NftTableSpec[]>;
   #neighbours: readonly Ip[] = [];
   #lans = NO_ROUTED_LAN_SUBNETS;
   #nameServer: DnsRedirect | null = null;
@@ -92,9 +93,9 @@ export class HostFirewall {
     this.#deps = deps;
     this.#foreign = new ThirdPartyFirewallManager(options, deps);
     this.#transit = new TransitFilter(filter, deps.env);
-    const compile = (): string => {
+    const compile = (): NftTableSpec[] => {
       this.#input = this.#inputFor(links());
-      return renderHostRuleset(this.#input);
+      return buildHostTables(this.#input);
     };
     this.#rules = filter.keep({
       tables: [
@@ -105,8 +106,7 @@ export class HostFirewall {
       rules: {
         start: compile,
         compile,
-        renderAll: (script) => script,
-        renderChange: (before, after) => (before === after ? null : after),
+        ...NFT_TABLE_RENDERER,
         adapt: (error) => this.#disableDnsRedirect(error),
       },
       observer: {

@@ -4,6 +4,7 @@
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, ipBytes } from '../../core/ip.js';
 import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/map-layout.js';
+import type { NftChains } from './table-change.js';
 
 /**
  * The smallest path MTU accepted from ICMP errors. Smaller MTUs are rare, and the router's path MTU
@@ -42,7 +43,7 @@ export function renderForgedIcmpDropRules(
 }
 
 /**
- * Returns nftables rules that allow only root to send to the mesh's UDP ports in trusted subnets.
+ * Returns nftables chains that allow only root to send to the mesh's UDP ports in trusted subnets.
  * Traffic in a trusted subnet is not encrypted, so the receiving host checks only the source
  * address. Without these rules, an unprivileged user or a masqueraded container could inject
  * overlay frames.
@@ -51,27 +52,31 @@ export function renderForgedIcmpDropRules(
  * inner packet. The rules therefore recognise them by their packet priority (`meta priority`),
  * which has a value that unprivileged users cannot set.
  */
-export function renderTrustedSubnetEgressRules(
+export function buildTrustedSubnetChains(
   ip: string,
   subnets: readonly Cidr[],
   meshPort: number,
   isTracking: boolean,
   routerUid = 0,
-): readonly string[] {
-  if (subnets.length === 0) return [];
+): NftChains {
+  if (subnets.length === 0) return {};
   const ports = `udp dport ${meshPort}-${meshPort + 1}`;
-  return [
-    'chain router-only {',
-    `meta priority ${(VXLAN_SKB_PRIORITY >>> 16).toString(16)}:0 return`,
-    ...[...new Set([0, routerUid])].map((uid) => `meta skuid ${uid} return`),
-    ...(isTracking ? ['ct direction reply return', 'ct status snat counter drop'] : []),
-    'meta skuid != 0 counter drop',
-    '}',
-    'chain to-trusted-hosts {',
-    'type filter hook postrouting priority 110; policy accept;',
-    ...formatUniqueSubnets(subnets).map(
-      (network) => `${ports} ${ip} daddr ${network} goto router-only`,
-    ),
-    '}',
-  ];
+  return {
+    'router-only': {
+      rules: [
+        `meta priority ${(VXLAN_SKB_PRIORITY >>> 16).toString(16)}:0 return`,
+        ...[...new Set([0, routerUid])].map((uid) => `meta skuid ${uid} return`),
+        ...(isTracking ? ['ct direction reply return', 'ct status snat counter drop'] : []),
+        'meta skuid != 0 counter drop',
+      ],
+    },
+    'to-trusted-hosts': {
+      hook: 'type filter hook postrouting priority 110; policy accept;',
+      rules: [
+        ...formatUniqueSubnets(subnets).map(
+          (network) => `${ports} ${ip} daddr ${network} goto router-only`,
+        ),
+      ],
+    },
+  };
 }

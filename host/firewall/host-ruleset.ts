@@ -1,7 +1,6 @@
 /**
- * Builds the nftables scripts for the router's own tables, `ip weave` and `ip6 weave`. Each script
- * replaces its table completely, so it is idempotent. A single `inet` table is not used because it
- * requires IPv6 support in the kernel.
+ * Builds the router's own nftables tables, `ip weave` and `ip6 weave`. A single `inet` table is not
+ * used because it requires IPv6 support in the kernel.
  *
  * With br_netfilter loaded, packets between workloads also traverse these rules. To keep that path
  * fast, interface names are compared last, and connection tracking is only used if NAT requires it.
@@ -18,12 +17,13 @@ import {
 } from '../../core/ports.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
-import { renderForgedIcmpDropRules, renderTrustedSubnetEgressRules } from './host-guards.js';
-import { type ExposedHostAddress, renderIsolationRules } from './isolation-rules.js';
+import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-guards.js';
+import { buildIsolationRules, type ExposedHostAddress } from './isolation-rules.js';
+import type { NftChainSpec, NftChains, NftSets, NftTableSpec } from './table-change.js';
 import {
+  buildLocalTransitChains,
+  buildNoMasqueradeChain,
   matchServedLans,
-  renderLocalTransitChain,
-  renderNoMasqueradeChain,
   type UnmasqueradedLan,
 } from './unmasqueraded-lans.js';
 
@@ -131,10 +131,9 @@ const FAMILIES = {
 } as const;
 type FamilySyntax = (typeof FAMILIES)[Family];
 
-/** Returns a script that replaces the host's tables in one transaction. */
-export function renderHostRuleset(input: HostRulesetInput): string {
+export function buildHostTables(input: HostRulesetInput): NftTableSpec[] {
   const families = input.hasIpv6 === true ? ([4, 6] as const) : ([4] as const);
-  return families.map((family) => renderTable(family, filterByFamily(family, input))).join('');
+  return families.map((family) => buildTable(family, filterByFamily(family, input)));
 }
 
 /** Returns the input with only the addresses of the given family. */
@@ -160,12 +159,14 @@ export function usesConntrack(input: HostRulesetInput): boolean {
   const { exposures, containerBridges = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
   // Assume that other software uses NAT if any Docker network exists.
   const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
-  const hasDnsRedirect = dnsRedirectChains('ip', input.nameServer ?? null).length > 0;
+  const hasDnsRedirect = Object.keys(dnsRedirectChains('ip', input.nameServer ?? null)).length > 0;
   const isGateway = lans.offered.length > 0 || lans.isExitNode === true;
-  return hasOtherNat || hasDnsRedirect || isGateway || exposures.some((one) => one.masquerade);
+  return (
+    hasOtherNat || hasDnsRedirect || isGateway || exposures.some(({ masquerade }) => masquerade)
+  );
 }
 
-function renderTable(family: Family, input: HostRulesetInput): string {
+function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
   const names = FAMILIES[family];
   const { ip } = names;
   const { bridge, apiPorts, meshPort, exposures, containerBridges = [], neighbours = [] } = input;
@@ -186,65 +187,71 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const notToNeighbours =
     neighbours.length === 0 ? '' : `ip daddr != { ${neighbours.join(', ')} } `;
   const isolation = isolationRules(family, input);
-  const lines = [
-    // Add the table first, because `delete` fails if it does not exist.
-    `add table ${ip} ${NFT_TABLE}`,
-    `delete table ${ip} ${NFT_TABLE}`,
-    `table ${ip} ${NFT_TABLE} {`,
-    ...(isTracking ? bridgedPairRules(names, input) : []),
-    'chain input {',
-    // Use priority 110, so that this chain runs after NAT (priority 100) has restored the source
-    // address of reply packets.
-    'type filter hook input priority 110; policy accept;',
-    // Filter external packets that are addressed to 127.0.0.0/8. The kernel accepts such packets if
-    // `route_localnet` is enabled, and kube-proxy enables it. IPv6 has no equivalent setting.
-    ...(family === 4 ? ['ip daddr 127.0.0.0/8 iif != lo goto loopback'] : []),
-    ...fastVxlan(family, input, bridges),
-    // Prevent workloads from connecting to the router's TCP and UDP ports. A workload could
-    // otherwise join the mesh or impersonate a peer.
-    ...toPeers.map((match) => `${match} ${fromWorkloads} goto peers`),
-    ...renderForgedIcmpDropRules(family, neighbours, fromWorkloads),
-    '}',
-    ...(family === 4 ? loopbackChain(apiPorts, fromWorkloads, isTracking) : []),
-    'chain forward {',
-    'type filter hook forward priority filter; policy accept;',
-    ...isolation.forward,
-    // Also block workloads from reaching the mesh ports of other hosts. After masquerading, their
-    // traffic would appear to come from this host.
-    ...toPeers.map((match) => `${match} goto other-hosts`),
-    ...(isTracking ? ['ct state new jump switched'] : []),
-    ...(input.hasPolicies === true
-      ? masqueraded.flatMap((network) => clearMasqueradeMark(ip, bridge, network, keepSourcesTo))
-      : []),
-    '}',
+  const chains = {
+    ...(isTracking && switchedChain(ip, input)),
+    input: {
+      // Use priority 110, so that this chain runs after NAT (priority 100) has restored the source
+      // address of reply packets.
+      hook: 'type filter hook input priority 110; policy accept;',
+      rules: [
+        // Filter external packets that are addressed to 127.0.0.0/8. The kernel accepts such
+        // packets if `route_localnet` is enabled, and kube-proxy enables it. IPv6 has no equivalent
+        // setting.
+        ...(family === 4 ? ['ip daddr 127.0.0.0/8 iif != lo goto loopback'] : []),
+        ...fastVxlan(family, input, bridges),
+        // Prevent workloads from connecting to the router's TCP and UDP ports. A workload could
+        // otherwise join the mesh or impersonate a peer.
+        ...toPeers.map((match) => `${match} ${fromWorkloads} goto peers`),
+        ...renderForgedIcmpDropRules(family, neighbours, fromWorkloads),
+      ],
+    },
+    ...(family === 4 && loopbackChain(apiPorts, fromWorkloads, isTracking)),
+    forward: {
+      hook: 'type filter hook forward priority filter; policy accept;',
+      rules: [
+        ...isolation.forward,
+        // Also block workloads from reaching the mesh ports of other hosts. After masquerading, their
+        // traffic would appear to come from this host.
+        ...toPeers.map((match) => `${match} goto other-hosts`),
+        ...(isTracking ? ['ct state new jump switched'] : []),
+        ...(input.hasPolicies === true
+          ? masqueraded.flatMap((network) =>
+              clearMasqueradeMark(ip, bridge, network, keepSourcesTo),
+            )
+          : []),
+      ],
+    },
     ...isolation.chains,
-    'chain other-hosts {',
-    // Allow reply packets, because a client that connects to a workload may happen to use a mesh
-    // port number as its source port.
-    ...(isTracking ? ['ct direction reply return'] : []),
-    // An exit node that listens on a port such as 443 must still forward HTTPS to the Internet.
-    ...(lans.isExitNode === true && meshPort !== DEFAULT_MESH_PORT
-      ? [`${notToNeighbours}ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} } return`]
-      : []),
-    ...bridges.map((from) => `iifname "${from}" oifname != "${from}" goto peers`),
-    '}',
+    'other-hosts': {
+      rules: [
+        // Allow reply packets, because a client that connects to a workload may happen to use a mesh
+        // port number as its source port.
+        ...(isTracking ? ['ct direction reply return'] : []),
+        // An exit node that listens on a port such as 443 must still forward HTTPS to the Internet.
+        ...(lans.isExitNode === true && meshPort !== DEFAULT_MESH_PORT
+          ? [`${notToNeighbours}ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} } return`]
+          : []),
+        ...bridges.map((from) => `iifname "${from}" oifname != "${from}" goto peers`),
+      ],
+    },
     // The `peers` chain drops traffic to the mesh ports. For TCP, dropping the SYN is sufficient.
-    'chain peers {',
-    `tcp dport ${meshPort} tcp flags & (syn | ack) == syn counter drop`,
-    `udp dport ${meshPort}-${meshPort + 1} counter drop`,
-    ...lanePorts.map((range) => `udp dport ${range} counter drop`),
-    '}',
-    ...renderTrustedSubnetEgressRules(ip, trustedSubnets, meshPort, isTracking, input.routerUid),
+    peers: {
+      rules: [
+        `tcp dport ${meshPort} tcp flags & (syn | ack) == syn counter drop`,
+        `udp dport ${meshPort}-${meshPort + 1} counter drop`,
+        ...lanePorts.map((range) => `udp dport ${range} counter drop`),
+      ],
+    },
+    ...buildTrustedSubnetChains(ip, trustedSubnets, meshPort, isTracking, input.routerUid),
     ...dnsRedirect,
-    ...(isTracking ? preserveSourceChain(ip) : []),
+    ...(isTracking && preserveSourceChain(ip)),
     ...lanChains(bridge, lans, exposures, isTracking),
-    ...(masqueraded.length === 0 ? [] : natChain(names, masqueraded, keepSourcesTo)),
-    ...(isTracking && input.canUntrackVxlan === true
-      ? untrackedVxlan(ip, meshPort + 1, neighbours)
-      : []),
-    '}',
-  ];
-  return `${lines.join('\n')}\n`;
+    ...(masqueraded.length > 0 && natChain(names, masqueraded, keepSourcesTo)),
+    ...(isTracking &&
+      input.canUntrackVxlan === true &&
+      untrackedVxlan(ip, meshPort + 1, neighbours)),
+  };
+  return { family: ip, name: NFT_TABLE, sets: isTracking ? bridgedPairsSet(names) : {}, chains };
 }
 
 /**
@@ -260,7 +267,7 @@ function listLanePortRanges({ meshPort, dnsPort }: HostRulesetInput): string[] {
 
 function isolationRules(family: Family, input: HostRulesetInput) {
   const { bridge, bridgeMac, exposures, lanBridges = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
-  return renderIsolationRules({
+  return buildIsolationRules({
     ip: FAMILIES[family].ip,
     bridge,
     bridgeMac,
@@ -289,14 +296,16 @@ const loopbackChain = (
   apiPorts: readonly number[],
   fromWorkloads: string,
   isTracking: boolean,
-): string[] => [
-  'chain loopback {',
-  ...apiPorts.map((port) => `tcp dport ${port} counter drop`),
-  // Allow traffic that this host redirects to loopback, as kind and k3d nodes do for DNS.
-  ...(isTracking ? ['ct status dnat return'] : []),
-  `${fromWorkloads} ip saddr != 127.0.0.0/8 counter drop`,
-  '}',
-];
+): NftChains => ({
+  loopback: {
+    rules: [
+      ...apiPorts.map((port) => `tcp dport ${port} counter drop`),
+      // Allow traffic that this host redirects to loopback, as kind and k3d nodes do for DNS.
+      ...(isTracking ? ['ct status dnat return'] : []),
+      `${fromWorkloads} ip saddr != 127.0.0.0/8 counter drop`,
+    ],
+  },
+});
 
 /**
  * Returns an nftables rule that accepts VXLAN packets from the underlay interface, so that they
@@ -320,15 +329,17 @@ function fastVxlan(
  * each VXLAN direction. Traffic with other machines is still tracked, because it may use the same
  * UDP port and depend on NAT.
  */
-function untrackedVxlan(ip: string, port: number, neighbours: readonly Ip[]): string[] {
-  if (neighbours.length === 0) return [];
+function untrackedVxlan(ip: string, port: number, neighbours: readonly Ip[]): NftChains {
+  if (neighbours.length === 0) return {};
   const hosts = `{ ${neighbours.join(', ')} }`;
-  return Object.entries({ prerouting: 'saddr', output: 'daddr' }).flatMap(([hook, end]) => [
-    `chain untracked-${hook} {`,
-    `type filter hook ${hook} priority -300; policy accept;`,
-    `th dport ${port} meta l4proto udp ${ip} ${end} ${hosts} notrack`,
-    '}',
-  ]);
+  const chain = (hook: string, field: string): NftChainSpec => ({
+    hook: `type filter hook ${hook} priority -300; policy accept;`,
+    rules: [`th dport ${port} meta l4proto udp ${ip} ${field} ${hosts} notrack`],
+  });
+  return {
+    'untracked-prerouting': chain('prerouting', 'saddr'),
+    'untracked-output': chain('output', 'daddr'),
+  };
 }
 
 /**
@@ -337,49 +348,52 @@ function untrackedVxlan(ip: string, port: number, neighbours: readonly Ip[]): st
  */
 const DOCKER_BRIDGES = ['docker0', 'docker_gwbridge'];
 
+const BRIDGED_PAIRS_SET = 'bridged-pairs';
+
 /**
- * Returns an nftables set and chain that record the source and destination addresses of bridged
- * connections. `preserveSourceChain` uses the set to exempt these connections from NAT.
+ * Returns the set of the source and destination addresses of bridged connections. `switchedChain`
+ * fills the set, and `preserveSourceChain` uses it to exempt these connections from NAT.
  *
  * The set is needed because br_netfilter passes bridged packets through the NAT chains, where they
  * look like routed packets. A rule such as `-s 10.0.0.0/8 -j MASQUERADE` would then hide the
  * workloads' addresses from each other.
  */
-const bridgedPairRules = (
-  { ip, type }: FamilySyntax,
-  { bridge, bridgeMac }: HostRulesetInput,
-): string[] => [
-  `set ${BRIDGED_PAIRS_SET} {`,
-  `type ${type} . ${type}; flags dynamic, timeout; timeout 10s; size 65535;`,
-  '}',
-  'chain switched {',
-  // Skip connections with DNAT, which may need source NAT so that replies return through this host.
-  'ct status dnat return',
-  `iifname "${bridge}" oifname "${bridge}" ether daddr != ${bridgeMac} ` +
-    `update @${BRIDGED_PAIRS_SET} { ${ip} saddr . ${ip} daddr }`,
-  '}',
-];
-const BRIDGED_PAIRS_SET = 'bridged-pairs';
+const bridgedPairsSet = ({ type }: FamilySyntax): NftSets => ({
+  [BRIDGED_PAIRS_SET]: {
+    declaration: `type ${type} . ${type}; flags dynamic, timeout; timeout 10s; size 65535;`,
+  },
+});
+
+const switchedChain = (ip: string, { bridge, bridgeMac }: HostRulesetInput): NftChains => ({
+  switched: {
+    rules: [
+      // Skip connections with DNAT, which may need source NAT so that replies return through this
+      // host.
+      'ct status dnat return',
+      `iifname "${bridge}" oifname "${bridge}" ether daddr != ${bridgeMac} ` +
+        `update @${BRIDGED_PAIRS_SET} { ${ip} saddr . ${ip} daddr }`,
+    ],
+  },
+});
 
 /**
  * Returns nftables chains that redirect DNS queries to the port on which the router's DNS server
  * listens. The server avoids port 53, because another resolver or a container may need to bind that
  * port on all addresses. These chains run before the container engine's DNAT rules.
  */
-function dnsRedirectChains(ip: string, server: DnsRedirect | null): string[] {
+function dnsRedirectChains(ip: string, server: DnsRedirect | null): NftChains {
   const isOutside = (address: string): boolean => !address.startsWith('127.') && address !== '::1';
   const addresses = server?.addresses.filter(isOutside) ?? [];
-  if (server === null || addresses.length === 0) return [];
+  if (server === null || addresses.length === 0) return {};
   const { port, clientPort } = server;
-  return ['prerouting', 'output'].flatMap((hook) => [
-    `chain names-${hook} {`,
-    `type nat hook ${hook} priority -150; policy accept;`,
-    ...['udp', 'tcp'].map(
+  const chain = (hook: string): NftChainSpec => ({
+    hook: `type nat hook ${hook} priority -150; policy accept;`,
+    rules: ['udp', 'tcp'].map(
       (protocol) =>
         `${ip} daddr { ${addresses.join(', ')} } ${protocol} dport ${clientPort} dnat to :${port}`,
     ),
-    '}',
-  ]);
+  });
+  return { 'names-prerouting': chain('prerouting'), 'names-output': chain('output') };
 }
 
 /**
@@ -387,15 +401,17 @@ function dnsRedirectChains(ip: string, server: DnsRedirect | null): string[] {
  * chain applies a no-op SNAT, which leaves the source address unchanged. Once a connection has been
  * translated, the kernel skips all later source NAT chains.
  */
-const preserveSourceChain = (ip: string): string[] => [
-  'chain preserve-source {',
-  'type nat hook postrouting priority 0; policy accept;',
-  // Skip connections with DNAT. The same two workloads may also communicate through a Kubernetes
-  // Service, and that traffic may need masquerading.
-  'ct status dnat return',
-  `${ip} saddr . ${ip} daddr @${BRIDGED_PAIRS_SET} snat to ${ip} saddr`,
-  '}',
-];
+const preserveSourceChain = (ip: string): NftChains => ({
+  'preserve-source': {
+    hook: 'type nat hook postrouting priority 0; policy accept;',
+    rules: [
+      // Skip connections with DNAT. The same two workloads may also communicate through a Kubernetes
+      // Service, and that traffic may need masquerading.
+      'ct status dnat return',
+      `${ip} saddr . ${ip} daddr @${BRIDGED_PAIRS_SET} snat to ${ip} saddr`,
+    ],
+  },
+});
 
 /**
  * Returns an nftables rule that stops kube-proxy from masquerading Service traffic from local pods
@@ -437,10 +453,10 @@ function lanChains(
   lans: RoutedLanSubnets,
   exposures: readonly ExposedHostAddress[],
   isTracking: boolean,
-): string[] {
+): NftChains {
   const { offered, reached, remote = [], unmasqueraded = [], isExitNode = false } = lans;
   const overlay = formatUniqueSubnets(exposures.map(({ cidr }) => cidr));
-  if (overlay.length === 0 || (offered.length + reached.length === 0 && !isExitNode)) return [];
+  if (overlay.length === 0 || (offered.length + reached.length === 0 && !isExitNode)) return {};
   const from = `ip saddr { ${overlay.join(', ')} }`;
   // nftables merges overlapping elements in an anonymous set.
   const fromRemoteLans = `iifname "${bridge}" ip saddr { ${formatUniqueSubnets(remote).join(', ')} }`;
@@ -457,27 +473,29 @@ function lanChains(
     ...toOffered,
     ...(isExitNode ? [`${toInternet} oifname != "${bridge}"`] : []),
   ];
-  const translated = [
-    ...renderLocalTransitChain(bridge, unmasqueraded, [
+  const translated = {
+    ...buildLocalTransitChains(bridge, unmasqueraded, [
       ...toOffered,
       ...(isExitNode ? [`${toInternet}${notAttached.join('')}`] : []),
     ]),
-    ...renderNoMasqueradeChain(bridge, clients, unmasqueraded, offered),
-    'chain lans {',
-    'type nat hook postrouting priority 10; policy accept;',
-    ...formatUniqueSubnets(reached).map(
-      (lan) => `${from} ip daddr ${lan} oifname "${bridge}" snat to ip saddr`,
-    ),
-    ...masqueraded.flatMap((to) => clients.map((client) => `${client} ${to} masquerade`)),
-    '}',
-  ];
-  return [
-    ...(isTracking ? translated : []),
-    'chain no-redirects {',
-    'type filter hook output priority filter; policy accept;',
-    `icmp type redirect oifname "${bridge}" drop`,
-    '}',
-  ];
+    ...buildNoMasqueradeChain(bridge, clients, unmasqueraded, offered),
+    lans: {
+      hook: 'type nat hook postrouting priority 10; policy accept;',
+      rules: [
+        ...formatUniqueSubnets(reached).map(
+          (lan) => `${from} ip daddr ${lan} oifname "${bridge}" snat to ip saddr`,
+        ),
+        ...masqueraded.flatMap((to) => clients.map((client) => `${client} ${to} masquerade`)),
+      ],
+    },
+  };
+  return {
+    ...(isTracking && translated),
+    'no-redirects': {
+      hook: 'type filter hook output priority filter; policy accept;',
+      rules: [`icmp type redirect oifname "${bridge}" drop`],
+    },
+  };
 }
 
 /** Returns the masquerade chain. Traffic to the `local` ranges keeps its source address. */
@@ -485,13 +503,15 @@ const natChain = (
   names: FamilySyntax,
   networks: readonly string[],
   local: readonly string[],
-): string[] => [
-  'chain postrouting {',
-  'type nat hook postrouting priority srcnat; policy accept;',
-  ...(local.length === 0 ? [] : [`${names.ip} daddr { ${local.join(', ')} } return`]),
-  ...networks.flatMap((network) => masqueradeRules(names, network)),
-  '}',
-];
+): NftChains => ({
+  postrouting: {
+    hook: 'type nat hook postrouting priority srcnat; policy accept;',
+    rules: [
+      ...(local.length === 0 ? [] : [`${names.ip} daddr { ${local.join(', ')} } return`]),
+      ...networks.flatMap((network) => masqueradeRules(names, network)),
+    ],
+  },
+});
 
 /**
  * Returns the nftables rules that masquerade traffic entering or leaving an overlay subnet in which

@@ -13,6 +13,7 @@ import { isDockerBridge, isPodmanBridge } from '../../core/docker-bridges.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../core/ip.js';
 import type { LinkState } from '../linux/link-state.js';
+import type { NftChains } from './table-change.js';
 import { matchServedLans, type UnmasqueradedLan } from './unmasqueraded-lans.js';
 
 export interface ExposedHostAddress {
@@ -89,29 +90,26 @@ export function listContainerBridges(
 }
 
 /** Returns the rules for the forward chain, and the chains that those rules jump to. */
-export function renderIsolationRules(input: IsolationInput): {
+export function buildIsolationRules(input: IsolationInput): {
   readonly forward: string[];
-  readonly chains: string[];
+  readonly chains: NftChains;
 } {
   const { bridge, bridgeMac } = input;
   const subnets = subnetsOf(input.overlay);
   const forward = [`iifname != "${bridge}" jump from-outside`];
-  const chains = [
-    'chain from-outside {',
-    `oifname "${bridge}" goto ingress`,
-    `${fromLocalBridge(input)} goto from-bridges`,
-    '}',
+  const chains = {
+    'from-outside': {
+      rules: [`oifname "${bridge}" goto ingress`, `${fromLocalBridge(input)} goto from-bridges`],
+    },
     ...ingressChain(input),
     ...containerChains(input, subnets),
     ...hostAddressChains(input),
-  ];
-  if (subnets.length > 1) {
-    // With br_netfilter, bridged packets also traverse the forward hook. Match the bridge's own MAC
-    // address to select only routed packets.
-    forward.push(`ether daddr ${bridgeMac} iifname "${bridge}" oifname "${bridge}" jump subnets`);
-    chains.push(...subnetChains(input, subnets));
-  }
-  return { forward, chains };
+  };
+  if (subnets.length <= 1) return { forward, chains };
+  // With br_netfilter, bridged packets also traverse the forward hook. Match the bridge's own MAC
+  // address to select only routed packets.
+  forward.push(`ether daddr ${bridgeMac} iifname "${bridge}" oifname "${bridge}" jump subnets`);
+  return { forward, chains: { ...chains, ...subnetChains(input, subnets) } };
 }
 
 /** Returns rules that exempt replies and DNAT connections (published ports) from isolation. */
@@ -157,115 +155,130 @@ const admitOpenSubnets = ({ ip, overlay }: IsolationInput): string[] =>
   subnetsOf(overlay.filter(({ open }) => open)).map((subnet) => `${ip} daddr ${subnet} return`);
 
 /** Returns the chain that filters every packet that is routed into the overlay. */
-function ingressChain(input: IsolationInput): string[] {
+function ingressChain(input: IsolationInput): NftChains {
   const { ip, overlay } = input;
   const routedLans = ip === 'ip' ? input.unmasqueraded.map(({ network }) => network) : [];
-  return [
-    'chain ingress {',
-    ...formatUniqueSubnets(input.remoteLans).map(
-      (lan) =>
-        `${ip} daddr ${lan} meta mark & ${ATTACHED_MARK} != 0 meta mark set meta mark ^ ${ATTACHED_MARK} return`,
-    ),
-    ...dropOverlaySources(
-      input,
-      overlay.filter(({ masquerade }) => masquerade),
-    ),
-    ...(input.usesConntrack
-      ? [
-          'ct direction reply return',
-          'ct state related return',
-          `ct status dnat meta mark & ${REDIRECTED_DNS_MARK} == 0 return`,
-          'ct status dnat th dport != 53 return',
-        ]
-      : []),
-    // Workloads that are not masqueraded reach other hosts' published ports over the underlay, so
-    // their source addresses can only be dropped after DNAT connections have been admitted.
-    ...dropOverlaySources(
-      input,
-      overlay.filter(({ masquerade }) => !masquerade),
-    ),
-    ...admitRoutedLans(input),
-    // Even in an open subnet, a routed LAN's addresses are valid only on that LAN's interface, and
-    // no other source is valid there.
-    ...formatUniqueSubnets(routedLans).map((lan) => `ip saddr ${lan} counter drop`),
-    ...listLanDevices(input).map((device) => `iifname "${device}" counter drop`),
-    `${fromLocalBridge(input)} goto unattached`,
-    ...admitOpenSubnets(input),
-    'counter drop',
-    '}',
-  ];
+  return {
+    ingress: {
+      rules: [
+        ...formatUniqueSubnets(input.remoteLans).map(
+          (lan) =>
+            `${ip} daddr ${lan} meta mark & ${ATTACHED_MARK} != 0 meta mark set meta mark ^ ${ATTACHED_MARK} return`,
+        ),
+        ...dropOverlaySources(
+          input,
+          overlay.filter(({ masquerade }) => masquerade),
+        ),
+        ...(input.usesConntrack
+          ? [
+              'ct direction reply return',
+              'ct state related return',
+              `ct status dnat meta mark & ${REDIRECTED_DNS_MARK} == 0 return`,
+              'ct status dnat th dport != 53 return',
+            ]
+          : []),
+        // Workloads that are not masqueraded reach other hosts' published ports over the underlay, so
+        // their source addresses can only be dropped after DNAT connections have been admitted.
+        ...dropOverlaySources(
+          input,
+          overlay.filter(({ masquerade }) => !masquerade),
+        ),
+        ...admitRoutedLans(input),
+        // Even in an open subnet, a routed LAN's addresses are valid only on that LAN's interface, and
+        // no other source is valid there.
+        ...formatUniqueSubnets(routedLans).map((lan) => `ip saddr ${lan} counter drop`),
+        ...listLanDevices(input).map((device) => `iifname "${device}" counter drop`),
+        `${fromLocalBridge(input)} goto unattached`,
+        ...admitOpenSubnets(input),
+        'counter drop',
+      ],
+    },
+  };
 }
 
 /**
  * Returns the chains that close this host's own overlay addresses to the underlay. Linux accepts a
  * packet for any local address on any interface.
  */
-function hostAddressChains(input: IsolationInput): string[] {
+function hostAddressChains(input: IsolationInput): NftChains {
   const { ip, bridge, overlay } = input;
-  if (overlay.length === 0) return [];
+  if (overlay.length === 0) return {};
   const addresses = [...new Set(overlay.map(({ cidr }) => cidr.address))];
-  return [
-    'chain prerouting {',
-    // Run before DNAT, because a port may be published on an overlay address only.
-    'type filter hook prerouting priority -380; policy accept;',
-    `${ip} daddr { ${addresses.join(', ')} } iif != lo iifname != "${bridge}" goto to-host`,
-    // Run before conntrack, so that a forged packet cannot change the state of a connection.
-    ...listLanDevices(input).flatMap((device) =>
-      subnetsOf(overlay).map(
-        (subnet) => `${ip} saddr ${subnet} ${ip} daddr ${subnet} iifname "${device}" counter drop`,
-      ),
-    ),
-    '}',
-    'chain to-host {',
-    `${fromLocalBridge(input)} return`,
-    ...dropOverlaySources(input, overlay),
-    ...admitRoutedLans(input),
-    ...admitOpenSubnets(input),
-    'counter drop',
-    '}',
-  ];
+  return {
+    prerouting: {
+      // Run before DNAT, because a port may be published on an overlay address only.
+      hook: 'type filter hook prerouting priority -380; policy accept;',
+      rules: [
+        `${ip} daddr { ${addresses.join(', ')} } iif != lo iifname != "${bridge}" goto to-host`,
+        // Run before conntrack, so that a forged packet cannot change the state of a connection.
+        ...listLanDevices(input).flatMap((device) =>
+          subnetsOf(overlay).map(
+            (subnet) =>
+              `${ip} saddr ${subnet} ${ip} daddr ${subnet} iifname "${device}" counter drop`,
+          ),
+        ),
+      ],
+    },
+    'to-host': {
+      rules: [
+        `${fromLocalBridge(input)} return`,
+        ...dropOverlaySources(input, overlay),
+        ...admitRoutedLans(input),
+        ...admitOpenSubnets(input),
+        'counter drop',
+      ],
+    },
+  };
 }
 
-function containerChains(input: IsolationInput, subnets: readonly string[]): string[] {
+function containerChains(input: IsolationInput, subnets: readonly string[]): NftChains {
   const { ip, lanBridges, toInternet } = input;
   const remoteLans = formatUniqueSubnets(input.remoteLans);
   const dropVxlan = `udp dport ${input.vxlanPort} counter drop`;
-  return [
-    'chain from-bridges {',
-    // Drop VXLAN packets from containers. Once masqueraded, they would look to other hosts as if
-    // this host's router had sent them. Traffic between local bridges is exempt, because VMs on
-    // those bridges may run their own Weave Net routers.
-    ...(input.usesConntrack ? ['ct direction reply return'] : []),
-    ...lanBridges.map((index) => `oif ${index} ${dropVxlan}`),
-    'meta oifkind "bridge" return',
-    dropVxlan,
-    '}',
-    'chain unattached {',
-    ...admitRepliesAndDnat(input),
-    // Drop traffic to the overlay and to remote LANs before allowing Internet traffic, because
-    // those networks may use public addresses.
-    ...[...subnets, ...remoteLans].map((network) => `${ip} daddr ${network} counter drop`),
-    ...(toInternet === null ? [] : [`${toInternet} return`]),
-    'counter drop',
-    '}',
-  ];
+  return {
+    'from-bridges': {
+      rules: [
+        // Drop VXLAN packets from containers. Once masqueraded, they would look to other hosts as
+        // if this host's router had sent them. Traffic between local bridges is exempt, because VMs
+        // on those bridges may run their own Weave Net routers.
+        ...(input.usesConntrack ? ['ct direction reply return'] : []),
+        ...lanBridges.map((index) => `oif ${index} ${dropVxlan}`),
+        'meta oifkind "bridge" return',
+        dropVxlan,
+      ],
+    },
+    unattached: {
+      rules: [
+        ...admitRepliesAndDnat(input),
+        // Drop traffic to the overlay and to remote LANs before allowing Internet traffic, because
+        // those networks may use public addresses.
+        ...[...subnets, ...remoteLans].map((network) => `${ip} daddr ${network} counter drop`),
+        ...(toInternet === null ? [] : [`${toInternet} return`]),
+        'counter drop',
+      ],
+    },
+  };
 }
 
 /** Returns chains that drop packets that cross a subnet boundary, even if subnets are nested. */
-function subnetChains(input: IsolationInput, subnets: readonly string[]): string[] {
+function subnetChains(input: IsolationInput, subnets: readonly string[]): NftChains {
   const { ip } = input;
-  return [
-    'chain subnets {',
-    ...admitRepliesAndDnat(input),
-    ...subnets.map((subnet) => `${ip} daddr ${subnet} goto subnet-boundaries`),
-    '}',
-    'chain subnet-boundaries {',
-    ...subnets.flatMap((subnet) => [
-      `${ip} daddr ${subnet} ${ip} saddr != ${subnet} counter drop`,
-      `${ip} saddr ${subnet} ${ip} daddr != ${subnet} counter drop`,
-    ]),
-    '}',
-  ];
+  return {
+    subnets: {
+      rules: [
+        ...admitRepliesAndDnat(input),
+        ...subnets.map((subnet) => `${ip} daddr ${subnet} goto subnet-boundaries`),
+      ],
+    },
+    'subnet-boundaries': {
+      rules: [
+        ...subnets.flatMap((subnet) => [
+          `${ip} daddr ${subnet} ${ip} saddr != ${subnet} counter drop`,
+          `${ip} saddr ${subnet} ${ip} daddr != ${subnet} counter drop`,
+        ]),
+      ],
+    },
+  };
 }
 
 /**

@@ -5,6 +5,7 @@
  * stops workloads from spoofing the LAN's addresses.
  */
 import { type Cidr, formatCidr } from '../../core/ip.js';
+import type { NftChains } from './table-change.js';
 
 export interface UnmasqueradedLan {
   readonly network: Cidr;
@@ -41,28 +42,28 @@ export const matchServedLans = (
  * @param destinations nftables expressions that match the offered LANs and, on an exit node, the
  *   Internet.
  */
-export function renderLocalTransitChain(
+export function buildLocalTransitChains(
   bridge: string,
   lans: readonly UnmasqueradedLan[],
   destinations: readonly string[],
-): string[] {
+): NftChains {
   const served = matchServedLans(lans);
-  if (served.length === 0) return [];
+  if (served.length === 0) return {};
   const mark = `meta mark set meta mark | ${LOCAL_TRANSIT_MARK}`;
-  return [
-    'chain local-transit {',
-    'type filter hook forward priority -200; policy accept;',
-    ...served.flatMap(({ from, to }) => [
-      // Leave traffic within a LAN to the other program, as Docker's `icc=false` requires.
-      `${from} ${to} return`,
-      `${from} oifname != "${bridge}" goto from-lan`,
-      `${to} iifname != "${bridge}" ct direction reply ${mark}`,
-    ]),
-    '}',
-    'chain from-lan {',
-    ...destinations.map((destination) => `${destination} ${mark}`),
-    '}',
-  ];
+  return {
+    'local-transit': {
+      hook: 'type filter hook forward priority -200; policy accept;',
+      rules: [
+        ...served.flatMap(({ from, to }) => [
+          // Leave traffic within a LAN to the other program, as Docker's `icc=false` requires.
+          `${from} ${to} return`,
+          `${from} oifname != "${bridge}" goto from-lan`,
+          `${to} iifname != "${bridge}" ct direction reply ${mark}`,
+        ]),
+      ],
+    },
+    'from-lan': { rules: [...destinations.map((destination) => `${destination} ${mark}`)] },
+  };
 }
 
 /** Returns the expressions with which another program's chain accepts the marked traffic. */
@@ -78,14 +79,14 @@ export const matchLocalTransit = (lans: readonly UnmasqueradedLan[] = []): strin
  * @param offered All networks for which this host is a gateway. If they overlap, the longest prefix
  *   determines whether traffic is masqueraded.
  */
-export function renderNoMasqueradeChain(
+export function buildNoMasqueradeChain(
   bridge: string,
   clients: readonly string[],
   lans: readonly UnmasqueradedLan[],
   offered: readonly Cidr[],
-): string[] {
+): NftChains {
   const served = lans.filter(({ isServed }) => isServed).map(({ network }) => formatCidr(network));
-  if (served.length === 0) return [];
+  if (served.length === 0) return {};
   const rules = [...offered]
     .sort((a, b) => b.prefixLength - a.prefixLength)
     .map(formatCidr)
@@ -96,12 +97,15 @@ export function renderNoMasqueradeChain(
         `ip saddr ${network} oifname "${bridge}" ${action}`,
       ];
     });
-  return [
-    'chain unmasqueraded-lans {',
-    'type nat hook postrouting priority 5; policy accept;',
-    // Connections with DNAT may need masquerading, so that their replies return through this host.
-    'ct status dnat return',
-    ...rules,
-    '}',
-  ];
+  return {
+    'unmasqueraded-lans': {
+      hook: 'type nat hook postrouting priority 5; policy accept;',
+      rules: [
+        // Connections with DNAT may need masquerading, so that their replies return through this
+        // host.
+        'ct status dnat return',
+        ...rules,
+      ],
+    },
+  };
 }

@@ -163,13 +163,20 @@ export class HostFixture {
   }
 
   /**
-   * Returns the nftables ruleset sorted by table. Set elements are omitted, because the kernel adds
-   * some dynamically.
+   * Returns the nftables ruleset with its tables, sets and chains sorted. Set elements are omitted,
+   * because the kernel adds some dynamically.
    */
   async rules(netns = this.host): Promise<string> {
     const listing = await this.inside(netns, 'nft', '--terse', 'list', 'ruleset');
     return listing
       .split(/^(?=table )/m)
+      .map((table) => {
+        const [header, ...blocks] = table.replace(/^}\n/m, '').split(/^(?=\t[a-z])/m);
+        return `${header}${blocks
+          .map((block) => `${block.trimEnd()}\n`)
+          .sort()
+          .join('')}`;
+      })
       .sort()
       .join('');
   }

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
-import { renderHostRuleset } from '../../../../host/firewall/host-ruleset.js';
+import { buildHostTables, type HostRulesetInput } from '../../../../host/firewall/host-ruleset.js';
 import { listLanBridges } from '../../../../host/firewall/isolation-rules.js';
 
 const bridgeMac = '82:00:00:00:00:01';
@@ -11,6 +11,14 @@ const exposure = (cidr: string, masquerade: boolean) => ({
   masquerade,
   open: false,
 });
+
+/** Returns the hooks and rules of the host's tables, one per line. */
+const listRules = (input: HostRulesetInput, skippedChains: readonly string[] = []): string =>
+  buildHostTables(input)
+    .flatMap(({ chains }) => Object.entries(chains))
+    .filter(([name]) => !skippedChains.includes(name))
+    .flatMap(([, { hook = '', rules }]) => [hook, ...rules])
+    .join('\n');
 
 test('traffic to address ranges owned by this host is not masqueraded', () => {
   const input = {
@@ -21,17 +29,17 @@ test('traffic to address ranges owned by this host is not masqueraded', () => {
     exposures: [exposure('10.2.1.1/24', true)],
   };
   const ranges = ['10.2.1.0-10.2.1.63', '10.2.1.128-10.2.1.191'];
-  const lines = renderHostRuleset({ ...input, keepSourcesTo: ranges }).split('\n');
+  const lines = listRules({ ...input, keepSourcesTo: ranges }).split('\n');
   const at = lines.indexOf(`ip daddr { ${ranges.join(', ')} } return`);
   assert.ok(at > 0 && at < lines.findIndex((line) => line.endsWith(' masquerade')));
   // The exemption is omitted if the host owns no ranges yet or the option is disabled.
   for (const keepSourcesTo of [[], null]) {
-    assert.equal(renderHostRuleset({ ...input, keepSourcesTo }), renderHostRuleset(input));
+    assert.equal(listRules({ ...input, keepSourcesTo }), listRules(input));
   }
 });
 
-test('the host ruleset replaces the whole nftables table in one transaction', () => {
-  const script = renderHostRuleset({
+test('each masqueraded subnet gets one set of rules, however many addresses the host has in it', () => {
+  const script = listRules({
     bridge: 'weave',
     bridgeMac,
     apiPorts: [6784],
@@ -43,11 +51,6 @@ test('the host ruleset replaces the whole nftables table in one transaction', ()
     ],
   });
   const lines = script.split('\n');
-  assert.deepEqual(lines.slice(0, 3), [
-    'add table ip weave',
-    'delete table ip weave',
-    'table ip weave {',
-  ]);
   assert.deepEqual(
     lines.filter((line) => line.includes('masquerade') || /^ip saddr .*return$/.test(line)),
     [
@@ -60,13 +63,13 @@ test('the host ruleset replaces the whole nftables table in one transaction', ()
 
 test('the host ruleset omits the rule that protects the HTTP API if the API has no TCP port', () => {
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 6783, exposures: [] };
-  const script = renderHostRuleset(input);
+  const script = listRules(input);
   assert.doesNotMatch(script, /tcp dport 678[24]/);
 });
 
 test('the host ruleset avoids the fib expression, which some distribution kernels lack', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [6784], meshPort: 6783 };
-  const script = renderHostRuleset({ ...input, exposures: [exposure('10.2.1.1/24', true)] });
+  const script = listRules({ ...input, exposures: [exposure('10.2.1.1/24', true)] });
   assert.match(script, /tcp dport 6784 counter drop/);
   assert.doesNotMatch(script, /\bfib\b/);
 });
@@ -74,21 +77,15 @@ test('the host ruleset avoids the fib expression, which some distribution kernel
 test('only VXLAN traffic to and from neighbours is exempted from conntrack', () => {
   const neighbours = [parseIp('192.0.2.2')];
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 6783, canUntrackVxlan: true };
-  assert.doesNotMatch(renderHostRuleset({ ...input, neighbours, exposures: [] }), /notrack/);
+  assert.doesNotMatch(listRules({ ...input, neighbours, exposures: [] }), /notrack/);
   const exposures = [exposure('10.2.1.1/24', true)];
-  assert.deepEqual(
-    renderHostRuleset({ ...input, neighbours, exposures }).match(/6784 .* notrack/g),
-    [
-      '6784 meta l4proto udp ip saddr { 192.0.2.2 } notrack',
-      '6784 meta l4proto udp ip daddr { 192.0.2.2 } notrack',
-    ],
-  );
-  assert.doesNotMatch(renderHostRuleset({ ...input, exposures }), /notrack/);
+  assert.deepEqual(listRules({ ...input, neighbours, exposures }).match(/6784 .* notrack/g), [
+    '6784 meta l4proto udp ip saddr { 192.0.2.2 } notrack',
+    '6784 meta l4proto udp ip daddr { 192.0.2.2 } notrack',
+  ]);
+  assert.doesNotMatch(listRules({ ...input, exposures }), /notrack/);
   const isTracked = { canUntrackVxlan: false };
-  assert.doesNotMatch(
-    renderHostRuleset({ ...input, neighbours, exposures, ...isTracked }),
-    /notrack/,
-  );
+  assert.doesNotMatch(listRules({ ...input, neighbours, exposures, ...isTracked }), /notrack/);
 });
 
 test('the host ruleset uses conntrack only if there is a subnet to masquerade', () => {
@@ -96,20 +93,18 @@ test('the host ruleset uses conntrack only if there is a subnet to masquerade', 
   const tracking = /type nat|masquerade|\bct /;
   for (const exposures of [[], [exposure('10.3.0.1/16', false)]]) {
     const keepSourcesTo = ['10.2.1.0-10.2.1.63'];
-    assert.doesNotMatch(renderHostRuleset({ ...input, exposures, keepSourcesTo }), tracking);
+    assert.doesNotMatch(listRules({ ...input, exposures, keepSourcesTo }), tracking);
   }
   const exposures = [exposure('10.3.0.1/16', true)];
-  assert.match(renderHostRuleset({ ...input, exposures }), tracking);
+  assert.match(listRules({ ...input, exposures }), tracking);
 });
 
 test('workloads and Docker containers are blocked from reaching the mesh ports', () => {
   const containerBridges = ['docker0', 'br-0a1b2c3d4e5f'];
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
-  const script = renderHostRuleset({ ...input, containerBridges });
   // The isolation chains are covered by e2e/rules/isolation.
-  const lines = script
-    .replace(/^chain (from-outside|ingress|from-bridges|unattached) .*?^}$/gms, '')
-    .split('\n');
+  const isolationChains = ['from-outside', 'ingress', 'from-bridges', 'unattached'];
+  const lines = listRules({ ...input, containerBridges }, isolationChains).split('\n');
   const bridges = '{ "br0", "docker0", "docker_gwbridge", "br-0a1b2c3d4e5f" }';
   assert.deepEqual(
     lines.filter((line) => / (drop|return)$/.test(line) || line.includes('goto')),
@@ -140,7 +135,7 @@ test('workloads and Docker containers are blocked from reaching the mesh ports',
 test('the blocked lane ports exclude the DNS port and invalid port numbers', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], exposures: [] };
   const blocked = (meshPort: number, dnsPort: number | null) =>
-    renderHostRuleset({ ...input, meshPort, dnsPort })
+    listRules({ ...input, meshPort, dnsPort })
       .match(/\S+(?= goto other-hosts)/g)
       ?.slice(2);
   assert.deepEqual(blocked(6783, 6805), ['6804']);
@@ -168,25 +163,25 @@ test('VXLAN traffic from the underlay is accepted early unless the underlay is a
     underlay,
   };
   const early = /th dport 6784 iif 2 ip protocol 17 accept/;
-  const script = renderHostRuleset(input);
+  const script = listRules(input);
   assert.match(script, early);
   assert.ok(script.indexOf('goto loopback') < script.search(early));
   // Here the underlay interface is itself a container bridge.
-  assert.doesNotMatch(renderHostRuleset({ ...input, containerBridges: ['eth0'] }), early);
+  assert.doesNotMatch(listRules({ ...input, containerBridges: ['eth0'] }), early);
 });
 
 test("in a trusted subnet, the firewall drops traffic to the router's ports that is NATed or sent by a non-root user", () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
-  assert.doesNotMatch(renderHostRuleset(input), /router-only/);
+  assert.doesNotMatch(listRules(input), /router-only/);
   const trustedSubnets = [parseCidr('10.0.0.0/8'), parseCidr('10.1.0.0/16')];
-  const rules = renderHostRuleset({ ...input, trustedSubnets, hasForeignNat: true });
+  const rules = listRules({ ...input, trustedSubnets, hasForeignNat: true });
   assert.deepEqual(rules.match(/udp dport .* router-only/g), [
     'udp dport 7000-7001 ip daddr 10.0.0.0/8 goto router-only',
     'udp dport 7000-7001 ip daddr 10.1.0.0/16 goto router-only',
   ]);
   assert.match(rules, /ct status snat counter drop\nmeta skuid != 0 counter drop/);
   // Without NAT, the rules do not need conntrack.
-  assert.doesNotMatch(renderHostRuleset({ ...input, trustedSubnets }), /\bct /);
+  assert.doesNotMatch(listRules({ ...input, trustedSubnets }), /\bct /);
 });
 
 test('the IPv4 and IPv6 host rulesets are equivalent and each uses only its own address family', () => {
@@ -202,20 +197,21 @@ test('the IPv4 and IPv6 host rulesets are equivalent and each uses only its own 
     keepSourcesTo: ['10.2.1.0-10.2.1.63'],
     nameServer: { addresses: ['10.2.1.1', 'fd00:2::1'], port: 6787, clientPort: 53 },
   };
-  const [ipv4 = '', ipv6 = '', ...more] = renderHostRuleset({ ...input, hasIpv6: true }).split(
-    /(?=^add table )/m,
-  );
+  const [ipv4, ipv6, ...more] = buildHostTables({ ...input, hasIpv6: true });
+  assert.ok(ipv4?.family === 'ip' && ipv6?.family === 'ip6');
   assert.deepEqual(more, []);
-  assert.equal(ipv4, renderHostRuleset(input));
-  assert.doesNotMatch(ipv4, /ip6|::/);
-  assert.match(ipv6, /^add table ip6 weave\ndelete table ip6 weave\ntable ip6 weave \{/);
+  assert.deepEqual([ipv4], buildHostTables(input));
+  assert.doesNotMatch(JSON.stringify(ipv4), /ip6|::/);
   // The IPv6 table contains no IPv4 addresses or matches.
-  assert.doesNotMatch(ipv6, /\bip (saddr|daddr|protocol)|\d+\.\d+\.\d+\.\d+|icmp /);
-  const without = (text: string): string[] =>
-    text.split('\n').flatMap((line) => /^(chain|type) .*/.exec(line)?.[0] ?? []);
-  const isInBoth = (line: string): boolean => line !== 'chain loopback {';
-  assert.deepEqual(
-    without(ipv6),
-    without(ipv4.replaceAll('ipv4_addr', 'ipv6_addr')).filter(isInBoth),
+  assert.doesNotMatch(
+    JSON.stringify(ipv6),
+    /\bip (saddr|daddr|protocol)|\d+\.\d+\.\d+\.\d+|icmp |ipv4_addr/,
   );
+  const hooks = ({ chains }: typeof ipv4) =>
+    Object.entries(chains).map(([name, { hook }]) => [name, hook]);
+  assert.deepEqual(
+    hooks(ipv6),
+    hooks(ipv4).filter(([name]) => name !== 'loopback'),
+  );
+  assert.deepEqual(Object.keys(ipv6.sets), Object.keys(ipv4.sets));
 });
