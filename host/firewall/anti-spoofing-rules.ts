@@ -45,6 +45,12 @@ import {
   type PortSecuritySetElement,
 } from './port-elements.js';
 import {
+  type NftChainSpec,
+  type NftSetSpec,
+  type NftTableSpec,
+  renderTablesScript,
+} from './table-change.js';
+import {
   BRIDGE_LOOP_MAX_FRAMES_PER_SECOND,
   BRIDGE_PORT_RATE_LIMITS,
   type BridgePortRateLimits,
@@ -440,41 +446,34 @@ export interface PortSecurityRuleState {
 }
 
 /** Returns an `nft` script that recreates the table in a single transaction. */
-export function renderPortSecurityRuleset(
-  rules: PortSecurityRuleState,
+export const renderPortSecurityRuleset = (
+  state: PortSecurityRuleState,
   limits: BridgePortRateLimits = BRIDGE_PORT_RATE_LIMITS,
-): string {
-  const { hasClosed, isOldNft } = rules;
-  const table = `bridge ${BRIDGE_PORT_NFT_TABLE}`;
-  const sets = Object.entries(SETS).filter(([name]) => !isOldNft || !ICMP_SETS.includes(name));
-  const chains = Object.entries({
-    ...buildChains(limits, rules),
-    ...(isOldNft ? OLD_CHAINS : {}),
-  });
-  const elements = new Map<string, string[]>();
-  for (const element of allElements(rules)) {
-    elements.set(element.set, [
-      ...(elements.get(element.set) ?? []),
-      formatPortSecuritySetElement(element),
-    ]);
+): string => renderTablesScript([buildTable(state, limits)]);
+
+function buildTable(state: PortSecurityRuleState, limits: BridgePortRateLimits): NftTableSpec {
+  const { hasClosed, isOldNft } = state;
+  const elements = allElements(state);
+  const sets: Record<string, NftSetSpec> = {};
+  for (const [name, declaration] of Object.entries(SETS)) {
+    if (isOldNft && ICMP_SETS.includes(name)) continue;
+    const own = elements.filter(({ set }) => set === name);
+    sets[name] = { declaration, elements: own.map(formatPortSecuritySetElement) };
   }
-  const lines = [
-    ...[`add table ${table}`, `delete table ${table}`, `add table ${table}`],
-    ...sets.map(([name, form]) => `add set ${table} ${name} { ${form} }`),
-    ...chains.map(
-      ([name]) => `add chain ${table} ${name}${name === 'enter' ? ` { ${INGRESS_HOOK} }` : ''}`,
-    ),
-    ...chains.flatMap(([name, bodies]) =>
-      bodies.map((body) => `add rule ${table} ${name} ${body}`),
-    ),
-    ...[...elements].map(([set, texts]) => `add element ${table} ${set} { ${texts.join(', ')} }`),
-    ...(hasClosed ? CLOSED_HOOKS : []).flatMap(({ name, hook, priority, chain }) => [
-      `add chain ${table} ${name} ` +
-        `{ type filter hook ${HOOK_NAMES[hook]} priority ${priority}; policy accept; }`,
-      `add rule ${table} ${name} goto ${chain}`,
-    ]),
-  ];
-  return `${lines.join('\n')}\n`;
+  const rulesByChain = { ...buildChains(limits, state), ...(isOldNft && OLD_CHAINS) };
+  const chains: Record<string, NftChainSpec> = {};
+  for (const [name, rules] of Object.entries(rulesByChain)) {
+    chains[name] = name === 'enter' ? { hook: INGRESS_HOOK, rules } : { rules };
+  }
+  if (hasClosed) {
+    for (const { name, hook, priority, chain } of CLOSED_HOOKS) {
+      chains[name] = {
+        hook: `type filter hook ${HOOK_NAMES[hook]} priority ${priority}; policy accept;`,
+        rules: [`goto ${chain}`],
+      };
+    }
+  }
+  return { family: 'bridge', name: BRIDGE_PORT_NFT_TABLE, sets, chains };
 }
 
 /**
@@ -491,7 +490,8 @@ export function diffPortSecurityRules(
   if (ruleInputs(before) !== ruleInputs(after)) return renderPortSecurityRuleset(after);
   // Port objects are immutable, so an unchanged port is the same object in `before` and `after`.
   // Only the remaining ports need to be compared.
-  const [oldPorts, newPorts] = [new Set(before.ports), new Set(after.ports)];
+  const oldPorts = new Set(before.ports);
+  const newPorts = new Set(after.ports);
   const old = keyed({ ...before, ports: before.ports.filter((port) => !newPorts.has(port)) });
   const fresh = keyed({ ...after, ports: after.ports.filter((port) => !oldPorts.has(port)) });
   const added = [...fresh].flatMap(([key, element]) => (old.has(key) ? [] : [element]));
