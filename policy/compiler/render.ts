@@ -1,55 +1,99 @@
 /**
- * Renders a ruleset as one atomic `nft -f` transaction. Objects are added before the rules that
- * refer to them, and removed after those rules. Injection is impossible, because every string is
- * generated here or validated by parse.ts, and Kubernetes object names never appear in the script.
+ * Converts a ruleset to nftables tables, and renders them as one atomic `nft -f` transaction.
+ * Injection is impossible, because every string is generated here or validated by parse.ts, and
+ * Kubernetes object names never appear in the script.
  */
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
-import { FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
+import { FAMILIES, formatCidr, ipFamily } from '../../core/ip.js';
 import {
-  BRIDGE_FILTER_TABLE_NAME,
-  DELETE_BRIDGE_TABLE_SCRIPT,
+  type NftChainSpec,
+  type NftSetSpec,
+  type NftSets,
+  type NftTableSpec,
+  renderDeleteTablesScript,
+  renderTableDiffScript,
+  renderTablesScript,
+} from '../../host/firewall/table-change.js';
+import {
+  BRIDGE_FILTER_TABLE,
+  buildBridgeFilterTable,
   MULTICAST_REPORT_MATCHES,
-  renderBridgeFilterChange,
-  renderBridgeFilterTable,
 } from './frame-rules.js';
-import {
-  type Chain,
-  type ClusterPolicyChain,
-  type Direction,
-  EMPTY_RULESET_FIELDS,
-  type GroupChain,
-  type LocalTrafficMatchMethod,
-  type NamedSet,
-  type Rule,
-  type Ruleset,
+import type {
+  Chain,
+  ClusterPolicyChain,
+  Direction,
+  GroupChain,
+  LocalTrafficMatchMethod,
+  Rule,
+  Ruleset,
 } from './ruleset.js';
 
-const TABLE = `inet ${NPC_NFT_TABLE}`;
-export const NETWORK_POLICY_TABLES = [
-  { family: 'inet', name: NPC_NFT_TABLE },
-  { family: 'bridge', name: BRIDGE_FILTER_TABLE_NAME },
-] as const;
+const MAIN_TABLE = { family: 'inet', name: NPC_NFT_TABLE } as const;
+export const NETWORK_POLICY_TABLES = [MAIN_TABLE, BRIDGE_FILTER_TABLE] as const;
 /** A script that deletes both tables, and succeeds even if they don't exist. */
-export const DELETE_POLICY_TABLES_SCRIPT = `add table ${TABLE}\ndelete table ${TABLE}\n${DELETE_BRIDGE_TABLE_SCRIPT}\n`;
+export const DELETE_POLICY_TABLES_SCRIPT = renderDeleteTablesScript(NETWORK_POLICY_TABLES);
 /** The NFLOG group for dropped packets. Weave Net 2 used the same group. */
 export const DROP_NFLOG_GROUP = 86;
 
-/** An nftables verdict map from the local pod addresses of one IP family to their chains. */
-interface VerdictMap {
-  readonly name: string;
-  readonly family: Family;
-  readonly entries: ReadonlyMap<Ip, string>;
-}
+/** Renders a script that replaces the tables completely. */
+export const renderRuleset = (ruleset: Ruleset): string => renderTablesScript(tablesOf(ruleset));
 
 /**
- * Returns the nftables verdict maps, each for IPv4 and IPv6. The `entries` of each map contain the
- * addresses of both IP families, so the caller must filter them.
+ * Renders a script that changes `before` into `after`. Returns an empty string if nothing has
+ * changed.
  */
-function verdictMaps(ruleset: Ruleset): VerdictMap[] {
-  const maps = { ingress: ruleset.ingress, egress: ruleset.egress, 'to-node': ruleset.toNode };
-  return Object.entries(maps).flatMap(([name, entries]) =>
-    FAMILIES.map((family) => ({ name: `${name}${family}`, family, entries })),
-  );
+export const renderRulesetChange = (before: Ruleset, after: Ruleset): string =>
+  renderTableDiffScript(tablesOf(before), tablesOf(after));
+
+/** Caches a function's result for as long as its immutable argument exists. */
+function memoise<Key extends object, Value>(build: (key: Key) => Value): (key: Key) => Value {
+  const cache = new WeakMap<Key, Value>();
+  return (key) => {
+    if (!cache.has(key)) cache.set(key, build(key));
+    return cache.get(key) as Value;
+  };
+}
+
+const tablesOf = memoise((ruleset: Ruleset): NftTableSpec[] => {
+  const { ports, allowMulticast } = ruleset;
+  // If ports are not tracked, do not even delete the bridge table, because the kernel may not
+  // support the nftables bridge family.
+  if (ports === null) return [buildMainTable(ruleset)];
+  return [buildMainTable(ruleset), buildBridgeFilterTable(ports, allowMulticast)];
+});
+
+/** The compiler reuses the object of an unchanged chain, so each chain is rendered only once. */
+const chainSpecOf = memoise((chain: Chain): NftChainSpec => ({ rules: renderChainRules(chain) }));
+
+function buildMainTable(ruleset: Ruleset): NftTableSpec {
+  const sets: Record<string, NftSetSpec> = { ...verdictMaps(ruleset), ...hairpinSets(ruleset) };
+  for (const [name, { family, type, elements }] of ruleset.sets) {
+    const port = type === 'endpoint' ? ' . inet_service' : '';
+    sets[name] = { declaration: `type ipv${family}_addr${port};`, elements };
+  }
+  const chains: Record<string, NftChainSpec> = {};
+  for (const [name, rules] of Object.entries(buildStaticChains(ruleset))) {
+    chains[name] = { hook: hookOf(name, ruleset), rules };
+  }
+  for (const [name, chain] of ruleset.chains) chains[name] = chainSpecOf(chain);
+  return { ...MAIN_TABLE, sets, chains };
+}
+
+/** Returns the verdict maps from local pod addresses to their chains, each for IPv4 and IPv6. */
+function verdictMaps({ ingress, egress, toNode }: Ruleset): NftSets {
+  const maps: Record<string, NftSetSpec> = {};
+  for (const [name, chainByAddress] of Object.entries({ ingress, egress, 'to-node': toNode })) {
+    for (const family of FAMILIES) {
+      maps[`${name}${family}`] = {
+        declaration: `type ipv${family}_addr : verdict;`,
+        elements: [...chainByAddress]
+          .filter(([address]) => ipFamily(address) === family)
+          .map(([address, chain]) => `${address} : jump ${chain}`),
+      };
+    }
+  }
+  return maps;
 }
 
 const HAIRPIN_SET = 'self';
@@ -59,84 +103,19 @@ const HAIRPIN_SET = 'self';
  * Each element has the pod's address as both source and destination. Such hairpin traffic occurs
  * when a Service picks the sending pod as its backend.
  */
-function hairpinSets(
-  ruleset: Ruleset,
-): { readonly name: string; readonly family: Family; readonly elements: ReadonlySet<string> }[] {
-  const addresses = [...isolatedAddresses(ruleset)];
-  return FAMILIES.map((family) => {
-    const familyAddresses = addresses.filter((address) => ipFamily(address) === family);
-    return {
-      name: `${HAIRPIN_SET}${family}`,
-      family,
-      elements: new Set(familyAddresses.map(toItself)),
+function hairpinSets({ ingress, egress }: Ruleset): NftSets {
+  const isolated = [...new Set([...ingress.keys(), ...egress.keys()])];
+  const sets: Record<string, NftSetSpec> = {};
+  for (const family of FAMILIES) {
+    sets[`${HAIRPIN_SET}${family}`] = {
+      declaration: `type ipv${family}_addr . ipv${family}_addr;`,
+      elements: isolated
+        .filter((address) => ipFamily(address) === family)
+        .map((address) => `${address} . ${address}`),
     };
-  });
-}
-
-const toItself = (address: Ip): string => `${address} . ${address}`;
-
-/** Returns the addresses of all isolated local pods. */
-const isolatedAddresses = ({ ingress, egress }: Ruleset): ReadonlySet<Ip> =>
-  new Set([...ingress.keys(), ...egress.keys()]);
-
-/** Renders a script that replaces the tables completely. */
-export function renderRuleset(ruleset: Ruleset): string {
-  const lines = [
-    // Add the table first, so that deleting it cannot fail.
-    `add table ${TABLE}`,
-    `delete table ${TABLE}`,
-    `add table ${TABLE}`,
-    ...verdictMaps(ruleset).map(
-      ({ name, family }) => `add map ${TABLE} ${name} { type ipv${family}_addr : verdict; }`,
-    ),
-    ...hairpinSets(ruleset).map(
-      ({ name, family }) =>
-        `add set ${TABLE} ${name} { type ipv${family}_addr . ipv${family}_addr; }`,
-    ),
-  ];
-  const empty = { ...ruleset, ...EMPTY_RULESET_FIELDS };
-  const fixed = Object.entries(buildStaticChains(ruleset));
-  for (const [name] of fixed) lines.push(`add chain ${TABLE} ${name}${hookClause(name, ruleset)}`);
-  for (const [name, rules] of fixed) lines.push(...ruleLines(name, rules));
-  return text([...lines, ...changeLines(empty, ruleset), ...renderBridgeFilterTable(ruleset)]);
-}
-
-/**
- * Renders a script that changes `before` into `after`. Returns an empty string if nothing has
- * changed.
- */
-export function renderRulesetChange(before: Ruleset, after: Ruleset): string {
-  const sameBase =
-    before.allowMulticast === after.allowMulticast &&
-    before.ownPackets === after.ownPackets &&
-    before.closedBridge === after.closedBridge;
-  if (before.ports !== null && after.ports === null) {
-    return `${renderRuleset(after)}${DELETE_BRIDGE_TABLE_SCRIPT}\n`;
   }
-  if (!sameBase || (before.ports === null) !== (after.ports === null)) return renderRuleset(after);
-  const frames =
-    before.ports === null || after.ports === null
-      ? []
-      : renderBridgeFilterChange(before.ports, after.ports, after.allowMulticast);
-  // A chain's hook cannot be changed in place, so recreate the chain.
-  const hooks = Object.entries(buildStaticChains(after)).flatMap(([name, rules]) =>
-    hookClause(name, before) === hookClause(name, after)
-      ? []
-      : [
-          `flush chain ${TABLE} ${name}`,
-          `delete chain ${TABLE} ${name}`,
-          `add chain ${TABLE} ${name}${hookClause(name, after)}`,
-          ...ruleLines(name, rules),
-        ],
-  );
-  return text([...changeLines(before, after), ...hooks, ...frames]);
+  return sets;
 }
-
-const text = (lines: readonly string[]): string =>
-  lines.length === 0 ? '' : `${lines.join('\n')}\n`;
-
-const ruleLines = (chain: string, rules: readonly string[]): string[] =>
-  rules.map((body) => `add rule ${TABLE} ${chain} ${body}`);
 
 /**
  * The netfilter priority of the network policy chains. They run after the DNAT for Kubernetes
@@ -161,16 +140,15 @@ const isHooked = ({ closedBridge, ingress, egress }: Ruleset): boolean =>
   closedBridge !== null || ingress.size + egress.size > 0;
 
 /**
- * Returns the clause that attaches a chain to its netfilter hook, or an empty string if the chain
- * is not attached. Each base chain is named after its hook.
+ * Returns the declaration that attaches a chain to its netfilter hook, or undefined if the chain is
+ * not attached. Each base chain is named after its hook.
  */
-function hookClause(chain: string, ruleset: Ruleset): string {
-  const clause = (priority: number): string =>
-    ` { type filter hook ${chain} priority ${priority}; policy accept; }`;
-  if (chain === 'input' && ruleset.toNode.size > 0) return clause(INPUT_HOOK_PRIORITY);
-  if ((chain === 'forward' || chain === 'output') && isHooked(ruleset))
-    return clause(HOOK_PRIORITY);
-  return '';
+function hookOf(chain: string, ruleset: Ruleset): string | undefined {
+  const hook = (priority: number): string =>
+    `type filter hook ${chain} priority ${priority}; policy accept;`;
+  if (chain === 'input' && ruleset.toNode.size > 0) return hook(INPUT_HOOK_PRIORITY);
+  if ((chain === 'forward' || chain === 'output') && isHooked(ruleset)) return hook(HOOK_PRIORITY);
+  return undefined;
 }
 
 /**
@@ -235,10 +213,10 @@ const OWN_PACKETS: { readonly [O in LocalTrafficMatchMethod]: string } = {
  * unsupported.
  */
 export const NFT_FIB_SUPPORT_TEST_SCRIPT = [
-  `add table ${TABLE}-test`,
-  `add chain ${TABLE}-test output { type filter hook output priority ${HOOK_PRIORITY}; }`,
-  `add rule ${TABLE}-test output ${OWN_PACKETS.addresses}`,
-  `delete table ${TABLE}-test\n`,
+  `add table inet ${NPC_NFT_TABLE}-test`,
+  `add chain inet ${NPC_NFT_TABLE}-test output { type filter hook output priority ${HOOK_PRIORITY}; }`,
+  `add rule inet ${NPC_NFT_TABLE}-test output ${OWN_PACKETS.addresses}`,
+  `delete table inet ${NPC_NFT_TABLE}-test\n`,
 ].join('\n');
 
 /**
@@ -255,92 +233,6 @@ const ALLOW: { readonly [D in Direction]: string } = {
   egress: `meta priority set ${ALLOWED} return`,
   ingress: 'accept',
 };
-
-function changeLines(before: Ruleset, after: Ruleset): string[] {
-  const lines: string[] = [];
-  for (const [name, set] of after.sets) lines.push(...setChange(name, before.sets.get(name), set));
-  const changed = [...after.chains].filter(([name, chain]) => {
-    const old = before.chains.get(name);
-    if (old === chain) return false;
-    return (
-      old === undefined || renderChainRules(old).join('\n') !== renderChainRules(chain).join('\n')
-    );
-  });
-  for (const [name] of changed) {
-    lines.push(`${before.chains.has(name) ? 'flush' : 'add'} chain ${TABLE} ${name}`);
-  }
-  for (const [name, chain] of changed) {
-    for (const body of renderChainRules(chain)) lines.push(`add rule ${TABLE} ${name} ${body}`);
-  }
-  const old = verdictMaps(before);
-  // Both rulesets have the same maps in the same order, so they can be compared by index.
-  for (const [at, map] of verdictMaps(after).entries()) lines.push(...mapChange(map, old[at]));
-  lines.push(...hairpinSetChange(isolatedAddresses(before), isolatedAddresses(after)));
-  const gone = [...before.chains].filter(([name]) => !after.chains.has(name));
-  // Delete the chains that combine several policies before the chains of individual policies.
-  // nftables cannot delete a chain while another chain still jumps to it.
-  gone.sort(([, a], [, b]) => Number(b.kind === 'group') - Number(a.kind === 'group'));
-  for (const [name] of gone) lines.push(`flush chain ${TABLE} ${name}`);
-  for (const [name] of gone) lines.push(`delete chain ${TABLE} ${name}`);
-  for (const name of before.sets.keys()) {
-    if (!after.sets.has(name)) lines.push(`delete set ${TABLE} ${name}`);
-  }
-  return lines;
-}
-
-function setChange(name: string, before: NamedSet | undefined, after: NamedSet): string[] {
-  // The compiler reuses the same object for a set that has not changed.
-  if (before === after) return [];
-  const lines: string[] = [];
-  if (before === undefined) {
-    const port = after.type === 'endpoint' ? ' . inet_service' : '';
-    lines.push(`add set ${TABLE} ${name} { type ipv${after.family}_addr${port}; }`);
-  }
-  return [...lines, ...elementChange(name, before?.elements ?? new Set(), after.elements)];
-}
-
-/**
- * Returns the nft commands that update the sets which let isolated pods connect to themselves.
- * `before` and `after` are the old and new addresses of the isolated pods.
- */
-function hairpinSetChange(before: ReadonlySet<Ip>, after: ReadonlySet<Ip>): string[] {
-  const gone = [...before].filter((address) => !after.has(address));
-  const fresh = [...after].filter((address) => !before.has(address));
-  if (gone.length + fresh.length === 0) return [];
-  return FAMILIES.flatMap((family) => {
-    const ofFamily = (addresses: readonly Ip[]): ReadonlySet<string> =>
-      new Set(addresses.filter((one) => ipFamily(one) === family).map(toItself));
-    return elementChange(`${HAIRPIN_SET}${family}`, ofFamily(gone), ofFamily(fresh));
-  });
-}
-
-function elementChange(
-  name: string,
-  before: ReadonlySet<string>,
-  after: ReadonlySet<string>,
-): string[] {
-  const gone = [...before].filter((element) => !after.has(element));
-  const fresh = [...after].filter((element) => !before.has(element));
-  const lines: string[] = [];
-  if (gone.length > 0) lines.push(`delete element ${TABLE} ${name} { ${gone.join(', ')} }`);
-  if (fresh.length > 0) lines.push(`add element ${TABLE} ${name} { ${fresh.join(', ')} }`);
-  return lines;
-}
-
-function mapChange(after: VerdictMap, before: VerdictMap | undefined): string[] {
-  const { name, family, entries } = after;
-  const old = before?.entries ?? new Map<Ip, string>();
-  const changed = (a: ReadonlyMap<Ip, string>, b: ReadonlyMap<Ip, string>): string =>
-    [...a]
-      .filter(([address, chain]) => b.get(address) !== chain && ipFamily(address) === family)
-      .map(([address, chain]) => `${address} : jump ${chain}`)
-      .join(', ');
-  const [gone, fresh] = [changed(old, entries), changed(entries, old)];
-  const lines: string[] = [];
-  if (gone !== '') lines.push(`delete element ${TABLE} ${name} { ${gone} }`);
-  if (fresh !== '') lines.push(`add element ${TABLE} ${name} { ${fresh} }`);
-  return lines;
-}
 
 /** Returns the nftables rules for a chain. */
 export function renderChainRules(chain: Chain): string[] {

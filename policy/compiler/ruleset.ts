@@ -173,14 +173,6 @@ export interface Ruleset {
   readonly toOpen: readonly PodPort[];
 }
 
-export const EMPTY_RULESET_FIELDS: Pick<Ruleset, 'sets' | 'chains' | 'toNode' | Direction> = {
-  sets: new Map(),
-  chains: new Map(),
-  ingress: new Map(),
-  egress: new Map(),
-  toNode: new Map(),
-};
-
 /**
  * Returns the ruleset to use until the cluster state is known. It drops new connections into the
  * bridge, and allows outgoing and established connections. This matches the documented default of
@@ -192,7 +184,11 @@ export function buildStartupRuleset(options: {
   readonly ownPackets?: LocalTrafficMatchMethod | null;
 }): Ruleset {
   return {
-    ...EMPTY_RULESET_FIELDS,
+    sets: new Map(),
+    chains: new Map(),
+    ingress: new Map(),
+    egress: new Map(),
+    toNode: new Map(),
     allowMulticast: options.allowMulticast,
     ownPackets: options.ownPackets ?? null,
     closedBridge: options.bridge,

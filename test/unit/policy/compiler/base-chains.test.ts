@@ -94,10 +94,13 @@ test('the network policy netfilter hooks are installed only while at least one p
   // IPVS can be enabled or disabled at any time when kube-proxy is reconfigured.
   const withIpvs = { ...isolated, ownPackets: 'addresses' as const };
   const idle = { ...open, ownPackets: 'addresses' as const };
-  assert.deepEqual(hooks(renderRulesetChange(isolated, withIpvs)), ['forward', 'output']);
+  assert.deepEqual(hooks(renderRulesetChange(isolated, withIpvs)), ['output']);
   assert.deepEqual(hooks(renderRulesetChange(idle, withIpvs)), ['forward', 'output']);
   assert.deepEqual(hooks(renderRulesetChange(withIpvs, idle)), []);
-  assert.deepEqual(hooks(renderRulesetChange(withIpvs, isolated)), ['forward']);
+  assert.equal(
+    renderRulesetChange(withIpvs, isolated),
+    'flush chain inet weave-npc output\ndelete chain inet weave-npc output\n',
+  );
   // The kernel only tracks connections while some rule uses conntrack.
   assert.match(
     renderRuleset(open),
