@@ -5,14 +5,14 @@
 import type { Ip } from '../../core/ip.js';
 import { RouteChangeMonitor } from '../../sys/netlink/route-events.js';
 import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
-import { renderDeleteTablesScript } from '../firewall/table-change.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from '../firewall/table-change.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { runInsideNetns } from '../linux/inside-netns.js';
 import { removePolicyRouting } from '../linux/policy-routing.js';
 import type { HostRouteManager } from '../routes/host-routes.js';
 import { readExitPlan } from './exit-plan.js';
 import { syncExitRoutes } from './exit-routes.js';
-import { EXIT_TABLES, renderExitRules } from './exit-rules.js';
+import { buildExitTables, EXIT_TABLES } from './exit-rules.js';
 import { readListeningPorts } from './listening-ports.js';
 
 export interface ExitNodeRouteInstallerConfig {
@@ -33,8 +33,8 @@ export class ExitNodeRouteInstaller {
   readonly #config: ExitNodeRouteInstallerConfig;
   readonly #host: ExitHost;
   readonly #deps: HostDeps;
-  readonly #tables: ManagedNftTables<string>;
-  #script = '';
+  readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
+  #desiredTables: readonly NftTableSpec[] = [];
   #listeningPorts: readonly number[] | null = null;
   #changes: RouteChangeMonitor | null = null;
   /**
@@ -51,10 +51,9 @@ export class ExitNodeRouteInstaller {
       tables: EXIT_TABLES,
       gatherMs: 0,
       rules: {
-        start: () => this.#script,
-        compile: () => this.#script,
-        renderAll: (script) => script,
-        renderChange: (before, after) => (before === after ? null : after),
+        start: () => this.#desiredTables,
+        compile: () => this.#desiredTables,
+        ...NFT_TABLE_RENDERER,
       },
     });
   }
@@ -79,8 +78,8 @@ export class ExitNodeRouteInstaller {
     const plan = readExitPlan(via, this.#config, this.#deps);
     const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
     this.#listeningPorts ??= readListeningPorts();
-    this.#setScript(
-      renderExitRules({
+    this.#setTables(
+      buildExitTables({
         ...plan,
         exitAddresses,
         listeningPorts: this.#listeningPorts,
@@ -105,7 +104,7 @@ export class ExitNodeRouteInstaller {
     removePolicyRouting(this.#deps.netns.host, ['exit']);
     this.#host.routes.check();
     const tables = EXIT_TABLES.filter(({ family }) => family === 'ip' || this.#deps.hasIpv6);
-    this.#setScript(renderDeleteTablesScript(tables));
+    this.#setTables(tables.map((table) => ({ ...table, sets: {}, chains: {} })));
     await this.#tables.settle();
   }
 
@@ -116,8 +115,8 @@ export class ExitNodeRouteInstaller {
     await this.#tables.stop();
   }
 
-  #setScript(script: string): void {
-    this.#script = script;
+  #setTables(tables: readonly NftTableSpec[]): void {
+    this.#desiredTables = tables;
     this.#tables.start();
     this.#tables.handleSynced();
   }
