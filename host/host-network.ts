@@ -194,7 +194,7 @@ export class HostNetwork {
       const { bridge, links } = this.#bridge.require();
       this.#externalPorts.repair(bridge, links);
       const hasOldRules = this.portSecurity.hasTable();
-      if (hasOldRules) this.#exposures.restoreAddresses(this.routes.addressCheck());
+      if (hasOldRules) this.#exposures.restoreAddresses(() => this.routes.addressCheck());
       return hasOldRules;
     });
   }
@@ -206,7 +206,7 @@ export class HostNetwork {
   setUpRules(): Promise<void> {
     return this.#queue.run(async () => {
       await this.#firewall.start();
-      this.#exposures.restoreAddresses(this.routes.addressCheck());
+      this.#exposures.restoreAddresses(() => this.routes.addressCheck());
       await this.#attachments.syncMtu(this.#bridge.previousMtu);
       const links = this.#bridge.links();
       this.ensureBridgeNetfilter();
@@ -354,12 +354,9 @@ export class HostNetwork {
       links = this.#bridge.links();
     }
     this.#checkIpv6Mtu(bridge);
-    if (this.#exposures.isIncomplete(bridge)) {
-      counters.addressRepairs += this.#exposures.repairAddresses(
-        bridge,
-        this.routes.addressCheck(),
-      );
-    }
+    counters.addressRepairs += this.#exposures.repairAddresses(bridge, () =>
+      this.routes.addressCheck(),
+    );
     if (await this.#firewall.repair(links)) counters.ruleRepairs += 1;
     this.routes.syncReplyRoutes();
     this.ensureBridgeNetfilter();

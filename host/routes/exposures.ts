@@ -139,8 +139,8 @@ export class ExposedAddressManager {
    * Puts the saved addresses on the bridge at startup. Call this only once the firewall rules are
    * in place, because the route of an address lets other machines into the overlay.
    */
-  restoreAddresses(check: AddressConflictChecker): void {
-    this.#restoreMissing(this.#bridge.require().bridge, check);
+  restoreAddresses(createCheck: () => AddressConflictChecker): void {
+    this.#restoreMissing(this.#bridge.require().bridge, createCheck);
   }
 
   /**
@@ -214,17 +214,12 @@ export class ExposedAddressManager {
     this.#options.store.write(this.list());
   }
 
-  /** Returns whether any exposed address is missing from the bridge. */
-  isIncomplete(bridge: LinkState): boolean {
-    return [...this.#exposures.values()].some(({ cidr }) => this.#missing(bridge, cidr).length > 0);
-  }
-
   /**
    * Restores exposed addresses that another program removed from the bridge, and returns how many
    * were restored.
    */
-  repairAddresses(bridge: LinkState, check: AddressConflictChecker): number {
-    const restored = this.#restoreMissing(bridge, check);
+  repairAddresses(bridge: LinkState, createCheck: () => AddressConflictChecker): number {
+    const restored = this.#restoreMissing(bridge, createCheck);
     const text =
       'an overlay address of this host was removed from the bridge; restoring it (use "weave hide" to remove it)';
     for (const cidr of restored) this.#deps.env.log.warn(text, { cidr, bridge: bridge.name });
@@ -232,16 +227,19 @@ export class ExposedAddressManager {
   }
 
   /**
-   * Adds the host's overlay addresses that are missing from the bridge, unless `check` reports a
-   * conflict. Returns the addresses that were added.
+   * Adds the host's overlay addresses that are missing from the bridge, unless they conflict with
+   * a route. Returns the addresses that were added.
+   * @param createCheck Called only if an address is missing, because it lists the host's routes.
    */
-  #restoreMissing(bridge: LinkState, check: AddressConflictChecker): string[] {
+  #restoreMissing(bridge: LinkState, createCheck: () => AddressConflictChecker): string[] {
     const lost = [...this.#exposures].flatMap(([text, { cidr }]) => {
       const missing = this.#missing(bridge, cidr);
       return missing.length === 0 ? [] : [{ text, cidr, missing }];
     });
     const withheld = new Map<string, string>();
+    let check: AddressConflictChecker | undefined;
     for (const { text, cidr, missing } of lost) {
+      check ??= createCheck();
       const problem = check(cidr);
       if (problem === null) this.#add(bridge, missing);
       else withheld.set(text, problem);

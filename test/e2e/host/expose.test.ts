@@ -345,6 +345,19 @@ test('an exposed host address is not restored if another interface is using its 
   assert.doesNotMatch(problemLines(rig.health).join(), /cannot restore an exposed address/);
 });
 
+test('weave hide clears the warning about an address that could not be restored', async (t) => {
+  if (!ready(t)) return;
+  const rig = await HostFixture.create(t);
+  await rig.ip('link', 'add', 'site', 'up', 'type', 'veth', 'peer', 'name', 'cable');
+  await rig.ip('addr', 'add', '10.2.1.7/24', 'dev', 'site');
+  const stored = { cidr: EXPOSED, masquerade: true, automatic: false, open: false };
+  const network = await rig.up({ exposureStore: memoryExposureStore([stored]) });
+  assert.match(problemLines(rig.health).join(), /cannot restore an exposed address/);
+  await network.hide(EXPOSED);
+  await network.reconcile();
+  assert.doesNotMatch(problemLines(rig.health).join(), /cannot restore an exposed address/);
+});
+
 test('the router does not manage an address that another program added to the bridge', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
