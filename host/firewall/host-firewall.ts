@@ -142,23 +142,28 @@ export class HostFirewall {
    * `a.b.c.d-e.f.g.h`.
    */
   async keepSourcesTo(ranges: readonly string[]): Promise<void> {
-    if (this.#keepSourcesTo?.join() === ranges.join()) return;
+    if (this.#isInForce(ranges, this.#keepSourcesTo)) return;
     this.#keepSourcesTo = ranges;
     await this.apply();
   }
 
   async setLans(lans: RoutedLanSubnets): Promise<void> {
-    if (JSON.stringify(lans) === JSON.stringify(this.#lans)) return;
+    if (this.#isInForce(lans, this.#lans)) return;
     this.#lans = lans;
     await this.apply();
   }
 
   async setNameServer(server: DnsRedirect): Promise<void> {
-    if (JSON.stringify(server) === JSON.stringify(this.#nameServer)) return;
+    if (this.#isInForce(server, this.#nameServer)) return;
     this.#nameServer = server;
     this.#foreign.dnsPort = server.port;
     this.#dnsRedirectError = null;
     await this.apply();
+  }
+
+  /** Returns whether a setting is unchanged, and the kernel has accepted the rules for it. */
+  #isInForce<T>(wanted: T, current: T): boolean {
+    return this.#rules.isSettled && JSON.stringify(wanted) === JSON.stringify(current);
   }
 
   /**

@@ -401,6 +401,25 @@ test("the host's nftables rules are restored within a second of being deleted or
   }
 });
 
+test('repeating a firewall setting fails for as long as the kernel rejects the rules', async (t) => {
+  if (!ready(t)) return;
+  const rig = await HostFixture.create(t);
+  let suffix = '';
+  const network = rig.network({}, [], (deps) => ({
+    ...deps,
+    nft: { ...deps.nft, apply: (netns, script) => deps.nft.apply(netns, script + suffix) },
+  }));
+  await network.setUp();
+  await network.expose(EXPOSED, { masquerade: true });
+  const ranges = ['10.2.1.0-10.2.1.63'];
+  suffix = 'delete table ip missing\n';
+  await assert.rejects(network.keepSourcesTo(ranges), { code: 'nft-failed' });
+  await assert.rejects(network.keepSourcesTo(ranges), { code: 'nft-failed' });
+  suffix = '';
+  await network.keepSourcesTo(ranges);
+  assert.match(await rig.rules(), /ip daddr .*10\.2\.1\.0(\/26|-10\.2\.1\.63).* return/);
+});
+
 test('an exposed address is restored after it is removed from the bridge', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
