@@ -108,8 +108,8 @@ function leakFilterChains(family: Family, input: ExitRulesInput): NftChains {
     },
     mesh: {
       rules: [
-        // Packets sent after a socket is closed have no UID. They match neither `skuid` rule, and are
-        // therefore accepted.
+        // Packets sent after a socket is closed have no UID. They match neither `skuid` rule, and
+        // are therefore accepted.
         `meta skuid != ${routerUid} return`,
         `meta skuid ${routerUid} oifname "${bridge.name}" counter drop`,
         'accept',

@@ -210,8 +210,8 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
       hook: 'type filter hook forward priority filter; policy accept;',
       rules: [
         ...isolation.forward,
-        // Also block workloads from reaching the mesh ports of other hosts. After masquerading, their
-        // traffic would appear to come from this host.
+        // Also block workloads from reaching the mesh ports of other hosts. After masquerading,
+        // their traffic would appear to come from this host.
         ...toPeers.map((match) => `${match} goto other-hosts`),
         ...(isTracking ? ['ct state new jump switched'] : []),
         ...(input.hasPolicies === true
@@ -224,8 +224,8 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
     ...isolation.chains,
     'other-hosts': {
       rules: [
-        // Allow reply packets, because a client that connects to a workload may happen to use a mesh
-        // port number as its source port.
+        // Allow reply packets, because a client that connects to a workload may happen to use a
+        // mesh port number as its source port.
         ...(isTracking ? ['ct direction reply return'] : []),
         // An exit node that listens on a port such as 443 must still forward HTTPS to the Internet.
         ...(lans.isExitNode === true && meshPort !== DEFAULT_MESH_PORT
@@ -405,8 +405,8 @@ const preserveSourceChain = (ip: string): NftChains => ({
   'preserve-source': {
     hook: 'type nat hook postrouting priority 0; policy accept;',
     rules: [
-      // Skip connections with DNAT. The same two workloads may also communicate through a Kubernetes
-      // Service, and that traffic may need masquerading.
+      // Skip connections with DNAT. The same two workloads may also communicate through a
+      // Kubernetes Service, and that traffic may need masquerading.
       'ct status dnat return',
       `${ip} saddr . ${ip} daddr @${BRIDGED_PAIRS_SET} snat to ${ip} saddr`,
     ],

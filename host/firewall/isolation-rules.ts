@@ -177,15 +177,15 @@ function ingressChain(input: IsolationInput): NftChains {
               'ct status dnat th dport != 53 return',
             ]
           : []),
-        // Workloads that are not masqueraded reach other hosts' published ports over the underlay, so
-        // their source addresses can only be dropped after DNAT connections have been admitted.
+        // Workloads that are not masqueraded reach other hosts' published ports over the underlay,
+        // so their source addresses can only be dropped after DNAT connections have been admitted.
         ...dropOverlaySources(
           input,
           overlay.filter(({ masquerade }) => !masquerade),
         ),
         ...admitRoutedLans(input),
-        // Even in an open subnet, a routed LAN's addresses are valid only on that LAN's interface, and
-        // no other source is valid there.
+        // Even in an open subnet, a routed LAN's addresses are valid only on that LAN's interface,
+        // and no other source is valid there.
         ...formatUniqueSubnets(routedLans).map((lan) => `ip saddr ${lan} counter drop`),
         ...listLanDevices(input).map((device) => `iifname "${device}" counter drop`),
         `${fromLocalBridge(input)} goto unattached`,

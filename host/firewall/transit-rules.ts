@@ -75,9 +75,9 @@ function bridgeChain({ bridgeMac, overlay, lans }: TransitRulesInput): NftChains
         ...accept(4, 'ip daddr'),
         ...accept(6, 'ip6 daddr'),
         `iifname != "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
-        // The kernel also routes frames that are addressed to the bridge port's MAC address instead of
-        // the bridge's. Drop these frames, because the forward chain would mistake them for bridged
-        // traffic and accept them.
+        // The kernel also routes frames that are addressed to the bridge port's MAC address instead
+        // of the bridge's. Drop these frames, because the forward chain would mistake them for
+        // bridged traffic and accept them.
         `ether daddr != ${bridgeMac} counter drop`,
         `meta mark set ${TRANSIT_MARK}`,
       ],
@@ -103,7 +103,8 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
     'record-sender': {
       rules: [
         'update @remote-senders { ether saddr } meta mark set 0 accept',
-        // If the `remote-senders` set is full, the update above fails. Drop the packet in that case.
+        // If the `remote-senders` set is full, the update above fails. Drop the packet in that
+        // case.
         'counter drop',
       ],
     },

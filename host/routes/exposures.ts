@@ -1,6 +1,6 @@
 /**
- * Manages this host's overlay addresses (`weave expose`), on the bridge and on disk. The methods are
- * not reentrant, so `HostNetwork` calls them through its queue.
+ * Manages this host's overlay addresses (`weave expose`), on the bridge and on disk. The methods
+ * are not reentrant, so `HostNetwork` calls them through its queue.
  * Source: docs/reference/host-network.md 6, 7.
  */
 

@@ -59,9 +59,9 @@ function frameChains(allowMulticast: boolean): NftChains {
       rules: [
         `${MULTICAST_REPORT_MATCHES.ipv6} goto reports`,
         'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto neighbours',
-        // Let the `inet` table filter IPv6 packets that have a source address. That table identifies
-        // the sending pod by its source address, so it cannot filter packets from the unspecified
-        // address (`::`). Those packets are dropped below.
+        // Let the `inet` table filter IPv6 packets that have a source address. That table
+        // identifies the sending pod by its source address, so it cannot filter packets from the
+        // unspecified address (`::`). Those packets are dropped below.
         'ether type ip6 ip6 saddr != :: return',
         ARP,
         'drop',
