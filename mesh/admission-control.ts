@@ -92,6 +92,14 @@ const NAME_TAKEOVER_DELAY_MS = 5_000;
 /** Connection close codes which show that the remote host closed or reset the TCP connection. */
 const CLOSED_BY_PEER: ReadonlySet<string> = new Set(['closed-by-peer', 'socket-econnreset']);
 
+export type AdmissionEvent =
+  /** The membership state has changed and must be saved to disk. */
+  | { readonly type: 'members-changed' }
+  /** Hosts have been removed, or the CA key has changed. */
+  | { readonly type: 'hosts-removed' }
+  /** Another key is certified for this host's name, and no peer has admitted this host. */
+  | { readonly type: 'name-held' };
+
 export interface AdmissionControlDeps {
   readonly table: SessionTable;
   readonly view: SessionAdmissionMeshView;
@@ -102,12 +110,7 @@ export interface AdmissionControlDeps {
    * to be called soon.
    */
   readonly onPending: () => void;
-  /** Called when the membership state has changed and must be saved to disk. */
-  readonly onMembersChanged: () => void;
-  /** Called when another key is certified for this host's name, and no peer has admitted it. */
-  readonly onNameHeld: () => void;
-  /** Called when hosts have been removed, or the CA key has changed. */
-  readonly onHostsRemoved: (nowMs: number) => void;
+  readonly onEvent: (event: AdmissionEvent) => void;
   readonly onAdmit: (
     session: Session,
     introduction: PeerHandshakeInfo,
@@ -256,10 +259,10 @@ export class AdmissionControl {
     }
     if (members.tokenEpoch !== this.#tokenEpoch) {
       this.#tokenEpoch = members.tokenEpoch;
-      this.#deps.onHostsRemoved(nowMs);
+      this.#deps.onEvent({ type: 'hosts-removed' });
     }
     this.#scheduleNameTakeover(members, nowMs);
-    this.#deps.onMembersChanged();
+    this.#deps.onEvent({ type: 'members-changed' });
   }
 
   #scheduleNameTakeover(members: NetworkMembership, nowMs: number): void {
@@ -281,7 +284,7 @@ export class AdmissionControl {
         established && (hostKey === null || members.hasAdminCertificate(name)),
     );
     if (isConnected && !this.#deps.names.isInDoubt(true, nowMs)) members.takeOverName();
-    if (!this.#wasAdmitted) this.#deps.onNameHeld();
+    if (!this.#wasAdmitted) this.#deps.onEvent({ type: 'name-held' });
     this.#scheduleNameTakeover(members, nowMs);
   }
 

@@ -9,17 +9,20 @@
  *                        ── ended ─────> topology.linkRemoved, gossip, overlays, dialer
  *   overlays ── established, held ─────> link avoidance, topology.linkEstablished
  *   pollAction <── writes and closes, then dials, then gossip and datagrams for writable sockets
+ *
+ * A component calls the components that were constructed before it directly. It notifies later ones
+ * through a `MeshEvent`, and `#dispatch` lists the consequences of each event.
  */
 import { strict as assert } from 'node:assert';
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DEFAULT_FULL_MESH_LIMIT } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { RateLimitedLog } from '../core/rate-limited-log.js';
+import type { SessionAdmissionMeshView } from './admission-control.js';
 import { buildMeshStatus } from './build-mesh-status.js';
 import { CONTROL_TAG } from './control-message.js';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
-import type { MemberKeyring } from './members/keyring.js';
 import { TrustRecordChannel } from './members/members-channel.js';
 import { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshDeps, MeshOptions, NewTcpConnection } from './mesh-types.js';
@@ -42,14 +45,19 @@ import {
   type LocalIdentityEvidence,
 } from './peer/identity-decision.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
-import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
+import {
+  type AdmittedSession,
+  isAdmitted,
+  type Session,
+  SessionTable,
+} from './peer/session-table.js';
 import { type AnnouncedHostState, type PeerState, PeerStateTracker } from './records/peer-state.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/record.js';
 import { RecordStore } from './records/record-store.js';
 import { TCP_FALLBACK_FEATURE_KEY } from './session-datagrams.js';
 import { SessionGossipAdapter } from './session-gossip.js';
 import { SessionTransportManager } from './session-overlays.js';
-import { SessionManager } from './sessions.js';
+import { type SessionEvent, SessionManager } from './sessions.js';
 import type { MeshStatus } from './status.js';
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,
@@ -60,7 +68,7 @@ import { findPeerAddress } from './topology/link-address.js';
 import { LinkAvoidance } from './topology/link-avoidance.js';
 import type { PeerTable } from './topology/peer-table.js';
 import type { Routes } from './topology/routes.js';
-import { Topology } from './topology/topology.js';
+import { Topology, type TopologyEvent } from './topology/topology.js';
 import { TopologyVersionLimits } from './topology/version-limits.js';
 
 /**
@@ -73,6 +81,38 @@ const INTERNAL_ERROR = createLocalCloseReason(
   'internal-error',
   'internal error while handling a message from the peer; see the log of this router',
 );
+
+type MeshEvent =
+  | SessionEvent
+  | TopologyEvent
+  | OverlayPeerEvent
+  /** A host has raised the limit for the version of its topology entry. */
+  | { readonly type: 'version-limit-raised' }
+  /** The owner of a peer name has answered a query about a connecting host with the same name. */
+  | { readonly type: 'name-checked'; readonly uid: bigint; readonly kept: Uint8Array | null }
+  | { readonly type: 'avoided-links-changed' }
+  /** A neighbour has reported the source address of this host's datagrams. */
+  | { readonly type: 'address-observed' }
+  /** A direct link has closed after its peer left the topology. */
+  | { readonly type: 'direct-link-closed'; readonly peer: PeerName }
+  | { readonly type: 'peer-states-changed' };
+
+/** Adds the handshake features that the mesh announces, and drops the ciphers it cannot use. */
+function completeOptions(options: MeshOptions, deps: MeshDeps, eager: number): MeshOptions {
+  const isV3 = options.maxVersion >= 3;
+  const hasTcpFallback =
+    isV3 && deps.overlays.some((overlay) => overlay.handleDatagram !== undefined);
+  return {
+    ...options,
+    // Protocol 2 cannot rekey, and all ciphers except NaCl need regular rekeying.
+    ciphers: options.ciphers.filter((cipher) => isV3 || cipher === 'nacl'),
+    extraFeatures: {
+      ...options.extraFeatures,
+      ...(options.discovery && { [FULL_MESH_LIMIT_FEATURE_KEY]: `${eager}` }),
+      ...(hasTcpFallback && { [TCP_FALLBACK_FEATURE_KEY]: '1' }),
+    },
+  };
+}
 
 export class Mesh {
   /**
@@ -90,6 +130,7 @@ export class Mesh {
   dataHold: () => string | null = () => null;
   readonly #options: MeshOptions;
   readonly #counters = new MeshCounters();
+  readonly #sessionTable = new SessionTable();
   readonly #topology: Topology;
   readonly #avoidance: LinkAvoidance;
   readonly #topologySender: TopologyGossipSender;
@@ -102,13 +143,13 @@ export class Mesh {
    */
   #hasLostName = false;
   readonly #evidence: LocalIdentityEvidence;
-  readonly #names: PeerNameConflictResolver;
+  readonly #nameConflicts: PeerNameConflictResolver;
   readonly #sessions: SessionManager;
   readonly #neighbours: NeighbourManager;
   readonly #gossip: Gossip;
-  readonly #messages: SessionGossipAdapter;
+  readonly #sessionGossip: SessionGossipAdapter;
   readonly #overlays: TransportSelector;
-  readonly #paths: SessionTransportManager;
+  readonly #sessionTransports: SessionTransportManager;
   readonly #relayed: RelayedPeerManager;
   /** The channel that replicates trust records, or null without a password or protocol 3. */
   readonly #trustRecords: TrustRecordChannel | null;
@@ -132,155 +173,145 @@ export class Mesh {
 
   constructor(options: MeshOptions, deps: MeshDeps) {
     assert(deps.overlays.length > 0, 'the mesh requires at least one overlay');
-    const { name, discovery, connLimit } = options;
+    const { name, nickname, uid, shortId, members, discovery, connLimit } = options;
+    const { random, clock } = deps;
     const eager = discovery ? (options.eager ?? DEFAULT_FULL_MESH_LIMIT) : Number.POSITIVE_INFINITY;
     const chosen = new LinkSelector({ self: name, eager, connLimit }, deps);
-    const announced = discovery ? { [FULL_MESH_LIMIT_FEATURE_KEY]: `${chosen.eager}` } : {};
-    const hasTcpFallback =
-      options.maxVersion >= 3 && deps.overlays.some((one) => one.handleDatagram !== undefined);
-    this.#options = {
-      ...options,
-      // Protocol 2 cannot rekey, and all ciphers except NaCl need regular rekeying.
-      ciphers: options.ciphers.filter((name) => options.maxVersion >= 3 || name === 'nacl'),
-      extraFeatures: {
-        ...options.extraFeatures,
-        ...announced,
-        ...(hasTcpFallback && { [TCP_FALLBACK_FEATURE_KEY]: '1' }),
-      },
-    };
-    this.#revokedKeys = options.members?.store.revocations.size ?? 0;
-    const { random } = deps;
+    this.#options = completeOptions(options, deps, chosen.eager);
+    this.#revokedKeys = members?.store.revocations.size ?? 0;
+    this.#evidence = deps.evidence ?? { isCopied: false, isKeyNew: false };
+    const isV3 = options.maxVersion >= 3;
+    const keys = isV3 ? (deps.keys ?? members) : null;
     const log = new RateLimitedLog(deps);
     const counters = this.#counters;
+    const sessionTable = this.#sessionTable;
     const count = (event: string): void => counters.add(event);
     const nowMs = (): number => this.#nowMs;
     const onPending = (): void => this.onPending();
-    const overlays = new TransportSelector({ overlays: deps.overlays, onPending });
-    const keys = options.maxVersion < 3 ? null : (deps.keys ?? options.members);
-    this.records = new RecordStore({
+    const onEvent = (event: MeshEvent): void => this.#dispatch(event, this.#nowMs);
+    const onAction = (action: MeshAction): void => void this.#actions.push(action);
+
+    // The replicated state: records and the peer table.
+    const records = new RecordStore({
       self: name,
       count,
       keys,
       isSigned: deps.isSigned,
-      roles: options.members,
+      roles: members,
       isPresent: (peer) => this.topology.peers.has(peer),
-      nowMs: () => deps.clock?.nowMs() ?? this.#nowMs,
-      wallMs: () => deps.clock?.wallMs() ?? 0,
+      nowMs: () => clock?.nowMs() ?? this.#nowMs,
+      wallMs: () => clock?.wallMs() ?? 0,
     });
-    const topology = this.#makeTopology(deps, keys);
-    this.#overlays = overlays;
+    this.records = records;
+    const versionLimits =
+      keys &&
+      new TopologyVersionLimits({
+        self: name,
+        records,
+        hasKey: (host) => keys.keyOf(host) !== null,
+        onRaised: () => onEvent({ type: 'version-limit-raised' }),
+      });
+    const topology = new Topology(
+      { self: { name, nickname: this.displayName(name, nickname), uid, shortId } },
+      {
+        displayName: (peer, announced) => this.displayName(peer, announced),
+        random,
+        clock,
+        members: versionLimits,
+        onEvent,
+      },
+    );
     this.#topology = topology;
-    const { table, routes, channel } = topology;
-    this.#evidence = deps.evidence ?? { isCopied: false, isKeyNew: false };
-    this.#names = new PeerNameConflictResolver(options, {
-      hostKey: (options.maxVersion >= 3 && options.members?.hostKey) || null,
-      keyOf: (name) => options.members?.keyOf(name) ?? null,
+    const peerTable = topology.table;
+
+    // Sessions, and the transports that they carry.
+    const overlays = new TransportSelector({ overlays: deps.overlays, onPending });
+    this.#overlays = overlays;
+    this.#nameConflicts = new PeerNameConflictResolver(options, {
+      hostKey: (isV3 && members?.hostKey) || null,
+      keyOf: (peer) => members?.keyOf(peer) ?? null,
       isCopied: () => this.#evidence.isCopied,
-      rivalKeys: () => options.members?.rivalKeys() ?? [],
-      uid: () => table.self.uid,
+      rivalKeys: () => members?.rivalKeys() ?? [],
+      uid: () => peerTable.self.uid,
       // Count only connections that have carried data. A neighbour that has just completed the
       // handshake may still refuse this host.
-      isAlone: () => [...this.#sessions.table.admitted()].every(({ established }) => !established),
+      isAlone: () => [...sessionTable.admitted()].every(({ established }) => !established),
       hasOnlyLegacyNeighbours: () =>
-        this.#sessions.table.legacySessions().length === this.#sessions.table.admittedCount,
-      onAnswer: (uid, kept) => {
-        if (kept === null) this.#sessions.admission.resumeAfterNameCheck(uid, this.#nowMs);
-        else this.#sessions.admission.refuseDuplicateName(uid, kept, this.#nowMs);
-      },
-      onConflict: (challenge, holder) => this.#reviewIdentity(challenge, holder),
+        sessionTable.legacySessions().length === sessionTable.admittedCount,
+      onAnswer: (uid, kept) => onEvent({ type: 'name-checked', uid, kept }),
+      onConflict: (challenge, holder) => this.#stopIfIdentityLost(challenge, holder),
     });
     const sessions = new SessionManager(this.#options, {
+      table: sessionTable,
+      view: this.#createAdmissionView(),
+      names: this.#nameConflicts,
       random,
       counters,
       log,
-      names: this.#names,
       onPending,
-      view: {
-        shortId: () => table.self.shortId,
-        nickname: () => table.self.nickname,
-        isKnown: (name) => table.peers.has(name) || this.#neighbours.dialer.knows(name),
-        uidOf: (name) => table.peers.get(name)?.uid || undefined,
-        addressOf: (name) => findPeerAddress(name, table.peers.values()),
-        isTopologyFull: (name) => table.full && !table.peers.has(name),
-        needsLink: (name, uid) => this.#neighbours.needsLink(name, uid),
-        overlays: overlays.names,
-      },
-      onMembersChanged: () => this.#handleMembersChanged(),
-      onNameHeld: () => this.#reviewIdentity('other-key'),
-      onHostsRemoved: (nowMs) => topology.repeatSelf(nowMs),
-      onAction: (action) => this.#actions.push(action),
-      onAdmitted: (session, cipher, nowMs) => this.#handleAdmitted(session, cipher, nowMs),
-      onMessage: (session, tag, payload, nowMs) =>
-        this.#handleMessage(session, tag, payload, nowMs),
-      onKey: ({ connId }, action) => {
-        if (action.type === 'use-new-key') overlays.useNewKey(connId);
-        else overlays.renewKey(connId, action.epoch, action.key);
-      },
-      onEnded: (session, reason, superseded, nowMs) =>
-        this.#handleEnded(session, reason, superseded, nowMs),
+      onAction,
+      onEvent,
     });
     this.#sessions = sessions;
     const avoidance = new LinkAvoidance(name, {
       topology,
-      records: this.records,
+      records,
       log,
       nowMs,
       directPeers: () => this.#relayed.direct?.open ?? [],
-      onChange: () => this.#relayed.handleAvoidedChanged(),
+      onChange: () => onEvent({ type: 'avoided-links-changed' }),
     });
     this.#avoidance = avoidance;
-    this.#paths = new SessionTransportManager(this.#options, {
+    this.#sessionTransports = new SessionTransportManager(this.#options, {
       overlays,
       sessions,
       avoidance,
       count,
       dataHold: () => this.dataHold(),
-      onSeen: (nowMs) => this.#relayed.handleSeen(nowMs),
+      onSeen: () => onEvent({ type: 'address-observed' }),
     });
+
+    // Peers that have no session: relaying to them, and dialling them.
     this.#relayed = new RelayedPeerManager(this.#options, {
       random,
       overlays,
-      sessions: sessions.table,
+      sessions: sessionTable,
       avoidance,
       nowMs,
       count,
-      onUnlinked: (peer) => {
-        if (!table.peers.has(peer)) this.#forgetPeer(peer);
-      },
+      onUnlinked: (peer) => onEvent({ type: 'direct-link-closed', peer }),
     });
     this.#peerStates = new PeerStateTracker({
       self: name,
       nowMs,
-      records: this.records,
-      uidOf: (peer) => table.peers.get(peer)?.uid ?? 0n,
-      isRevoked: (peer) =>
-        options.members?.revocationReasonOf(peer) === 'removed' && this.isRemoved(peer),
-      onChange: () => {
-        this.#relayed.direct?.review((peer) => !this.isExpectedAbsent(peer));
-        this.#neighbours.dialer.refreshSoon(this.#nowMs);
-      },
+      records,
+      uidOf: (peer) => peerTable.peers.get(peer)?.uid ?? 0n,
+      isRevoked: (peer) => members?.revocationReasonOf(peer) === 'removed' && this.isRemoved(peer),
+      onChange: () => onEvent({ type: 'peer-states-changed' }),
     });
     this.#neighbours = new NeighbourManager(this.#options, {
       random,
       chosen,
       sessions,
-      topology: table,
+      topology: peerTable,
       peerStates: this.#peerStates,
       nowMs,
       count,
       canReach: (peer) => this.canReach(peer),
-      onTargets: (action) => this.#actions.push(action),
+      onTargets: onAction,
     });
+
+    // Gossip, and the mesh's own channels.
     const { createGossip = (gossipDeps) => new Gossip({ localPeer: name }, gossipDeps) } = deps;
     const gossip = createGossip({
-      routes: () => routes.forGossip(this.#nowMs),
-      fewLinked: () => listPoorlyConnectedNeighbours(table.self, table.peers),
-      connectionTo: (peer) => sessions.table.byPeer(peer)?.connId,
+      routes: () => topology.routes.forGossip(this.#nowMs),
+      fewLinked: () => listPoorlyConnectedNeighbours(peerTable.self, peerTable.peers),
+      connectionTo: (peer) => sessionTable.byPeer(peer)?.connId,
       onError: (connId, message, error, nowMs) =>
-        this.#messages.handleInvalid(connId, message, error, nowMs),
+        this.#sessionGossip.handleInvalid(connId, message, error, nowMs),
     });
     this.#gossip = gossip;
-    this.#messages = new SessionGossipAdapter({
+    this.#sessionGossip = new SessionGossipAdapter({
       self: name,
       gossip,
       sessions,
@@ -288,16 +319,15 @@ export class Mesh {
       log,
       onPending,
     });
-    this.#topologySender = gossip.register(channel);
+    this.#topologySender = gossip.register(topology.channel);
     topology.awaitsMore = () => gossip.hasMore;
-    this.records.sender = this.#messages.register(this.records);
-    const { members, maxVersion } = options;
+    records.sender = this.#sessionGossip.register(records);
     this.#trustRecords =
-      members === null || maxVersion < 3
-        ? null
-        : new TrustRecordChannel(members, () => this.#keylessNeighbours());
+      members !== null && isV3
+        ? new TrustRecordChannel(members, () => this.#keylessNeighbours())
+        : null;
     const { pairing, direct } = this.#relayed;
-    for (const component of [this.#names, pairing, direct, this.#trustRecords]) {
+    for (const component of [this.#nameConflicts, pairing, direct, this.#trustRecords]) {
       if (component !== null) component.sender = gossip.register(component);
     }
   }
@@ -360,7 +390,7 @@ export class Mesh {
    */
   mayHaveNameConflict(nowMs: number): boolean {
     if (this.#options.members?.status === 'shadowed') return true;
-    return this.#names.isInDoubt(this.#sessions.table.legacySessions().length > 0, nowMs);
+    return this.#nameConflicts.isInDoubt(this.#sessionTable.legacySessions().length > 0, nowMs);
   }
 
   /** Returns true if `--min-protocol-version` allows connections to Weave Net 2. */
@@ -405,14 +435,14 @@ export class Mesh {
     this.#nowMs = nowMs;
     this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
     this.#neighbours.start(nowMs);
-    this.#names.start(nowMs);
+    this.#nameConflicts.start(nowMs);
     this.#topology.start(this.#topologySender, nowMs);
     this.#peerStates.publishState('here');
   }
 
   /** Registers a component that replicates its state by gossip. Call before `start`. */
   registerChannel(channel: PartialGossipChannel): GossipSender {
-    return this.#messages.register(channel);
+    return this.#sessionGossip.register(channel);
   }
 
   /**
@@ -469,7 +499,7 @@ export class Mesh {
   handleInternalError(connId: number, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#counters.add('internal-errors');
-    const session = this.#sessions.table.get(connId);
+    const session = this.#sessionTable.get(connId);
     if (session !== undefined) this.#sessions.close(session, INTERNAL_ERROR, nowMs);
   }
 
@@ -484,13 +514,13 @@ export class Mesh {
    * until `handleWritable` is called.
    */
   handleBlocked(connId: number): void {
-    const session = this.#sessions.table.get(connId);
+    const session = this.#sessionTable.get(connId);
     if (session !== undefined) session.blocked = true;
   }
 
   handleWritable(connId: number, nowMs: number): void {
     this.#nowMs = nowMs;
-    const session = this.#sessions.table.get(connId);
+    const session = this.#sessionTable.get(connId);
     if (session !== undefined) session.blocked = false;
   }
 
@@ -549,8 +579,8 @@ export class Mesh {
       if (this.#actions.length > 0) continue;
       const dial = this.#stopping ? null : this.#neighbours.dialer.pollAction();
       if (dial !== null) return dial;
-      if (this.#messages.sendNext(this.#nowMs)) continue;
-      if (!this.#paths.sendNextDatagram(this.#nowMs)) return null;
+      if (this.#sessionGossip.sendNext(this.#nowMs)) continue;
+      if (!this.#sessionTransports.sendNextDatagram(this.#nowMs)) return null;
     }
   }
 
@@ -621,7 +651,7 @@ export class Mesh {
    */
   testLink(peer: PeerName, nowMs: number): void {
     this.#nowMs = nowMs;
-    const connId = this.#sessions.table.byPeer(peer)?.connId;
+    const connId = this.#sessionTable.byPeer(peer)?.connId;
     if (connId === undefined) return;
     this.#overlays.testPath(connId);
     this.#sessions.probe(connId, nowMs);
@@ -644,7 +674,7 @@ export class Mesh {
     this.#sessions.closeAfterClone(nowMs);
     this.#relayed.direct?.review(() => false);
     this.#topology.renewSelf(nowMs);
-    this.#names.start(nowMs);
+    this.#nameConflicts.start(nowMs);
     this.#peerStates.publishState('here');
     this.#neighbours.dialer.retryNow(nowMs);
   }
@@ -672,11 +702,95 @@ export class Mesh {
       overlays: this.#overlays,
       direct: this.#relayed.direct?.status() ?? [],
       avoided: this.#avoidance.avoided,
-      dataHold: this.#paths.dataHold,
+      dataHold: this.#sessionTransports.dataHold,
       counters: this.#counters,
       nowMs,
       wallMs,
     });
+  }
+
+  /**
+   * Applies the consequences of a component's event. Events are not queued, because the sender may
+   * depend on the result. For example, an admitted peer must be in the topology before its first
+   * message is read.
+   */
+  #dispatch(event: MeshEvent, nowMs: number): void {
+    switch (event.type) {
+      case 'admitted':
+        this.#handleAdmitted(event.session, event.cipher, nowMs);
+        break;
+      case 'message':
+        this.#handleMessage(event.session, event.tag, event.payload, nowMs);
+        break;
+      case 'renew-key':
+        this.#overlays.renewKey(event.connId, event.epoch, event.key);
+        break;
+      case 'use-new-key':
+        this.#overlays.useNewKey(event.connId);
+        break;
+      case 'ended':
+        this.#handleEnded(event.session, event.reason, event.superseded, nowMs);
+        break;
+      case 'members-changed':
+        this.#handleMembersChanged();
+        break;
+      case 'hosts-removed':
+        this.#topology.repeatSelf(nowMs);
+        break;
+      case 'name-held':
+        this.#stopIfIdentityLost('other-key');
+        break;
+      case 'name-checked':
+        if (event.kept === null) this.#sessions.admission.resumeAfterNameCheck(event.uid, nowMs);
+        else this.#sessions.admission.refuseDuplicateName(event.uid, event.kept, nowMs);
+        break;
+      case 'rival-seen':
+        this.#nameConflicts.handleRival(event.rival, nowMs);
+        break;
+      case 'forwarding-changed':
+        this.#relayed.handleForwarding(event.tables, nowMs);
+        this.records.reviewSoon();
+        for (const listener of this.#peersChangedListeners) listener();
+        break;
+      case 'addresses-learnt':
+        this.#neighbours.dialer.refreshSoon(nowMs);
+        break;
+      case 'version-limit-raised':
+        this.#topology.compareSoon(nowMs);
+        break;
+      case 'peer-removed':
+        this.records.reviewSoon();
+        if (!this.#relayed.linger(event.peer)) this.#forgetPeer(event.peer);
+        break;
+      case 'direct-link-closed':
+        if (!this.topology.peers.has(event.peer)) this.#forgetPeer(event.peer);
+        break;
+      case 'peer-states-changed':
+        this.#relayed.direct?.review((peer) => !this.isExpectedAbsent(peer));
+        this.#neighbours.dialer.refreshSoon(nowMs);
+        break;
+      case 'avoided-links-changed':
+        this.#relayed.handleAvoidedChanged();
+        break;
+      case 'address-observed':
+        this.#relayed.handleSeen(nowMs);
+        break;
+      case 'pair-wanted':
+        this.#relayed.pairing?.requestKey(event.peer, nowMs);
+        break;
+      case 'pair-too-big':
+        this.#relayed.pairing?.reportMtu(event.source, event.destination, event.mtu);
+        break;
+      case 'branches-wanted':
+        this.#overlays.setBranches(event.source, this.routes.branches(event.source));
+        break;
+      case 'active':
+        this.#relayed.direct?.noteActive(event.peer, nowMs);
+        this.#neighbours.noteTraffic(event.peer, nowMs);
+        break;
+      default:
+        event satisfies never;
+    }
   }
 
   #forgetPeer(peer: PeerName): void {
@@ -686,35 +800,18 @@ export class Mesh {
     for (const listener of this.#peerGoneListeners) listener(peer);
   }
 
-  #makeTopology({ random, clock }: MeshDeps, keys: MemberKeyring | null): Topology {
-    const { name, nickname, uid, shortId } = this.#options;
-    return new Topology(
-      { self: { name, nickname: this.displayName(name, nickname), uid, shortId } },
-      {
-        displayName: (peer, announced) => this.displayName(peer, announced),
-        random,
-        clock,
-        members:
-          keys &&
-          new TopologyVersionLimits({
-            self: name,
-            records: this.records,
-            hasKey: (host) => keys.keyOf(host) !== null,
-            onRaised: () => this.#topology.compareSoon(this.#nowMs),
-          }),
-        onForwarding: (tables) => {
-          this.#relayed.handleForwarding(tables, this.#nowMs);
-          this.records.reviewSoon();
-          for (const listener of this.#peersChangedListeners) listener();
-        },
-        onRival: (rival, nowMs) => this.#names.handleRival(rival, nowMs),
-        onAddressesLearnt: (nowMs) => this.#neighbours.dialer.refreshSoon(nowMs),
-        onPeerRemoved: (peer) => {
-          this.records.reviewSoon();
-          if (!this.#relayed.linger(peer)) this.#forgetPeer(peer);
-        },
-      },
-    );
+  #createAdmissionView(): SessionAdmissionMeshView {
+    const table = this.topology;
+    return {
+      shortId: () => table.self.shortId,
+      nickname: () => table.self.nickname,
+      isKnown: (name) => table.peers.has(name) || this.#neighbours.dialer.knows(name),
+      uidOf: (name) => table.peers.get(name)?.uid || undefined,
+      addressOf: (name) => findPeerAddress(name, table.peers.values()),
+      isTopologyFull: (name) => table.full && !table.peers.has(name),
+      needsLink: (name, uid) => this.#neighbours.needsLink(name, uid),
+      overlays: this.#overlays.names,
+    };
   }
 
   #handleMembersChanged(): void {
@@ -724,7 +821,7 @@ export class Mesh {
     this.#relayed.handleMembersChanged();
     this.records.reviewSoon();
     this.#compareAfterRelease();
-    this.#reviewIdentity('records-changed');
+    this.#stopIfIdentityLost('records-changed');
   }
 
   /**
@@ -741,14 +838,14 @@ export class Mesh {
 
   /** Returns the neighbours that have no host key. */
   #keylessNeighbours(): PeerName[] {
-    return [...this.#sessions.table.admitted()]
+    return [...this.#sessionTable.admitted()]
       .map(({ introduction }) => introduction)
       .filter(({ hostKey }) => hostKey === null)
       .map(({ name }) => name);
   }
 
   /** Stops the mesh if this host must discard its identity. Returns whether it is stopping. */
-  #reviewIdentity(
+  #stopIfIdentityLost(
     challenge: IdentityChallenge,
     holder: PeerNameOwner = { nickname: this.topology.self.nickname, address: '' },
   ): boolean {
@@ -782,7 +879,7 @@ export class Mesh {
     this.#gossip.syncNewConnection(connId, outbound, needsFullState);
     this.#neighbours.handleAdmitted(session, nowMs);
     this.#relayed.direct?.forget(name);
-    this.#paths.open(session, cipher);
+    this.#sessionTransports.open(session, cipher);
   }
 
   #handleMessage(session: Session, tag: number, payload: Uint8Array, nowMs: number): void {
@@ -790,14 +887,17 @@ export class Mesh {
       this.#overlays.handleControl(session.connId, payload, nowMs);
     else if (tag === CONTROL_TAG.datagram) this.#overlays.handleDatagram(session.connId, payload);
     else if (tag === CONTROL_TAG.forget) this.#neighbours.handleForget(session, payload);
-    else this.#messages.handleMessage(session, tag, payload, nowMs);
+    else this.#sessionGossip.handleMessage(session, tag, payload, nowMs);
   }
 
   #handleEnded(session: Session, reason: CloseReason, superseded: boolean, nowMs: number): void {
     const { connId } = session;
     if (isAdmitted(session)) {
       if (!superseded) this.#topology.linkRemoved(session.introduction.name, nowMs);
-      this.#paths.close(connId, this.#neighbours.isForgotten(session.introduction.name));
+      this.#sessionTransports.close(
+        connId,
+        this.#neighbours.isForgotten(session.introduction.name),
+      );
       this.#avoidance.handleClosed(session.introduction.name, nowMs);
       this.#gossip.removeConnection(connId);
     }
@@ -805,26 +905,9 @@ export class Mesh {
   }
 
   #handleOverlay(action: TransportSelectorAction, nowMs: number): void {
-    if (!('connId' in action)) this.#handlePeerEvent(action, nowMs);
+    if (!('connId' in action)) this.#dispatch(action, nowMs);
     else if (this.#relayed.direct?.handleOverlay(action, nowMs) !== true) {
-      this.#paths.handle(action, nowMs);
-    }
-  }
-
-  #handlePeerEvent(event: OverlayPeerEvent, nowMs: number): void {
-    switch (event.type) {
-      case 'pair-wanted':
-        this.#relayed.pairing?.requestKey(event.peer, nowMs);
-        return;
-      case 'pair-too-big':
-        this.#relayed.pairing?.reportMtu(event.source, event.destination, event.mtu);
-        return;
-      case 'branches-wanted':
-        this.#overlays.setBranches(event.source, this.routes.branches(event.source));
-        return;
-      case 'active':
-        this.#relayed.direct?.noteActive(event.peer, nowMs);
-        this.#neighbours.noteTraffic(event.peer, nowMs);
+      this.#sessionTransports.handle(action, nowMs);
     }
   }
 
@@ -833,7 +916,7 @@ export class Mesh {
    * transport events.
    */
   #processPending(): void {
-    this.#paths.settle(this.#nowMs);
+    this.#sessionTransports.settle(this.#nowMs);
     this.#avoidance.settle(this.#nowMs);
     this.#sessions.admission.flush(this.#nowMs);
     this.#trustRecords?.settle(this.#nowMs);
@@ -849,7 +932,7 @@ export class Mesh {
     this.#peerStates.publishState(this.#shutdownState);
     const hostRecords = this.records.recordsFrom(this.#options.name, HOST_RECORD_TYPE.host);
     for (const payload of encodeSignedRecords(hostRecords)) {
-      this.#messages.sendAtOnce(this.records.name, payload, nowMs);
+      this.#sessionGossip.sendAtOnce(this.records.name, payload, nowMs);
     }
   }
 }

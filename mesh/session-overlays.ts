@@ -44,7 +44,7 @@ export interface SessionTransportManagerDeps {
    * Called when a neighbour reports the source address from which it receives this host's
    * datagrams.
    */
-  readonly onSeen: (nowMs: number) => void;
+  readonly onSeen: () => void;
 }
 
 export class SessionTransportManager {
@@ -133,7 +133,7 @@ export class SessionTransportManager {
     switch (action.type) {
       case 'seen':
         session.observedEndpoint = action.endpoint;
-        this.#deps.onSeen(nowMs);
+        this.#deps.onSeen();
         break;
       case 'cost':
         avoidance.setCost(session.introduction.name, action.source, action.cost, nowMs);

@@ -5,8 +5,8 @@
  * Source: docs/reference/wire-protocol.md 3.1, 3.8 to 3.13.
  *
  *   handleAccepted ─> accept gate ─┐
- *   handleDialed ──────────────────┴─> handshake ─> members ─> onAdmitted ─> onMessage* ─> onEnded
- *                                                └> refused ───────────────────────────> onEnded
+ *   handleDialed ──────────────────┴─> handshake ─> members ─> admitted ─> message* ─> ended
+ *                                                └> refused ────────────────────────> ended
  */
 
 import { LRUCache } from 'lru-cache';
@@ -19,7 +19,11 @@ import type { Problem } from '../core/problem.js';
 import type { Random } from '../core/random.js';
 import type { RateLimitedLog } from '../core/rate-limited-log.js';
 import { truncateForErrorMessage } from '../core/text.js';
-import { AdmissionControl, type SessionAdmissionMeshView } from './admission-control.js';
+import {
+  AdmissionControl,
+  type AdmissionEvent,
+  type SessionAdmissionMeshView,
+} from './admission-control.js';
 import { CONTROL_TAG } from './control-message.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshOptions, NewTcpConnection } from './mesh-types.js';
@@ -37,7 +41,7 @@ import {
   type AdmittedSession,
   isAdmitted,
   type Session,
-  SessionTable,
+  type SessionTable,
 } from './peer/session-table.js';
 import { isTrustedAddress } from './peer/trusted-subnets.js';
 
@@ -72,7 +76,32 @@ const INPUT_MEMORY = createLocalCloseReason(
   'partially received messages are using too much memory; closing the connection that uses the most',
 );
 
+export type SessionEvent =
+  | AdmissionEvent
+  /** A peer has been admitted. Messages can be sent to it once this event has been handled. */
+  | { readonly type: 'admitted'; readonly session: AdmittedSession; readonly cipher: DataCipher }
+  | {
+      readonly type: 'message';
+      readonly session: Session;
+      readonly tag: number;
+      readonly payload: Uint8Array;
+    }
+  /**
+   * A session's data key is being replaced (see rekeying.ts). After `renew-key`, the receiver must
+   * install the new key and then call `handleKeyReady`.
+   */
+  | (RekeyAction & { readonly connId: number })
+  | {
+      readonly type: 'ended';
+      readonly session: Session;
+      readonly reason: CloseReason;
+      /** Whether another session with the same peer has replaced this one. */
+      readonly superseded: boolean;
+    };
+
 export interface SessionManagerDeps {
+  /** An empty table, which only the `SessionManager` adds to and removes from. */
+  readonly table: SessionTable;
   readonly random: Random;
   readonly counters: MeshCounters;
   readonly log: RateLimitedLog;
@@ -83,37 +112,14 @@ export interface SessionManagerDeps {
    * `admission.flush` to be called soon.
    */
   readonly onPending: () => void;
-  /** Called when the membership state has changed and must be saved to disk. */
-  readonly onMembersChanged: () => void;
-  /** Called when another key is certified for this host's name, and no peer has admitted it. */
-  readonly onNameHeld: () => void;
-  /** Called when hosts have been removed, or the CA key has changed. */
-  readonly onHostsRemoved: (nowMs: number) => void;
   /** Called when a socket needs to be written to, closed or checked for liveness. */
   readonly onAction: (action: MeshAction) => void;
-  /** Called when a peer is admitted. Messages can be sent to the peer after this returns. */
-  readonly onAdmitted: (session: AdmittedSession, cipher: DataCipher, nowMs: number) => void;
-  readonly onMessage: (session: Session, tag: number, payload: Uint8Array, nowMs: number) => void;
-  /**
-   * Called when a session's data key is being replaced (see rekeying.ts). For a `renew-key` action,
-   * the callback must install the new key and call `handleKeyReady` once that is done.
-   */
-  readonly onKey: (session: Session, action: RekeyAction) => void;
-  /**
-   * Called when a session ends. `superseded` is true if another session with the same peer has
-   * replaced it.
-   */
-  readonly onEnded: (
-    session: Session,
-    reason: CloseReason,
-    superseded: boolean,
-    nowMs: number,
-  ) => void;
+  readonly onEvent: (event: SessionEvent) => void;
 }
 
 export class SessionManager {
   /** The session table. Other classes may read it but must not modify it. */
-  readonly table = new SessionTable();
+  readonly table: SessionTable;
   readonly #options: MeshOptions;
   readonly #deps: SessionManagerDeps;
   readonly #gate = new AcceptRateLimiter();
@@ -129,9 +135,9 @@ export class SessionManager {
   constructor(options: MeshOptions, deps: SessionManagerDeps) {
     this.#options = options;
     this.#deps = deps;
+    this.table = deps.table;
     this.admission = new AdmissionControl(options, {
       ...deps,
-      table: this.table,
       onAdmit: (...decision) => this.#admit(...decision),
       close: (session, reason, nowMs) => this.close(session, reason, nowMs),
       drain: (session, nowMs) => this.#drain(session, nowMs),
@@ -418,7 +424,7 @@ export class SessionManager {
    * may change the connection.
    */
   #drain(session: Session, nowMs: number): void {
-    const { counters, onAction, onMessage, onKey } = this.#deps;
+    const { counters, onAction, onEvent } = this.#deps;
     for (;;) {
       const action = session.connection.pollAction();
       if (action === null) return;
@@ -435,11 +441,11 @@ export class SessionManager {
             this.admission.handleMembershipMessage(session, action.payload, nowMs);
           else if (action.tag === CONTROL_TAG.nameTaken)
             this.#handleRefusal(session, action.payload, nowMs);
-          else onMessage(session, action.tag, action.payload, nowMs);
+          else onEvent({ ...action, session });
           break;
         case 'renew-key':
         case 'use-new-key':
-          onKey(session, action);
+          onEvent({ ...action, connId: session.connId });
           break;
         case 'closed':
           this.#end(session, action.reason, nowMs);
@@ -467,7 +473,7 @@ export class SessionManager {
     { cipher, replaces }: PeerAdmittedDecision,
     nowMs: number,
   ): void {
-    const { counters, onAdmitted } = this.#deps;
+    const { counters, onEvent } = this.#deps;
     const replaced = this.table.byPeer(introduction.name);
     counters.add('handshakes-ok');
     if (!session.outbound) this.#gate.refundToken(session.remoteAddr, nowMs);
@@ -478,7 +484,7 @@ export class SessionManager {
     session.lastTransportError = this.#lastEnds.peek(introduction.name) ?? null;
     this.#refusals.forget(computeRateLimitKey(session.remoteAddr));
     this.admission.handleAdmitted(introduction);
-    onAdmitted(admitted, cipher, nowMs);
+    onEvent({ type: 'admitted', session: admitted, cipher });
     session.connection.admit(nowMs);
     const { version, sessionKey } = introduction;
     const fields = { version, encrypted: sessionKey !== null, cipher };
@@ -501,7 +507,7 @@ export class SessionManager {
 
   /** Cleans up after either end closes a session, in the order given in wire-protocol.md 3.13. */
   #end(session: Session, reason: CloseReason, nowMs: number): void {
-    const { counters, onAction, onEnded } = this.#deps;
+    const { counters, onAction, onEvent } = this.#deps;
     if (!this.table.remove(session)) return;
     session.hasProvedName = isAdmitted(session) || this.admission.isTrusted(session);
     this.admission.forget(session);
@@ -526,7 +532,7 @@ export class SessionManager {
       counters.add(`handshakes-failed-${reason.code}`);
       this.#noteRefusal(session, reason, nowMs);
     }
-    onEnded(session, reason, superseded, nowMs);
+    onEvent({ type: 'ended', session, reason, superseded });
     this.admission.handleEnded(session, reason, nowMs);
     this.#log(session, 'connection ended', { code: reason.code, reason: reason.text }, nowMs);
   }

@@ -97,20 +97,23 @@ export interface NewNeighbourLink {
   readonly comparesDigests: boolean;
 }
 
+export type TopologyEvent =
+  /** There are new forwarding tables for the data path. */
+  | { readonly type: 'forwarding-changed'; readonly tables: ForwardingTables }
+  /** Other peers have reported links, which may contain new addresses to dial. */
+  | { readonly type: 'addresses-learnt' }
+  /**
+   * A topology entry has arrived that has this router's peer name but a different UID. The entry is
+   * either left over from before this router restarted, or comes from another host with the same
+   * name.
+   */
+  | { readonly type: 'rival-seen'; readonly rival: NonNullable<TopologyUpdateResult['rival']> }
+  /** A peer has been removed from the table because it is no longer reachable. */
+  | { readonly type: 'peer-removed'; readonly peer: PeerName };
+
 export interface TopologyDeps extends PeerTableDeps {
   readonly clock?: Clock | undefined;
-  /** Called with new forwarding tables for the data path. */
-  readonly onForwarding: (tables: ForwardingTables) => void;
-  /** Called when other peers report links, which may contain new addresses to dial. */
-  readonly onAddressesLearnt: (nowMs: number) => void;
-  /**
-   * Called when a topology entry arrives that has this router's peer name but a different UID. The
-   * entry is either left over from before this router restarted, or comes from another host with
-   * the same name.
-   */
-  readonly onRival: (rival: NonNullable<TopologyUpdateResult['rival']>, nowMs: number) => void;
-  /** Called when a peer is removed from the table because it is no longer reachable. */
-  readonly onPeerRemoved: (name: PeerName) => void;
+  readonly onEvent: (event: TopologyEvent) => void;
 }
 
 export class Topology {
@@ -170,7 +173,7 @@ export class Topology {
   #incompleteSinceMs: number | null = null;
 
   constructor(options: PeerTableOptions, deps: TopologyDeps) {
-    const { random, clock, onForwarding } = deps;
+    const { random, clock, onEvent } = deps;
     this.#deps = deps;
     this.table = new PeerTable(options, deps);
     const { table } = this;
@@ -186,7 +189,7 @@ export class Topology {
         sent.broadcast === tables.broadcast;
       if (isKnown) return;
       sent = { ...tables, shortIds };
-      onForwarding(sent);
+      onEvent({ type: 'forwarding-changed', tables: sent });
     };
     this.routes = new RouteScheduler(
       { localPeer: options.self.name },
@@ -385,12 +388,12 @@ export class Topology {
     if (this.#early.size > 0) this.#earlyAtMs ??= nowMs + EARLY_MS;
     this.#relay(updates, nowMs);
     if (improved.size > 0) {
-      this.#deps.onAddressesLearnt(nowMs);
+      this.#deps.onEvent({ type: 'addresses-learnt' });
       this.routes.request(nowMs, this.#confirmsLocalLink(improved));
     }
     for (const name of shared) this.#changed.get(name)?.add(sender);
     if (selfChanged) this.#scheduleAnnouncement([], nowMs);
-    if (result.rival !== null) this.#deps.onRival(result.rival, nowMs);
+    if (result.rival !== null) this.#deps.onEvent({ type: 'rival-seen', rival: result.rival });
     this.#collectAtMs ??= nowMs + COLLECTION_DELAY_MS;
   }
 
@@ -474,7 +477,7 @@ export class Topology {
     if (removed.length === 0) return;
     this.#forgetAtMs ??= nowMs + PREMATURE_MS;
     this.routes.request(nowMs);
-    for (const name of removed) this.#deps.onPeerRemoved(name);
+    for (const peer of removed) this.#deps.onEvent({ type: 'peer-removed', peer });
   }
 }
 

@@ -13,10 +13,7 @@ test('a new link is announced immediately to the peer at its other end, and to a
     { self: { name: SELF, nickname: 'self', uid: 1n, shortId: 1 } },
     {
       random: seededRandom(1),
-      onForwarding: () => {},
-      onAddressesLearnt: () => {},
-      onRival: () => {},
-      onPeerRemoved: () => {},
+      onEvent: () => {},
     },
   );
   topology.start(
