@@ -182,7 +182,7 @@ export class DockerProxyService {
     const { hasDns, waitDirectory } = this.#config;
     // If the router's DNS server is not listening, keep Docker's default DNS settings for the
     // container.
-    const address = isAttached && hasDns ? (names?.servedAddress() ?? null) : null;
+    const address = isAttached && hasDns ? (names?.server.servedAddress() ?? null) : null;
     const dns =
       names === null || naming === null || address === null
         ? null

@@ -392,7 +392,7 @@ export class RouterInstance {
 
   /** Implements `weave stop`: asks the process to shut down. */
   #requestStop({ workloads }: AllRouterComponents): void {
-    workloads.names?.withdrawFromHost();
+    workloads.names?.hostResolver.withdraw();
     this.#deps.onEnd(null);
   }
 

@@ -107,7 +107,7 @@ export class AttachService implements AttachOperations {
       ...deps,
       ipv6Mapping,
       range: config.ipam?.universe ?? null,
-      resolverForGateway: (gateway) => names?.resolverForGateway(gateway) ?? null,
+      resolverForGateway: (gateway) => names?.server.resolverForGateway(gateway) ?? null,
       setResolver: (name, resolver) => this.#setResolver(name, resolver),
     });
   }

@@ -206,7 +206,7 @@ export async function startWorkloads(
     registerMetrics: (registry, fromReport) => {
       if (ipam !== null) registerIpamMetrics(registry, fromReport);
       registerDnsMetrics(registry, fromReport);
-      if (names !== null) registry.registerMetric(names.queryDurations);
+      if (names !== null) registry.registerMetric(names.server.queryDurations);
     },
     report: () =>
       buildWorkloadsReport({
@@ -241,7 +241,7 @@ export async function startWorkloads(
       // Stop the workload registry first. It would otherwise conclude that the workloads have
       // exited when their interfaces are removed.
       workloads.stop();
-      names?.withdrawFromHost();
+      names?.hostResolver.withdraw();
       await names?.stop();
     },
   };
@@ -276,7 +276,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
       { bridge, range: ipam.universe, subnet: ipam.defaultSubnet },
       { ...shared, runner: ipam.runner, names: names?.vms ?? null },
     );
-  const serving = names?.serve() ?? Promise.resolve();
+  const serving = names?.server.start() ?? Promise.resolve();
   // The caller awaits this promise only later. Attach an empty handler now, so that Node.js does
   // not report an early failure as an unhandled rejection.
   serving.catch(() => {});

@@ -68,7 +68,7 @@ export interface WorkloadRenumbererDeps {
   readonly registry: Pick<WorkloadRegistry, 'getSpec'>;
   readonly names: {
     /** Registers the address `after` under every DNS name that resolves to the address `before`. */
-    follow(before: string, after: string): void;
+    copyNames(before: string, after: string): void;
   } | null;
   readonly cni: { discard(ident: string): Promise<void> };
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
@@ -157,7 +157,7 @@ export class WorkloadRenumberer {
     const after = await this.#obtain(cidr, async (signal) => {
       return await control.expose([subnetArgument(cidr)], { ...options, signal });
     });
-    if (after !== null) names?.follow(cidr, after);
+    if (after !== null) names?.copyNames(cidr, after);
     await control.hide([cidr]);
     return after;
   }
@@ -177,7 +177,7 @@ export class WorkloadRenumberer {
     const after = await this.#obtain(cidr, async (signal) => {
       return await control.attach(target, [subnetArgument(cidr)], { ...options, signal });
     });
-    if (after !== null) names?.follow(cidr, after);
+    if (after !== null) names?.copyNames(cidr, after);
     await control.detach(target, [cidr]);
     return after;
   }

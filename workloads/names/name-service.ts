@@ -1,10 +1,11 @@
 /**
- * Connects the DNS service (dns/) to the rest of the router. Stored names are restored before the
- * mesh starts, because neighbours send their copies of this peer's DNS entries as soon as they
- * connect.
+ * Registers this host's DNS names, stores them, and replicates them to other hosts. Stored names are
+ * restored before the mesh starts, because neighbours send their copies of this peer's DNS entries
+ * as soon as they connect.
  *
  *    mesh ── gossip ──> names <── control API, attach, workload registry
- *                         └──> DNS server ── external names ──> upstream resolvers
+ *                         ├──> name-server.ts ── external names ──> upstream resolvers
+ *                         └──> host-resolver.ts ──> /etc/hosts, systemd-resolved
  */
 
 import {
@@ -13,34 +14,20 @@ import {
   isContainerId,
 } from '../../core/containers.js';
 import { isSingleLabel } from '../../core/domain-name.js';
-import type { Env } from '../../core/env.js';
-import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import { formatHostsLine } from '../../core/etc-hosts-of-host.js';
-import { cidrListIncludesCidr } from '../../core/host-cidr.js';
-import type { ResolverConfig } from '../../core/io/netns-resolver.js';
+import { errorText, RequestError } from '../../core/errors.js';
 import {
-  type Cidr,
   cidrContains,
-  formatCidr,
   isIpv6,
-  networkOf,
   parseCidr,
-  parseIp,
   parseIpOrNull,
   stripPrefixLength,
 } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { HostNameGuard } from '../../dns/host-name-guard.js';
-import { DnsServer } from '../../dns/io/dns-server.js';
-import { listHostInterfaceAddresses } from '../../dns/io/served-networks.js';
 import { registerDnsReplication } from '../../dns/legacy/name-channel.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/names.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
-import type { ClusterDns } from '../../host/cluster-services/service-directory.js';
-import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
@@ -49,14 +36,13 @@ import { inspectContainer } from '../registry/container-inspector.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
 import { HostDnsNameRegistrar } from './host-names.js';
-import { createQueryDurationHistogram } from './metrics.js';
+import { HostResolver, type HostResolverOptions } from './host-resolver.js';
+import { NameServer, type NameServerDeps, type NameServerOptions } from './name-server.js';
 import type { AddDnsNameOptions, DnsNameOperations } from './names-control.js';
 import type { DnsConfig } from './options.js';
 import type { DnsReportInput, HostDnsNameEntry } from './report.js';
-import { SplitDns, type SystemResolver } from './split-dns.js';
 import { VmDnsNameRegistrar } from './vm-names.js';
 import { type PreviousContainerNames, WorkloadDnsNameRegistrar } from './workload-names.js';
-import { HostsFile } from './write-etc-hosts.js';
 
 /**
  * How long to wait for other hosts to connect before registering this host's DNS name. The router
@@ -64,35 +50,17 @@ import { HostsFile } from './write-etc-hosts.js';
  */
 const PEER_SYNC_TIMEOUT_MS = 30_000;
 
-export interface NameServiceOptions {
+export interface NameServiceOptions extends NameServerOptions, HostResolverOptions {
   readonly config: DnsConfig;
-  readonly localPeer: PeerName;
-  readonly bridge: string;
-  /** The names of Docker's bridges (`--docker-bridge`). */
-  readonly dockerBridges: readonly string[];
-  /** The allocation range, or null if IPAM is disabled. */
-  readonly range: Cidr | null;
   readonly engineSockets: readonly string[];
   /** Whether to register this host's nickname as a DNS name. */
   readonly namesHost: boolean;
-  /**
-   * The root directory under which `etc/hosts` is located. The router writes the names of the
-   * overlay's hosts to that file. If this is null, no file is written.
-   */
-  readonly hostsRoot: string | null;
-  /** The resolver in which to configure split DNS, or null to leave the host's resolver alone. */
-  readonly systemResolver: SystemResolver | null;
 }
 
-export interface NameServiceDeps {
-  readonly env: Env;
+export interface NameServiceDeps extends NameServerDeps {
   readonly mesh: Mesh;
   /** The network's members, or null if it has no password. */
   readonly members: NetworkMembership | null;
-  readonly host: HostNetwork;
-  readonly hostDeps: Pick<HostDeps, 'ipv6Mapping'>;
-  /** Supplies the DNS settings of a Kubernetes cluster that this host has joined. */
-  readonly lans: { clusterDns(): ClusterDns | null };
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /** Returns the number of peers that this router is configured to connect to. */
@@ -109,28 +77,21 @@ export class NameService implements DnsNameOperations {
   onRemove: (filter: DnsEntryFilter) => void = () => {};
   /** Returns the name that a VM must keep because allow rules protect it, or else null. */
   pinnedVmLabel: (id: string) => string | null = () => null;
-  readonly queryDurations = createQueryDurationHistogram();
+  readonly server: NameServer;
+  readonly hostResolver: HostResolver;
   readonly #options: NameServiceOptions;
   readonly #deps: NameServiceDeps;
   readonly #names: DnsNameRegistry;
-  readonly #server: DnsServer;
   readonly #workloads: WorkloadDnsNameRegistrar;
   readonly #hosts: HostDnsNameRegistrar | null;
-  readonly #hostsFile: HostsFile | null;
-  readonly #splitDns: SplitDns | null;
-  #stopSplitDnsTimer: () => void = () => {};
   #stopTableTimer: () => void = () => {};
   #stopHostsTimer: () => void = () => {};
   readonly #startedMs: number;
-  #networks: readonly Cidr[] = [];
-  /** The cached lines for /etc/hosts, and the hosts and exposed networks that they came from. */
-  #hostsLines: { hosts: readonly HostDnsNameEntry[]; networks: string; lines: string[] } | null =
-    null;
 
   constructor(options: NameServiceOptions, deps: NameServiceDeps) {
-    const { config, localPeer, bridge, dockerBridges, engineSockets } = options;
+    const { config, localPeer, engineSockets, namesHost } = options;
     const { mesh, members, workloads, workloadStore } = deps;
-    const { clock, random, log } = deps.env;
+    const { clock, log } = deps.env;
     this.#options = options;
     this.#deps = deps;
     const limited = new RateLimitedLog({ log });
@@ -148,27 +109,7 @@ export class NameService implements DnsNameOperations {
     );
     members?.subscribe(() => this.table.handleHostNamesChanged());
     this.#names.onOwnChanged = () => workloadStore.touch();
-    const { listen, ttlSeconds, upstreamTimeoutMs, resolvConfPath, allowed } = config;
-    this.#server = new DnsServer(
-      {
-        domain: this.#names.domain,
-        listen: { ...listen, bridges: [bridge, ...dockerBridges] },
-        ttlSeconds,
-        upstreamTimeoutMs,
-        resolvConfPath,
-        allowed,
-      },
-      {
-        table: this.#names.table,
-        onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
-        overlayNetworks: () => this.#networks,
-        forwardZone: () => deps.lans.clusterDns(),
-        clock,
-        random,
-        log,
-        onAddresses: (addresses) => void this.#redirectClients(addresses),
-      },
-    );
+    this.server = new NameServer(this.#names, options, deps);
     this.#workloads = new WorkloadDnsNameRegistrar(config.naming, {
       names: this.#names,
       inspect: (target) => inspectContainer(engineSockets, target),
@@ -176,11 +117,7 @@ export class NameService implements DnsNameOperations {
       ipv6Mapping: deps.hostDeps.ipv6Mapping,
       log,
     });
-    const { namesHost, hostsRoot, systemResolver } = options;
-    this.#splitDns =
-      systemResolver && new SplitDns({ bridge, domain: config.domain }, systemResolver, deps.env);
     this.#startedMs = clock.nowMs();
-    this.#hostsFile = hostsRoot === null ? null : new HostsFile(hostsRoot, deps.env.health);
     const others = {
       nickname: () => mesh.topology.self.nickname,
       addresses: () => this.#ownAddresses(),
@@ -189,6 +126,11 @@ export class NameService implements DnsNameOperations {
     this.#hosts = namesHost
       ? new HostDnsNameRegistrar(localPeer, { names: this.#names, log, ...others })
       : null;
+    this.hostResolver = new HostResolver(options, {
+      ...deps,
+      server: this.server,
+      hostNames: this.#hosts,
+    });
   }
 
   get vms(): VmDnsNameRegistrar {
@@ -204,42 +146,6 @@ export class NameService implements DnsNameOperations {
   }
 
   /**
-   * Starts answering DNS queries.
-   * @throws {WeaveError} If the server cannot start.
-   */
-  async serve(): Promise<void> {
-    await this.#server.start();
-    await this.#redirectClients(this.#server.status().addresses);
-    if (this.#splitDns === null) return;
-    const { scheduler } = this.#deps.env;
-    this.#stopSplitDnsTimer = scheduler.every(500, 'split DNS', () => this.#checkSplitDns());
-  }
-
-  #checkSplitDns(): void {
-    if (this.#server.status().addresses.length === 0) return;
-    const { host } = this.#options.config.listen;
-    const isOnLoopback = host === null || host === '0.0.0.0' || host === '::';
-    const server = isOnLoopback ? `127.0.0.1:${this.#server.port}` : this.#withPort(host);
-    void this.#splitDns?.check(server, this.#deps.lans.clusterDns()?.domains);
-  }
-
-  /** Redirects DNS queries to the server's port, if it differs from the port that clients use. */
-  async #redirectClients(addresses: readonly string[]): Promise<void> {
-    const { port, clientPort } = this.#options.config.listen;
-    if (port === clientPort) return;
-    const { host } = this.#deps;
-    const { log } = this.#deps.env;
-    try {
-      await host.setNameServer({ addresses, port: this.#server.port, clientPort });
-    } catch (error) {
-      log.error('failed to redirect DNS queries to the DNS server', {
-        code: errorCode(error),
-        error: errorText(error),
-      });
-    }
-  }
-
-  /**
    * Restores the stored names and joins DNS gossip. Call this after the bridge is set up and before
    * the mesh starts.
    */
@@ -247,7 +153,7 @@ export class NameService implements DnsNameOperations {
     const { mesh, workloads, workloadStore } = this.#deps;
     const { clock, scheduler } = this.#deps.env;
     const names = this.#names;
-    await this.#learnNetworks();
+    await this.server.reloadNetworks();
     this.#restore();
     await this.#nameWorkloads(false);
     workloadStore.keep('names', () => this.#storedNames());
@@ -258,16 +164,12 @@ export class NameService implements DnsNameOperations {
       const nowMs = clock.nowMs();
       if (names.nextTimeout().atMs <= nowMs) names.handleTimeout(nowMs);
     });
-    // This host has no DNS name if `--no-expose` is set. In that case, remove any /etc/hosts
-    // entries that the router added before it restarted.
-    if (this.#hosts === null) this.#hostsFile?.write([]);
-    else {
-      this.#stopHostsTimer = scheduler.every(500, 'host name registration', () =>
-        this.#checkHosts(),
-      );
-    }
+    this.#stopHostsTimer = scheduler.every(500, 'host name registration', () =>
+      this.#hosts?.check(),
+    );
+    this.hostResolver.start();
     workloads.subscribe({
-      handlePortsChanged: () => this.#learnNetworks(),
+      handlePortsChanged: () => this.server.reloadNetworks(),
       handleContainersListed: () => this.#nameWorkloads(true),
     });
   }
@@ -275,16 +177,6 @@ export class NameService implements DnsNameOperations {
   /** The hosts that have a DNS name on the overlay, including this one. */
   get hosts(): readonly HostDnsNameEntry[] {
     return this.#hosts?.list() ?? [];
-  }
-
-  /**
-   * Removes the overlay's names from /etc/hosts and from systemd-resolved. Call this when the
-   * router is stopping and will not restart, because the overlay then becomes unreachable.
-   */
-  withdrawFromHost(): void {
-    void this.#splitDns?.withdraw();
-    this.#stopHostsTimer();
-    this.#hostsFile?.write([]);
   }
 
   /**
@@ -310,115 +202,40 @@ export class NameService implements DnsNameOperations {
     return clock.nowMs() - this.#startedMs > PEER_SYNC_TIMEOUT_MS;
   }
 
-  #checkHosts(): void {
-    this.#hosts?.check();
-    if (this.#hostsFile === null) return;
-    const exposed = this.#deps.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
-    const hosts = this.hosts;
-    const isNamed = hosts.some(({ peer }) => peer === this.#options.localPeer);
-    // Do not rewrite /etc/hosts until this host has registered its own DNS name. Shortly after a
-    // restart, the list of hosts is still incomplete.
-    if (exposed.length > 0 && !isNamed) return;
-    const networks = exposed.map(formatCidr).join();
-    if (this.#hostsLines?.hosts !== hosts || this.#hostsLines.networks !== networks) {
-      const lines = hosts
-        .filter(({ address }) => exposed.some((network) => cidrContains(network, parseIp(address))))
-        .map(({ address, hostname }) => formatHostsLine(address, hostname));
-      this.#hostsLines = { hosts, networks, lines };
-    }
-    this.#hostsFile.write(this.#hostsLines.lines);
-  }
-
   async stop(): Promise<void> {
     this.#stopHostsTimer();
     this.#stopTableTimer();
-    this.#stopSplitDnsTimer();
-    await this.#splitDns?.settled();
-    await this.#server.close();
-    // Remove the redirect, so that another DNS server can use port 53.
-    await this.#redirectClients([]);
+    await this.hostResolver.stop();
+    await this.server.stop();
   }
 
   report(): DnsReportInput {
     const { domain, table, counters } = this.#names;
     return {
       domain,
-      ttlSeconds: this.#options.config.ttlSeconds,
-      address: this.#withPort(this.servedAddress() ?? '0.0.0.0'),
+      ...this.server.report(),
       entries: [...table.allVisible()],
       hiddenNames: this.#names
         .own()
         .filter(
-          (one) =>
-            one.containerId !== HOST_DNS_PSEUDO_CONTAINER_ID && table.guard?.allows(one) === false,
+          (entry) =>
+            entry.containerId !== HOST_DNS_PSEUDO_CONTAINER_ID &&
+            table.guard?.allows(entry) === false,
         )
         .map(({ hostname }) => hostname),
       tombstones: table.tombstoneCount,
       lastSeen: table.lastSeen,
       counters,
       clockSkewS: this.#names.clockSkewS(this.#deps.env.clock.nowMs()),
-      server: this.#server.status(),
     };
   }
 
-  /**
-   * Returns the DNS server address that workloads should use.
-   * @throws {RequestError} `dns-not-served` if the server is not listening on any address that
-   *   workloads can reach.
-   */
   address(): string {
-    const address = this.servedAddress();
-    if (address !== null) return address;
-    const text =
-      "the DNS server is not listening on any address that workloads can reach; run 'weave expose --closed' to give this host an overlay address";
-    throw new RequestError('dns-not-served', text, 503);
+    return this.server.address();
   }
 
-  /**
-   * Returns the DNS server address that workloads should use, preferring an address on a Docker
-   * bridge or the Weave bridge. Returns null if the server has no suitable address.
-   */
-  servedAddress(): string | null {
-    const { host } = this.#options.config.listen;
-    const { addresses } = this.#server.status();
-    if (host !== null && host !== '0.0.0.0' && host !== '::') return host;
-    const served = listHostInterfaceAddresses().filter(({ address }) =>
-      addresses.includes(address),
-    );
-    const { bridge, dockerBridges } = this.#options;
-    const bridgeAddresses = [...dockerBridges, 'docker0', bridge].flatMap((name) =>
-      served.filter(({ interfaceName, isIpv4 }) => isIpv4 && interfaceName === name),
-    );
-    const chosen = bridgeAddresses[0] ?? served.find(({ isInternal }) => !isInternal);
-    return chosen?.address ?? null;
-  }
-
-  /**
-   * Returns the resolv.conf settings for a workload, or null if it cannot reach the DNS server on
-   * port 53.
-   * @param gateway This host's address in the workload's subnet.
-   */
-  resolverForGateway(gateway: string): ResolverConfig | null {
-    const { host, clientPort } = this.#options.config.listen;
-    const address = host === null || host === '0.0.0.0' ? gateway : host;
-    const isServed = this.#server.status().addresses.includes(address);
-    return clientPort === 53 && isServed ? { address, search: this.domain } : null;
-  }
-
-  /**
-   * Returns the DNS server's address and port for use by local programs.
-   * @throws {RequestError} `dns-not-served` if there is no usable address.
-   */
   addressAndPort(): string {
-    const { port, clientPort } = this.#options.config.listen;
-    // If port 53 is redirected to the DNS server by NAT, return the server's real port on 127.0.0.1
-    // instead. That address works even if a firewall blocks port 53 or another DNS server uses it.
-    return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${this.#server.port}`;
-  }
-
-  #withPort(address: string): string {
-    const { clientPort } = this.#options.config.listen;
-    return `${address.includes(':') ? `[${address}]` : address}:${clientPort}`;
+    return this.server.addressAndPort();
   }
 
   list() {
@@ -464,7 +281,8 @@ export class NameService implements DnsNameOperations {
       .find(({ cidr }) => stripPrefixLength(cidr) === record.data);
     if (id === EXPOSED_HOST_OWNER_ID && exposed !== undefined) {
       const addresses = this.#withDerivedIpv6([exposed.cidr]).map(stripPrefixLength);
-      for (const one of addresses) this.#names.register(hostname, id, parseAddressRecord(one));
+      for (const address of addresses)
+        this.#names.register(hostname, id, parseAddressRecord(address));
     }
     if (checkAlive && (await this.#isDead(containerId))) {
       this.#names.remove({ containerId: id });
@@ -508,12 +326,7 @@ export class NameService implements DnsNameOperations {
     former: PreviousContainerNames | null = null,
   ): Promise<void> {
     await this.#workloads.attached(id, cidrs, names, former);
-    // Add this workload's subnets to the list of overlay subnets. Rebuilding the whole list on
-    // every attach would be too slow.
-    const fresh = networksOf(cidrs).filter(
-      (network) => !cidrListIncludesCidr(this.#networks, network),
-    );
-    this.#networks = [...this.#networks, ...fresh];
+    this.server.addNetworks(cidrs);
     await this.onNamed(id);
   }
 
@@ -526,7 +339,7 @@ export class NameService implements DnsNameOperations {
    * Registers the address `after` under every local DNS name that resolves to the address `before`.
    * This is used when a workload is given a new address.
    */
-  follow(before: string, after: string): void {
+  copyNames(before: string, after: string): void {
     const former = this.#withDerivedIpv6([before]).map(stripPrefixLength);
     const next = this.#withDerivedIpv6([after]).map(stripPrefixLength);
     for (const { hostname, containerId, data, isAutomatic } of this.#names.own()) {
@@ -546,8 +359,7 @@ export class NameService implements DnsNameOperations {
       const record = parseAddressRecord(stripPrefixLength(cidr));
       this.#names.remove({ containerId: EXPOSED_HOST_OWNER_ID, record });
     }
-    await this.#learnNetworks();
-    await this.#server.refresh();
+    await this.server.handleExposureChanged();
   }
 
   async #isDead(target: string): Promise<boolean> {
@@ -647,25 +459,4 @@ export class NameService implements DnsNameOperations {
       await this.#workloads.attached(id, assignedCidrs, spec?.names ?? []);
     }
   }
-
-  /**
-   * Refreshes the list of overlay subnets. Reverse DNS lookups for these subnets are never
-   * forwarded upstream.
-   */
-  async #learnNetworks(): Promise<void> {
-    const { host } = this.#deps;
-    const before = this.#networks;
-    const [workloads, bridge] = await Promise.all([host.attachments(), host.bridgeState()]);
-    const cidrs = [...bridge.cidrs, ...workloads.flatMap((workload) => workload.cidrs)];
-    const { range } = this.#options;
-    // Keep any subnets that were added during the `await` above. They belong to newly attached
-    // workloads, which may be missing from `workloads`.
-    const recent = this.#networks.filter((network) => !before.includes(network));
-    const shared = this.#deps.hostDeps.ipv6Mapping.withDerived(range === null ? [] : [range]);
-    this.#networks = [...shared, ...networksOf(cidrs), ...recent];
-  }
 }
-
-/** Returns the distinct subnets of the given addresses. */
-const networksOf = (cidrs: readonly string[]): Cidr[] =>
-  [...new Set(cidrs.map((cidr) => formatCidr(networkOf(parseCidr(cidr)))))].map(parseCidr);

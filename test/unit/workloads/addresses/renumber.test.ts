@@ -78,7 +78,7 @@ async function replace(given: Case) {
       getSpec: (id) =>
         id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, cidrsWithoutDns: ['10.32.0.5/12'] } : null,
     },
-    names: { follow: (before, after) => note(`follow ${before} ${after}`) },
+    names: { copyNames: (before, after) => note(`follow ${before} ${after}`) },
     cni: { discard: async (ident) => note(`discard ${ident}`) },
     ipv6Mapping: new Ipv4ToIpv6Mapping(parseIpv6('fd00::/96')),
     env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),

@@ -1,0 +1,220 @@
+/**
+ * Runs the DNS server from dns/ on this host, and reports the addresses at which workloads and
+ * local programs can reach it.
+ */
+
+import type { Env } from '../../core/env.js';
+import { errorCode, errorText, RequestError } from '../../core/errors.js';
+import { cidrListIncludesCidr } from '../../core/host-cidr.js';
+import type { ResolverConfig } from '../../core/io/netns-resolver.js';
+import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
+import { DnsServer } from '../../dns/io/dns-server.js';
+import { listHostInterfaceAddresses } from '../../dns/io/served-networks.js';
+import type { DnsNameRegistry } from '../../dns/names.js';
+import type { ClusterDns } from '../../host/cluster-services/service-directory.js';
+import type { HostNetwork } from '../../host/host-network.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
+import { createQueryDurationHistogram } from './metrics.js';
+import type { DnsConfig } from './options.js';
+import type { DnsReportInput } from './report.js';
+
+export interface NameServerOptions {
+  readonly config: DnsConfig;
+  readonly bridge: string;
+  /** The names of Docker's bridges (`--docker-bridge`). */
+  readonly dockerBridges: readonly string[];
+  /** The allocation range, or null if IPAM is disabled. */
+  readonly range: Cidr | null;
+}
+
+export interface NameServerDeps {
+  readonly env: Env;
+  readonly host: HostNetwork;
+  readonly hostDeps: Pick<HostDeps, 'ipv6Mapping'>;
+  /** Supplies the DNS settings of a Kubernetes cluster that this host has joined. */
+  readonly lans: { clusterDns(): ClusterDns | null };
+}
+
+export class NameServer {
+  readonly queryDurations = createQueryDurationHistogram();
+  readonly #options: NameServerOptions;
+  readonly #deps: NameServerDeps;
+  readonly #domain: string;
+  readonly #server: DnsServer;
+  /** The overlay's subnets. Reverse DNS lookups for them are never forwarded upstream. */
+  #networks: readonly Cidr[] = [];
+
+  constructor(names: DnsNameRegistry, options: NameServerOptions, deps: NameServerDeps) {
+    const { config, bridge, dockerBridges } = options;
+    const { clock, random, log } = deps.env;
+    this.#options = options;
+    this.#deps = deps;
+    this.#domain = names.domain;
+    const { listen, ttlSeconds, upstreamTimeoutMs, resolvConfPath, allowed } = config;
+    this.#server = new DnsServer(
+      {
+        domain: names.domain,
+        listen: { ...listen, bridges: [bridge, ...dockerBridges] },
+        ttlSeconds,
+        upstreamTimeoutMs,
+        resolvConfPath,
+        allowed,
+      },
+      {
+        table: names.table,
+        onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
+        overlayNetworks: () => this.#networks,
+        forwardZone: () => deps.lans.clusterDns(),
+        clock,
+        random,
+        log,
+        onAddresses: (addresses) => void this.#redirectClients(addresses),
+      },
+    );
+  }
+
+  /**
+   * Starts answering DNS queries.
+   * @throws {WeaveError} If the server cannot start.
+   */
+  async start(): Promise<void> {
+    await this.#server.start();
+    await this.#redirectClients(this.#server.status().addresses);
+  }
+
+  async stop(): Promise<void> {
+    await this.#server.close();
+    // Remove the redirect, so that another DNS server can use port 53.
+    await this.#redirectClients([]);
+  }
+
+  report(): Pick<DnsReportInput, 'ttlSeconds' | 'address' | 'server'> {
+    return {
+      ttlSeconds: this.#options.config.ttlSeconds,
+      address: this.#withPort(this.servedAddress() ?? '0.0.0.0'),
+      server: this.#server.status(),
+    };
+  }
+
+  /**
+   * Returns the DNS server address that workloads should use.
+   * @throws {RequestError} `dns-not-served` if the server is not listening on any address that
+   *   workloads can reach.
+   */
+  address(): string {
+    const address = this.servedAddress();
+    if (address !== null) return address;
+    const text =
+      "the DNS server is not listening on any address that workloads can reach; run 'weave expose --closed' to give this host an overlay address";
+    throw new RequestError('dns-not-served', text, 503);
+  }
+
+  /**
+   * Returns the DNS server address that workloads should use, preferring an address on a Docker
+   * bridge or the Weave bridge. Returns null if the server has no suitable address.
+   */
+  servedAddress(): string | null {
+    const { host } = this.#options.config.listen;
+    const { addresses } = this.#server.status();
+    if (isSpecificAddress(host)) return host;
+    const served = listHostInterfaceAddresses().filter(({ address }) =>
+      addresses.includes(address),
+    );
+    const { bridge, dockerBridges } = this.#options;
+    const bridgeAddresses = [...dockerBridges, 'docker0', bridge].flatMap((name) =>
+      served.filter(({ interfaceName, isIpv4 }) => isIpv4 && interfaceName === name),
+    );
+    const chosen = bridgeAddresses[0] ?? served.find(({ isInternal }) => !isInternal);
+    return chosen?.address ?? null;
+  }
+
+  /**
+   * Returns the resolv.conf settings for a workload, or null if it cannot reach the DNS server on
+   * port 53.
+   * @param gateway This host's address in the workload's subnet.
+   */
+  resolverForGateway(gateway: string): ResolverConfig | null {
+    const { host, clientPort } = this.#options.config.listen;
+    const address = host === null || host === '0.0.0.0' ? gateway : host;
+    const isServed = this.#server.status().addresses.includes(address);
+    return clientPort === 53 && isServed ? { address, search: this.#domain } : null;
+  }
+
+  /**
+   * Returns the DNS server's address and port for use by local programs.
+   * @throws {RequestError} `dns-not-served` if there is no usable address.
+   */
+  addressAndPort(): string {
+    const { port, clientPort } = this.#options.config.listen;
+    // If port 53 is redirected to the DNS server by NAT, return the server's real port on 127.0.0.1
+    // instead. That address works even if a firewall blocks port 53 or another DNS server uses it.
+    return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${this.#server.port}`;
+  }
+
+  /** Returns the address and port for the host's resolver, or null if the server is not listening. */
+  addressForHostResolver(): string | null {
+    if (this.#server.status().addresses.length === 0) return null;
+    const { host } = this.#options.config.listen;
+    return isSpecificAddress(host) ? this.#withPort(host) : `127.0.0.1:${this.#server.port}`;
+  }
+
+  /**
+   * Adds the subnets of a newly attached workload to the overlay's subnets. Calling
+   * `reloadNetworks` on every attach would be too slow.
+   */
+  addNetworks(cidrs: readonly string[]): void {
+    const fresh = networksOf(cidrs).filter(
+      (network) => !cidrListIncludesCidr(this.#networks, network),
+    );
+    this.#networks = [...this.#networks, ...fresh];
+  }
+
+  /** Rebuilds the list of overlay subnets from the bridge and its workloads. */
+  async reloadNetworks(): Promise<void> {
+    const { host } = this.#deps;
+    const before = this.#networks;
+    const [workloads, bridge] = await Promise.all([host.attachments(), host.bridgeState()]);
+    const cidrs = [...bridge.cidrs, ...workloads.flatMap((workload) => workload.cidrs)];
+    const { range } = this.#options;
+    // Keep any subnets that were added during the `await` above. They belong to newly attached
+    // workloads, which may be missing from `workloads`.
+    const recent = this.#networks.filter((network) => !before.includes(network));
+    const shared = this.#deps.hostDeps.ipv6Mapping.withDerived(range === null ? [] : [range]);
+    this.#networks = [...shared, ...networksOf(cidrs), ...recent];
+  }
+
+  /** Updates the subnets and listeners after the host's overlay addresses have changed. */
+  async handleExposureChanged(): Promise<void> {
+    await this.reloadNetworks();
+    await this.#server.refresh();
+  }
+
+  #withPort(address: string): string {
+    const { clientPort } = this.#options.config.listen;
+    return `${address.includes(':') ? `[${address}]` : address}:${clientPort}`;
+  }
+
+  /** Redirects DNS queries to the server's port, if it differs from the port that clients use. */
+  async #redirectClients(addresses: readonly string[]): Promise<void> {
+    const { port, clientPort } = this.#options.config.listen;
+    if (port === clientPort) return;
+    const { host } = this.#deps;
+    const { log } = this.#deps.env;
+    try {
+      await host.setNameServer({ addresses, port: this.#server.port, clientPort });
+    } catch (error) {
+      log.error('failed to redirect DNS queries to the DNS server', {
+        code: errorCode(error),
+        error: errorText(error),
+      });
+    }
+  }
+}
+
+/** Returns whether the configured listen address is a single address rather than a wildcard. */
+const isSpecificAddress = (host: string | null): host is string =>
+  host !== null && host !== '0.0.0.0' && host !== '::';
+
+/** Returns the distinct subnets of the given addresses. */
+const networksOf = (cidrs: readonly string[]): Cidr[] =>
+  [...new Set(cidrs.map((cidr) => formatCidr(networkOf(parseCidr(cidr)))))].map(parseCidr);
