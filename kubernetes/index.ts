@@ -7,7 +7,8 @@ import type { Env } from '../core/env.js';
 import type { Logger } from '../core/log.js';
 import type { KubernetesClient } from './client/client.js';
 import type { WatchedResource } from './client/resource-watcher.js';
-import type { KubernetesNode, NodeDeps } from './node/kubernetes-node.js';
+import type { KubernetesNode } from './node/kubernetes-node.js';
+import type { NodeDeps } from './node/node-components.js';
 import type { NodeConfig, RouterMembershipOperations } from './node/router-interface.js';
 import type { Environment } from './options.js';
 
@@ -23,7 +24,7 @@ export async function prepareKubernetes(
   deps: NodeDeps,
 ): Promise<KubernetesNode | null> {
   if (config.kubernetes === null) return null;
-  const { prepareNode } = await import('./node/kubernetes-node.js');
+  const { prepareNode } = await import('./node/prepare-node.js');
   return await prepareNode(config, config.kubernetes, deps);
 }
 

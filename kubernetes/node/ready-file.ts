@@ -15,6 +15,9 @@
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 
+/** Why the node is not ready while no router is running. */
+export const ROUTER_STARTING = 'the router is starting';
+
 /** The file that the readiness probe in the manifests reads. */
 const PATH = '/run/ready/weave';
 const READY = 'ok';

@@ -1,0 +1,42 @@
+/** Declares the components that the features of a Kubernetes node share. */
+
+import type { Env } from '../../core/env.js';
+import type { KubernetesClient } from '../client/client.js';
+import type { Environment, KubernetesConfig } from '../options.js';
+import type { SecondaryNetworkController } from '../second-network/second-network.js';
+import type { ClusterApi } from './cluster-api.js';
+import type { ClusterMembershipController } from './cluster-member.js';
+import type { NodeFileManager } from './host-files.js';
+import type { ReadinessFile } from './ready-file.js';
+import type { NodeConfig } from './router-interface.js';
+
+export interface NodeDeps {
+  readonly processEnv: Environment;
+  /**
+   * The process-wide services, such as the clock and the logger. The scheduler is not included,
+   * because the router creates it later and passes it to `KubernetesNode.start`.
+   */
+  readonly env: Omit<Env, 'scheduler'>;
+}
+
+/** The components and values that `prepareNode` creates for a `KubernetesNode`. */
+export interface NodeComponents extends NodeDeps {
+  readonly config: NodeConfig;
+  readonly kubernetes: KubernetesConfig;
+  readonly client: KubernetesClient;
+  readonly host: Promise<NodeFileManager>;
+  readonly api: ClusterApi;
+  readonly member: ClusterMembershipController;
+  readonly readyFile: ReadinessFile;
+  /**
+   * The controller that attaches pods when Weave Net runs as a secondary pod network. Null if Weave
+   * Net is the cluster's primary network.
+   */
+  readonly second: SecondaryNetworkController | null;
+  /**
+   * Additional environment variables for the router, with settings that were obtained from the
+   * cluster: the network password, the peers and the initial IPAM peer count. Don't log this
+   * object, because it contains the password.
+   */
+  readonly variables: Environment;
+}

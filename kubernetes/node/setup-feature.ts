@@ -1,0 +1,148 @@
+/**
+ * Sets up the node for pods during one run of the router, maintains that setup, and reports the
+ * pod's readiness. The steps themselves are in set-up.ts and maintenance.ts.
+ */
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../api/limits.js';
+import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
+import { WeaveError } from '../../core/errors.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
+import { createWarning } from '../../core/problem.js';
+import type { PodCniOperations } from '../second-network/connect-pods.js';
+import { NodeMaintenance } from './maintenance.js';
+import type { NodeComponents } from './node-components.js';
+import type { NodeRouterServices } from './router-interface.js';
+import { explainMissingQuorum, setUpNode, setUpSecondaryNetwork } from './set-up.js';
+
+const READY_INTERVAL_MS = 5_000;
+const MAINTENANCE_INTERVAL_MS = 30_000;
+
+export class SetupFeature {
+  readonly #components: NodeComponents;
+  readonly #router: NodeRouterServices;
+  /** Aborted when the router stops, to cancel the setup. */
+  readonly #abort = new AbortController();
+  readonly #sleep = (ms: number): Promise<void> =>
+    sleep(ms, undefined, { signal: this.#abort.signal });
+  #isSetUp = false;
+
+  constructor(components: NodeComponents, router: NodeRouterServices) {
+    this.#components = components;
+    this.#router = router;
+  }
+
+  start(pods: PodCniOperations, scheduler: Scheduler): void {
+    scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#updateReadiness());
+    this.#setUp(pods, scheduler).catch((error: unknown) => {
+      if (!this.#abort.signal.aborted) throw error;
+    });
+  }
+
+  stop(): void {
+    this.#abort.abort();
+    this.#components.second?.end();
+  }
+
+  /** Returns why the router is not ready, or null if it is. */
+  async notReadyReason(): Promise<string | null> {
+    const { ok, text } = await this.#router.reporter.health.ready();
+    return ok ? null : text;
+  }
+
+  async #updateReadiness(): Promise<void> {
+    const { readyFile } = this.#components;
+    const { health } = this.#router.reporter;
+    // Once setup is complete, ignore problems on other nodes when reporting readiness. Otherwise
+    // one broken node could make every Weave Net pod unready, and the DaemonSet controller would
+    // replace them all at the same time.
+    const { ok, text } = this.#isSetUp ? health.checkLocal() : await health.ready();
+    if (readyFile.isStandby || this.#abort.signal.aborted) return;
+    if (ok) readyFile.write(this.#isSetUp ? null : 'the node is being set up');
+    else readyFile.write(text);
+  }
+
+  async #setUp(pods: PodCniOperations, scheduler: Scheduler): Promise<void> {
+    const { second } = this.#components;
+    if (second === null) await this.#setUpPrimary(scheduler);
+    else {
+      await this.#setUpSecondary(scheduler);
+      second.begin(pods, this.#router.names, scheduler);
+    }
+    this.#isSetUp = true;
+    await this.#updateReadiness();
+  }
+
+  /** Sets up the node with Weave Net as a second network. */
+  async #setUpSecondary(scheduler: Scheduler): Promise<void> {
+    const { member, env } = this.#components;
+    const { health, log } = env;
+    await setUpSecondaryNetwork({ router: this, cluster: member, log, sleep: this.#sleep });
+    const host = await this.#components.host;
+    const install = async (): Promise<void> => {
+      const text = await host.installForMultus();
+      health.set('Multus', text === null ? null : createWarning('multus-disabled', 'pods', text));
+    };
+    scheduler.every(MAINTENANCE_INTERVAL_MS, 'CNI plugin for Multus', install, true);
+  }
+
+  /** Sets up the node with Weave Net as the cluster's primary network. */
+  async #setUpPrimary(scheduler: Scheduler): Promise<void> {
+    const router = this.#router;
+    const { signal } = this.#abort;
+    const notReadyReason = () => this.notReadyReason();
+    const { kubernetes, api, member, env } = this.#components;
+    const { log } = env;
+    const { nodeName } = kubernetes;
+    const host = await this.#components.host;
+    const networkAvailable = (address: string) => api.networkAvailable(nodeName, address);
+    const exposed = await setUpNode(kubernetes, {
+      router: {
+        notReadyReason,
+        expose: async (cidr) => {
+          const limit = AbortSignal.any([
+            signal,
+            AbortSignal.timeout(API_WRITE_REQUEST_TIMEOUT_MS),
+          ]);
+          const options = { masquerade: true, signal: limit };
+          return await router.attachments
+            .expose(cidr === null ? [] : [cidr], options)
+            .catch(async (error) => {
+              const reason = explainMissingQuorum((await router.reporter.report()).IPAM ?? null);
+              throw reason === null ? error : new WeaveError('too-few-nodes', reason);
+            });
+        },
+      },
+      host,
+      cluster: {
+        notListed: () => member.notListed(),
+        clash: () => member.clash(),
+        networkAvailable,
+      },
+      log,
+      sleep: this.#sleep,
+    });
+    const maintenance = new NodeMaintenance({
+      host,
+      router: {
+        notReadyReason,
+        workloadAddresses: async () => {
+          const attachments = await router.attachments.list();
+          return attachments.flatMap(({ target, cidrs }) =>
+            target === EXPOSE_PSEUDO_CONTAINER_ID ? [] : cidrs,
+          );
+        },
+        hide: async (cidr) => void (await router.attachments.hide([cidr])),
+      },
+      cluster: { node: () => member.ownNode(), networkAvailable },
+      exposed,
+      env,
+    });
+    for (const [name, check] of Object.entries(maintenance.checks)) {
+      scheduler.every(MAINTENANCE_INTERVAL_MS, name, check);
+      // Also run each check immediately, so that the bridge's addresses are saved to disk even if
+      // the router restarts before the first scheduled check.
+      await check().catch(() => {});
+    }
+  }
+}
