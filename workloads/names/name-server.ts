@@ -135,7 +135,7 @@ export class NameServer {
    */
   resolverForGateway(gateway: string): ResolverConfig | null {
     const { host, clientPort } = this.#options.config.listen;
-    const address = host === null || host === '0.0.0.0' ? gateway : host;
+    const address = isSpecificAddress(host) ? host : gateway;
     const isServed = this.#server.status().addresses.includes(address);
     return clientPort === 53 && isServed ? { address, search: this.#domain } : null;
   }

@@ -1,0 +1,28 @@
+/** Tests which address of the DNS server is given to workloads. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { DnsServer } from '../../../../dns/io/dns-server.js';
+import type { DnsNameRegistry } from '../../../../dns/names.js';
+import {
+  NameServer,
+  type NameServerDeps,
+  type NameServerOptions,
+} from '../../../../workloads/names/name-server.js';
+import { testEnv } from '../../../support/env.js';
+
+test('a workload uses its gateway as its DNS server unless the server listens on one address', (t) => {
+  t.mock.method(DnsServer.prototype, 'status', () => ({ addresses: ['10.2.0.1', '172.17.0.1'] }));
+  const resolverFor = (host: string | null): string | undefined => {
+    const listen = { host, port: 53, clientPort: 53 };
+    const config = { listen, resolvConfPath: null, allowed: [] };
+    const server = new NameServer(
+      { domain: 'weave.local.' } as DnsNameRegistry,
+      { config, bridge: 'weave', dockerBridges: [] } as unknown as NameServerOptions,
+      { env: testEnv() } as NameServerDeps,
+    );
+    return server.resolverForGateway('10.2.0.1')?.address;
+  };
+  for (const host of [null, '0.0.0.0', '::']) assert.equal(resolverFor(host), '10.2.0.1');
+  assert.equal(resolverFor('172.17.0.1'), '172.17.0.1');
+});
