@@ -10,6 +10,7 @@ import { WeaveError } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { createWarning } from '../../core/problem.js';
 import type { PodCniOperations } from '../second-network/connect-pods.js';
+import type { SecondaryNetworkController } from '../second-network/second-network.js';
 import { NodeMaintenance } from './maintenance.js';
 import type { NodeComponents } from './node-components.js';
 import type { NodeRouterServices } from './router-interface.js';
@@ -21,7 +22,10 @@ const MAINTENANCE_INTERVAL_MS = 30_000;
 export class SetupFeature {
   readonly #components: NodeComponents;
   readonly #router: NodeRouterServices;
-  /** Aborted when the router stops, to cancel the setup. */
+  /**
+   * Aborted when the router stops, to cancel the setup. A task that was scheduled after that would
+   * never be stopped.
+   */
   readonly #abort = new AbortController();
   readonly #sleep = (ms: number): Promise<void> =>
     sleep(ms, undefined, { signal: this.#abort.signal });
@@ -65,25 +69,28 @@ export class SetupFeature {
   async #setUp(pods: PodCniOperations, scheduler: Scheduler): Promise<void> {
     const { second } = this.#components;
     if (second === null) await this.#setUpPrimary(scheduler);
-    else {
-      await this.#setUpSecondary(scheduler);
-      second.begin(pods, this.#router.names, scheduler);
-    }
+    else await this.#setUpSecondary(second, pods, scheduler);
     this.#isSetUp = true;
     await this.#updateReadiness();
   }
 
   /** Sets up the node with Weave Net as a second network. */
-  async #setUpSecondary(scheduler: Scheduler): Promise<void> {
+  async #setUpSecondary(
+    second: SecondaryNetworkController,
+    pods: PodCniOperations,
+    scheduler: Scheduler,
+  ): Promise<void> {
     const { member, env } = this.#components;
     const { health, log } = env;
     await setUpSecondaryNetwork({ router: this, cluster: member, log, sleep: this.#sleep });
     const host = await this.#components.host;
+    this.#abort.signal.throwIfAborted();
     const install = async (): Promise<void> => {
       const text = await host.installForMultus();
       health.set('Multus', text === null ? null : createWarning('multus-disabled', 'pods', text));
     };
     scheduler.every(MAINTENANCE_INTERVAL_MS, 'CNI plugin for Multus', install, true);
+    second.begin(pods, this.#router.names, scheduler);
   }
 
   /** Sets up the node with Weave Net as the cluster's primary network. */
@@ -139,6 +146,7 @@ export class SetupFeature {
       env,
     });
     for (const [name, check] of Object.entries(maintenance.checks)) {
+      signal.throwIfAborted();
       scheduler.every(MAINTENANCE_INTERVAL_MS, name, check);
       // Also run each check immediately, so that the bridge's addresses are saved to disk even if
       // the router restarts before the first scheduled check.

@@ -1,0 +1,52 @@
+/** Tests that node setup ends with the router that started it. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as settle } from 'node:timers/promises';
+import type { Scheduler } from '../../../../core/io/scheduler.js';
+import type { NodeComponents } from '../../../../kubernetes/node/node-components.js';
+import type { NodeRouterServices } from '../../../../kubernetes/node/router-interface.js';
+import { SetupFeature } from '../../../../kubernetes/node/setup-feature.js';
+import type { PodCniOperations } from '../../../../kubernetes/second-network/connect-pods.js';
+import { testEnv } from '../../../support/env.js';
+
+/** Runs a setup that waits for the container runtime, and lists what it starts after that wait. */
+async function listLateTasks(isSecond: boolean, isStopped: boolean): Promise<string[]> {
+  const started: string[] = [];
+  const succeed = async () => null;
+  let resolveHost = (_host: object): void => {};
+  const components = {
+    host: new Promise((resolve) => {
+      resolveHost = resolve;
+    }),
+    second: isSecond ? { begin: () => started.push('attach pods'), end: () => {} } : null,
+    kubernetes: { nodeName: 'node1', exposeCidr: null },
+    member: { notListed: () => null, clash: () => null },
+    api: { networkAvailable: succeed },
+    readyFile: { write: (reason: string | null) => started.push(reason ?? 'ready') },
+    env: testEnv(),
+  };
+  const router = {
+    reporter: { health: { ready: async () => ({ ok: true }), checkLocal: () => ({ ok: true }) } },
+    attachments: { expose: async () => ['10.32.0.1/12'] },
+  };
+  const scheduler = { every: (_intervalMs: number, name: string) => started.push(name) };
+  const setup = new SetupFeature(
+    components as unknown as NodeComponents,
+    router as unknown as NodeRouterServices,
+  );
+  setup.start({} as PodCniOperations, scheduler as unknown as Scheduler);
+  await settle();
+  started.length = 0;
+  if (isStopped) setup.stop();
+  resolveHost({ installPlugin: succeed, writeConflist: succeed, overruled: succeed });
+  await settle();
+  return started;
+}
+
+for (const isSecond of [false, true]) {
+  test(`the setup of a ${isSecond ? 'second' : 'primary'} network starts nothing after the router has stopped`, async () => {
+    assert.equal((await listLateTasks(isSecond, false)).at(-1), 'ready');
+    assert.deepEqual(await listLateTasks(isSecond, true), []);
+  });
+}
