@@ -102,7 +102,8 @@ function parseArguments(args: string): ReadonlyMap<string, string> {
 /** Returns the IP and MAC addresses requested in `CNI_ARGS`, or undefined if there are none. */
 export function parseAddressesFromCniArgs(args: string): CniRequest['arguments'] {
   const values = parseArguments(args);
-  const [ip, mac] = [values.get('IP'), values.get('MAC')];
+  const ip = values.get('IP');
+  const mac = values.get('MAC');
   if (ip === undefined && mac === undefined) return undefined;
   return { ...(ip === undefined ? {} : { ip }), ...(mac === undefined ? {} : { mac }) };
 }

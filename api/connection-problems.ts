@@ -278,8 +278,9 @@ export function explainNetworkRejection(
   former?: FormerMember,
 ): Problem | null {
   if (connections.some(({ state }) => state === 'established')) return null;
-  const code = connections.find((one) => NETWORK_REJECTION_CODES.includes(one.code ?? ''))
-    ?.code as ConnectionError;
+  const code = connections.find((connection) =>
+    NETWORK_REJECTION_CODES.includes(connection.code ?? ''),
+  )?.code as ConnectionError;
   if (code === undefined) return null;
   const fix = former && code === 'name-held' ? replaceMember(former) : undefined;
   return notAMember(CONNECTION_ERRORS[code].message, fix);

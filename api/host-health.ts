@@ -102,7 +102,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
   const avoided = new Map(weaveNet?.AvoidedLinks?.map(({ Peer, Reason }) => [Peer, Reason]));
   const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
-    const connection = connections.to(name);
+    const connection = connections.findIndexByPeer(name);
     const address = () => (connection === null ? '' : connections.addressOf(connection));
     const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
     if (name === router.Name) return { ...host, ...ok('self') };
@@ -219,7 +219,8 @@ class Connections {
     // `WeaveNet.Connections` has the same order as `Router.Connections`.
     this.#extras = weaveNet?.Connections ?? [];
     this.#membership = getMembershipState(report);
-    this.#reachesLegacyPeer = weaveNet?.Members?.LegacyPeers?.some((one) => one.Reachable) ?? false;
+    this.#reachesLegacyPeer =
+      weaveNet?.Members?.LegacyPeers?.some((peer) => peer.Reachable) ?? false;
     for (const [index, { Peer }] of this.#extras.entries()) {
       if (Peer === null || Peer === undefined) continue;
       // Prefer the established connection. A peer may also have failed attempts at other addresses.
@@ -227,7 +228,7 @@ class Connections {
     }
   }
 
-  to(peer: string): number | null {
+  findIndexByPeer(peer: string): number | null {
     return this.#byPeer.get(peer) ?? null;
   }
 

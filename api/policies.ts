@@ -52,7 +52,7 @@ export const invalidPortError = (text: string): RequestError =>
  */
 export function parsePort(text: string): PortSpec {
   const [name = '', protocolName = 'tcp', ...more] = text.split('/');
-  const protocol = PROTOCOLS.find((one) => one === protocolName.toUpperCase());
+  const protocol = PROTOCOLS.find((known) => known === protocolName.toUpperCase());
   const number = /^\d+$/.test(name) ? Number(name) : null;
   const isPort = number === null ? /^[a-z0-9-]+$/i.test(name) : number > 0 && number < 65_536;
   if (protocol === undefined || more.length > 0 || !isPort) throw invalidPortError(text);

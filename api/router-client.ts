@@ -153,7 +153,7 @@ export class RouterClient {
       ...peerPairs(peers),
       ...(replace ? ([['replace', 'true']] as const) : []),
     ];
-    await this.#change({ method: 'POST', path: ApiPath.connect, form });
+    await this.#callWithWriteTimeout({ method: 'POST', path: ApiPath.connect, form });
   }
 
   /**
@@ -162,7 +162,11 @@ export class RouterClient {
    * empty string.
    */
   async forget(peers: readonly string[]): Promise<string> {
-    return await this.#change({ method: 'POST', path: ApiPath.forget, form: peerPairs(peers) });
+    return await this.#callWithWriteTimeout({
+      method: 'POST',
+      path: ApiPath.forget,
+      form: peerPairs(peers),
+    });
   }
 
   /** Returns the text of `weave status npc`. */
@@ -184,7 +188,7 @@ export class RouterClient {
       ...(options.force ? [['force', 'true'] as const] : []),
       ...(options.isDeleted === true ? [['deleted', 'true'] as const] : []),
     ];
-    return await this.#change({
+    return await this.#callWithWriteTimeout({
       method: 'DELETE',
       path: fillPathPlaceholders(ApiPath.peer, name),
       query,
@@ -193,7 +197,7 @@ export class RouterClient {
 
   /** Transfers this router's address ranges to another peer. */
   async leaveRing(): Promise<void> {
-    await this.#change({ method: 'DELETE', path: ApiPath.ownPeer });
+    await this.#callWithWriteTimeout({ method: 'DELETE', path: ApiPath.ownPeer });
   }
 
   /** Adds a DNS record. With `checkAlive`, the record is only added if its container is running. */
@@ -230,7 +234,7 @@ export class RouterClient {
    * files. The caller must then call `stop`, which deletes those files.
    */
   async reset(): Promise<string> {
-    return await this.#change({ method: 'POST', path: ApiPath.reset });
+    return await this.#callWithWriteTimeout({ method: 'POST', path: ApiPath.reset });
   }
 
   /** Asks the router to stop, without waiting for it to exit. */
@@ -251,7 +255,7 @@ export class RouterClient {
     return this.#call({ method: 'GET', path }, unknownRouteMessage);
   }
 
-  #change(request: ApiRequest, unknownRouteMessage?: string): Promise<string> {
+  #callWithWriteTimeout(request: ApiRequest, unknownRouteMessage?: string): Promise<string> {
     return this.#call({ timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS, ...request }, unknownRouteMessage);
   }
 

@@ -40,7 +40,9 @@ export function describeCommand(command: Command, parent = 'weave'): CommandDesc
       options.push({ option, meaning: describe }),
     option: (key: string, option: Options) => options.push(...describeOptions({ [key]: option })),
     command: (modules: Command | Command[]) =>
-      subcommands.push(...[modules].flat().map((one) => describeCommand(one, `${parent} ${name}`))),
+      subcommands.push(
+        ...[modules].flat().map((module) => describeCommand(module, `${parent} ${name}`)),
+      ),
   };
   const recorder = new Proxy({} as Argv<HandlerArgs>, {
     get:

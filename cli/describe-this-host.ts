@@ -29,7 +29,7 @@ export async function waitAndDescribeOverlayAddress({
     }
     const hosts = extras?.Hosts ?? [];
     const localHost = hosts.find(({ Peer }) => Peer === mesh.Name);
-    const other = hosts.find((one) => one !== localHost);
+    const other = hosts.find((entry) => entry !== localHost);
     const waitedMs = host.nowMs() - startedMs;
     const isAlone = (mesh.Connections ?? []).every(({ State }) => State !== 'established');
     const knowsOthers = other !== undefined || isAlone || waitedMs > OTHERS_TIMEOUT_MS;

@@ -45,7 +45,7 @@ export async function waitForFirstPeerConnection(
     }
     if (report !== null && isLate) {
       const problems = problemsOf(report).filter(
-        (one) => one.code === 'not-a-member' || areaOf(one) === HOST_AREA,
+        (problem) => problem.code === 'not-a-member' || areaOf(problem) === HOST_AREA,
       );
       const lines = problems.flatMap((problem) => formatProblemLines(problem));
       return lines.join('\n') || 'no other host has connected';

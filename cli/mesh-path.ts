@@ -67,7 +67,7 @@ export function findMeshRoute(
 /** Returns a peer's neighbours. A connection only counts if both ends report it as established. */
 function listNeighbours(name: string, peers: ReadonlyMap<string, PeerStatusReport>): string[] {
   const works = (from: string, to: string): boolean =>
-    peers.get(from)?.Connections?.some((one) => one.Name === to && one.Established) === true;
+    peers.get(from)?.Connections?.some((link) => link.Name === to && link.Established) === true;
   return (peers.get(name)?.Connections ?? [])
     .map(({ Name }) => Name)
     .filter((other) => works(name, other) && works(other, name))

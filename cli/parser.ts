@@ -134,7 +134,9 @@ export async function dispatchCommand(
   context: CommandContext,
 ): Promise<number> {
   const [name = '', ...rawArgs] = words;
-  const command = commands.find((one) => [commandName(one), one.aliases].flat().includes(name));
+  const command = commands.find((known) =>
+    [commandName(known), known.aliases].flat().includes(name),
+  );
   // Give yargs only the name of an unknown command, so that it cannot find a command further on.
   const escaped = command === undefined ? [name.replace(/^(?=-|$)/, ESCAPE)] : escapeWords(words);
   let exitCode: number = EXIT_CODES.ok;

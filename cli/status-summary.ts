@@ -78,8 +78,8 @@ function hostCells({ nickname, address, state, path }: HostStatusSummary): strin
 function problemLines({ problems, hosts }: NetworkOverview): string[] {
   const lines = problems
     .slice(0, MAX_PROBLEMS)
-    .flatMap((one) =>
-      formatProblemLines(one, one.host === 0 ? undefined : hosts[one.host]?.nickname),
+    .flatMap((problem) =>
+      formatProblemLines(problem, problem.host === 0 ? undefined : hosts[problem.host]?.nickname),
     );
   return problems.length > MAX_PROBLEMS
     ? [...lines, "… and more problems; run 'weave doctor'"]

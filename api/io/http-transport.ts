@@ -81,7 +81,7 @@ function send(
     });
     const timeoutMs = request.timeoutMs === undefined ? API_RESPONSE_TIMEOUT_MS : request.timeoutMs;
     let timer: NodeJS.Timeout | undefined;
-    const limit = (ms: number | null): void => {
+    const setDeadline = (ms: number | null): void => {
       clearTimeout(timer);
       timer = undefined;
       if (ms === null) return;
@@ -94,15 +94,15 @@ function send(
       }, ms);
       timer = thisTimer;
     };
-    limit(API_CONNECT_TIMEOUT_MS);
+    setDeadline(API_CONNECT_TIMEOUT_MS);
     sent.once('socket', (socket) => {
       socket.once('connect', () => {
         onConnect();
-        limit(timeoutMs);
+        setDeadline(timeoutMs);
       });
     });
     const fail = (error: Error): void => {
-      limit(null);
+      setDeadline(null);
       reject(error);
     };
     // Use `on` rather than `once`, because a non-HTTP server can cause several errors.
@@ -122,7 +122,7 @@ function send(
       });
       response.once('error', fail);
       response.once('end', () => {
-        limit(null);
+        setDeadline(null);
         const text = Buffer.concat(chunks).toString('utf8');
         resolve({ status: response.statusCode ?? 0, body: text });
       });

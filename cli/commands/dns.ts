@@ -104,7 +104,7 @@ async function resolveAddresses(
   if (addresses.length > 0 || container === null) return addresses;
   const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
   const found = findAttachments(attachments, container);
-  const cidrs = found.flatMap((one) => one.cidrs);
+  const cidrs = found.flatMap((attachment) => attachment.cidrs);
   if (cidrs.length === 0) {
     throw new CliCommandError(
       EXIT_CODES.failed,

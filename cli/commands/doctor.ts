@@ -51,9 +51,9 @@ function summarise(problems: readonly Problem[]): string | null {
   const parts = [
     ['fault', 'fault', 'faults'],
     ['unknown', 'check could not be run', 'checks could not be run'],
-  ].flatMap(([severity, one, several]) => {
+  ].flatMap(([severity, singular, plural]) => {
     const count = problems.filter((problem) => problem.severity === severity).length;
-    return count === 0 ? [] : [`${count} ${count === 1 ? one : several}`];
+    return count === 0 ? [] : [`${count} ${count === 1 ? singular : plural}`];
   });
   return parts.length === 0 ? null : `${parts.join(', ')}.`;
 }

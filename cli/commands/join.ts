@@ -265,7 +265,7 @@ async function redeemToken(
   // The remote router sends options for this host to use. Accept only the options on the allowlist,
   // so that a malicious router cannot weaken this host's security.
   const foreign = Object.keys(options).find(
-    (name) => !NETWORK_WIDE_OPTION_NAMES.some((one) => one === name),
+    (name) => !NETWORK_WIDE_OPTION_NAMES.some((shared) => shared === name),
   );
   if (foreign !== undefined) {
     throw new CliCommandError(

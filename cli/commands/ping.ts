@@ -166,15 +166,15 @@ class PingSession {
     const workloadMtu = host.inspector.bridge().mtu || DEFAULT_MTU;
     const sizes = new Set([
       ...SWEEP_BYTES,
-      ...[mtu, workloadMtu].filter((one) => one > 0 && one < MAX_PING_BYTES),
+      ...[mtu, workloadMtu].filter((bytes) => bytes > 0 && bytes < MAX_PING_BYTES),
     ]);
     if (!json) stdout(`${this.#describeLocation(peer)}\n`);
     const results = await Promise.all([...sizes].map((bytes) => this.#probeSize(neighbour, bytes)));
     const largest = await this.#findLargest(neighbour, results, mtu);
     if (largest !== null) results.push(largest);
     results.sort((a, b) => a.bytes - b.bytes);
-    for (const { bytes, answers } of json ? [] : results) {
-      stdout(`${String(bytes).padStart(6)} bytes: ${formatSweepResult(answers)}\n`);
+    for (const { bytes, answers } of results) {
+      if (!json) stdout(`${String(bytes).padStart(6)} bytes: ${formatSweepResult(answers)}\n`);
     }
     const isPodNetwork = this.#report.WeaveNet?.PodNetwork != null;
     const verdict = summariseSweep(results, mtu, workloadMtu, isPodNetwork);

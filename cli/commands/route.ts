@@ -130,7 +130,7 @@ async function changeAndListRoutes(
   }
   if (lines.length === 0) lines.push('No routes are advertised.');
   const results = checks.map(
-    (one) => `  ${one.severity === 'fault' ? 'FAULT: ' : ''}${formatProblem(one)}`,
+    (check) => `  ${check.severity === 'fault' ? 'FAULT: ' : ''}${formatProblem(check)}`,
   );
   const checked = results.length === 0 ? [] : ['On this host:', ...results];
   printResult(context, joinLines([...lines, ...checked]), { routes, exitNodes, checks });
@@ -165,7 +165,9 @@ function describeRoute(info: AdvertisedRouteInfo): string {
 function describeReturnRoutes({ network, gateways, returnRoutes }: AdvertisedRouteInfo): string[] {
   const [first, ...standby] = returnRoutes;
   if (first === undefined) return [];
-  const masquerading = gateways.filter((host) => !returnRoutes.some((one) => one.gateway === host));
+  const masquerading = gateways.filter(
+    (host) => !returnRoutes.some((route) => route.gateway === host),
+  );
   return [
     `${first.gateway} keeps source addresses. If ${network} has no route to the overlay yet, ${formatReturnRouteAdvice(first)}.`,
     ...standby.map(
@@ -181,7 +183,7 @@ function describeReturnRoutes({ network, gateways, returnRoutes }: AdvertisedRou
 
 const routeLines = (info: AdvertisedRouteInfo): string[] => [
   describeRoute(info),
-  ...info.approvals.map((one) => `  ${describeApproval(info.network, one)}`),
+  ...info.approvals.map((approval) => `  ${describeApproval(info.network, approval)}`),
   ...describeReturnRoutes(info).map((text) => `  ${text}`),
   ...info.otherSites.map(
     (host) =>

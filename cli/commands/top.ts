@@ -68,7 +68,8 @@ export const top = defineCommand({
       if (json) stdout(`${JSON.stringify(view)}\n`);
       else if (isLive) redraw(render(now, view, rows));
       else stdout(render(now, view, Number.POSITIVE_INFINITY));
-      [before, beforeMs] = [now, nowMs];
+      before = now;
+      beforeMs = nowMs;
     }
   },
 });

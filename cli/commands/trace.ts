@@ -197,14 +197,15 @@ async function explainPolicies(
   report: RouterStatusReport,
   { router }: CommandContext,
 ): Promise<Policies> {
-  const [from, to] = [source, destination].map(({ address, peer }) => address ?? peer ?? '');
+  const from = source.address ?? source.peer ?? '';
+  const to = destination.address ?? destination.peer ?? '';
   const hasRules = report.WeaveNet?.Rules !== undefined;
   const isBetweenHosts = source.address === null && destination.address === null;
   try {
     if (hasRules && (isBetweenHosts || report.WeaveNet?.PodNetwork == null)) {
       const byRules = await router.call(AllowRuleEndpoints.explain, {
-        from: from ?? '',
-        to: to ?? '',
+        from,
+        to,
         port: port || `${DEFAULT_PORT}`,
       });
       return byRules ?? notChecked('DNS is disabled on this host, and access rules need it');

@@ -79,7 +79,9 @@ function explainMissingRouter(sources: DoctorDataSources, isConfigInvalid: boole
  * host.
  */
 function checkLeftovers(sources: DoctorDataSources): Problem[] {
-  const kinds = [...new Set(sources.leftovers().map((one) => one.replace(/:.*/s, '')))].join(', ');
+  const kinds = [
+    ...new Set(sources.leftovers().map((leftover) => leftover.replace(/:.*/s, ''))),
+  ].join(', ');
   // Report leftovers as harmless. Do not advise the user to run `weave reset`, because that command
   // removes the network interface of every workload.
   return kinds === ''
@@ -173,7 +175,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
   async names(sources, { DNS: dns }) {
     if (dns == null) return [];
     try {
-      await sources.askName(`doctor.${dns.Domain}`);
+      await sources.queryDns(`doctor.${dns.Domain}`);
       return [createPassedCheck('names', `the DNS server at ${dns.Address} responds`)];
     } catch (error) {
       if (!(error instanceof CliCommandError)) throw error;

@@ -94,7 +94,7 @@ export function buildFirewallProbes(inputs: FirewallProbeInputs): FirewallProbe[
     // A host that has peers may connect to them without accepting connections itself.
     ...(isAwaitingFirstPeer(report) ? buildJoinProbes(report.Router.Port, underlayCidr) : []),
     ...underlayProbes(report),
-    ...FAMILIES.flatMap((one) => overlayProbes(inputs, one)),
+    ...FAMILIES.flatMap((family) => overlayProbes(inputs, family)),
   ];
 }
 

@@ -37,7 +37,7 @@ export function describeRules(report: RouterStatusReport): Problem[] {
       )
       .slice(0, MAX_SHOWN)
       .map(({ Rule, Reason }) => `the rule ${Rule} allows nothing, because ${Reason}`),
-    ...denied.slice(0, MAX_SHOWN).map((one) => `denied ${formatDeniedTraffic(one)}`),
+    ...denied.slice(0, MAX_SHOWN).map((traffic) => `denied ${formatDeniedTraffic(traffic)}`),
   ];
   return [...unchecked, ...notes.map((text) => createPassedCheck('rules', text))];
 }
@@ -55,7 +55,8 @@ export async function checkRuleTargets(
   const results = await sources.probeRuleTargets();
   const withOutcome = (wanted: RuleTargetProbeResult['outcome']) =>
     results.filter(({ outcome }) => outcome === wanted);
-  const [accepted, unknown] = [withOutcome('accepted'), withOutcome('unknown')];
+  const accepted = withOutcome('accepted');
+  const unknown = withOutcome('unknown');
   if (results.length > 0 && accepted.length + unknown.length === 0) {
     const text = `the kernel correctly drops unauthorised test packets sent to ${listTargets(results)}`;
     return [createPassedCheck('rules', text)];

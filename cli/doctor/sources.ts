@@ -39,7 +39,7 @@ export function createDoctorDataSources({ host, router, note }: CommandContext) 
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
     probeRuleTargets: async () => (await router.call(AllowRuleEndpoints.probe, {})).results,
     /** Queries the router's DNS server, and throws a `CliCommandError` if it does not respond. */
-    askName: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
+    queryDns: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
     /** Resolves a hostname to an IPv4 address, or null if that fails. */
     resolve: (name: string) => host.resolve(name),
     probePeer: (peer: string) => host.probePeer(peer),

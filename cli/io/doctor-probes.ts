@@ -86,7 +86,7 @@ export const hostInspector: Omit<HostInspector, 'configErrors'> = {
     const path = [
       'net/ipv4/ip_forward',
       ...[BRIDGE, uplink].map((device) => `net/ipv4/conf/${device}/forwarding`),
-    ].find((one) => readIfExists(`/proc/sys/${one}`) === '0');
+    ].find((sysctl) => readIfExists(`/proc/sys/${sysctl}`) === '0');
     // In the name of a sysctl, a slash stands for the dot in an interface name such as eth0.100.
     return path?.replace(/[./]/g, (separator) => (separator === '/' ? '.' : '/')) ?? null;
   },

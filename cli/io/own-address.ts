@@ -28,8 +28,12 @@ export function detectUnderlayAddress(): Ip | null {
       return '';
     }
   };
-  const [route, ipv6_route, if_inet6] = [read('route'), read('ipv6_route'), read('if_inet6')];
-  return chooseUnderlayAddress(networkInterfaces(), { route, ipv6_route, if_inet6 });
+  const tables = {
+    route: read('route'),
+    ipv6_route: read('ipv6_route'),
+    if_inet6: read('if_inet6'),
+  };
+  return chooseUnderlayAddress(networkInterfaces(), tables);
 }
 
 /** Returns the result of `detectUnderlayAddress` with its prefix length. */

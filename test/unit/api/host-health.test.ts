@@ -34,10 +34,10 @@ interface Neighbour {
 function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
   const base = emptyReport();
   const [self] = base.Router.Peers ?? [];
-  const all = neighbours.map((one, index) => ({
-    ...one,
+  const all = neighbours.map((neighbour, index) => ({
+    ...neighbour,
     name: `82:00:00:00:01:0${index}`,
-    address: one.address ?? `192.0.2.${index + 1}:6783`,
+    address: neighbour.address ?? `192.0.2.${index + 1}:6783`,
   }));
   const listed = all.filter(({ state }) => state !== undefined);
   return {
@@ -62,15 +62,15 @@ function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
       })),
     },
     WeaveNet: {
-      Connections: listed.map((one) => ({
-        Address: one.address,
-        ErrorCode: one.code ?? null,
+      Connections: listed.map((neighbour) => ({
+        Address: neighbour.address,
+        ErrorCode: neighbour.code ?? null,
         OverlayReason: null,
-        Peer: one.isUnknown ? null : one.name,
+        Peer: neighbour.isUnknown ? null : neighbour.name,
         RoundTrip: {
-          Milliseconds: one.milliseconds ?? 0.3,
-          LossPercent: one.lossPercent ?? 0,
-          Probes: one.probes ?? 30,
+          Milliseconds: neighbour.milliseconds ?? 0.3,
+          LossPercent: neighbour.lossPercent ?? 0,
+          Probes: neighbour.probes ?? 30,
         },
       })),
       Ipam: {

@@ -30,7 +30,8 @@ async function listen(t: TestContext, path: string, handle: RequestListener): Pr
 }
 
 test('the API client skips endpoints that refuse connections and lists them in the error if all fail', async (t) => {
-  const [none, other] = [join(tempDirectory(t), 'none'), join(tempDirectory(t), 'socket')];
+  const none = join(tempDirectory(t), 'none');
+  const other = join(tempDirectory(t), 'socket');
   await assert.rejects(createHttpTransport([unix(none)]).send({ method: 'GET', path: '/' }), {
     code: 'router-unreachable',
     reason: 'refused',
@@ -69,7 +70,8 @@ test('the API client does not trust an unprivileged process listening on the def
 });
 
 test('the API client does not retry a request on another endpoint after a router has received it', async (t) => {
-  const [first, second] = [join(tempDirectory(t), 'first'), join(tempDirectory(t), 'second')];
+  const first = join(tempDirectory(t), 'first');
+  const second = join(tempDirectory(t), 'second');
   let seconds = 0;
   await listen(t, first, (request) => request.socket.destroy());
   await listen(t, second, (_request, response) => {

@@ -31,7 +31,8 @@ async function network(t: TestContext, ...refusals: JoinRejectionCode[]) {
   const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const identity = { name: 1 as PeerName, hostKey: hostKeyOf(1 as PeerName) };
-  const [id, secret] = [systemRandom.bytes(8), systemRandom.bytes(16)];
+  const id = systemRandom.bytes(8);
+  const secret = systemRandom.bytes(16);
   const requests: JoiningHost[] = [];
   const admit = (_id: Uint8Array, host: JoiningHost) => {
     requests.push(host);

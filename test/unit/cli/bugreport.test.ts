@@ -52,10 +52,12 @@ function hostFullOfSecrets() {
   const output = (command: string): string => {
     if (command.startsWith('journalctl')) return log;
     if (command.startsWith('nft')) {
-      return comments.map((one) => `iifname "lo" drop comment ${one}`).join('\n');
+      return comments.map((comment) => `iifname "lo" drop comment ${comment}`).join('\n');
     }
     if (!command.includes('link')) return 'of the kernel\n';
-    return SECRETS.map((one) => `1: eth0: mtu 1500\n    alias ${one.split('\n')[0]}`).join('\n');
+    return SECRETS.map((secret) => `1: eth0: mtu 1500\n    alias ${secret.split('\n')[0]}`).join(
+      '\n',
+    );
   };
   return { read: (path: string) => files[path] ?? 'of the kernel\n', output };
 }

@@ -36,7 +36,7 @@ const HEALTHY: DoctorDataSources = {
   exposures: async () => [],
   probeFirewall: async () => [],
   probeRuleTargets: async () => [],
-  askName: async () => [],
+  queryDns: async () => [],
   resolve: async () => null,
   probePeer: async () => null,
   leftovers: () => [],
@@ -203,7 +203,10 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
     /another program is using port 6783 -> find the process with 'ss -lntup/,
   );
   const silent = new CliCommandError(7, 'no answer from the DNS server');
-  assert.match((await problemIn({ askName: () => Promise.reject(silent) })).message, /: no answer/);
+  assert.match(
+    (await problemIn({ queryDns: () => Promise.reject(silent) })).message,
+    /: no answer/,
+  );
 });
 
 test('weave doctor explains how to enable IP forwarding, but does not report disabled forwarding as a fault', async () => {

@@ -108,7 +108,8 @@ test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive f
 });
 
 test('weave doctor suggests a fix in the syntax of whichever firewall is blocking the traffic', () => {
-  const [input, output] = [policyOf('ip filter INPUT'), policyOf('ip filter OUTPUT')];
+  const input = policyOf('ip filter INPUT');
+  const output = policyOf('ip filter OUTPUT');
   assert.equal(fixFor(3, input), 'iptables -I INPUT -p udp --dport 6783 -j ACCEPT');
   assert.equal(fixFor(3, input, true), 'ufw allow 6783/udp');
   assert.equal(fixFor(2, output, true), 'ufw allow out 7000/udp');

@@ -128,7 +128,7 @@ test('every command rejects unusable argument values without side effects', asyn
   const expected = COMMANDS.map((command) => describeCommand(command)).flatMap((command) =>
     argumentsOf(command).map((argument) => `${command.name} ${argument}`),
   );
-  for (const name of expected.filter((one) => IMPOSSIBLE[one] === undefined)) {
+  for (const name of expected.filter((key) => IMPOSSIBLE[key] === undefined)) {
     problems.push(`${name}: no impossible values in this test`);
   }
   for (const [name, wrong] of Object.entries(IMPOSSIBLE)) {

@@ -249,7 +249,8 @@ test('weave ping and weave trace refuse an Internet address instead of reporting
 
 test("all commands accept a workload's name, ID, DNS name or address", async (t) => {
   const { control, weave, startRouter } = await mesh(t, false);
-  const [pod, container] = ['ab'.repeat(32), 'cd'.repeat(32)];
+  const pod = 'ab'.repeat(32);
+  const container = 'cd'.repeat(32);
   const mac = '02:00:00:00:00:01';
   control.attachments.attached = [
     { target: 'blue', container: null, mac, cidrs: ['10.32.0.1/12'] },

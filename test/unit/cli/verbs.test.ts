@@ -178,7 +178,8 @@ test('weave attach and weave detach print addresses, and weave ps lists the atta
   assert.deepEqual((await weave(['ps', 'shop', 'aaaa'])).stdout.match(/10\.32\.5\.1/g)?.length, 2);
   assert.deepEqual(await weave(['detach', '10.2.1.7/24', '1234']), ok('10.2.1.7\n'));
   const container = { id, name: 'shop' };
-  const [mac, second] = ['1e:d2:e0:e3:0c:b6', '1e:d2:e0:e3:0c:b7'];
+  const mac = '1e:d2:e0:e3:0c:b6';
+  const second = '1e:d2:e0:e3:0c:b7';
   control.attachments.attached = [
     { target: id, container, mac, cidrs: ['10.2.1.8/24'] },
     { target: '/proc/7/ns/net', container, mac: second, cidrs: ['10.3.1.8/24'] },
@@ -306,7 +307,7 @@ test('weave expose adds host addresses and weave hide removes them', async (t) =
   const plain = await weave(['expose', '10.4.1.1/24', '--without-masquerade']);
   assert.equal(plain.code, 0);
   assert.deepEqual(
-    [...control.attachments.exposed.values()].map((one) => one.masquerade),
+    [...control.attachments.exposed.values()].map((exposure) => exposure.masquerade),
     [true, true, false],
   );
   assert.deepEqual(await weave(['hide', '10.2.1.1/24']), ok('10.2.1.1\n'));
@@ -379,9 +380,9 @@ test('help is available as JSON', async (t) => {
   const { weave } = await fixture(t, false);
   const groups = JSON.parse((await weave(['help', '--output=json'])).stdout);
   assert.equal(groups[0].title, 'Router');
-  const one = JSON.parse((await weave(['--output=json', 'ping', '--help'])).stdout);
-  assert.deepEqual([one.name, one.usage[0].slice(0, 11)], ['ping', 'weave ping ']);
-  assert.ok(one.options.length > 1 && one.options[0].meaning !== '');
+  const command = JSON.parse((await weave(['--output=json', 'ping', '--help'])).stdout);
+  assert.deepEqual([command.name, command.usage[0].slice(0, 11)], ['ping', 'weave ping ']);
+  assert.ok(command.options.length > 1 && command.options[0].meaning !== '');
 });
 
 test('removed and unsupported commands fail with an explanation', async (t) => {
