@@ -301,11 +301,13 @@ const PENDING_REASON_CODES: ReadonlySet<string | null> = new Set<ConnectionError
  *   a Weave Net 2 router.
  */
 export function explainConnectionFault(
-  { Address, State, Info, Outbound }: ConnectionStatusReport,
+  connection: ConnectionStatusReport,
   extra: ExtendedStatusReport['Connections'][number] | undefined,
   subject: string,
   membership: MembershipState,
+  localPort: number,
 ): Problem {
+  const { Address, State, Info, Outbound } = connection;
   const error = extra?.ErrorCode ?? null;
   const code =
     State === 'pending' && !PENDING_REASON_CODES.has(error)
@@ -316,7 +318,7 @@ export function explainConnectionFault(
   // Keep an unresolvable target exactly as the user typed it, so that `weave forget` matches it.
   const host =
     code === 'unresolvable' || code === 'lookup-failed' ? Address : parseTargetHost(Address);
-  const port = (Outbound && parseEndpoint(Address)?.port) || DEFAULT_MESH_PORT;
+  const port = getPeerUdpPort(connection, localPort);
   // If no router has ever responded at this address, the address may just be an outdated entry in
   // the user's peer list. In that case, also suggest `weave forget`.
   const isUnknown = Outbound && extra?.Peer === null && /^tcp-/.test(code);

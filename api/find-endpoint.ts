@@ -58,6 +58,7 @@ export function workloadDisplayName(item: WorkloadAttachmentInfo): string {
  * Returns all attachments of a workload. A container on several networks has one attachment per
  * interface. A sidecar has the attachments of the container whose network namespace it shares.
  * @param nameOrId The attach target, a container or pod name, or a container ID prefix.
+ * @throws {RequestError} `endpoint-unknown` if the prefix is ambiguous.
  */
 export function findAttachments(
   attachments: readonly WorkloadAttachmentInfo[],
@@ -68,14 +69,15 @@ export function findAttachments(
   const named = attachments.find(
     (item) => item.target === nameOrId || containersOf(item).some(({ name }) => name === nameOrId),
   );
-  const found =
-    named ??
-    attachments.find(
-      (item) =>
-        ID_PREFIX.test(nameOrId) && containersOf(item).some(({ id }) => id.startsWith(nameOrId)),
-    );
-  if (found === undefined) return [];
-  return attachments.filter((item) => workloadDisplayName(item) === workloadDisplayName(found));
+  const hasIdPrefix = (item: WorkloadAttachmentInfo): boolean =>
+    ID_PREFIX.test(nameOrId) && containersOf(item).some(({ id }) => id.startsWith(nameOrId));
+  const matches = named === undefined ? attachments.filter(hasIdPrefix) : [named];
+  const displayNames = new Set(matches.map(workloadDisplayName));
+  if (displayNames.size > 1) {
+    const text = `several containers have an ID that starts with ${nameOrId}; use a longer prefix`;
+    throw new RequestError('endpoint-unknown', text);
+  }
+  return attachments.filter((item) => displayNames.has(workloadDisplayName(item)));
 }
 
 /** The data that `findEndpoint` searches to resolve the name of a host or workload. */
@@ -131,7 +133,7 @@ function findHost(nameOrId: string, report: RouterStatusReport): ResolvedEndpoin
     );
   }
   const connectionAtAddress = extras?.Connections.find(
-    ({ Address }) => parseTargetHost(Address) === parseTargetHost(nameOrId),
+    ({ Address, Peer }) => Peer !== null && parseTargetHost(Address) === parseTargetHost(nameOrId),
   );
   const peer = named[0]?.Name ?? connectionAtAddress?.Peer ?? null;
   return peer === null ? null : { label: formatHostLabel(peer, report), address: null, peer };

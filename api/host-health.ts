@@ -262,10 +262,12 @@ class Connections {
       return assessEstablished(subject, connection, extra, this.#hasPassword);
     if (connection.State === 'stopped') {
       // An inbound connection attempt from the host, even a failed one, shows that its router is
-      // running again.
+      // running again. An attempt by another host behind the same NAT does not.
       const inboundIndex = this.#connections.findIndex(
-        ({ Outbound, Address }) =>
-          !Outbound && parseTargetHost(Address) === parseTargetHost(connection.Address),
+        ({ Outbound, Address }, other) =>
+          !Outbound &&
+          [null, extra?.Peer].includes(this.#extras[other]?.Peer ?? null) &&
+          parseTargetHost(Address) === parseTargetHost(connection.Address),
       );
       return inboundIndex < 0 ? ok('stopped') : this.assess(inboundIndex, subject);
     }
@@ -275,7 +277,13 @@ class Connections {
         problem: createWarning('connecting', subject, 'not connected yet'),
       };
     }
-    const problem = explainConnectionFault(connection, extra, subject, this.#membership);
+    const problem = explainConnectionFault(
+      connection,
+      extra,
+      subject,
+      this.#membership,
+      this.#port,
+    );
     const isStopped = extra?.ErrorCode === 'tcp-econnrefused';
     return { state: isStopped ? 'stopped' : 'unreachable', problem };
   }

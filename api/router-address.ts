@@ -2,6 +2,7 @@
  * Determines the address at which clients contact the router.
  * Source: docs/reference/cli.md 7 (WEAVE_HTTP_ADDR).
  */
+import { RequestError } from '../core/errors.js';
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './defaults.js';
 
 export type ApiAddress =
@@ -21,6 +22,8 @@ export type ApiAddress =
 export function parseApiAddress(text: string): ApiAddress {
   if (text.startsWith('/')) return { kind: 'unix', path: text };
   const [, host = '', port = ''] = /^(.*?)(?::(\d+))?$/.exec(text) ?? [];
+  if (Number(port) > 65_535)
+    throw new RequestError('port-invalid', `${text}: the port must be at most 65535`);
   const [defaultHost = '', defaultPort = ''] = DEFAULT_HTTP_ADDRESS.split(':');
   const name = host.replace(/^\[(.*)\]$/, '$1');
   return {

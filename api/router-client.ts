@@ -92,10 +92,7 @@ export class RouterClient {
       // A router that is still starting returns an error whose body is the status text.
       if (error instanceof ApiResponseError) return isStatus(error.message);
       if (!(error instanceof RouterUnreachableError)) throw error;
-      // A timeout on the Unix socket means that the router is running but slow. A timeout on the
-      // TCP port is inconclusive, because any program could be listening there.
-      const isSocket = error.endpoints.some((endpoint) => endpoint.startsWith('/'));
-      return error.reason === 'denied' || (error.reason === 'timeout' && isSocket);
+      return error.isRouterPresent;
     }
   }
 

@@ -65,6 +65,14 @@ export class RouterUnreachableError extends WeaveError {
     this.reason = reason;
     this.endpoints = endpoints;
   }
+
+  /** Whether the failure shows that a router is running, although it did not respond. */
+  get isRouterPresent(): boolean {
+    // A timeout on the Unix socket means that the router is running but slow. A timeout on the TCP
+    // port is inconclusive, because any program could be listening there.
+    const isSocket = this.endpoints.some((endpoint) => endpoint.startsWith('/'));
+    return this.reason === 'denied' || (this.reason === 'timeout' && isSocket);
+  }
 }
 
 const REFUSED: ReadonlySet<string> = new Set([

@@ -11,7 +11,7 @@ import {
   readFileSync,
   renameSync,
   rmSync,
-  writeSync,
+  writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
 import { errorCode } from '../../core/errors.js';
@@ -47,7 +47,7 @@ function store(spoolDir: string, key: string, request: unknown): void {
   const tempPath = `${path}.${process.pid}`;
   const file = openSync(tempPath, 'w', 0o600);
   try {
-    writeSync(file, JSON.stringify(request));
+    writeFileSync(file, JSON.stringify(request));
     fsyncIfSupported(file);
   } finally {
     closeSync(file);

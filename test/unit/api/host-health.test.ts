@@ -5,6 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { findEndpoint } from '../../../api/find-endpoint.js';
 import {
   assessHostHealth,
   type HostHealth,
@@ -304,4 +305,37 @@ test("a worker's failed connection to Weave Net 2 is a fault only if no admin re
   assert.deepEqual(faultsOf(false), [
     "run 'weave connect 192.0.2.1' on an admin, and keep that admin running",
   ]);
+});
+
+test("the advice for an inbound connection without UDP names this network's port", () => {
+  const report = reportOf([
+    { nickname: 'two', state: 'pending', outbound: false, address: '192.0.2.7:40000' },
+  ]);
+  const [, host] = assessHostHealth({ ...report, Router: { ...report.Router, Port: 7000 } });
+  assert.match(host?.problem?.fix?.text ?? '', /ufw allow 7000\/udp/);
+});
+
+test('a stopped host is not confused with another host behind the same address', () => {
+  const [, stopped] = assessHostHealth(
+    reportOf([
+      {
+        nickname: 'a',
+        state: 'stopped',
+        code: 'peer-stopped',
+        absent: 5,
+        address: '192.0.2.7:6783',
+      },
+      { nickname: 'b', ...established, outbound: false, address: '192.0.2.7:40000' },
+    ]),
+  );
+  assert.deepEqual([stopped?.state, stopped?.problem], ['stopped', null]);
+});
+
+test('a host is found by its address although an earlier attempt from there has failed', () => {
+  const report = reportOf([
+    { nickname: '', ...refused, isUnknown: true, address: '192.0.2.7:7000' },
+    { nickname: 'two', ...established, address: '192.0.2.7:6783' },
+  ]);
+  const found = findEndpoint('192.0.2.7', { report, attachments: [], podAddresses: () => [] });
+  assert.equal(found.label, 'two');
 });

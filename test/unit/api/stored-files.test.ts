@@ -1,9 +1,11 @@
 /** Tests how `weave reset` finds and removes a router's state files. */
 import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
 import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { listSpooledRequests } from '../../../api/io/cni-spool.js';
 import { listStateFiles, removeStateFiles } from '../../../api/io/stored-files.js';
 
 test('the list of state files includes their backups but not the lock file', (t) => {
@@ -27,4 +29,19 @@ test('removing the state files also deletes key copies left behind by an interru
   writeFileSync(join(folder, 'weavedry-run', 'host-key'), '');
   assert.deepEqual(removeStateFiles(join(folder, 'weave')), []);
   assert.deepEqual(readdirSync(folder), []);
+});
+
+test('a CNI request that is only partly written is not queued', (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-spool-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const module = new URL('../../../api/io/cni-spool.js', import.meta.url);
+  const source = `import('${module}').then((spool) => spool.spoolRequest('${folder}', 'key', 'x'.repeat(4096)))`;
+  const { stderr } = spawnSync('sh', [
+    '-c',
+    'ulimit -f 1; exec "$0" -e "$1"',
+    process.execPath,
+    source,
+  ]);
+  assert.match(`${stderr}`, /EFBIG/);
+  assert.deepEqual(listSpooledRequests(folder), []);
 });
