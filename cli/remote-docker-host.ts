@@ -7,9 +7,10 @@ import { CliCommandError, EXIT_CODES } from './exit.js';
 
 /** Throws a `CliCommandError` if the value of DOCKER_HOST names a host other than this one. */
 export function assertLocalDockerHost(dockerHost = ''): void {
+  // Docker reads an address without a scheme as TCP.
   const [, ipv6, host = ipv6] =
-    /^(?:tcp|ssh):\/\/(?:.*@)?(?:\[(.+)\]|([^:/]+))/.exec(dockerHost) ?? [];
-  if (host === undefined || host.startsWith('127.')) return;
+    /^(?:(?:tcp|ssh):\/\/|(?!\w+:\/\/))(?:.*@)?(?:\[(.+)\]|([^:/]+))/.exec(dockerHost) ?? [];
+  if (host === undefined || /^127\.[\d.]+$/.test(host)) return;
   const addresses = Object.values(networkInterfaces()).flatMap((list = []) =>
     list.map(({ address }) => address),
   );

@@ -133,7 +133,7 @@ async function readRuleFile(file: string, { host }: CommandContext): Promise<str
   });
   // A command that fails at the start of a pipeline leaves stdin empty, which must not remove all
   // rules.
-  if (file !== '-' || text !== '') return text;
+  if (file !== '-' || text.trim() !== '') return text;
   const message = 'stdin is empty; to remove all rules, pass a file that contains only a comment';
   throw new CliCommandError(EXIT_CODES.badInput, message);
 }

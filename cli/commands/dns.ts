@@ -3,6 +3,7 @@
  * Source: docs/reference/cli.md 3, 4; docs/reference/weavedns.md 10.
  */
 
+import { isIPv6 } from 'node:net';
 import type { Argv } from 'yargs';
 import { findAttachments } from '../../api/find-endpoint.js';
 import { type ContainerDnsRecord, isFeatureDisabledError } from '../../api/router-client.js';
@@ -21,7 +22,8 @@ import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 
-const isAddress = (arg: string): boolean => IPV4.test(arg) || arg.includes(':');
+/** A single colon is not enough, because `weave:expose` and a VM's MAC address name workloads. */
+const isAddress = (arg: string): boolean => IPV4.test(arg) || arg.includes('::') || isIPv6(arg);
 
 interface RecordArgs {
   readonly container: string | null;

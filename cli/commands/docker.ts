@@ -3,10 +3,12 @@
  * that use Docker with Weave Net.
  * Source: docs/reference/docker.md 3, docs/reference/cli.md 4.
  */
+
 import { RouterUnreachableError } from '../../api/transport.js';
 import { flag } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
+import { shellQuote } from '../shell-quote.js';
 
 const NO_PROXY =
   'The Docker API proxy is not running. ' +
@@ -22,10 +24,6 @@ async function proxyAddress({ router }: CommandContext): Promise<string | null> 
   }
 }
 
-/** Quotes a value so that a shell can safely evaluate it. */
-const shellQuote = (text: string): string =>
-  /^[\w.:/@[\]-]*$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-
 export const env = defineCommand({
   command: 'env',
   describe: 'print the shell variables that make Docker use the Weave Net API proxy',
@@ -34,7 +32,9 @@ export const env = defineCommand({
     const { DOCKER_HOST: now = '', ORIG_DOCKER_HOST: before } = context.env;
     if (restore) {
       if (before === undefined) throw new CliCommandError(EXIT_CODES.failed, 'Nothing to restore.');
-      printResult(context, `DOCKER_HOST=${shellQuote(before)}\n`, { DOCKER_HOST: before });
+      printResult(context, `DOCKER_HOST=${before && shellQuote(before)}\n`, {
+        DOCKER_HOST: before,
+      });
       return;
     }
     const address = await proxyAddress(context);
@@ -44,7 +44,7 @@ export const env = defineCommand({
     }
     const previousDockerHost = now === address && before !== undefined ? before : now;
     const variables = { DOCKER_HOST: address, ORIG_DOCKER_HOST: previousDockerHost };
-    const text = `export DOCKER_HOST=${shellQuote(address)} ORIG_DOCKER_HOST=${shellQuote(previousDockerHost)}\n`;
+    const text = `export DOCKER_HOST=${shellQuote(address)} ORIG_DOCKER_HOST=${previousDockerHost && shellQuote(previousDockerHost)}\n`;
     printResult(context, text, variables);
   },
 });

@@ -28,6 +28,7 @@ import { waitForFirstPeerConnection } from '../first-connection.js';
 import type { AcceptedJoin } from '../host-actions.js';
 import { formatJoinCommand, type JoinInvitation, requestJoinInvitation } from '../issue-token.js';
 import { findOptionValue, removeOptionFromArgs } from '../router-arguments.js';
+import { shellQuote } from '../shell-quote.js';
 import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
 import { checkHostRequirements, launchRouter, parseLaunchRequest } from './launch.js';
 import { findHost } from './members.js';
@@ -236,7 +237,7 @@ function describeJoin(
 async function launchJoined(args: readonly string[], context: CommandContext): Promise<number> {
   const hint =
     'This host has joined the network and does not need another token. Fix the problem, then run:\n\n' +
-    `    weave launch ${args.join(' ')}\n`;
+    `    weave launch ${args.map(shellQuote).join(' ')}\n`;
   try {
     const exitCode = await launchRouter(args, context);
     if (exitCode !== EXIT_CODES.ok) context.note(hint);
@@ -256,6 +257,9 @@ async function redeemToken(
   context: CommandContext,
 ): Promise<string[]> {
   const { host, note } = context;
+  if (findOptionValue('password', given) !== null) {
+    throw new CommandUsageError("the token provides the network's credentials; omit --password");
+  }
   // Leave out --password-file for now, because the file may not exist yet. It is written after the
   // join, whereas the options are validated before the join.
   const known = [...removeOptionFromArgs('password-file', given), peer];

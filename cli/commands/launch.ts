@@ -43,7 +43,8 @@ async function findRouter(context: CommandContext): Promise<RunningRouter | null
 }
 
 /**
- * Returns the running router so that the caller can stop it, or null if no router responds.
+ * Returns the running router so that the caller can stop it, or null if none is running.
+ * @throws {RouterUnreachableError} If a router is running, but is frozen or inaccessible.
  * @throws {CliCommandError} If it is a Weave Net 2 router, which has to be stopped through Docker.
  */
 export async function findRunningRouter(context: CommandContext): Promise<RunningRouter | null> {
@@ -51,7 +52,10 @@ export async function findRunningRouter(context: CommandContext): Promise<Runnin
   if (router !== null) return router;
   // `findRouter` also returns null if a Weave Net 2 router is running, because Weave Net 2 does not
   // report its PID. Ask for the router's version to detect that case.
-  const version = await context.router.renderReport('{{.Version}}').catch(() => null);
+  const version = await context.router.renderReport('{{.Version}}').catch((error: unknown) => {
+    if (error instanceof RouterUnreachableError && error.isRouterPresent) throw error;
+    return null;
+  });
   if (version === null || Number.parseInt(version, 10) >= 3) return null;
   throw new CliCommandError(
     EXIT_CODES.failed,
@@ -149,13 +153,14 @@ export async function launchRouter(
   if (!host.isRoot) {
     throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
   }
-  if (!args.includes('--take-over')) {
+  const isCheckOnly = args.includes('--check-config');
+  if (!isCheckOnly && !args.includes('--take-over')) {
     await assertRouterNotRunning(context, 'Weave Net is already running');
   }
-  if (!args.includes('--check-config')) checkHostRequirements(context);
+  if (!isCheckOnly) checkHostRequirements(context);
   const check = host.checkOptions(request);
   if (check.stderr !== '') context.note(check.stderr.trimEnd());
-  if (check.exitCode !== 0 || args.includes('--check-config')) return check.exitCode;
+  if (check.exitCode !== 0 || isCheckOnly) return check.exitCode;
   const router = await launchAndWait(request, context);
   await connectGivenPeers(check.stdout.match(/(?<=^peer: ).+/gm) ?? [], context);
   const text = `${router.name}(${router.nickname}) pid ${router.pid}\n`;

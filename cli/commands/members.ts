@@ -124,7 +124,9 @@ function parseSinceMs(text: string): number {
   const nowMs = Date.now();
   const sinceMs =
     date === undefined ? nowMs - parseDuration(text) : Date.parse(`${date}T${time}${zone}`);
-  if (Number.isNaN(sinceMs)) {
+  // `Date.parse` would turn 31 November into 1 December.
+  const isRealDate = date === undefined || new Date(date).getUTCDate() === Number(date.slice(-2));
+  if (Number.isNaN(sinceMs) || !isRealDate) {
     throw new CommandUsageError(
       `--since: expected a duration such as 2h or 3d, or a time such as '2026-12-20 14:00', got "${text}"`,
     );

@@ -41,6 +41,7 @@ export const top = defineCommand({
           '--interval',
           `SECONDS: time between updates (default: ${DEFAULT_SECONDS})`,
           0.2,
+          3600,
         ),
       )
       .option(

@@ -61,7 +61,7 @@ const FILES: readonly (readonly [path: string, redact: Redactor])[] = [
 
 const read = (path: string): string => readFileSync(path, 'utf8');
 
-/** Runs a command and returns its stdout. Throws if the command cannot be run. */
+/** Runs a command and returns its stdout. Throws if the command cannot be run, or just fails. */
 function output(command: string): string {
   const [program = '', ...args] = command.split(' ');
   const options = {
@@ -69,8 +69,10 @@ function output(command: string): string {
     timeout: COMMAND_TIMEOUT_MS,
     maxBuffer: 64 * 1024 ** 2,
   } as const;
-  const { stdout, error } = spawnSync(program, args, options);
+  const { stdout, status, error } = spawnSync(program, args, options);
   if (error !== undefined) throw error;
+  if (status !== 0 && stdout === '')
+    throw Object.assign(new Error(`${program} failed`), { code: `exit code ${status}` });
   return stdout;
 }
 
@@ -106,7 +108,8 @@ export function collectHostDiagnostics(
  */
 export function truncateToLastLines(text: string, maxChars: number): string {
   if (text.length <= maxChars) return text;
-  return text.slice(text.indexOf('\n', text.length - maxChars - 1) + 1);
+  const lineEnd = text.indexOf('\n', text.length - maxChars - 1);
+  return lineEnd < 0 ? '' : text.slice(lineEnd + 1);
 }
 
 /**

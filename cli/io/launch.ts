@@ -84,8 +84,8 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
   let log: number;
   try {
     log = openSync(request.logFile, 'a+', 0o600);
-    // Tighten the permissions in case the file already existed.
-    fchmodSync(log, 0o600);
+    // Tighten the permissions in case the file already existed, but leave /dev/null usable.
+    if (fstatSync(log).isFile()) fchmodSync(log, 0o600);
   } catch (error) {
     const text = error instanceof Error ? error.message : String(error);
     throw new CliCommandError(

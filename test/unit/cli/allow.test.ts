@@ -16,9 +16,12 @@ test('weave allow lists hosts whose version cannot enforce access rules, instead
 
 test('weave allow --file reads stdin, and rejects empty input', async (t) => {
   const { control, host, weave } = await fixture(t);
-  host.files = { stdin: '' };
-  const empty = await weave(['allow', '--yes', '--file', '-']);
-  assert.deepEqual([empty.code, control.calls], [2, []]);
+  // `echo "$UNSET"` prints a line break.
+  for (const stdin of ['', '\n']) {
+    host.files = { stdin };
+    const empty = await weave(['allow', '--yes', '--file', '-']);
+    assert.deepEqual([empty.code, control.calls], [2, []]);
+  }
   host.files = { stdin: 'web db:5432\n' };
   const { stdout } = await weave(['allow', '--file', '-']);
   assert.equal(stdout, '+ web db:5432\nThe rules now match the file (1 rule).\n');

@@ -1,5 +1,8 @@
 /** Tests that `weave bugreport` redacts secrets, and tests the output of `weave top`. */
 import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { test } from 'node:test';
 import { collectHostDiagnostics, truncateToLastLines } from '../../../cli/io/collect-bugreport.js';
 import { REDACTED } from '../../../cli/redact-bugreport.js';
@@ -164,4 +167,26 @@ test('the bug report truncates a long log at a line boundary', () => {
   assert.equal(truncateToLastLines(log, 20), 'last line\n');
   assert.equal(truncateToLastLines(log, 10), 'last line\n');
   assert.equal(truncateToLastLines(log, 100), log);
+});
+
+test('a last line that exceeds the size limit is dropped', () => {
+  assert.equal(truncateToLastLines(`first\n${'x'.repeat(20)}`, 10), '');
+});
+
+test('a command that fails is not reported as having no output', (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-bugreport-'));
+  const { env } = process;
+  t.after(() => {
+    process.env = env;
+    rmSync(folder, { recursive: true });
+  });
+  writeFileSync(join(folder, 'nft'), '#!/bin/sh\nexit 1\n', { mode: 0o755 });
+  process.env = { PATH: folder };
+  const sections = new Map(collectHostDiagnostics());
+  assert.equal(sections.get('nft -t list ruleset'), '(none: exit code 1)');
+});
+
+test('weave top refuses an interval that a timer cannot hold', async (t) => {
+  const { weave } = await fixture(t);
+  assert.match((await weave(['top', '--interval=1e9'])).stderr, /expected a number from/);
 });

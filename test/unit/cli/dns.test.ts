@@ -142,3 +142,30 @@ test('each DNS command either reports an error or does nothing when DNS is disab
   assert.deepEqual([expose.code, expose.stdout], [1, '']);
   assert.match(expose.stderr, /DNS is disabled on this router/);
 });
+
+test('an ID prefix that matches several containers selects none of them', async (t) => {
+  const { control, weave, names } = await withNames(t);
+  control.attachments.attached = ['abcd1', 'abcd2'].map((id, index) => ({
+    target: id,
+    container: { id, name: null },
+    mac: '02:00:00:00:00:01',
+    cidrs: [`10.2.1.${index + 1}/24`],
+  }));
+  for (const words of [
+    ['dns-add', 'abcd', '-h', 'a.weave.local'],
+    ['ps', 'abcd'],
+    ['ping', 'abcd'],
+  ]) {
+    assert.match((await weave(words)).stderr, /several containers/, words[0]);
+  }
+  assert.deepEqual(names.live(), []);
+});
+
+test('dns-remove accepts the workloads that weave ps lists with a colon', async (t) => {
+  const { control, weave } = await withNames(t);
+  for (const target of ['weave:expose', '52:54:00:00:00:01']) {
+    const mac = '52:54:00:00:00:01';
+    control.attachments.attached = [{ target, container: null, mac, cidrs: ['10.2.1.1/24'] }];
+    assert.deepEqual(await weave(['dns-remove', target, '-h', 'a.weave.local']), ok());
+  }
+});

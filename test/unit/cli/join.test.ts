@@ -200,3 +200,27 @@ test('weave join fails if the new router cannot connect to the peer', async (t) 
   assert.equal(code, EXIT_CODES.timeout);
   assert.match(stderr, /not connected to 192\.0\.2\.7 yet\nto 192.*connection refused/);
 });
+
+test('weave join refuses --password, which would overwrite the password that it stores', async (t) => {
+  const { host, weave } = await fixture(t, false);
+  for (const option of [['--password=old'], ['--password', 'old']]) {
+    const { stderr } = await weave(['join', '192.0.2.7', 'weave-T', ...option]);
+    assert.match(stderr, /omit --password/);
+  }
+  assert.deepEqual([host.asked, host.launches], [[], []]);
+});
+
+test('the launch command that a failed join suggests can be pasted', async (t) => {
+  const { host, weave } = await fixture(t, false);
+  host.launched = { pid: 42, exited: () => ({ log: '' }) };
+  const { stderr } = await weave([
+    'join',
+    'h',
+    'weave-T',
+    '--nickname',
+    'my host',
+    '--http-addr',
+    '',
+  ]);
+  assert.match(stderr, /--ipalloc-range=10.5.0.0\/16 --nickname 'my host' --http-addr '' h\n/);
+});

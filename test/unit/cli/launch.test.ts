@@ -1,5 +1,6 @@
 /** Tests `weave launch`, `weave stop` and `weave reset` against a fake host. */
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
@@ -8,10 +9,12 @@ import { test } from 'node:test';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
 import { parseApiAddress } from '../../../api/router-address.js';
 import { RouterClient } from '../../../api/router-client.js';
+import { RouterUnreachableError } from '../../../api/transport.js';
 import { assertRouterNotRunning } from '../../../cli/commands/launch.js';
 import { launchDaemon } from '../../../cli/io/launch.js';
+import { runCli } from '../../../cli/run.js';
 import { RequestError } from '../../../core/errors.js';
-import { fixture, setRouterPid } from './fixture.js';
+import { FakeHost, fixture, setRouterPid } from './fixture.js';
 
 test('weave launch starts the router and waits for it to respond', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
@@ -298,7 +301,13 @@ test('commands refuse a DOCKER_HOST that points to another host', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.launched = { pid: 42, exited: () => ({ log: '' }) };
   for (const command of ['launch', 'stop', 'reset']) {
-    for (const address of ['tcp://198.51.100.9:2376', 'ssh://me@far', 'tcp://[2001:db8::9]:2376']) {
+    for (const address of [
+      'tcp://198.51.100.9:2376',
+      'ssh://me@far',
+      'far:2375',
+      'tcp://127.example.org',
+      'tcp://[2001:db8::9]:2376',
+    ]) {
       assert.match(
         (await weave([command], { DOCKER_HOST: address })).stderr,
         /^DOCKER_HOST points/,
@@ -307,7 +316,8 @@ test('commands refuse a DOCKER_HOST that points to another host', async (t) => {
   }
   await weave(['launch', '-port', '7000'], { DOCKER_HOST: 'tcp://localhost:2375' });
   await weave(['--local', 'launch'], { DOCKER_HOST: 'tcp://far:2375' });
-  assert.equal(host.launches.length, 2);
+  await weave(['launch'], { DOCKER_HOST: 'unix:///run/user@1000/docker.sock' });
+  assert.equal(host.launches.length, 3);
   assert.deepEqual(host.launches[0]?.options, ['--port', '7000']);
 });
 
@@ -333,4 +343,33 @@ test('weave launch gives the router a private log file and passes the password t
   assert.equal(exited.log, '--port=1 p 4\n');
   assert.equal(readFileSync(logFile, 'utf8'), 'old\n--port=1 p 4\n');
   assert.equal(statSync(logFile).mode & 0o777, 0o600);
+});
+
+test('weave launch leaves the mode of a log file such as /dev/null alone', (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-launch-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const logFile = join(folder, 'pipe');
+  execFileSync('mkfifo', ['--mode=666', logFile]);
+  launchDaemon({ options: [], password: null, logFile, isPermanent: true }, '--version');
+  assert.equal(statSync(logFile).mode & 0o777, 0o666);
+});
+
+test('weave launch --check-config works while a router is running', async (t) => {
+  const { host, weave } = await fixture(t);
+  assert.equal((await weave(['launch', '--check-config'])).code, 0);
+  assert.deepEqual(host.launches, []);
+});
+
+test('stop and reset do not take a frozen or inaccessible router for a stopped one', async () => {
+  for (const [reason, code] of [
+    ['timeout', 28],
+    ['denied', 1],
+  ] as const) {
+    for (const words of [['stop'], ['reset', '--force']]) {
+      const host = new FakeHost();
+      const send = () => Promise.reject(new RouterUnreachableError(reason, ['/weave.sock']));
+      const deps = { connect: () => ({ send }), host, env: {}, stdout() {}, stderr() {} };
+      assert.deepEqual([await runCli(words, deps), host.cleanUps], [code, 0]);
+    }
+  }
 });

@@ -153,7 +153,7 @@ test('a host cannot hide behind the nickname, peer name or fingerprint of anothe
 
 test('--since accepts a time or a duration, and rejects anything else', async (t) => {
   const { rig, run } = await network(t);
-  for (const since of ['yesterday', '2020-13-01', '2999-01-01']) {
+  for (const since of ['yesterday', '2020-13-01', '2020-11-31', '2999-01-01']) {
     assert.equal(
       (await run('password', 'rotate', '--yes', '--since', since)).code,
       EXIT_CODES.failed,

@@ -5,7 +5,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { createHttpTransport } from '../../../api/io/http-transport.js';
 import type { RouterStatusReport } from '../../../api/report.js';
+import { listCandidateApiAddresses } from '../../../api/router-address.js';
+import { runCli } from '../../../cli/run.js';
 import { RequestError } from '../../../core/errors.js';
 import { createFault } from '../../../core/problem.js';
 import { FakeIpam } from '../../support/fakes/ipam.js';
@@ -440,4 +443,12 @@ test('weave attach sets a default gateway in a network namespace or prints a not
   const { code, stdout, stderr } = await weave(['attach', 'blue']);
   assert.deepEqual([code, stdout], [0, '10.32.0.1\n']);
   assert.equal(stderr, 'Note: blue has no default route\n');
+});
+
+test('a port that is out of range is reported as bad input', async (t) => {
+  const { host } = await fixture(t, false);
+  const connect = (address: string | null) =>
+    createHttpTransport(listCandidateApiAddresses(address, {}));
+  const deps = { connect, host, env: {}, stdout() {}, stderr() {} };
+  assert.equal(await runCli(['launch', '--http-addr=:99999'], deps), 2);
 });
