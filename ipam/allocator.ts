@@ -25,7 +25,6 @@ import {
   type AllocateAddressRequest,
   ANONYMOUS_OWNER_ID,
   type ClaimAddressRequest,
-  EXPOSED_HOST_OWNER_ID,
   type ExistingAllocation,
   IPAM_CHANNEL,
   type IpamAction,
@@ -45,13 +44,17 @@ import {
 } from './interfaces.js';
 import { AllocationPauseTracker } from './may-allocate.js';
 import { IpamActionQueue } from './outbox.js';
-import { encodeIpamUnicast, MAX_RING_ENTRIES } from './peers/codec.js';
+import { ClaimTable } from './peers/claim-table.js';
+import { MAX_RING_ENTRIES } from './peers/codec.js';
+import { RingConflictReporter } from './peers/conflict-reporter.js';
 import { InitialRingConsensus } from './peers/election.js';
+import { LocalRanges } from './peers/local-ranges.js';
+import { IpamMessageSender } from './peers/message-sender.js';
 import { IpamPeerTable } from './peers/peers.js';
 import { RangeHandshakeManager } from './peers/range-handshake.js';
+import { isRingAgreed } from './peers/ring-preference.js';
 import { IpamSignatures } from './peers/signatures.js';
 import { PeerDepartureHandler } from './removal/departures.js';
-import { RING_DISCARD_SCORE_WEIGHTS } from './ring/choose-ring.js';
 import { IpamGossipUpdate, RingGossip } from './ring-gossip.js';
 import {
   type IpamSnapshotInputs,
@@ -60,7 +63,6 @@ import {
   takeIpamSnapshot,
 } from './snapshot.js';
 import { type AddressRange, cidrToHostRange, cidrToRange, rangeContains } from './space/range.js';
-import { subtractRanges } from './space/space.js';
 import { UnmanagedAddresses } from './space/unmanaged-addresses.js';
 import {
   buildIpamGauges,
@@ -79,7 +81,7 @@ export class Allocator implements IpamStateMachine {
    * the hashes differ. There is only one hash, because the IPAM ring is always sent as a whole.
    */
   readonly parts: DigestSyncState = {
-    digests: () => new Map([[0, this.#ringGossip.digestState()]]),
+    digests: () => new Map([[0, this.#sender.digestState()]]),
     stateOf: () => this.#gossipData,
   };
   readonly counters: Record<string, number> = {};
@@ -88,7 +90,8 @@ export class Allocator implements IpamStateMachine {
   readonly #allocationState: AllocationState;
   readonly #requests: PendingAddressRequests;
   readonly #departures: PeerDepartureHandler;
-  readonly #signatures: IpamSignatures;
+  readonly #local: LocalRanges;
+  readonly #sender: IpamMessageSender;
   readonly #handshakes: RangeHandshakeManager;
   readonly #gate: AllocationPauseTracker;
   readonly #arrival = new AddressConflictCheck();
@@ -107,7 +110,6 @@ export class Allocator implements IpamStateMachine {
   #nextId = 1;
   #tickAtMs: number | null = null;
   #nowMs = 0;
-  #leaving = false;
   /**
    * Whether pending requests should be retried, because a peer's message has arrived or an address
    * has been released since the last attempt.
@@ -131,63 +133,68 @@ export class Allocator implements IpamStateMachine {
     const count = (event: string): void => {
       this.counters[event] = (this.counters[event] ?? 0) + 1;
     };
-    this.#gossipData = new IpamGossipUpdate(() => this.#ringGossip.encodeState(this.#nowMs));
+    this.#gossipData = new IpamGossipUpdate(() => this.#sender.encodeState(this.#nowMs));
     this.#outbox = new IpamActionQueue({
       news: this.#gossipData,
       takeChange: () => this.#takeChange(),
     });
-    const outbox = this.#outbox;
-    this.#signatures = new IpamSignatures(localPeer, deps);
-    this.#peers = new IpamPeerTable(options, deps.mesh);
-    const peers = this.#peers;
     this.#tuning = tuning;
-    this.#allocationState = new AllocationState(
-      { localPeer, universe: cidrToRange(options.universe), tuning },
-      {
-        peers,
-        blocked: () => [...this.#handshakes.shared.blocked, ...this.#unmanaged.ranges],
-        isHeldBy: (peer, address) => this.#handshakes.claims.isHeldBy(peer, address),
-        outweighs: (...claim) => this.#handshakes.claims.outweighs(...claim),
-        createForgeryCheck: (nowMs) => this.#handshakes.claims.createForgeryCheck(nowMs),
-        noteAssigned: (...entry) => this.#handshakes.claims.noteAssigned(...entry),
-        noteRejectedTransfer: (...transfer) =>
-          this.#handshakes.claims.noteRejectedTransfer(...transfer),
-        support: (nowMs) => this.#handshakes.claims.support(nowMs),
-        askOwners: (nowMs) => this.#handshakes.askOwners(nowMs),
-        noteCopy: (from, objects) => this.#handshakes.claims.noteCopy(from, objects),
-        isMisled: () => this.#handshakes.claims.isMisled,
-        noteCorrection: () => this.#handshakes.claims.noteCorrection(),
-        count,
-        warn: (text, fields) => outbox.log('warn', text, fields),
-      },
+    // Each component only depends on those that are constructed before it.
+    const { random, mesh } = deps;
+    const outbox = this.#outbox;
+    const universe = cidrToRange(options.universe);
+    const signatures = new IpamSignatures(localPeer, deps);
+    const peers = new IpamPeerTable(options, mesh);
+    const claims = new ClaimTable(universe);
+    const gate = new AllocationPauseTracker(localPeer);
+    const election = this.#makeElection();
+    const allocationState = new AllocationState(
+      { localPeer, universe, tuning },
+      { claims, unmanaged: this.#unmanaged, outbox, count },
     );
-    const allocationState = this.#allocationState;
-    this.#departures = new PeerDepartureHandler(
+    const { ring, conflicts } = allocationState;
+    const conflictReporter = new RingConflictReporter({ ring, conflicts, peers, outbox, count });
+    const local = new LocalRanges(localPeer, allocationState, mesh);
+    const sender = new IpamMessageSender({
+      local,
+      peers,
+      claims,
+      election,
+      signatures,
+      outbox,
+      tuning,
+    });
+    const departures = new PeerDepartureHandler(
       { localPeer, takeOverIncrement: tuning.takeOverIncrement },
       {
         peers,
         allocationState,
         outbox,
-        random: deps.random,
-        isMember: (peer) => this.#signatures.hasKey(peer),
-        send: (to, ballot) => this.#ringGossip.sendBallot(to, ballot, this.#nowMs),
+        random,
+        signatures,
+        sender,
         onTaken: () => this.#ringChanged(this.#nowMs, true),
-        onLeft: () => this.#handshakes.sendToAll(this.#nowMs),
       },
     );
-    this.#handshakes = this.#makeHandshakes(deps);
-    const handshakes = this.#handshakes;
-    this.#gate = new AllocationPauseTracker(localPeer);
-    const isHeld = (): boolean => this.#gate.reason !== null;
-    this.#election = this.#makeElection();
-    this.#requests = new PendingAddressRequests({
+    const handshakes = new RangeHandshakeManager(tuning, {
+      random,
+      mesh,
+      local,
+      claims,
+      peers,
+      signatures,
+      departures,
+      sender,
+      conflictReporter,
+    });
+    const requests = new PendingAddressRequests({
       allocationState,
       peers,
       outbox,
       handshakes,
-      random: deps.random,
-      onRingNeeded: () => this.#election.start(),
-      isHeld,
+      random,
+      election,
+      gate,
       exemptRange: () => this.#exemptRange(),
       asksWhileHeld: () => this.#asksWhileHeld(),
       hasEnded: deps.hasEnded ?? (() => false),
@@ -196,16 +203,28 @@ export class Allocator implements IpamStateMachine {
     this.#ringGossip = new RingGossip(localPeer, {
       peers,
       allocationState,
-      election: this.#election,
-      requests: this.#requests,
+      election,
+      requests,
       outbox,
       handshakes,
-      signatures: this.#signatures,
+      signatures,
+      sender,
+      departures,
+      conflictReporter,
+      gate,
+      tuning,
       onRingChanged: (nowMs, isDisputed) => this.#ringChanged(nowMs, isDisputed),
-      onBallot: (from, ballot, nowMs) => this.#departures.handleBallot(from, ballot, nowMs),
-      isHeld,
       count,
     });
+    this.#peers = peers;
+    this.#gate = gate;
+    this.#election = election;
+    this.#allocationState = allocationState;
+    this.#local = local;
+    this.#sender = sender;
+    this.#departures = departures;
+    this.#handshakes = handshakes;
+    this.#requests = requests;
   }
 
   start(
@@ -362,9 +381,17 @@ export class Allocator implements IpamStateMachine {
 
   leave(nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#leaving = true;
+    this.#local.markLeaving();
     this.#requests.cancelAll();
-    this.#departures.leave();
+    const successor = this.#departures.leave();
+    if (successor === null) return;
+    this.#outbox.save();
+    // Tell the successor which addresses are still in use before it learns of its new ranges.
+    this.#handshakes.sendToAll(nowMs);
+    this.#outbox.broadcast();
+    this.#outbox.log('info', 'transferred local IP ranges to another peer', {
+      peer: this.#peers.describe(successor),
+    });
   }
 
   handlePeersChanged(nowMs: number): void {
@@ -500,7 +527,7 @@ export class Allocator implements IpamStateMachine {
   #request(what: string, nowMs: number, run: (id: IpamRequestId) => void): IpamRequestId {
     this.#nowMs = nowMs;
     const id = this.#nextId++;
-    if (this.#leaving) this.#complete(id, 'ipam-leaving', `${what} cancelled`);
+    if (this.#local.isLeaving) this.#complete(id, 'ipam-leaving', `${what} cancelled`);
     else if (this.#requests.isFull) {
       this.#complete(id, 'ipam-too-many-requests', `${what} rejected: too many pending requests`);
     } else run(id);
@@ -531,8 +558,7 @@ export class Allocator implements IpamStateMachine {
   }
 
   #createRing(peers: readonly PeerName[]): void {
-    this.#allocationState.ring.divide(peers);
-    this.#allocationState.syncWithRing();
+    this.#allocationState.createRing(peers);
     this.#ringChanged(this.#nowMs, true);
     this.#outbox.broadcast();
   }
@@ -562,7 +588,8 @@ export class Allocator implements IpamStateMachine {
    * ring change or message.
    */
   #updateGate(nowMs: number): void {
-    const { peers } = this.#statusParts();
+    const peers = this.#peers;
+    if (this.#handshakes.takeHasUpdates()) this.#hasUpdates = true;
     const isChanged = this.#gate.update(
       {
         isCloned: peers.isCloned(),
@@ -605,7 +632,8 @@ export class Allocator implements IpamStateMachine {
    */
   #serveWhileHeld(nowMs: number): void {
     const before = this.#whileHeld;
-    const [range, asks] = [this.#exemptRange(), this.#asksWhileHeld()];
+    const range = this.#exemptRange();
+    const asks = this.#asksWhileHeld();
     this.#whileHeld = { range, asks };
     if (this.#requests.size === 0) return;
     this.#handshakes.expedite(nowMs);
@@ -640,7 +668,8 @@ export class Allocator implements IpamStateMachine {
     const isOver = this.#arrival.update(
       {
         contacts: this.#peers.known.size - 1,
-        isAgreed: () => !this.#handshakes.isVoteOpen && this.#handshakes.claims.isRingAgreed(nowMs),
+        isAgreed: () =>
+          !this.#handshakes.isVoteOpen && isRingAgreed(this.#handshakes.evidence, nowMs),
         isConfirmed: this.#handshakes.awaited.size === 0,
         undecided: undecided.length,
       },
@@ -674,74 +703,7 @@ export class Allocator implements IpamStateMachine {
     this.#outbox.broadcast();
     // Also send the IPAM ring by unicast, because a broadcast may not reach a newly connected peer
     // yet.
-    for (const peer of given) this.#ringGossip.sendRing(peer, this.#nowMs);
-  }
-
-  #makeHandshakes({ random, mesh }: IpamDeps): RangeHandshakeManager {
-    const { ring, owned, space, conflicts } = this.#allocationState;
-    return new RangeHandshakeManager(this.#options.localPeer, this.#tuning, {
-      random,
-      uidOf: (peer) => mesh.uidOf(peer),
-      owners: () => ring.owners(),
-      localState: () => ({
-        // While this peer is leaving the network, it reports ring ID 0 ("no IPAM ring"). This stops
-        // other peers from transferring addresses back to it. They still avoid allocating the
-        // addresses that are in use on this host.
-        ring: this.#leaving ? 0n : ring.id,
-        universe: ring.range,
-        // Exclude ranges that are disputed with a legacy peer, because this peer does not allocate
-        // from them.
-        owns:
-          conflicts.size > 0
-            ? subtractRanges(ring.localRanges(), conflicts.ranges)
-            : ring.localRanges(),
-        strays: owned.strays(),
-        readiness: this.#ringReplacementScore(),
-      }),
-      used: () => [...space.usedRanges(), ...owned.strays()],
-      ownerOf: (address) => ring.ownerOf(address),
-      isOwner: (peer, ranges) => subtractRanges(ranges, ring.rangesOf(peer)).length === 0,
-      findOwner: (address) => (owned.isAnycast(address) ? undefined : owned.findOwner(address)),
-      isV3Peer: (peer) => this.#peers.isV3Peer(peer),
-      isMember: (peer) => this.#signatures.hasKey(peer),
-      admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
-      mayConfirm: (peer) => this.#departures.mayConfirm(peer),
-      send: (to, handshake) => {
-        // Don't sign thousands of messages that the mesh would drop. They are retransmitted later.
-        if (this.#handshakes.isLargeNetwork && !mesh.isReachable(to)) return;
-        const reclaimAfterMs = this.#options.reclaimAfterMs ?? undefined;
-        const payload = encodeIpamUnicast({
-          type: 'handshake',
-          handshake: { ...handshake, reclaimAfterMs },
-        });
-        this.#signatures.signHandshake(to, payload);
-        this.#outbox.unicast(to, payload);
-      },
-      ping: (to) => this.#ringGossip.ping(to, this.#nowMs),
-      sendRing: (to) => {
-        if (!ring.isEmpty) this.#ringGossip.sendRing(to, this.#nowMs);
-      },
-      onOtherRange: (peer, range) => this.#ringGossip.refuseRange(peer, range, this.#nowMs),
-      onUpdate: () => {
-        this.#hasUpdates = true;
-      },
-    });
-  }
-
-  /**
-   * Returns a score for how willing this host is to discard its IPAM ring and adopt another peer's
-   * ring. The score is used when two hosts with independently created rings connect. A higher score
-   * means more willing. See choose-ring.ts.
-   */
-  #ringReplacementScore(): number {
-    const { ring, owned } = this.#allocationState;
-    const owners = ring.owners();
-    if (owners.size !== 1 || !owners.has(this.#options.localPeer)) return 0;
-    const hasWorkloads = [...owned.idents()].some((ident) => ident !== EXPOSED_HOST_OWNER_ID);
-    const { wasToldToConnect, hasNoWorkloads } = RING_DISCARD_SCORE_WEIGHTS;
-    return (
-      (this.#peers.targetCount() > 0 ? wasToldToConnect : 0) + (hasWorkloads ? 0 : hasNoWorkloads)
-    );
+    for (const peer of given) this.#sender.sendRing(peer, this.#nowMs);
   }
 
   #releaseAll(ident: string): void {
@@ -767,6 +729,6 @@ export class Allocator implements IpamStateMachine {
 
   #finishInput(nowMs: number): void {
     this.#updateGate(nowMs);
-    if (!this.#leaving && this.#allocationState.reportFree(nowMs)) this.#outbox.save();
+    if (!this.#local.isLeaving && this.#allocationState.reportFree(nowMs)) this.#outbox.save();
   }
 }

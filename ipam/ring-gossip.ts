@@ -1,31 +1,35 @@
 /**
- * Sends the local IPAM state to peers, and handles the states and space requests that they send.
+ * Handles the IPAM states, handshakes and space requests that peers send.
  * Source: docs/reference/ipam.md 8.
  */
-import { ByteWriter } from '../core/bytes.js';
-import { sha256TruncatedTo64Bits } from '../core/crypto/digest.js';
 import { ProtocolError } from '../core/errors.js';
-import type { Ipv4 } from '../core/ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import type { GossipData } from '../mesh/gossip-channel.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type { PendingAddressRequests } from './allocation/requests.js';
+import type { AllocationPauseTracker } from './may-allocate.js';
 import type { IpamActionQueue } from './outbox.js';
 import {
   decodeIpamState,
   decodeIpamUnicast,
-  encodeIpamState,
   encodeIpamUnicast,
   type IpamGossipState,
-  type TakeoverMessage,
+  type ReceivedRing,
 } from './peers/codec.js';
+import type { RingConflictReporter } from './peers/conflict-reporter.js';
 import type { InitialRingConsensus } from './peers/election.js';
+import type { IpamMessageSender } from './peers/message-sender.js';
+import { isMisled } from './peers/ownership-votes.js';
 import type { IpamPeerTable } from './peers/peers.js';
+import { findNeighbourCorrection, planRingMerge } from './peers/plan-ring-merge.js';
 import type { RangeHandshakeManager } from './peers/range-handshake.js';
+import { preferredRing } from './peers/ring-preference.js';
 import type { IpamSignatures } from './peers/signatures.js';
-import type { PaxosNodeEntry } from './ring/paxos.js';
-import { findOwnerInRing, validateIpamRing } from './ring/ring.js';
+import type { PeerDepartureHandler } from './removal/departures.js';
+import { validateIpamRing } from './ring/ring.js';
+import { checkRingsMergeable } from './ring/ring-merge.js';
 import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/range.js';
+import type { IpamTuning } from './tuning.js';
 
 export interface RingGossipDeps {
   readonly peers: IpamPeerTable;
@@ -35,17 +39,17 @@ export interface RingGossipDeps {
   readonly outbox: IpamActionQueue;
   readonly handshakes: RangeHandshakeManager;
   readonly signatures: IpamSignatures;
+  readonly sender: IpamMessageSender;
+  readonly departures: PeerDepartureHandler;
+  readonly conflictReporter: RingConflictReporter;
+  /** While allocation is paused, no addresses may be given to other peers either. */
+  readonly gate: Pick<AllocationPauseTracker, 'reason'>;
+  readonly tuning: IpamTuning;
   /**
    * Called when the IPAM ring changes. If `isDisputed` is true, the connected peers must be asked
    * to confirm again that this peer owns its address ranges.
    */
   readonly onRingChanged: (nowMs: number, isDisputed: boolean) => void;
-  readonly onBallot: (from: PeerName, ballot: TakeoverMessage, nowMs: number) => void;
-  /**
-   * Returns whether allocation is paused. While it is paused, no addresses may be given to other
-   * peers either.
-   */
-  readonly isHeld: () => boolean;
   readonly count: (event: string) => void;
 }
 
@@ -80,7 +84,6 @@ export class RelayedIpamBroadcast extends IpamGossipUpdate {
   }
 }
 
-type ReceivedRing = NonNullable<IpamGossipState['ring']>;
 type StateWithRing = IpamGossipState & { readonly ring: ReceivedRing };
 
 /**
@@ -92,97 +95,10 @@ type Delivery = 'gossip' | 'broadcast' | 'unicast';
 export class RingGossip {
   readonly #localPeer: PeerName;
   readonly #deps: RingGossipDeps;
-  #ringDigest = { revision: -1, digest: 0n };
-  #peersDigest = { revision: -1, digest: 0n };
-  /** The last `ring-update` unicast, and a key that identifies the state that it encodes. */
-  #ringUpdate: { readonly key: string; readonly payload: Uint8Array } | null = null;
-  /**
-   * The most recently encoded ping message, with the time at which it was encoded. It is reused
-   * when several peers are pinged at the same time.
-   */
-  #ping: { readonly atMs: number; readonly payload: Uint8Array } | null = null;
 
   constructor(localPeer: PeerName, deps: RingGossipDeps) {
     this.#localPeer = localPeer;
     this.#deps = deps;
-  }
-
-  encodeState(nowMs: number): Uint8Array {
-    // Gossip has the same format as the unicast, without the type byte.
-    return this.#encodeRingUpdate(nowMs).subarray(1);
-  }
-
-  /** Encodes the local state. The result is cached, because it usually goes to several peers. */
-  #encodeRingUpdate(nowMs: number): Uint8Array {
-    const { peers, allocationState } = this.#deps;
-    const state = this.#state(nowMs, null);
-    const key = `${allocationState.ring.revision} ${peers.revision} ${state.v3?.claim?.version} ${state.nowSeconds}`;
-    if (state.ring === null || this.#ringUpdate?.key !== key) {
-      this.#ringUpdate = { key, payload: encodeIpamUnicast({ type: 'ring-update', state }) };
-    }
-    return this.#ringUpdate.payload;
-  }
-
-  /**
-   * Returns a digest of the replicated state. Peers that have converged compute the same digest.
-   */
-  digestState(): bigint {
-    const { peers, allocationState, election } = this.#deps;
-    const { ring } = allocationState;
-    const votes = ring.isEmpty ? (election.knowledge ?? []) : [];
-    const order = (a: PaxosNodeEntry, b: PaxosNodeEntry): number =>
-      a.node.name - b.node.name || Number(a.node.uid - b.node.uid);
-    // Exclude nicknames from the digest. Peers may have different nicknames on record, and the
-    // topology already distributes the nicknames of connected peers.
-    const nothing = { nowSeconds: 0n, nicknames: new Map(), paxos: null, ring: null };
-    // Cache the IPAM ring's digest, because it is requested often and a large ring is slow to
-    // encode.
-    if (this.#ringDigest.revision !== ring.revision) {
-      const all = { ...ring.state, peer: UNKNOWN_PEER };
-      const digest = sha256TruncatedTo64Bits(encodeIpamState({ ...nothing, ring: all, v3: null }));
-      this.#ringDigest = { revision: ring.revision, digest };
-    }
-    if (ring.isEmpty || this.#peersDigest.revision !== peers.revision) {
-      const v3Fields = {
-        v3Peers: new Set([...peers.v3Peers].sort((a, b) => a - b)),
-        ballot: null,
-        claim: null,
-      };
-      const others = encodeIpamState({ ...nothing, paxos: [...votes].sort(order), v3: v3Fields });
-      // The revision does not cover Paxos votes, so a digest that may include them is not reused.
-      const revision = ring.isEmpty ? -1 : peers.revision;
-      this.#peersDigest = { revision, digest: sha256TruncatedTo64Bits(others) };
-    }
-    return this.#ringDigest.digest ^ this.#peersDigest.digest;
-  }
-
-  sendRing(to: PeerName, nowMs: number): void {
-    this.#deps.outbox.unicast(to, this.#encodeRingUpdate(nowMs));
-  }
-
-  /**
-   * Sends a takeover request or vote. The candidate must learn of every range that the target gave
-   * away, so these messages carry the IPAM ring. In a large network, a request carries a hash of
-   * the target's ranges instead, and only a voter with a different hash sends its ring.
-   */
-  sendBallot(to: readonly PeerName[], ballot: TakeoverMessage, nowMs: number): void {
-    const { allocationState, handshakes, outbox } = this.#deps;
-    const ranges = new ByteWriter();
-    for (const { start, end, peer, version } of allocationState.ring.ranges()) {
-      if (peer === ballot.target)
-        ranges
-          .u32be(start)
-          .u32be(end - 1)
-          .u32be(version);
-    }
-    const rangesDigest = sha256TruncatedTo64Bits(ranges.finish());
-    const isRequest = ballot.step === 'ask' || ballot.step === 'ask-if-gone';
-    const omitsRing = isRequest ? handshakes.isLargeNetwork : ballot.rangesDigest === rangesDigest;
-    const state = omitsRing
-      ? this.#stateWithoutRing(nowMs, { ...ballot, rangesDigest })
-      : this.#state(nowMs, ballot);
-    const payload = encodeIpamUnicast({ type: 'ring-update', state });
-    for (const peer of to) outbox.unicast(peer, payload);
   }
 
   /**
@@ -235,7 +151,7 @@ export class RingGossip {
         const ballot = message.state.v3?.ballot ?? null;
         const isBallotOnly = ballot?.rangesDigest !== undefined && message.state.ring === null;
         if (!isBallotOnly) this.#handleState(message.state, source, 'unicast', nowMs);
-        if (ballot !== null) this.#deps.onBallot(source, ballot, nowMs);
+        if (ballot !== null) this.#deps.departures.handleBallot(source, ballot, nowMs);
         return;
       }
       case 'handshake':
@@ -250,30 +166,6 @@ export class RingGossip {
     }
   }
 
-  /**
-   * Prompts a peer to send its IPAM state, which reveals whether it runs Weave Net 2 or version 3.
-   * The ping is an IPAM message without a ring, to which both versions reply. The encoded message
-   * is cached, because thousands of peers may connect at the same time.
-   */
-  ping(to: PeerName, nowMs: number): void {
-    if (this.#ping?.atMs !== nowMs) {
-      const state = this.#stateWithoutRing(nowMs, null);
-      this.#ping = { atMs: nowMs, payload: encodeIpamUnicast({ type: 'ring-update', state }) };
-    }
-    this.#deps.outbox.unicast(to, this.#ping.payload);
-  }
-
-  #stateWithoutRing(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
-    const { peers } = this.#deps;
-    return {
-      nowSeconds: BigInt(Math.floor(nowMs / 1000)),
-      nicknames: new Map([[this.#localPeer, peers.nicknameOf(this.#localPeer)]]),
-      paxos: [],
-      ring: null,
-      v3: { v3Peers: new Set([this.#localPeer]), ballot, claim: null },
-    };
-  }
-
   #decode<T>(decode: () => T): T {
     try {
       return decode();
@@ -281,20 +173,6 @@ export class RingGossip {
       this.#deps.count('ipam-messages-malformed');
       throw error;
     }
-  }
-
-  #state(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
-    const { peers, allocationState, election, handshakes, signatures } = this.#deps;
-    const { ring } = allocationState;
-    const { v3Peers } = peers;
-    const claim = ring.isEmpty ? null : signatures.signClaim(handshakes.claims.localClaim);
-    return {
-      nowSeconds: BigInt(Math.floor(nowMs / 1000)),
-      nicknames: peers.nicknames,
-      paxos: ring.isEmpty ? election.knowledge : null,
-      ring: ring.isEmpty ? null : { ...ring.state, peer: this.#localPeer },
-      v3: { v3Peers, ballot, claim },
-    };
   }
 
   #handleState(state: IpamGossipState, sender: PeerName, delivery: Delivery, nowMs: number): void {
@@ -336,7 +214,7 @@ export class RingGossip {
       // The sender has no IPAM ring. If it runs Weave Net 2, reply with the local ring. A v3 peer
       // does not need this reply, because it requests the ring in its handshake message.
       if (hasRing && isAddressed && !(handshakes.isEnabled && state.v3 !== null)) {
-        this.sendRing(sender, nowMs);
+        this.#deps.sender.sendRing(sender, nowMs);
       } else if (hasRing || isPing) return;
       else if (state.paxos !== null) election.handleVotes(state.paxos, sender);
       else if (isAddressed && election.isElector) election.start();
@@ -354,7 +232,7 @@ export class RingGossip {
     const id = allocationState.ring.idOf(ring);
     const isLegacy = v3Fields === null && !signatures.hasKey(writer);
     if (isLegacy || writer === sender) handshakes.handleState(writer, id, ring, nowMs);
-    handshakes.noteOwner(writer, (address) => findOwnerInRing(ring, address));
+    handshakes.notePeerRing(writer, ring);
     const localRing = allocationState.ring;
     const isOther =
       !localRing.isEmpty &&
@@ -362,24 +240,17 @@ export class RingGossip {
       localRing.seeds.length > 0 &&
       ring.seeds.length > 0;
     if (!isSameRange(ring, localRing.range) && handshakes.isEnabled) {
-      this.refuseRange(writer, ring, nowMs);
+      this.#deps.conflictReporter.refuseRange(writer, ring, nowMs);
       return;
     }
     if (!isOther || !handshakes.isEnabled) {
       this.#mergeRing(ring, sender, nowMs, delivery === 'gossip' && writer === sender);
       return;
     }
-    if (handshakes.claims.preferredRing(nowMs) === id) this.#adoptRing(ring, writer, nowMs);
-    else if (isLegacy && handshakes.claims.hasLegacyPeers(localRing.id))
+    if (preferredRing(handshakes.evidence, nowMs) === id) this.#adoptRing(ring, writer, nowMs);
+    else if (isLegacy && handshakes.evidence.claims.legacyRings.has(localRing.id))
       this.#mergeRing(ring, sender, nowMs);
     if (allocationState.ring.id === id) onRingChanged(nowMs, true);
-  }
-
-  /** Records that a peer is configured with a different allocation range. */
-  refuseRange(peer: PeerName, { start, end }: AddressRange, nowMs: number): void {
-    const error = new ProtocolError('ipam-range-differs', 'Received range differs from ours');
-    const ring = { start: start as Ipv4, end, entries: [], seeds: [], peer };
-    this.#refuse(error, ring, peer, nowMs);
   }
 
   /**
@@ -411,48 +282,48 @@ export class RingGossip {
    * copy, rather than a relayed copy.
    */
   #mergeRing(ring: ReceivedRing, sender: PeerName, nowMs: number, isFirstHand = false): void {
-    const { allocationState, onRingChanged } = this.#deps;
+    const { allocationState, handshakes, conflictReporter, peers, tuning } = this.#deps;
     try {
-      const { isChanged, isDisputed } = allocationState.merge(ring, nowMs, isFirstHand);
-      if (isChanged || isDisputed) onRingChanged(nowMs, isDisputed);
+      checkRingsMergeable(allocationState.ring.state, ring);
+      const isCorrected = isFirstHand && this.#correctRing(ring);
+      const { evidence } = handshakes;
+      const { space } = allocationState;
+      const plan = planRingMerge(ring, { evidence, space, v3Peers: peers.v3Peers, tuning }, nowMs);
+      conflictReporter.reportMerge(plan, ring.peer, nowMs);
+      handshakes.handleMergePlan(plan, nowMs);
+      if (plan.merged !== null) allocationState.installRing(plan.merged);
+      const isChanged = isCorrected || plan.merged !== null;
+      if (isChanged || plan.isDisputed) this.#deps.onRingChanged(nowMs, plan.isDisputed);
     } catch (error) {
       this.#refuse(error, ring, sender, nowMs);
     }
   }
 
-  #refuse(error: unknown, ring: ReceivedRing, sender: PeerName, nowMs: number): void {
-    const { allocationState, count, peers, outbox } = this.#deps;
-    if (!(error instanceof ProtocolError)) throw error;
-    count('ipam-rings-refused');
-    const peer = ring.peer === 0 ? sender : ring.peer;
-    const text = this.#explainRefusal(error, ring);
-    if (!allocationState.conflicts.refuse(peer, error.code, text, nowMs)) return;
-    outbox.log('warn', 'cannot merge IPAM ring received from peer', {
-      code: error.code,
-      peer: peers.describe(peer),
-      reason: text,
-    });
+  /**
+   * Corrects the IPAM ring of a newly joined host when two live peers claim the same addresses.
+   * Returns whether the local ring changed.
+   *
+   * A new host initially trusts the first IPAM ring that it receives, which may name the wrong
+   * owner. If most of the host's neighbours name a different owner, the host updates its ring to
+   * match theirs. A host that already owns ranges never does this, because it has a vote in
+   * ownership disputes.
+   */
+  #correctRing(received: ReceivedRing): boolean {
+    const { allocationState, handshakes } = this.#deps;
+    const { ring } = allocationState;
+    if (ring.hasOwner(this.#localPeer)) return false;
+    const entries = findNeighbourCorrection(received, handshakes.evidence);
+    handshakes.setObjection(received.peer, entries !== null);
+    if (entries === null || !isMisled(handshakes.evidence.claims.objections)) return false;
+    allocationState.installRing({ entries, seeds: ring.seeds });
+    handshakes.clearObjections();
+    return true;
   }
 
-  #explainRefusal(error: ProtocolError, theirs: ReceivedRing): string {
-    const { peers, allocationState } = this.#deps;
-    const { ring } = allocationState;
-    const names = (list: readonly PeerName[]): string =>
-      list.map((peer) => peers.describeInFull(peer)).join(' ');
-    switch (error.code) {
-      case 'ipam-seeds-differ':
-        return (
-          'IP allocation was seeded by different peers ' +
-          `(received: [${names(theirs.seeds)}], ours: [${names(ring.seeds)}])`
-        );
-      case 'ipam-range-differs':
-        return (
-          'Incompatible IP allocation ranges ' +
-          `(received: ${formatRangeAsCidr(theirs)}, ours: ${formatRangeAsCidr(ring.range)})`
-        );
-      default:
-        return error.message;
-    }
+  #refuse(error: unknown, ring: ReceivedRing, sender: PeerName, nowMs: number): void {
+    if (!(error instanceof ProtocolError)) throw error;
+    const peer = ring.peer === UNKNOWN_PEER ? sender : ring.peer;
+    this.#deps.conflictReporter.refuseRing(peer, ring, error, nowMs);
   }
 
   /**
@@ -466,20 +337,18 @@ export class RingGossip {
   }
 
   #handleSpaceRequest(range: AddressRange, source: PeerName, nowMs: number): void {
-    const { allocationState, outbox, count, isHeld, handshakes } = this.#deps;
+    const { allocationState, outbox, count, gate, handshakes } = this.#deps;
     if (allocationState.ring.isEmpty || source === this.#localPeer) return;
-    if (isHeld()) {
+    if (gate.reason !== null) {
       handshakes.defer(source, range, nowMs);
       return;
     }
     if (!handshakes.mayGive(source, range, nowMs)) return;
-    const given = allocationState.donate(range);
+    const given = allocationState.donate(range, source);
     if (given === null) {
       outbox.unicast(source, encodeIpamUnicast({ type: 'denied', range }));
     } else {
-      allocationState.ring.grant(given, source);
       handshakes.noteGiven(source, given, nowMs);
-      allocationState.syncWithRing();
       count('ipam-ranges-granted');
       outbox.save();
       outbox.log('debug', 'donated IP range to peer', {
@@ -488,6 +357,6 @@ export class RingGossip {
       });
       outbox.broadcast();
     }
-    this.sendRing(source, nowMs);
+    this.#deps.sender.sendRing(source, nowMs);
   }
 }

@@ -72,20 +72,17 @@ export function restoreIpamSnapshot(
   const { start, end } = snapshot.universe;
   if (start !== universe.start || end !== universe.end) return 'other-range';
   try {
-    allocationState.ring.install(
-      snapshot.ring.entries.map(([token, peer, version, free]) => ({
-        token: token as Ipv4,
-        peer: peerNameFromNumber(peer),
-        version,
-        free,
-      })),
-      snapshot.ring.seeds.map(peerNameFromNumber),
-    );
+    const entries = snapshot.ring.entries.map(([token, peer, version, free]) => ({
+      token: token as Ipv4,
+      peer: peerNameFromNumber(peer),
+      version,
+      free,
+    }));
+    const seeds = snapshot.ring.seeds.map(peerNameFromNumber);
+    allocationState.restore({ entries, seeds }, snapshot.owned);
   } catch (error) {
     if (error instanceof ProtocolError || error instanceof DecodeError) return 'damaged';
     throw error;
   }
-  allocationState.owned.restore(snapshot.owned);
-  allocationState.rebuildFreeSpace();
   return 'restored';
 }

@@ -16,8 +16,10 @@ import {
   type IpamRequestId,
   type IpamResult,
 } from '../interfaces.js';
+import type { AllocationPauseTracker } from '../may-allocate.js';
 import type { IpamActionQueue } from '../outbox.js';
 import { encodeIpamUnicast } from '../peers/codec.js';
+import type { InitialRingConsensus } from '../peers/election.js';
 import type { IpamPeerTable } from '../peers/peers.js';
 import type { RangeHandshakeManager } from '../peers/range-handshake.js';
 import {
@@ -65,13 +67,9 @@ export interface PendingAddressRequestsDeps {
   readonly outbox: IpamActionQueue;
   readonly handshakes: RangeHandshakeManager;
   readonly random: Random;
-  /**
-   * Called when a request cannot proceed because the allocation range has not been divided among
-   * peers yet. The callback starts the vote that divides the range.
-   */
-  readonly onRingNeeded: () => void;
-  /** Returns whether allocation is paused. */
-  readonly isHeld: () => boolean;
+  /** The vote that divides the allocation range. It is started by the first request. */
+  readonly election: Pick<InitialRingConsensus, 'start'>;
+  readonly gate: Pick<AllocationPauseTracker, 'reason'>;
   /** Returns the range that may be allocated from although allocation is paused, or null. */
   readonly exemptRange: () => AddressRange | null;
   /** Returns whether to ask another peer for space although allocation is paused. */
@@ -241,7 +239,7 @@ export class PendingAddressRequests {
     const { allocationState, peers, handshakes } = this.#deps;
     const { stranded } = allocationState.owned;
     if (stranded.size === 0) return;
-    if (allocationState.ring.isEmpty) this.#deps.onRingNeeded();
+    if (allocationState.ring.isEmpty) this.#deps.election.start();
     const v3Owners = new Set<PeerName>();
     let asked = 0;
     for (const [address, { duplicate, askedAtMs }] of stranded) {
@@ -253,7 +251,7 @@ export class PendingAddressRequests {
         v3Owners.add(owner);
         continue;
       }
-      if (this.#deps.isHeld() || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
+      if (this.#isPaused || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
       allocationState.owned.noteAsked(address, nowMs);
       this.#ask(owner, { start: address, end: address + 1 }, nowMs);
       asked++;
@@ -261,8 +259,12 @@ export class PendingAddressRequests {
     for (const owner of v3Owners) handshakes.remind(owner, nowMs);
   }
 
+  get #isPaused(): boolean {
+    return this.#deps.gate.reason !== null;
+  }
+
   #tryPrime(id: IpamRequestId): void {
-    if (this.#deps.allocationState.ring.isEmpty) this.#deps.onRingNeeded();
+    if (this.#deps.allocationState.ring.isEmpty) this.#deps.election.start();
     if (this.#deps.allocationState.ring.isEmpty || !this.primes.has(id)) return;
     this.#complete(id, { status: 'granted', request: 'prime' });
   }
@@ -288,20 +290,18 @@ export class PendingAddressRequests {
       this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: false });
       return true;
     }
-    if (allocationState.ring.isEmpty) this.#deps.onRingNeeded();
-    // `onRingNeeded` may have reached consensus synchronously and completed this request.
+    if (allocationState.ring.isEmpty) this.#deps.election.start();
+    // The election may have reached consensus synchronously and completed this request.
     if (!this.allocates.has(id)) return true;
     if (allocationState.ring.isEmpty) return false;
-    const isHeld = this.#deps.isHeld();
+    const isHeld = this.#isPaused;
     const usable = this.#usablePart(cidrToHostRange(subnet));
-    const address = usable === null ? null : allocationState.takeAddress(usable);
-    if (address === null) {
+    const cidr = usable && allocationState.allocate(request, usable, prefixLength);
+    if (cidr === null) {
       if (!isHeld || this.#deps.asksWhileHeld()) this.#search(cidrToRange(subnet), nowMs);
       return false;
     }
     if (isHeld) this.#deps.count('ipam-allocations-confirmed-by-donor');
-    const cidr = { address, prefixLength };
-    allocationState.hold(ident, cidr, watched);
     outbox.save();
     this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: true });
     return true;
@@ -309,7 +309,7 @@ export class PendingAddressRequests {
 
   /** Returns the part of a range in which allocation is not paused, or null if there is none. */
   #usablePart(range: AddressRange): AddressRange | null {
-    if (!this.#deps.isHeld()) return range;
+    if (!this.#isPaused) return range;
     const exempt = this.#deps.exemptRange();
     if (exempt === null || !rangesOverlap(exempt, range)) return null;
     return { start: Math.max(range.start, exempt.start), end: Math.min(range.end, exempt.end) };
@@ -349,7 +349,7 @@ export class PendingAddressRequests {
       this.#complete(id, { status: 'failed', code: 'ipam-anycast-in-range', text });
       return;
     }
-    if (allocationState.ring.isEmpty) this.#deps.onRingNeeded();
+    if (allocationState.ring.isEmpty) this.#deps.election.start();
     if (!this.claims.has(id)) return;
     const owner = allocationState.ring.ownerOf(address);
     if (owner === UNKNOWN_PEER) {
@@ -358,8 +358,8 @@ export class PendingAddressRequests {
       this.#askForClaim(id, claim, owner, nowMs);
     } else if (this.#usablePart({ start: address, end: address + 1 }) === null) {
       return;
-    } else if (allocationState.space.claim(address)) {
-      this.#grantClaim(id, claim);
+    } else if (allocationState.claimLocal(claim, cidr)) {
+      this.#completeClaim(id);
     } else {
       const text = `Address ${formatIpv4(address)} is not free to claim`;
       this.#complete(id, { status: 'failed', code: 'ipam-not-free', text });
@@ -373,11 +373,12 @@ export class PendingAddressRequests {
   #tryOutside(id: IpamRequestId, claim: PendingClaimRequest, nowMs: number): void {
     const { handshakes, peers } = this.#deps;
     const isShared = claim.anycast === true;
-    const user = isShared ? null : handshakes.shared.inquire(claim.cidr.address, nowMs);
+    const user = isShared ? null : handshakes.inquire(claim.cidr.address, nowMs);
     if (user === undefined) return;
-    handshakes.shared.endInquiry(claim.cidr.address);
+    handshakes.endInquiry(claim.cidr.address);
     if (user === null) {
-      this.#grantClaim(id, claim);
+      this.#deps.allocationState.claimForeign(claim, claim.cidr);
+      this.#completeClaim(id);
       return;
     }
     const who = peers.describe(user.peer) + (user.ident === '' ? '' : ` by ${user.ident}`);
@@ -445,8 +446,7 @@ export class PendingAddressRequests {
     this.#complete(id, { status: 'failed', code, text });
   }
 
-  #grantClaim(id: IpamRequestId, { ident, cidr, watched, anycast }: PendingClaimRequest): void {
-    this.#deps.allocationState.hold(ident, cidr, watched, anycast);
+  #completeClaim(id: IpamRequestId): void {
     this.#deps.outbox.save();
     this.#complete(id, { status: 'granted', request: 'claim', fresh: true });
   }
@@ -456,10 +456,8 @@ export class PendingAddressRequests {
    * agree. This peer then keeps asking the owner to transfer the address.
    */
   #grantOptimistically(id: IpamRequestId, claim: PendingClaimRequest): void {
-    this.#deps.allocationState.hold(claim.ident, claim.cidr, claim.watched);
-    this.#deps.allocationState.owned.strand(claim.cidr.address);
-    this.#deps.outbox.save();
-    this.#complete(id, { status: 'granted', request: 'claim', fresh: true });
+    this.#deps.allocationState.claimForeign(claim, claim.cidr);
+    this.#completeClaim(id);
   }
 
   #noteDuplicate(address: Ipv4, owner: PeerName): void {
@@ -489,7 +487,7 @@ export class PendingAddressRequests {
 
   #complete(id: IpamRequestId, result: IpamResult): void {
     const claim = this.claims.get(id);
-    if (claim !== undefined) this.#deps.handshakes.shared.endInquiry(claim.cidr.address);
+    if (claim !== undefined) this.#deps.handshakes.endInquiry(claim.cidr.address);
     this.primes.delete(id);
     this.claims.delete(id);
     this.allocates.delete(id);

@@ -212,6 +212,9 @@ export interface IpamGossipState {
   readonly v3: V3GossipFields | null;
 }
 
+/** A ring in a message. `peer` is the peer that wrote it. */
+export type ReceivedRing = NonNullable<IpamGossipState['ring']>;
+
 /** An IPv4 address together with the ID of the workload that uses it. */
 export interface AddressWithOwnerId {
   readonly address: Ipv4;

@@ -8,6 +8,11 @@ import type { IpamTuning } from '../tuning.js';
 
 export type HandshakePace = Pick<IpamTuning, 'handshakeBatchSize' | 'handshakeBatchMs'>;
 
+/** Returns whether `known`, which includes the local peer, has more peers than a batch reaches. */
+export function isLargeNetwork(known: ReadonlySet<PeerName>, pace: HandshakePace): boolean {
+  return known.size - 1 > pace.handshakeBatchSize;
+}
+
 export class HandshakeQueue {
   readonly #pace: HandshakePace;
   /**

@@ -183,7 +183,8 @@ export class IpamPeerTable {
    */
   describe(peer: PeerName): string {
     const nickname = this.nicknameOf(peer);
-    const isUnique = nickname !== '' && this.#announcersOf(nickname).every((one) => one === peer);
+    const isUnique =
+      nickname !== '' && this.#announcersOf(nickname).every((other) => other === peer);
     return isUnique ? nickname : this.describeInFull(peer);
   }
 

@@ -11,8 +11,8 @@
  * A new epoch begins whenever ownership may have changed without the owner's knowledge: after a
  * start, a stall, a ring replacement, a conflict or a takeover.
  *
- * If peers have created several rings independently, range-claims.ts chooses the one to keep, and
- * the other peers request and adopt it.
+ * If peers have created several rings independently, ring-preference.ts chooses the one to keep,
+ * and the other peers request and adopt it.
  *
  * In a large network, the messages are paced (handshake-queue.ts), and a donated range can be used
  * while they are still being sent (confirmed-donation.ts).
@@ -20,32 +20,42 @@
  * Legacy peers do not support the handshake. Any gossip state from a legacy peer counts as its
  * confirmation.
  *
- * This file decides when to send, reply and wait. range-claims.ts evaluates the replies, and
- * shared-addresses.ts tracks addresses that are in use on several peers.
+ * This file decides when to send, reply and wait. It is the only writer of `ClaimTable`,
+ * `PeerHandshake` and `TransferLedger`, which other code reads through `RangeEvidence`.
  */
 
-import { nextBackoffMs } from '../../core/backoff.js';
+import type { Ipv4 } from '../../core/ipv4.js';
+import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
+import type { RingState } from '../interfaces.js';
+import { findOwnerInRing } from '../ring/ring.js';
 import { type AddressRange, isSameRange } from '../space/range.js';
 import type { IpamTuning } from '../tuning.js';
+import { isConfirmable, isConsistent, matchesRing } from './claim-checks.js';
+import type { ClaimTable } from './claim-table.js';
 import {
   MAX_IPAM_HANDSHAKE_LIST_LENGTH,
   type RangeClaim,
   type RangeHandshakeMessage,
 } from './codec.js';
 import { ConfirmedDonation } from './confirmed-donation.js';
-import { HandshakeQueue } from './handshake-queue.js';
+import type { RingConflictReporter } from './conflict-reporter.js';
+import { HandshakeEpoch } from './handshake-epoch.js';
+import { HandshakeQueue, isLargeNetwork } from './handshake-queue.js';
+import type { LocalRanges } from './local-ranges.js';
+import type { IpamMessageSender } from './message-sender.js';
+import { hasVoted, tallySupport } from './ownership-votes.js';
 import {
   FIRST_IPAM_MESSAGE_TIMEOUT_MS,
-  type PeerHandshakeState,
-  PeerRangeClaims,
-  type PeerRangeClaimsDeps,
-} from './range-claims.js';
-import {
-  RemoteAddressUsageTracker,
-  type RemoteAddressUsageTrackerDeps,
-} from './shared-addresses.js';
+  HANDSHAKE_BACKOFF,
+  PeerHandshake,
+} from './peer-handshake.js';
+import type { RingMergePlan } from './plan-ring-merge.js';
+import type { RangeEvidence } from './range-evidence.js';
+import { countsForRingChoice, needsRingOf, preferredRing } from './ring-preference.js';
+import { type AddressUsedByPeer, RemoteAddressUsageTracker } from './shared-addresses.js';
+import { type PeerRange, TransferLedger } from './transfer-ledger.js';
 
 /**
  * How long to wait for a v3 peer to confirm that the local peer owns its address ranges. A dead
@@ -64,7 +74,6 @@ const UNKNOWN_PEER_GRACE_MS = 5_000;
  * blocking allocation with fake peer names.
  */
 const UNKNOWN_PEER_QUIET_MS = 60_000;
-const BACKOFF = { firstMs: 50, maxMs: 2_000 };
 /** A paced handshake's minimum retransmission timeout is this value times the number of peers. */
 const PAUSE_PER_PEER_MS = 2;
 /**
@@ -73,11 +82,6 @@ const PAUSE_PER_PEER_MS = 2;
  */
 const MAX_UNANSWERED_HANDSHAKES = 128;
 /**
- * Repeated requests for peers to reconfirm this peer's address ranges are rate-limited with
- * exponential backoff. The backoff is reset if there has been no such request for this long.
- */
-const QUIET_MS = 10_000;
-/**
  * How often to request a new handshake message from a peer that uses duplicate addresses, or
  * addresses outside its own ranges. Polling is needed because the peer may release those addresses
  * without notifying this peer.
@@ -85,24 +89,12 @@ const QUIET_MS = 10_000;
 const REFRESH_MS = 10_000;
 
 export interface RangeHandshakeManagerDeps
-  extends PeerRangeClaimsDeps,
-    RemoteAddressUsageTrackerDeps {
+  extends Pick<RangeEvidence, 'mesh' | 'peers' | 'signatures' | 'departures'> {
   readonly random: Random;
-  /** Returns the owner of an address according to the local IPAM ring. */
-  readonly ownerOf: (address: number) => PeerName;
-  readonly send: (to: PeerName, handshake: RangeHandshakeMessage) => void;
-  /**
-   * Prompts a peer to send its IPAM state, which reveals whether it is a v3 peer or a legacy peer.
-   */
-  readonly ping: (to: PeerName) => void;
-  readonly sendRing: (to: PeerName) => void;
-  /** Called when a peer is configured with a different allocation range. */
-  readonly onOtherRange: (peer: PeerName, range: AddressRange) => void;
-  /**
-   * Called after a peer's message has been handled or has timed out. The allocator should then
-   * retry pending requests, because more addresses may have become available.
-   */
-  readonly onUpdate: () => void;
+  readonly local: Omit<LocalRanges, 'markLeaving'>;
+  readonly claims: ClaimTable;
+  readonly sender: Pick<IpamMessageSender, 'sendHandshake' | 'sendRing' | 'ping'>;
+  readonly conflictReporter: Pick<RingConflictReporter, 'refuseRange'>;
 }
 
 /**
@@ -112,63 +104,62 @@ export interface RangeHandshakeManagerDeps
 type Reply = Pick<RangeHandshakeMessage, 'confirms' | 'wantsRing' | 'shared'>;
 
 export class RangeHandshakeManager {
-  readonly #deps: RangeHandshakeManagerDeps;
-  readonly #localPeer: PeerName;
   /**
    * Whether handshakes are enabled. If not, the allocator behaves like Weave Net 2 and needs no
    * confirmations.
    */
   readonly isEnabled: boolean;
-  readonly claims: PeerRangeClaims;
-  readonly shared: RemoteAddressUsageTracker;
+  /** A live, read-only view of what the handshakes have established. */
+  readonly evidence: RangeEvidence;
+  readonly #deps: RangeHandshakeManagerDeps;
+  readonly #tuning: IpamTuning;
+  readonly #local: RangeHandshakeManagerDeps['local'];
+  readonly #claims: ClaimTable;
   /**
-   * The peers that have not yet confirmed this peer's address ranges. Allocation is paused until
-   * the set is empty. The size is limited by the number of peers in `claims`.
+   * Holds one entry per remote peer in the topology, plus up to MAX_PEERS other peers that sent a
+   * message recently. The other collections only hold peers that have an entry here.
    */
+  readonly #handshakes = new Map<PeerName, PeerHandshake>();
   readonly #awaited = new Set<PeerName>();
   /** The awaited peers whose timers are running. The timers stop while a peer waits in #queue. */
   readonly #inFlight = new Set<PeerName>();
   readonly #queue: HandshakeQueue;
-  readonly #batchSize: number;
+  readonly #epoch: HandshakeEpoch;
+  readonly #transfers = new TransferLedger();
   readonly #donation = new ConfirmedDonation();
-  /** The space requests that could not be served yet. Holds at most one per peer in `claims`. */
-  readonly #spaceRequests = new Map<PeerName, AddressRange>();
+  readonly #shared: RemoteAddressUsageTracker;
   /**
    * The times of the first (`sinceMs`) and latest (`lastMs`) message in the current burst of
    * handshake messages from peers that are not in the topology. They are used to limit how long
    * such peers can pause allocation.
    */
   #unknownPeerBurst = { sinceMs: Number.NEGATIVE_INFINITY, lastMs: Number.NEGATIVE_INFINITY };
-  #epoch: bigint;
-  /**
-   * Rate limiter for `renew`, which asks all peers to reconfirm this peer's address ranges. `atMs`
-   * is the time of the last renewal, and `pauseMs` is the minimum delay before the next. `isDue` is
-   * true if a renewal has been postponed.
-   */
-  #renewal = { atMs: Number.NEGATIVE_INFINITY, pauseMs: 0, isDue: false };
   #ringAskedMs = Number.NEGATIVE_INFINITY;
+  #hasUpdates = false;
 
-  constructor(localPeer: PeerName, tuning: IpamTuning, deps: RangeHandshakeManagerDeps) {
-    this.#localPeer = localPeer;
+  constructor(tuning: IpamTuning, deps: RangeHandshakeManagerDeps) {
     this.isEnabled = tuning.handshakeEnabled;
-    this.#queue = new HandshakeQueue(tuning);
-    this.#batchSize = tuning.handshakeBatchSize;
+    this.evidence = { ...deps, handshakes: this.#handshakes, transfers: this.#transfers };
     this.#deps = deps;
-    this.#epoch = newEpoch(deps.random);
-    this.claims = new PeerRangeClaims(localPeer, deps);
-    this.shared = new RemoteAddressUsageTracker(localPeer, this.claims, deps, (nowMs) =>
-      this.#askAll(nowMs),
-    );
+    this.#tuning = tuning;
+    this.#local = deps.local;
+    this.#claims = deps.claims;
+    this.#queue = new HandshakeQueue(tuning);
+    this.#epoch = new HandshakeEpoch(deps.random);
+    this.#shared = new RemoteAddressUsageTracker(this.evidence);
   }
 
-  /** The connected peers that have not yet confirmed that this peer owns its address ranges. */
+  /** The peers that have yet to confirm the local ranges. Allocation waits until there are none. */
   get awaited(): ReadonlySet<PeerName> {
     return this.#awaited;
   }
 
-  /** Whether there are more remote peers than one batch of handshakes reaches. */
+  get shared(): Pick<RemoteAddressUsageTracker, 'list' | 'strays'> {
+    return this.#shared;
+  }
+
   get isLargeNetwork(): boolean {
-    return this.claims.known.size - 1 > this.#batchSize;
+    return isLargeNetwork(this.#claims.known, this.#tuning);
   }
 
   /** The donated range that is usable before all handshakes have finished, or null. */
@@ -179,17 +170,28 @@ export class RangeHandshakeManager {
   /** Whether a peer has rejected the local ranges while other peers have yet to be asked. */
   get isVoteOpen(): boolean {
     if (this.#queue.size === 0) return false;
-    let [isRejected, isIncomplete] = [false, false];
-    for (const { vote, asked } of this.claims.all.values()) {
-      isRejected ||= vote === false;
-      isIncomplete ||= asked === null;
+    let isRejected = false;
+    let isIncomplete = false;
+    for (const { vote, wasAsked } of this.#handshakes.values()) {
+      isRejected ||= vote === 'rejects';
+      isIncomplete ||= !wasAsked;
       if (isRejected && isIncomplete) return true;
     }
     return false;
   }
 
   hasConfirmed(peer: PeerName): boolean {
-    return this.claims.get(peer)?.confirmed ?? false;
+    return this.#handshakes.get(peer)?.isConfirmed ?? false;
+  }
+
+  /**
+   * Returns whether a peer's message has been handled or has timed out since the last call. If so,
+   * more addresses may have become available.
+   */
+  takeHasUpdates(): boolean {
+    const hasUpdates = this.#hasUpdates;
+    this.#hasUpdates = false;
+    return hasUpdates;
   }
 
   // The following methods handle topology changes, IPAM ring changes, messages and timers.
@@ -200,28 +202,26 @@ export class RangeHandshakeManager {
    */
   updateTopology(known: ReadonlySet<PeerName>, nowMs: number): void {
     if (!this.isEnabled) return;
-    const { claims } = this;
-    const before = claims.known;
+    const before = this.#claims.known;
     const wasIdle = this.#queue.size === 0;
     this.#donation.forgetUnknown(before, nowMs - UNKNOWN_PEER_GRACE_MS);
-    claims.updateTopology(known, nowMs);
-    for (const [peer, { heardMs }] of claims.all) {
-      if (known.has(peer) || nowMs - heardMs < UNKNOWN_PEER_GRACE_MS) continue;
-      claims.forget(peer);
-      this.#queue.remove(peer);
-      this.#spaceRequests.delete(peer);
-      this.#stopAwaiting(peer);
+    this.#claims.updateTopology(known, (peer) => this.#deps.signatures.hasKey(peer), nowMs);
+    for (const [peer, { heardAtMs }] of this.#handshakes) {
+      if (!known.has(peer) && nowMs - heardAtMs >= UNKNOWN_PEER_GRACE_MS) this.#forget(peer);
     }
     for (const peer of known) {
-      if (peer === this.#localPeer) continue;
-      const peerState = claims.get(peer);
-      if (peerState === undefined) this.#begin(peer, this.#add(peer, nowMs), nowMs);
-      else if (!before.has(peer) && !peerState.confirmed) {
-        // The peer sent a message before it appeared in the topology. Make sure that allocation now
-        // waits for its confirmation.
-        peerState.sinceMs = Math.max(peerState.sinceMs, nowMs);
-        this.#startAwaiting(peer);
+      if (peer === this.#local.peer || before.has(peer)) continue;
+      const handshake = this.#handshakes.get(peer);
+      if (handshake === undefined) {
+        this.#add(peer, nowMs).beginEpoch();
+        this.#sendPaced(peer, nowMs, true);
+        continue;
       }
+      // The peer sent a message before it appeared in the topology. Make sure that allocation now
+      // waits for its confirmation.
+      this.#claims.noteConnect(nowMs);
+      handshake.noteConnect(nowMs);
+      if (!handshake.isConfirmed) this.#startAwaiting(peer);
     }
     // All hosts notice a new peer at the same time. A random delay spreads their messages out.
     if (wasIdle && this.#queue.size > 0) {
@@ -236,31 +236,14 @@ export class RangeHandshakeManager {
   renew(nowMs: number): void {
     if (!this.isEnabled) return;
     this.#donation.clear();
-    for (const [peer, peerState] of this.claims.all) {
-      peerState.sinceMs = nowMs;
-      peerState.confirmed = false;
-      peerState.vote = null;
-      peerState.isSilent = false;
-      this.#await(peer, peerState, nowMs);
+    for (const [peer, handshake] of this.#handshakes) {
+      handshake.discardAnswer(nowMs);
+      this.#await(peer, nowMs);
     }
-    // Limit how often confirmations are requested again. Otherwise, two peers with a persistent
-    // conflict would flood each other with handshake messages.
-    const { atMs, pauseMs } = this.#renewal;
-    if (nowMs < atMs + pauseMs) {
-      this.#renewal.isDue = true;
-      return;
-    }
-    const isQuiet = nowMs >= atMs + QUIET_MS;
-    this.#renewal = {
-      atMs: nowMs,
-      pauseMs: nextBackoffMs(BACKOFF, isQuiet ? 0 : pauseMs),
-      isDue: false,
-    };
-    this.#epoch = newEpoch(this.#deps.random);
-    for (const [peer, peerState] of this.claims.all) {
-      peerState.asked = null;
-      this.#resetBackoff(peerState);
-      this.#begin(peer, peerState, nowMs);
+    if (!this.#epoch.tryRenew(nowMs)) return;
+    for (const [peer, handshake] of this.#handshakes) {
+      handshake.beginEpoch();
+      this.#sendPaced(peer, nowMs, true);
     }
   }
 
@@ -269,16 +252,15 @@ export class RangeHandshakeManager {
    * a conflict.
    */
   retry(nowMs: number): void {
-    const { claims } = this;
-    const { ring } = this.#deps.localState();
-    for (const [peer, peerState] of claims.all) {
-      const isOther = peerState.ring !== null && peerState.ring !== 0n && peerState.ring !== ring;
-      if (isOther && !claims.isConsistent(peerState)) this.#await(peer, peerState, nowMs);
+    for (const peer of this.#handshakes.keys()) {
+      const { ring } = this.#claims.of(peer);
+      const isOtherRing = ring !== null && ring !== 0n && ring !== this.#local.ringId;
+      if (isOtherRing && !isConsistent(this.evidence, peer)) this.#await(peer, nowMs);
     }
-    for (const [peer, peerState] of claims.all) {
-      if (!peerState.isRefused && !this.#awaited.has(peer)) continue;
-      if (this.isLargeNetwork) this.#sendPaced(peer, peerState, nowMs);
-      else this.#sendIfChanged(peer, peerState, nowMs);
+    for (const [peer, { lastSent }] of this.#handshakes) {
+      if (!lastSent.isRefusal && !this.#awaited.has(peer)) continue;
+      if (this.isLargeNetwork) this.#sendPaced(peer, nowMs);
+      else this.#sendIfChanged(peer, nowMs);
     }
   }
 
@@ -287,52 +269,41 @@ export class RangeHandshakeManager {
    * peer's router last restarted, or if storing its contents would exceed a limit.
    */
   handle(from: PeerName, message: RangeHandshakeMessage, nowMs: number): boolean {
-    if (from === this.#localPeer || !this.isEnabled) return true;
-    const { claims } = this;
+    if (from === this.#local.peer || !this.isEnabled) return true;
+    const { evidence } = this;
     const { claim, uses, wanted, shared } = message;
-    const ringWas = claims.get(from)?.ring ?? null;
-    const peerState = this.#senderState(from, claim, nowMs);
-    if (peerState === null) return false;
-    // Ignore an acknowledgement of a sequence number that this peer never sent. Such an
-    // acknowledgement refers to a message from before a restart.
-    const answers = message.answers <= peerState.sent ? message.answers : 0n;
-    // Ignore stale messages. A message is stale if its sequence number is lower than one already
-    // received from the sender, and it acknowledges no new message from this peer. The second
-    // condition keeps one forged, high sequence number from blocking all genuine messages.
-    if (message.number < peerState.received && answers <= peerState.answered) {
-      this.#sendIfChanged(from, peerState, nowMs);
+    const previousRing = this.#claims.of(from).ring;
+    const handshake = this.#admitSender(from, claim, nowMs);
+    if (handshake === null) return false;
+    if (handshake.isStale(message)) {
+      this.#sendIfChanged(from, nowMs);
       return true;
     }
-    const others = uses.length + wanted.length + shared.length;
-    if (!claims.storeClaim(peerState, claim, others)) return false;
-    if (message.epoch !== peerState.epoch) this.#resetBackoff(peerState);
-    peerState.epoch = message.epoch;
-    peerState.received = message.number;
-    if (answers > peerState.answered) peerState.answered = answers;
-    if (message.confirms === this.#epoch) peerState.vote = claims.isConsistent(peerState);
-    else if (peerState.asked !== null && answers >= peerState.asked) peerState.vote = false;
-    claims.learnUse(from, peerState, message);
-    peerState.isClaimDisputed = false;
-    peerState.isSilent = false;
-    if (!isSameRange(message.universe, this.#deps.localState().universe)) {
-      this.#deps.onOtherRange(from, message.universe);
+
+    // Record the message.
+    if (!this.#storeClaim(from, claim, uses.length + wanted.length + shared.length)) return false;
+    handshake.receive(message, this.#epoch.value, isConsistent(evidence, from));
+    this.#claims.storeUsage(from, message);
+    if (!isSameRange(message.universe, this.#local.universe)) {
+      this.#deps.conflictReporter.refuseRange(from, message.universe, nowMs);
     }
-    this.#recordTransfer(from, peerState, message);
-    const isConfirmed =
-      message.confirms === this.#epoch && !this.#renewal.isDue && claims.isConsistent(peerState);
-    if (isConfirmed && !peerState.confirmed) this.#resetBackoff(peerState);
-    peerState.confirmed = isConfirmed;
-    if (isConfirmed) this.#stopAwaiting(from);
-    else this.#await(from, peerState, nowMs);
-    if (isConfirmed) this.#acceptDonation(from, message, nowMs);
-    // Send the local IPAM ring if the peer asked for it. Also send it if the peer claims ranges
-    // that the ring assigns to other peers, because the peer's own copy may be stale.
-    if (message.wantsRing || !claims.agrees(from, peerState)) this.#deps.sendRing(from);
-    const isDue = message.wantsClaim || !isConfirmed || this.#hasNewDuplicates(from, peerState);
-    if (message.wantsClaim && wanted.length > 0) this.#send(from, peerState, nowMs);
-    else if (isDue) this.#sendIfChanged(from, peerState, nowMs);
-    if (ringWas !== claim.ring) this.#askForRing(nowMs);
-    this.#deps.onUpdate();
+    this.#recordTransfers(from, message);
+    this.#hasUpdates = true;
+
+    // Decide whether allocation must still wait for the peer.
+    const isConfirmed = this.#epoch.isConfirmedBy(message.confirms) && isConsistent(evidence, from);
+    handshake.setConfirmed(isConfirmed);
+    if (isConfirmed) {
+      this.#stopAwaiting(from);
+      this.#acceptDonation(from, message, nowMs);
+    } else this.#await(from, nowMs);
+
+    // Reply. A peer that claims ranges of other peers may have a stale ring, so it gets this one.
+    if (message.wantsRing || !matchesRing(evidence, from)) this.#deps.sender.sendRing(from, nowMs);
+    const needsReply = message.wantsClaim || !isConfirmed || this.#shared.hasNewDuplicates(from);
+    if (message.wantsClaim && wanted.length > 0) this.#send(from, nowMs);
+    else if (needsReply) this.#sendIfChanged(from, nowMs);
+    if (previousRing !== claim.ring) this.#askForRing(nowMs);
     return true;
   }
 
@@ -342,18 +313,17 @@ export class RangeHandshakeManager {
    * ring, because only handshake messages carry enough information to choose between rings.
    */
   isNewClaim(from: PeerName, claim: RangeClaim): boolean {
-    const { claims } = this;
-    if (!this.isEnabled || from === this.#localPeer) return false;
-    if (claim.ring !== claims.localClaim.ring) return false;
-    const peerState = claims.get(from);
-    return peerState?.uid !== claim.uid || peerState.version < claim.version;
+    if (!this.isEnabled || from === this.#local.peer) return false;
+    if (claim.ring !== this.#local.updateClaim().ring) return false;
+    const { uid, version } = this.#claims.of(from);
+    return !this.#handshakes.has(from) || uid !== claim.uid || version < claim.version;
   }
 
   /** Stores the list of owned address ranges that a peer sent along with its IPAM ring. */
   handleClaim(from: PeerName, claim: RangeClaim, nowMs: number): void {
-    const peerState = this.#senderState(from, claim, nowMs);
-    if (peerState === null || peerState.version >= claim.version) return;
-    this.claims.storeClaim(peerState, claim, peerState.told - peerState.owns.ranges.length);
+    if (this.#admitSender(from, claim, nowMs) === null) return;
+    const { version, size, owns } = this.#claims.of(from);
+    if (version < claim.version) this.#storeClaim(from, claim, size - owns.ranges.length);
   }
 
   /**
@@ -361,9 +331,9 @@ export class RangeHandshakeManager {
    * whether this host runs version 3, for example after the peer has restarted.
    */
   handlePing(from: PeerName, nowMs: number): void {
-    const peerState = this.claims.get(from);
-    if (peerState !== undefined && this.#deps.isV3Peer(from))
-      this.#sendIfChanged(from, peerState, nowMs);
+    if (this.#handshakes.has(from) && this.#deps.peers.isV3Peer(from)) {
+      this.#sendIfChanged(from, nowMs);
+    }
   }
 
   /**
@@ -372,46 +342,73 @@ export class RangeHandshakeManager {
    * ranges. `ring` is the ID of the peer's IPAM ring, or 0 if it has none.
    */
   handleState(from: PeerName, ring: bigint, universe: AddressRange | null, nowMs: number): void {
-    if (from === this.#localPeer || !this.isEnabled) return;
-    const peerState = this.claims.get(from) ?? this.#add(from, nowMs);
-    peerState.heardMs = nowMs;
-    if (this.#deps.isV3Peer(from) || this.#deps.isMember(from)) {
+    if (from === this.#local.peer || !this.isEnabled) return;
+    const handshake = this.#handshakes.get(from) ?? this.#add(from, nowMs);
+    handshake.noteHeard(nowMs);
+    if (this.#deps.peers.isV3Peer(from) || this.#deps.signatures.hasKey(from)) {
       // The peer is now known to be a v3 peer, so start the handshake.
-      if (peerState.epoch === 0n) this.#sendIfChanged(from, peerState, nowMs);
+      if (handshake.remoteEpoch === 0n) this.#sendIfChanged(from, nowMs);
       return;
     }
-    this.claims.storeLegacyState(from, ring, universe);
-    peerState.confirmed = true;
+    this.#claims.storeLegacyState(from, ring, universe);
+    if (ring !== 0n && countsForRingChoice(this.evidence, from)) this.#claims.addLegacyRing(ring);
+    handshake.noteLegacyGossip();
     this.#stopAwaiting(from);
-    this.#deps.onUpdate();
+    this.#hasUpdates = true;
+  }
+
+  /** Applies the consequences of a ring merge. Call this before the merged ring is installed. */
+  handleMergePlan(plan: RingMergePlan, nowMs: number): void {
+    // If the recipient claims the address too, the owner's newer claim may have been lost, so
+    // `handleTick` requests it again.
+    for (const { owner, recipient, address } of plan.rejectedTransfers) {
+      const isClaimedTwice = this.#claims.of(recipient).owns.has(address);
+      if (isClaimedTwice && this.#handshakes.has(owner)) this.#claims.markDisputed(owner);
+    }
+    if (plan.conflicts.some(({ rule }) => rule === 'undecided')) this.#askForVotes(nowMs);
+    for (const { peer, range } of plan.reassigned) this.#protectUntilClaimed(peer, range, nowMs);
+  }
+
+  /** Records whether a neighbour's IPAM ring contradicts the local one. See `isMisled`. */
+  setObjection(neighbour: PeerName, objects: boolean): void {
+    if (this.#handshakes.has(neighbour)) this.#claims.setObjection(neighbour, objects);
+  }
+
+  /**
+   * Discards the objections after the local ring has been corrected. Otherwise they would count
+   * against the corrected ring, and a single attacker could undo the correction.
+   */
+  clearObjections(): void {
+    this.#claims.clearObjections();
   }
 
   handleTimeout(nowMs: number): void {
-    if (this.#renewal.isDue && nowMs >= this.#renewal.atMs + this.#renewal.pauseMs) {
-      this.renew(nowMs);
-    }
+    if (nowMs >= this.#epoch.renewAtMs) this.renew(nowMs);
     for (const peer of this.#inFlight) {
-      const peerState = this.claims.get(peer) as PeerHandshakeState;
-      if (this.#hasTimedOut(peer, peerState, nowMs)) {
-        peerState.isSilent = peerState.vote === null && this.#isAnswerable(peer);
+      const handshake = this.#handshakeWith(peer);
+      if (this.#hasTimedOut(peer, nowMs)) {
+        handshake.noteTimeout(this.#canReply(peer));
         this.#stopAwaiting(peer);
-        this.#deps.onUpdate();
-      } else if (nowMs >= peerState.repeatAtMs) this.#sendPaced(peer, peerState, nowMs);
+        this.#hasUpdates = true;
+      } else if (nowMs >= handshake.repeatAtMs) this.#sendPaced(peer, nowMs);
     }
     if (this.#isWindowFull) return;
     // Replies take longer in a larger network, because they cross more hops and longer queues.
-    const minPauseMs = Math.min(this.claims.known.size * PAUSE_PER_PEER_MS, BACKOFF.maxMs);
+    const minPauseMs = Math.min(
+      this.#claims.known.size * PAUSE_PER_PEER_MS,
+      HANDSHAKE_BACKOFF.maxMs,
+    );
     for (const peer of this.#queue.nextBatch(this.#donation.missing, nowMs)) {
-      const peerState = this.claims.get(peer) as PeerHandshakeState;
+      const handshake = this.#handshakeWith(peer);
       // A reply may have arrived while a retransmission was queued.
       const isSettled =
-        peerState.confirmed &&
-        !peerState.isRefused &&
-        peerState.sentVersion === this.claims.localClaim.version;
+        handshake.isConfirmed &&
+        !handshake.lastSent.isRefusal &&
+        handshake.lastSent.claimVersion === this.#local.updateClaim().version;
       const isRefresh = this.#queue.remove(peer);
       if (isSettled && !isRefresh && !this.#awaited.has(peer)) continue;
-      this.#send(peer, peerState, nowMs, isRefresh);
-      peerState.repeatAtMs = Math.max(peerState.repeatAtMs, nowMs + minPauseMs);
+      this.#send(peer, nowMs, isRefresh);
+      handshake.postponeRepeat(nowMs + minPauseMs);
     }
   }
 
@@ -419,8 +416,8 @@ export class RangeHandshakeManager {
     if (this.#inFlight.size < MAX_UNANSWERED_HANDSHAKES) return false;
     let unanswered = 0;
     for (const peer of this.#inFlight) {
-      const { sent, answered } = this.claims.get(peer) as PeerHandshakeState;
-      if (answered < sent && this.#isAnswerable(peer)) unanswered++;
+      const { lastSent, acknowledged } = this.#handshakeWith(peer);
+      if (acknowledged < lastSent.number && this.#canReply(peer)) unanswered++;
     }
     return unanswered >= MAX_UNANSWERED_HANDSHAKES;
   }
@@ -431,14 +428,16 @@ export class RangeHandshakeManager {
    * every IPAM_TICK_INTERVAL_MS.
    */
   handleTick(nowMs: number): void {
-    const { version } = this.claims.localClaim;
-    for (const [peer, peerState] of this.claims.all) {
-      if (!this.#deps.isV3Peer(peer)) continue;
-      if (peerState.sentVersion !== version) this.#sendPaced(peer, peerState, nowMs);
-      const isStale = nowMs - peerState.saidMs >= REFRESH_MS;
-      const matters = peerState.uses.size + peerState.shared.length > 0 || !peerState.confirmed;
-      if (isStale && (matters || peerState.isClaimDisputed || this.#spaceRequests.has(peer)))
-        this.#sendPaced(peer, peerState, nowMs, true);
+    const { version } = this.#local.updateClaim();
+    for (const [peer, handshake] of this.#handshakes) {
+      if (!this.#deps.peers.isV3Peer(peer)) continue;
+      if (handshake.lastSent.claimVersion !== version) this.#sendPaced(peer, nowMs);
+      if (nowMs - handshake.sentAtMs < REFRESH_MS) continue;
+      const { uses, shared, isDisputed } = this.#claims.of(peer);
+      const hasConflict = uses.size > 0 || shared.length > 0 || isDisputed;
+      if (hasConflict || !handshake.isConfirmed || this.#transfers.hasDeferredRequest(peer)) {
+        this.#sendPaced(peer, nowMs, true);
+      }
     }
     this.#askForRing(nowMs);
   }
@@ -448,11 +447,8 @@ export class RangeHandshakeManager {
    * scheduled.
    */
   nextTimeoutMs(): number {
-    const { isDue, atMs, pauseMs } = this.#renewal;
-    let next = isDue ? atMs + pauseMs : Number.POSITIVE_INFINITY;
-    for (const peer of this.#inFlight) {
-      next = Math.min(next, (this.claims.get(peer) as PeerHandshakeState).repeatAtMs);
-    }
+    let next = this.#epoch.renewAtMs;
+    for (const peer of this.#inFlight) next = Math.min(next, this.#handshakeWith(peer).repeatAtMs);
     return this.#isWindowFull ? next : Math.min(next, this.#queue.dueMs);
   }
 
@@ -468,15 +464,13 @@ export class RangeHandshakeManager {
    * so that handshake skips the queue.
    */
   prepareSpaceRequest(donor: PeerName, nowMs: number): void {
-    this.#donation.noteRequest(donor, this.#deps.localState().owns);
-    const peerState = this.claims.get(donor);
-    const isDue = this.isLargeNetwork && this.#awaited.has(donor);
-    if (peerState !== undefined && isDue) this.#send(donor, peerState, nowMs);
+    this.#donation.noteRequest(donor, this.#local.owns);
+    if (this.isLargeNetwork && this.#awaited.has(donor)) this.#send(donor, nowMs);
   }
 
   /** Immediately sends the locally owned and used ranges to all peers. */
   sendToAll(nowMs: number): void {
-    for (const [peer, peerState] of this.claims.all) this.#send(peer, peerState, nowMs);
+    for (const peer of this.#handshakes.keys()) this.#send(peer, nowMs);
   }
 
   /**
@@ -484,8 +478,8 @@ export class RangeHandshakeManager {
    * addresses are notified.
    */
   notifyDuplicateOwners(nowMs: number): void {
-    for (const [peer, peerState] of this.claims.withForeignAddresses) {
-      if (peerState.shared.length > 0) this.#sendIfChanged(peer, peerState, nowMs);
+    for (const peer of this.#claims.withForeignAddresses) {
+      if (this.#claims.of(peer).shared.length > 0) this.#sendIfChanged(peer, nowMs);
     }
   }
 
@@ -494,42 +488,53 @@ export class RangeHandshakeManager {
    * ranges. The message lists those addresses, which prompts the peer to transfer them.
    */
   remind(peer: PeerName, nowMs: number): void {
-    const peerState = this.claims.get(peer);
-    if (peerState !== undefined) this.#sendIfChanged(peer, peerState, nowMs);
+    if (this.#handshakes.has(peer)) this.#sendIfChanged(peer, nowMs);
   }
 
   /**
-   * Asks the range owners that have not voted yet to confirm or reject this peer's address ranges.
-   * Call this when another peer claims a local range.
+   * Checks whether any peer uses an address that is outside the allocation range. The first call
+   * sends a query to all v3 peers, and later calls check their replies.
+   *
+   * Returns the peer and workload that use the address, or null if no peer uses it. Returns
+   * undefined while replies are still outstanding.
    */
-  askOwners(nowMs: number): void {
-    for (const peer of this.#deps.owners()) {
-      const peerState = this.claims.get(peer);
-      if (peerState === undefined || !this.#isAnswerable(peer)) continue;
-      const isOpen = !this.claims.hasVoted(peerState);
-      if (isOpen && nowMs - peerState.saidMs >= BACKOFF.firstMs)
-        this.#sendPaced(peer, peerState, nowMs, true);
+  inquire(address: Ipv4, nowMs: number): AddressUsedByPeer | null | undefined {
+    if (this.#shared.beginInquiry(address, nowMs)) {
+      for (const [peer, handshake] of this.#handshakes) {
+        if (!this.#deps.peers.isV3Peer(peer)) continue;
+        this.#send(peer, nowMs, true);
+        this.#shared.noteAsked(address, peer, handshake.lastSent.number);
+      }
     }
+    return this.#shared.inquiryResult(address, nowMs);
   }
 
-  #askAll(nowMs: number): ReadonlyMap<PeerName, bigint> {
-    const asked = new Map<PeerName, bigint>();
-    for (const [peer, peerState] of this.claims.all) {
-      if (!this.#deps.isV3Peer(peer)) continue;
-      this.#send(peer, peerState, nowMs, true);
-      asked.set(peer, peerState.sent);
+  /** Stops asking peers about an address. Call this when the request for it has finished. */
+  endInquiry(address: Ipv4): void {
+    this.#shared.endInquiry(address);
+  }
+
+  /** Asks the range owners that have not voted yet to confirm or reject the local claim. */
+  #askForVotes(nowMs: number): void {
+    for (const peer of this.#local.ring.owners()) {
+      const handshake = this.#handshakes.get(peer);
+      if (handshake === undefined || !this.#canReply(peer)) continue;
+      const wasJustAsked = nowMs - handshake.sentAtMs < HANDSHAKE_BACKOFF.firstMs;
+      if (!hasVoted(this.evidence, handshake) && !wasJustAsked) this.#sendPaced(peer, nowMs, true);
     }
-    return asked;
   }
 
   /** Requests another peer's IPAM ring if that ring has been chosen to replace the local ring. */
   #askForRing(nowMs: number): void {
-    const { ring } = this.#deps.localState();
-    if (nowMs - this.#ringAskedMs < BACKOFF.firstMs || !this.claims.hasOtherRings) return;
-    const preferred = this.claims.preferredRing(nowMs);
-    if (preferred === null || preferred === ring) return;
-    const owner = [...this.claims.all].find(([, peerState]) => peerState.ring === preferred);
-    if (owner !== undefined) this.#send(...owner, nowMs);
+    const { ringId } = this.#local;
+    if (nowMs - this.#ringAskedMs < HANDSHAKE_BACKOFF.firstMs) return;
+    if (!this.#claims.hasRingOtherThan(ringId)) return;
+    const preferred = preferredRing(this.evidence, nowMs);
+    if (preferred === null || preferred === ringId) return;
+    const source = [...this.#handshakes.keys()].find(
+      (peer) => this.#claims.of(peer).ring === preferred,
+    );
+    if (source !== undefined) this.#send(source, nowMs);
   }
 
   // The following methods track transfers of address ranges. A peer must acknowledge each transfer
@@ -542,14 +547,14 @@ export class RangeHandshakeManager {
    */
   mayGive(to: PeerName, range: AddressRange, nowMs: number): boolean {
     if (!this.isEnabled) return true;
-    const peerState = this.claims.get(to) ?? this.#add(to, nowMs);
-    // Reading the claim brings its version up to date. The version therefore changes even if this
-    // peer passes on a range that it has only just received, whose donor awaits a new claim.
-    const { ring } = this.claims.localClaim;
-    if (peerState.ring === ring && peerState.transfer === null) return true;
-    this.#spaceRequests.set(to, range);
-    if (peerState.transfer !== null) this.#deps.sendRing(to);
-    this.#send(to, peerState, nowMs);
+    if (!this.#handshakes.has(to)) this.#add(to, nowMs);
+    // The claim's version must change even if this peer passes on a range that it has only just
+    // received, because that range's donor awaits a new claim.
+    this.#local.updateClaim();
+    if (this.#canReceiveRange(to)) return true;
+    this.#transfers.deferRequest(to, range);
+    if (this.#transfers.givenTo(to) !== null) this.#deps.sender.sendRing(to, nowMs);
+    this.#send(to, nowMs);
     return false;
   }
 
@@ -558,21 +563,13 @@ export class RangeHandshakeManager {
    * the request later.
    */
   defer(from: PeerName, range: AddressRange, nowMs: number): void {
-    if (this.claims.all.has(from)) this.#spaceRequests.set(from, range);
+    if (this.#handshakes.has(from)) this.#transfers.deferRequest(from, range);
     this.expedite(nowMs);
   }
 
   /** Removes and returns the deferred space requests that can now be served. */
-  takeRequests(): { readonly peer: PeerName; readonly range: AddressRange }[] {
-    const { ring } = this.#deps.localState();
-    const ready: { peer: PeerName; range: AddressRange }[] = [];
-    for (const [peer, range] of this.#spaceRequests) {
-      const peerState = this.claims.get(peer) as PeerHandshakeState;
-      if (peerState.transfer !== null || peerState.ring !== ring) continue;
-      ready.push({ peer, range });
-      this.#spaceRequests.delete(peer);
-    }
-    return ready;
+  takeRequests(): PeerRange[] {
+    return this.#transfers.takeRequests((peer) => this.#canReceiveRange(peer));
   }
 
   /**
@@ -580,81 +577,109 @@ export class RangeHandshakeManager {
    * been checked with. Call this only while allocation is not paused.
    */
   noteGiven(to: PeerName, range: AddressRange, nowMs: number): void {
-    const peerState = this.claims.get(to);
-    if (peerState === undefined) return;
-    peerState.transfer = range;
-    this.claims.noteAssigned(to, range, nowMs);
-    if (!this.isLargeNetwork || !this.#deps.isV3Peer(to)) return;
+    if (!this.#handshakes.has(to)) return;
+    this.#transfers.noteGiven(to, range);
+    this.#protectUntilClaimed(to, range, nowMs);
+    if (!this.isLargeNetwork || !this.#deps.peers.isV3Peer(to)) return;
     // A peer that timed out is no longer awaited, but it may be using addresses in the range.
-    const confirmedBy = [...this.claims.known].filter(
+    const confirmedBy = [...this.#claims.known].filter(
       (peer) => this.hasConfirmed(peer) && !this.#awaited.has(peer),
     );
-    this.#send(to, peerState, nowMs, false, confirmedBy);
+    this.#send(to, nowMs, false, confirmedBy);
+  }
+
+  /** Treats the last transfer to a peer as acknowledged if that peer's IPAM ring shows it. */
+  notePeerRing(peer: PeerName, ring: RingState): void {
+    const given = this.#transfers.givenTo(peer);
+    if (given !== null && findOwnerInRing(ring, given.start) !== this.#local.peer) {
+      this.#transfers.noteAcknowledged(peer);
+    }
+  }
+
+  #canReceiveRange(peer: PeerName): boolean {
+    const isSameRing = this.#claims.of(peer).ring === this.#local.ringId;
+    return isSameRing && this.#transfers.givenTo(peer) === null;
+  }
+
+  #protectUntilClaimed(peer: PeerName, range: AddressRange, nowMs: number): void {
+    const { version, owns } = this.#claims.of(peer);
+    if (version !== 0n && !owns.has(range.start)) this.#transfers.noteUnclaimed(peer, range, nowMs);
   }
 
   #acceptDonation(donor: PeerName, message: RangeHandshakeMessage, nowMs: number): void {
     const { transfer: range, claim } = message;
     if (range === null || message.confirmedBy === undefined || !this.isLargeNetwork) return;
     // Any member can add invented peers to the topology, so count only hosts with a certificate.
-    const { isMember } = this.#deps;
-    const remoteMembers = [...this.claims.known].filter(isMember).length - 1;
-    if (isMember(this.#localPeer) && remoteMembers <= this.#batchSize) return;
-    if (claim.ring !== this.#deps.localState().ring) return;
+    const members = new Set(
+      [...this.#claims.known].filter((peer) => this.#deps.signatures.hasKey(peer)),
+    );
+    if (members.has(this.#local.peer) && !isLargeNetwork(members, this.#tuning)) return;
+    if (claim.ring !== this.#local.ringId) return;
     // If a peer has already replied to this host, its reply overrides the donor's list.
     const confirmedBy = message.confirmedBy.filter(
-      (peer) => (this.claims.get(peer)?.vote ?? null) === null,
+      (peer) => (this.#handshakes.get(peer)?.vote ?? 'none') === 'none',
     );
     this.#donation.accept({ donor, range, confirmedBy }, this.#awaited, nowMs);
   }
 
-  /**
-   * Treats the last range transfer to a peer as acknowledged if the transfer appears in that peer's
-   * copy of the IPAM ring. `ownerOf` looks up an address in that peer's copy of the ring.
-   */
-  noteOwner(peer: PeerName, ownerOf: (address: number) => PeerName): void {
-    const peerState = this.claims.get(peer);
-    if (peerState?.transfer == null || ownerOf(peerState.transfer.start) === this.#localPeer)
-      return;
-    peerState.transfer = null;
-  }
-
-  #recordTransfer(
-    from: PeerName,
-    peerState: PeerHandshakeState,
-    { transfer, accepted }: RangeHandshakeMessage,
-  ): void {
-    const isKnown = transfer !== null && this.#deps.ownerOf(transfer.start) !== from;
-    peerState.accepted = isKnown ? transfer : null;
-    if (peerState.transfer === null) return;
+  #recordTransfers(from: PeerName, { transfer, accepted }: RangeHandshakeMessage): void {
+    const { ring, peer: localPeer } = this.#local;
+    const isInRing = transfer !== null && ring.ownerOf(transfer.start) !== from;
+    this.#transfers.setReceived(from, isInRing ? transfer : null);
+    const given = this.#transfers.givenTo(from);
+    if (given === null) return;
     // A peer that has already donated the range back to this peer will never acknowledge it.
-    const { start } = peerState.transfer;
-    const isReturned = this.#deps.ownerOf(start) === this.#localPeer;
-    if (isReturned || accepted?.start === start) peerState.transfer = null;
+    const isReturned = ring.ownerOf(given.start) === localPeer;
+    if (isReturned || accepted?.start === given.start) this.#transfers.noteAcknowledged(from);
   }
 
   // The following methods track which peers have yet to confirm this peer's address ranges.
 
-  #add(peer: PeerName, nowMs: number): PeerHandshakeState {
-    const peerState = this.claims.add(peer, nowMs);
-    this.#resetBackoff(peerState);
-    this.#await(peer, peerState, nowMs);
-    return peerState;
+  #add(peer: PeerName, nowMs: number): PeerHandshake {
+    const handshake = new PeerHandshake(nowMs);
+    this.#handshakes.set(peer, handshake);
+    this.#claims.noteConnect(nowMs);
+    this.#await(peer, nowMs);
+    return handshake;
+  }
+
+  #forget(peer: PeerName): void {
+    this.#handshakes.delete(peer);
+    this.#claims.forget(peer);
+    this.#transfers.forget(peer);
+    this.#queue.remove(peer);
+    this.#stopAwaiting(peer);
+  }
+
+  /** Returns the handshake with a peer that is known to have one. */
+  #handshakeWith(peer: PeerName): PeerHandshake {
+    return this.#handshakes.get(peer) as PeerHandshake;
   }
 
   /**
-   * Returns the handshake state of the peer that sent `claim`. The state is reset first if that
-   * peer has restarted. Returns null if `claim` was sent before the peer's last restart, or if too
-   * many peers are already tracked.
+   * Returns the handshake with the peer that sent `claim`, after resetting it if that peer has
+   * restarted. Returns null if `claim` was sent before the peer's last restart, or if too many peers
+   * are already tracked.
    */
-  #senderState(from: PeerName, claim: RangeClaim, nowMs: number): PeerHandshakeState | null {
-    if (!this.claims.acceptsClaim(from, claim)) return null;
-    const peerState = this.claims.get(from) ?? this.#add(from, nowMs);
-    peerState.heardMs = nowMs;
-    const { uid } = claim;
-    if (peerState.uid !== uid) {
-      Object.assign(peerState, { uid, version: 0n, received: 0n, answered: 0n, epoch: 0n });
+  #admitSender(from: PeerName, { uid }: RangeClaim, nowMs: number): PeerHandshake | null {
+    const currentUid = this.#deps.mesh.uidOf(from);
+    if (currentUid !== 0n && currentUid !== uid) return null;
+    if (!this.#handshakes.has(from) && this.#handshakes.size >= MAX_PEERS) return null;
+    const handshake = this.#handshakes.get(from) ?? this.#add(from, nowMs);
+    handshake.noteHeard(nowMs);
+    if (this.#claims.of(from).uid !== uid) {
+      this.#claims.noteRestart(from, uid);
+      handshake.noteRestart();
     }
-    return peerState;
+    return handshake;
+  }
+
+  #storeClaim(from: PeerName, claim: RangeClaim, usageSize: number): boolean {
+    const isNewVersion = claim.version !== this.#claims.of(from).version;
+    if (!this.#claims.storeClaim(from, claim, usageSize)) return false;
+    if (isNewVersion) this.#transfers.noteClaimed(from);
+    if (!isConsistent(this.evidence, from)) this.#handshakeWith(from).noteConflictingClaim();
+    return true;
   }
 
   /**
@@ -662,15 +687,15 @@ export class RangeHandshakeManager {
    * not in the topology share a single timeout. Otherwise, an attacker could prolong the pause by
    * sending messages under fake peer names.
    */
-  #await(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): void {
-    if (this.#hasTimedOut(peer, peerState, nowMs)) return;
-    if (!this.claims.known.has(peer)) {
+  #await(peer: PeerName, nowMs: number): void {
+    if (this.#hasTimedOut(peer, nowMs)) return;
+    if (!this.#claims.known.has(peer)) {
       const { sinceMs, lastMs } = this.#unknownPeerBurst;
       const isFirst = nowMs - lastMs >= UNKNOWN_PEER_QUIET_MS;
       this.#unknownPeerBurst = { sinceMs: isFirst ? nowMs : sinceMs, lastMs: nowMs };
       if (nowMs - this.#unknownPeerBurst.sinceMs >= UNKNOWN_PEER_GRACE_MS) return;
     }
-    if (peerState.vote === false) this.#donation.forget(peer);
+    if (this.#handshakeWith(peer).vote === 'rejects') this.#donation.forget(peer);
     this.#startAwaiting(peer);
   }
 
@@ -691,133 +716,94 @@ export class RangeHandshakeManager {
    * normal timeout is CONFIRM_TIMEOUT_MS. The shorter FIRST_IPAM_MESSAGE_TIMEOUT_MS applies if the
    * remote peer cannot reply, or if it disagrees but has been outvoted and claims no local range.
    */
-  #hasTimedOut(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): boolean {
-    const { sinceMs, vote, ring } = peerState;
-    const passedMs = nowMs - sinceMs;
-    if (passedMs >= CONFIRM_TIMEOUT_MS || passedMs < FIRST_IPAM_MESSAGE_TIMEOUT_MS)
-      return passedMs >= CONFIRM_TIMEOUT_MS;
-    if (!this.#isAnswerable(peer)) return true;
+  #hasTimedOut(peer: PeerName, nowMs: number): boolean {
+    const { waitingSinceMs, vote } = this.#handshakeWith(peer);
+    const waitedMs = nowMs - waitingSinceMs;
+    if (waitedMs < FIRST_IPAM_MESSAGE_TIMEOUT_MS) return false;
+    if (waitedMs >= CONFIRM_TIMEOUT_MS || !this.#canReply(peer)) return true;
     // An outvoted peer reports the addresses that it uses in a disputed range only after it has
     // given the range up. Allocating before then could duplicate one of those addresses.
-    if (ring === this.#deps.localState().ring && !this.claims.isConsistent(peerState)) return false;
-    return vote === false && this.claims.support(nowMs) === 'most';
+    const isSameRing = this.#claims.of(peer).ring === this.#local.ringId;
+    if (isSameRing && !isConsistent(this.evidence, peer)) return false;
+    return vote === 'rejects' && tallySupport(this.evidence, nowMs) === 'most';
   }
 
   /** Returns whether the peer is a v3 peer in the topology. */
-  #isAnswerable(peer: PeerName): boolean {
-    return this.#deps.isV3Peer(peer) && this.claims.known.has(peer);
+  #canReply(peer: PeerName): boolean {
+    return this.#deps.peers.isV3Peer(peer) && this.#claims.known.has(peer);
   }
 
   // The following methods build and send handshake messages.
 
-  /** Resets the backoff and duplicate suppression, so that the next message is sent promptly. */
-  #resetBackoff(peerState: PeerHandshakeState): void {
-    peerState.pauseMs = BACKOFF.firstMs;
-    peerState.summary = '';
-  }
-
-  /** Asks a peer for a new confirmation. Its timeout starts when the message is sent. */
-  #begin(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): void {
-    peerState.sinceMs = Number.POSITIVE_INFINITY;
-    this.#sendPaced(peer, peerState, nowMs, true);
-  }
-
   /** Sends a handshake immediately in a small network, and queues it in a large one. */
-  #sendPaced(
-    peer: PeerName,
-    peerState: PeerHandshakeState,
-    nowMs: number,
-    isRefresh = false,
-  ): void {
+  #sendPaced(peer: PeerName, nowMs: number, isRefresh = false): void {
     if (this.isLargeNetwork) {
       this.#queue.add(peer, isRefresh, nowMs);
       // Leave an expired timer for `handleTimeout`. Otherwise frequent ring changes would keep a
       // silent peer in the queue, and allocation would stay paused.
-      if (this.#inFlight.has(peer) && !this.#hasTimedOut(peer, peerState, nowMs))
-        this.#inFlight.delete(peer);
-    } else this.#send(peer, peerState, nowMs, isRefresh);
+      if (this.#inFlight.has(peer) && !this.#hasTimedOut(peer, nowMs)) this.#inFlight.delete(peer);
+    } else this.#send(peer, nowMs, isRefresh);
   }
 
   /** Sends a handshake, unless an identical one was sent recently. */
-  #sendIfChanged(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): void {
-    const isRecent = nowMs - peerState.saidMs < peerState.pauseMs / 2;
-    const isDuplicate = (): boolean =>
-      peerState.summary === this.#summary(peerState, this.#reply(peer, peerState, nowMs));
-    if (!isRecent || !isDuplicate()) this.#send(peer, peerState, nowMs);
+  #sendIfChanged(peer: PeerName, nowMs: number): void {
+    const summarise = (): string => this.#summarise(peer, this.#buildReply(peer, nowMs));
+    if (!this.#handshakeWith(peer).isRepetition(summarise, nowMs)) this.#send(peer, nowMs);
   }
 
-  #reply(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): Reply {
+  #buildReply(peer: PeerName, nowMs: number): Reply {
     // A large ring is expensive to decode, so it is not requested from many peers together.
-    const mayAskForRing = !this.isLargeNetwork || nowMs - this.#ringAskedMs >= BACKOFF.firstMs;
+    const mayAskForRing =
+      !this.isLargeNetwork || nowMs - this.#ringAskedMs >= HANDSHAKE_BACKOFF.firstMs;
     return {
-      shared: this.shared.with(peer, peerState),
-      confirms: this.claims.confirms(peer, peerState),
-      wantsRing: mayAskForRing && this.claims.wantsRing(peer, peerState, nowMs),
+      shared: this.#shared.with(peer),
+      confirms: isConfirmable(this.evidence, peer) ? this.#handshakeWith(peer).remoteEpoch : 0n,
+      wantsRing: mayAskForRing && needsRingOf(this.evidence, peer, nowMs),
     };
   }
 
-  #summary(
-    { transfer, accepted }: PeerHandshakeState,
-    { confirms, wantsRing, shared }: Reply,
-  ): string {
-    const localState = `${this.claims.localClaim.version} ${startsOf(this.#deps.localState().strays)}`;
+  #summarise(peer: PeerName, { confirms, wantsRing, shared }: Reply): string {
+    const { version } = this.#local.updateClaim();
+    const strays = this.#local.strays.map(({ start }) => start);
     const addresses = shared.map(({ address }) => address);
-    const transfers = `${transfer?.start} ${accepted?.start}`;
-    return `${this.#epoch} ${confirms} ${wantsRing} ${localState} ${addresses} ${transfers}`;
+    const transfers = `${this.#transfers.givenTo(peer)?.start} ${this.#transfers.receivedFrom(peer)?.start}`;
+    return `${this.#epoch.value} ${confirms} ${wantsRing} ${version} ${strays} ${addresses} ${transfers}`;
   }
 
-  #hasNewDuplicates(peer: PeerName, peerState: PeerHandshakeState): boolean {
-    const known = new Set(peerState.shared.map(({ address }) => address));
-    return this.shared.with(peer, peerState).some(({ address }) => !known.has(address));
-  }
-
-  #send(
-    peer: PeerName,
-    peerState: PeerHandshakeState,
-    nowMs: number,
-    isRefresh = false,
-    confirmedBy?: readonly PeerName[],
-  ): void {
-    const { isV3Peer, ping, send, localState, used } = this.#deps;
+  #send(peer: PeerName, nowMs: number, isRefresh = false, confirmedBy?: readonly PeerName[]): void {
+    const { local, peers, sender } = this.#deps;
+    const handshake = this.#handshakeWith(peer);
     const needsReply = this.#queue.remove(peer) || isRefresh;
     if (this.#awaited.has(peer)) this.#inFlight.add(peer);
-    peerState.sinceMs = Math.min(peerState.sinceMs, nowMs);
-    peerState.repeatAtMs = nowMs + peerState.pauseMs;
-    peerState.pauseMs = nextBackoffMs(BACKOFF, peerState.pauseMs);
-    peerState.saidMs = nowMs;
-    if (!isV3Peer(peer)) {
-      ping(peer);
+    handshake.startTimers(nowMs);
+    if (!peers.isV3Peer(peer)) {
+      sender.ping(peer, nowMs);
       return;
     }
-    const reply = this.#reply(peer, peerState, nowMs);
-    peerState.summary = this.#summary(peerState, reply);
-    peerState.sent = this.claims.takeNumber();
-    peerState.asked ??= peerState.sent;
-    peerState.isRefused = reply.confirms === 0n && peerState.epoch !== 0n;
+    const reply = this.#buildReply(peer, nowMs);
     if (reply.wantsRing) this.#ringAskedMs = nowMs;
-    const { localClaim } = this.claims;
-    peerState.sentVersion = localClaim.version;
-    const { ring, universe, strays, readiness } = localState();
-    const isKnown = peerState.ring === null || peerState.ring === ring;
-    send(peer, {
+    // Update the claim before taking a sequence number, so that this message covers any new range.
+    const claim = local.updateClaim();
+    const { ring } = this.#claims.of(peer);
+    const isOtherRing = ring !== null && ring !== local.ringId;
+    const message: RangeHandshakeMessage = {
       confirms: reply.confirms,
       wantsRing: reply.wantsRing,
       shared: reply.shared,
-      epoch: this.#epoch,
-      number: peerState.sent,
-      answers: peerState.received,
-      claim: localClaim,
-      universe,
-      readiness,
-      wantsClaim: needsReply || !peerState.confirmed || this.#spaceRequests.has(peer),
-      uses: (isKnown ? strays : used()).slice(0, MAX_IPAM_HANDSHAKE_LIST_LENGTH),
-      wanted: this.shared.wanted,
-      transfer: peerState.transfer,
-      accepted: peerState.accepted,
+      epoch: this.#epoch.value,
+      number: local.nextSequenceNumber(),
+      answers: handshake.received,
+      claim,
+      universe: local.universe,
+      readiness: local.readiness,
+      wantsClaim: needsReply || !handshake.isConfirmed || this.#transfers.hasDeferredRequest(peer),
+      uses: (isOtherRing ? local.used : local.strays).slice(0, MAX_IPAM_HANDSHAKE_LIST_LENGTH),
+      wanted: this.#shared.wanted,
+      transfer: this.#transfers.givenTo(peer),
+      accepted: this.#transfers.receivedFrom(peer),
       confirmedBy,
-    });
+    };
+    handshake.noteSent(message, this.#summarise(peer, reply));
+    sender.sendHandshake(peer, message);
   }
 }
-
-const newEpoch = (random: Random): bigint => random.uint64() | 1n;
-const startsOf = (ranges: readonly AddressRange[]): number[] => ranges.map(({ start }) => start);

@@ -11,13 +11,15 @@ import type { AllocationState } from '../allocation/allocation-state.js';
 import type { IpamRequestId, PeerRemovalOptions } from '../interfaces.js';
 import type { IpamActionQueue } from '../outbox.js';
 import type { TakeoverMessage } from '../peers/codec.js';
+import type { IpamMessageSender } from '../peers/message-sender.js';
 import type { IpamPeerTable } from '../peers/peers.js';
 import {
   findReasonToRefusePeerRemoval,
   MIN_DOWNTIME_BEFORE_REMOVAL_MS,
   type PeerRemovalRefusalReason,
 } from '../peers/rmpeer-check.js';
-import type { Ring } from '../ring/ring.js';
+import type { IpamSignatures } from '../peers/signatures.js';
+import type { RingView } from '../ring/ring.js';
 import { PEER_LEAVE_VERSION_INCREMENT } from '../ring/ring.js';
 import { rangeSize } from '../space/range.js';
 import { RangeTakeover } from './take-over-ranges.js';
@@ -36,16 +38,10 @@ export interface PeerDepartureHandlerDeps {
   readonly allocationState: AllocationState;
   readonly outbox: IpamActionQueue;
   readonly random: Random;
-  /** Returns whether the peer has a host key and has not been removed from the network. */
-  readonly isMember: (peer: PeerName) => boolean;
-  readonly send: (to: readonly PeerName[], ballot: TakeoverMessage) => void;
+  readonly signatures: Pick<IpamSignatures, 'hasKey'>;
+  readonly sender: Pick<IpamMessageSender, 'sendBallot'>;
   /** Called after this peer has taken over another peer's ranges. */
   readonly onTaken: () => void;
-  /**
-   * Called after this peer has transferred its ranges to a successor. The callback must tell the
-   * successor which addresses are still in use.
-   */
-  readonly onLeft: () => void;
 }
 
 export class PeerDepartureHandler {
@@ -59,10 +55,9 @@ export class PeerDepartureHandler {
     this.#takeOver = new RangeTakeover(options.localPeer, {
       peers: deps.peers,
       random: deps.random,
-      isMember: deps.isMember,
-      owners: () => deps.allocationState.ring.owners(),
-      rangesOf: (peer) => deps.allocationState.ring.rangesOf(peer),
-      send: deps.send,
+      signatures: deps.signatures,
+      ring: deps.allocationState.ring,
+      sender: deps.sender,
       onAgreed: (target, request) => this.#takeRanges(target, request),
       onRefused: (target, request, why) => this.#reportRefusal(target, request, why),
     });
@@ -109,32 +104,25 @@ export class PeerDepartureHandler {
     this.#takeOver.handleTick(nowMs);
   }
 
-  /** Transfers this peer's address ranges to another peer, if there is one. */
-  leave(): void {
+  /** Transfers this peer's address ranges to another peer. Returns that peer, or null for none. */
+  leave(): PeerName | null {
     const { localPeer } = this.#options;
-    const { peers, allocationState, outbox, onLeft } = this.#deps;
+    const { peers, allocationState } = this.#deps;
     const { ring } = allocationState;
     const successor = chooseSuccessor(localPeer, peers, ring);
     // Without a successor, leave the IPAM ring unchanged so that this peer can resume if it is
     // started again.
-    if (successor === null || !ring.hasOwner(localPeer)) return;
-    ring.transfer(localPeer, successor, PEER_LEAVE_VERSION_INCREMENT);
-    allocationState.syncWithRing();
-    outbox.save();
-    onLeft();
-    outbox.broadcast();
-    outbox.log('info', 'transferred local IP ranges to another peer', {
-      peer: peers.describe(successor),
-    });
+    if (successor === null || !ring.hasOwner(localPeer)) return null;
+    allocationState.transferAll(localPeer, successor, PEER_LEAVE_VERSION_INCREMENT);
+    return successor;
   }
 
   #takeRanges(target: PeerName, request: IpamRequestId | null): void {
     const { peers, allocationState, outbox, onTaken } = this.#deps;
     const { localPeer, takeOverIncrement } = this.#options;
-    const taken = allocationState.ring.transfer(target, localPeer, takeOverIncrement);
+    const taken = allocationState.transferAll(target, localPeer, takeOverIncrement);
     const addresses = taken.reduce((sum, range) => sum + rangeSize(range), 0);
     if (addresses > 0) {
-      allocationState.syncWithRing();
       onTaken();
       outbox.broadcast();
     }
@@ -177,7 +165,11 @@ function formatObjection(objection: PeerRemovalRefusalReason, name: string): str
  * preferred. Returns null if no other peer is known.
  * Source: docs/reference/ipam.md 12.2.
  */
-function chooseSuccessor(localPeer: PeerName, peers: IpamPeerTable, ring: Ring): PeerName | null {
+function chooseSuccessor(
+  localPeer: PeerName,
+  peers: IpamPeerTable,
+  ring: RingView,
+): PeerName | null {
   const others = (list: Iterable<PeerName>): PeerName[] =>
     [...list].filter((peer) => peer !== localPeer && peer !== 0);
   const owners = others(ring.owners());
@@ -192,7 +184,7 @@ type FoundPeer =
   | { readonly kind: 'ambiguous'; readonly text: string };
 
 /** Resolves a nickname or formatted peer name. Peers that own no ranges are reported as unknown. */
-function resolvePeer(text: string, peers: IpamPeerTable, ring: Ring): FoundPeer {
+function resolvePeer(text: string, peers: IpamPeerTable, ring: RingView): FoundPeer {
   // A peer name takes precedence, because any text can be announced as a nickname.
   const given = createValidatorFromParser(parsePeerName)(text) ? parsePeerName(text) : null;
   const owning = [...ring.owners()].filter((peer) =>

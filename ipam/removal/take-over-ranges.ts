@@ -13,7 +13,10 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { IpamRequestId } from '../interfaces.js';
 import { TAKEOVER_REFUSALS, type TakeoverMessage, type TakeoverRefusal } from '../peers/codec.js';
+import type { IpamMessageSender } from '../peers/message-sender.js';
 import type { IpamPeerTable } from '../peers/peers.js';
+import type { IpamSignatures } from '../peers/signatures.js';
+import type { RingView } from '../ring/ring.js';
 import { type AddressRange, rangesOverlap } from '../space/range.js';
 
 /**
@@ -56,10 +59,9 @@ interface Promised {
 export interface RangeTakeoverDeps {
   readonly peers: IpamPeerTable;
   readonly random: Random;
-  readonly isMember: (peer: PeerName) => boolean;
-  readonly owners: () => ReadonlySet<PeerName>;
-  readonly rangesOf: (peer: PeerName) => readonly AddressRange[];
-  readonly send: (to: readonly PeerName[], ballot: TakeoverMessage) => void;
+  readonly ring: RingView;
+  readonly signatures: Pick<IpamSignatures, 'hasKey'>;
+  readonly sender: Pick<IpamMessageSender, 'sendBallot'>;
   /** Called when the takeover is approved and the target's ranges may be transferred. */
   readonly onAgreed: (target: PeerName, request: IpamRequestId | null) => void;
   /** Called when the takeover fails, with a one-sentence reason. */
@@ -97,7 +99,7 @@ export class RangeTakeover {
       this.#deps.onRefused(target, request, why);
       return;
     }
-    const { peers, random, send } = this.#deps;
+    const { peers, random, sender } = this.#deps;
     const others = [...peers.known].filter(
       (peer) => peer !== this.#localPeer && peers.v3Peers.has(peer),
     );
@@ -111,7 +113,7 @@ export class RangeTakeover {
       untilMs: nowMs + ANSWER_MS,
     });
     const step = request === null ? 'ask-if-gone' : 'ask';
-    send(others, { step, target, round, reason: '' });
+    sender.sendBallot(others, { step, target, round, reason: '' }, nowMs);
     this.#decide(target);
   }
 
@@ -158,7 +160,7 @@ export class RangeTakeover {
     if (promise === undefined) return true;
     // Check whether the local IPAM ring shows that the agreed takeover has happened. After that, it
     // is safe to confirm any ranges that `peer` still owns.
-    const taken = this.#deps.rangesOf(promise.candidate);
+    const taken = this.#deps.ring.rangesOf(promise.candidate);
     const isDone = promise.ranges.some((lost) => taken.some((range) => rangesOverlap(range, lost)));
     if (isDone) this.#promises.delete(peer);
     return isDone;
@@ -170,10 +172,10 @@ export class RangeTakeover {
    * peers waits RETRY_MS longer than the one before it.
    */
   #reclaim(nowMs: number): void {
-    const { peers, owners } = this.#deps;
+    const { peers, ring } = this.#deps;
     const afterMs = peers.reclaimAfterMs;
     if (afterMs === null) return;
-    const all = owners();
+    const all = ring.owners();
     const able = [...all].filter((peer) => peers.known.has(peer) && peers.v3Peers.has(peer));
     if (!all.has(this.#localPeer)) return;
     const staggerMs = RETRY_MS * able.filter((peer) => peer < this.#localPeer).length;
@@ -190,11 +192,11 @@ export class RangeTakeover {
     const { step, target } = ballot;
     const reason = this.#refusal(from, target, step === 'ask-if-gone', nowMs);
     if (reason === null) {
-      const ranges = this.#deps.rangesOf(target);
+      const ranges = this.#deps.ring.rangesOf(target);
       this.#promises.set(target, { candidate: from, atMs: nowMs, ranges });
     }
     const answer = reason === null ? 'agree' : 'refuse';
-    this.#deps.send([from], { ...ballot, step: answer, reason: reason ?? '' });
+    this.#deps.sender.sendBallot([from], { ...ballot, step: answer, reason: reason ?? '' }, nowMs);
   }
 
   /**
@@ -210,7 +212,7 @@ export class RangeTakeover {
     const { peers } = this.#deps;
     if (target === this.#localPeer) return 'running';
     if (peers.known.has(target)) return 'reachable';
-    if (this.#deps.isMember(target) && peers.goneMs(target, nowMs) < RESTART_MS) {
+    if (this.#deps.signatures.hasKey(target) && peers.goneMs(target, nowMs) < RESTART_MS) {
       return 'restarting';
     }
     // A voter that started after the target disappeared relies on the candidate to know the delay.
@@ -239,13 +241,13 @@ export class RangeTakeover {
    * it can, or otherwise a message that explains why not.
    */
   #objection(target: PeerName, needsOwners: boolean): string | null {
-    const { peers, owners } = this.#deps;
+    const { peers, ring } = this.#deps;
     if (peers.known.has(target)) {
       return `${peers.describe(target)} is alive and still connected; stop Weave Net on that host, or wait until it has left the mesh`;
     }
     if (this.#attempts.has(target)) return 'a takeover of this peer is already in progress';
     if (!needsOwners) return null;
-    const others = [...owners()].filter((peer) => peer !== target);
+    const others = [...ring.owners()].filter((peer) => peer !== target);
     const missing = others.filter((peer) => !peers.known.has(peer));
     if (2 * missing.length < others.length || others.length === 0) return null;
     const names = missing.slice(0, 8).map((peer) => peers.describe(peer));

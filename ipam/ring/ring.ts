@@ -435,3 +435,6 @@ export class Ring {
     this.#entries.splice(index < 0 ? this.#entries.length : index, 0, entry);
   }
 }
+
+/** A ring without the methods that change it. */
+export type RingView = Omit<Ring, 'install' | 'divide' | 'grant' | 'transfer' | 'reportFree'>;

@@ -2,7 +2,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
+import { AllocationState } from '../../../../ipam/allocation/allocation-state.js';
+import { ClaimTable } from '../../../../ipam/peers/claim-table.js';
 import type { RangeHandshakeMessage } from '../../../../ipam/peers/codec.js';
+import { LocalRanges } from '../../../../ipam/peers/local-ranges.js';
 import { RangeHandshakeManager } from '../../../../ipam/peers/range-handshake.js';
 import { DEFAULT_IPAM_TUNING } from '../../../../ipam/tuning.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
@@ -22,24 +25,28 @@ for (const [hosts, members, isAccepted] of [
     const peers = Array.from({ length: hosts }, (_, i) => (i + 1) as PeerName);
     const sent = new Map<PeerName, RangeHandshakeMessage>();
     const ignore = (): void => {};
-    const handshakes = new RangeHandshakeManager(SELF, DEFAULT_IPAM_TUNING, {
+    const tuning = DEFAULT_IPAM_TUNING;
+    const mesh = { uidOf: () => 1n, targetCount: () => 0, admitsLegacyPeers: () => true };
+    const claims = new ClaimTable(universe);
+    const state = new AllocationState(
+      { localPeer: SELF, universe, tuning },
+      { claims, unmanaged: { ranges: [] }, outbox: { log: ignore }, count: ignore },
+    );
+    state.createRing([DONOR]);
+    const handshakes = new RangeHandshakeManager(tuning, {
       random: new SeededRandom(1),
-      localState: () => ({ ring: 7n, universe, owns: [], strays: [], readiness: 0 }),
-      uidOf: () => 1n,
-      owners: () => new Set([DONOR]),
-      used: () => [],
-      ownerOf: () => DONOR,
-      isOwner: () => true,
-      findOwner: () => undefined,
-      isV3Peer: () => true,
-      isMember: (peer) => peer <= members,
-      admitsLegacyPeers: () => true,
-      mayConfirm: () => true,
-      send: (to, message) => sent.set(to, message),
-      ping: ignore,
-      sendRing: ignore,
-      onOtherRange: ignore,
-      onUpdate: ignore,
+      mesh,
+      claims,
+      local: new LocalRanges(SELF, state, mesh),
+      peers: { isV3Peer: () => true },
+      signatures: { hasKey: (peer) => peer <= members },
+      departures: { mayConfirm: () => true },
+      sender: {
+        sendHandshake: (to, message) => sent.set(to, message),
+        ping: ignore,
+        sendRing: ignore,
+      },
+      conflictReporter: { refuseRange: ignore },
     });
     handshakes.updateTopology(new Set(peers), 0);
     handshakes.prepareSpaceRequest(DONOR, 0);

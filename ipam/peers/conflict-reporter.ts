@@ -1,0 +1,109 @@
+/** Logs and counts ring conflicts and rejected rings, and records those that remain unresolved. */
+import { ProtocolError } from '../../core/errors.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { IpamActionQueue } from '../outbox.js';
+import type { RingView } from '../ring/ring.js';
+import { type AddressRange, formatRangeAsCidr } from '../space/range.js';
+import type { IpamPeerTable } from './peers.js';
+import type { JudgedConflict, RingMergePlan } from './plan-ring-merge.js';
+import type { UnresolvedRingConflicts } from './unresolved-conflicts.js';
+
+export interface RingConflictReporterDeps {
+  readonly ring: RingView;
+  readonly conflicts: UnresolvedRingConflicts;
+  readonly peers: IpamPeerTable;
+  readonly outbox: IpamActionQueue;
+  readonly count: (event: string) => void;
+}
+
+type RefusedRing = AddressRange & { readonly seeds: readonly PeerName[] };
+
+export class RingConflictReporter {
+  readonly #deps: RingConflictReporterDeps;
+
+  constructor(deps: RingConflictReporterDeps) {
+    this.#deps = deps;
+  }
+
+  /** Reports the conflicts with `writer`'s ring, and forgets those that the merge did not find. */
+  reportMerge(plan: RingMergePlan, writer: PeerName, nowMs: number): void {
+    for (const judged of plan.conflicts) this.#reportConflict(judged, nowMs);
+    this.#deps.conflicts.settle(writer, nowMs);
+    if (plan.isTooLarge) this.#deps.count('ipam-ring-full');
+  }
+
+  /** Records that a peer is configured with a different allocation range. */
+  refuseRange(peer: PeerName, { start, end }: AddressRange, nowMs: number): void {
+    const error = new ProtocolError('ipam-range-differs', 'Received range differs from ours');
+    this.refuseRing(peer, { start, end, seeds: [] }, error, nowMs);
+  }
+
+  refuseRing(peer: PeerName, ring: RefusedRing, error: ProtocolError, nowMs: number): void {
+    const { conflicts, count, peers, outbox } = this.#deps;
+    count('ipam-rings-refused');
+    const text = this.#explainRefusal(error, ring);
+    if (!conflicts.refuse(peer, error.code, text, nowMs)) return;
+    outbox.log('warn', 'cannot merge IPAM ring received from peer', {
+      code: error.code,
+      peer: peers.describe(peer),
+      reason: text,
+    });
+  }
+
+  #reportConflict({ conflict, rule, resolution }: JudgedConflict, nowMs: number): void {
+    const { conflicts, count, peers, outbox } = this.#deps;
+    const range = conflict.text;
+    const peer = peers.describe(conflict.theirs.peer);
+    switch (rule) {
+      case 'undecided':
+        return;
+      case 'supported':
+        count('ipam-claims-refused');
+        return;
+      case 'between-v3-peers':
+        count('ipam-conflicts-resolved');
+        outbox.log('warn', 'resolved an IP range ownership conflict', {
+          range,
+          resolution: resolution === 'take' ? 'given up' : 'kept',
+          peer,
+        });
+        return;
+      case 'legacy-takeover':
+        count('ipam-conflicts-resolved');
+        outbox.log('warn', 'IP range was taken over by a Weave Net 2 peer; giving it up', {
+          range,
+          peer,
+        });
+        return;
+      case 'quarantined': {
+        count('ipam-conflicts-quarantined');
+        const reason = `${range}; ${peer} runs Weave Net 2, so the conflict cannot be resolved automatically`;
+        if (!conflicts.note(conflict, reason, nowMs)) return;
+        outbox.log('warn', 'IP range ownership conflict; pausing allocation from the range', {
+          range,
+          peer,
+        });
+      }
+    }
+  }
+
+  #explainRefusal(error: ProtocolError, theirs: RefusedRing): string {
+    const { peers, ring } = this.#deps;
+    const names = (list: readonly PeerName[]): string =>
+      list.map((peer) => peers.describeInFull(peer)).join(' ');
+    switch (error.code) {
+      case 'ipam-seeds-differ':
+        return (
+          'IP allocation was seeded by different peers ' +
+          `(received: [${names(theirs.seeds)}], ours: [${names(ring.seeds)}])`
+        );
+      case 'ipam-range-differs':
+        return (
+          'Incompatible IP allocation ranges ' +
+          `(received: ${formatRangeAsCidr(theirs)}, ours: ${formatRangeAsCidr(ring.range)})`
+        );
+      default:
+        return error.message;
+    }
+  }
+}

@@ -1,0 +1,59 @@
+/** Counts the votes that decide who keeps an address range that two peers claim. */
+import type { PeerName } from '../../core/peer-name.js';
+import type { PeerHandshakeView } from './peer-handshake.js';
+import type { RangeEvidence } from './range-evidence.js';
+
+/**
+ * How long to wait for more peers to reconnect after one peer has connected, because peers tend to
+ * reconnect together when a network partition ends.
+ */
+const GATHERING_MS = 500;
+
+/**
+ * The other range owners' support for the local range claim:
+ * - `most`: a majority agree.
+ * - `few`: at least half disagree, or there are no other voters.
+ * - `unknown`: too few have replied to decide.
+ */
+export type OwnershipSupport = 'most' | 'few' | 'unknown';
+
+/**
+ * Tallies the range owners' votes on the local claim. For GATHERING_MS after any peer connects,
+ * unreachable owners count as voters. At other times, only reachable owners do.
+ */
+export function tallySupport(evidence: RangeEvidence, nowMs: number): OwnershipSupport {
+  const { local, claims, handshakes, peers, signatures } = evidence;
+  const isGathering = nowMs - claims.lastConnectMs < GATHERING_MS;
+  let voters = 1;
+  let agree = 1;
+  let disagree = 0;
+  for (const peer of local.ring.owners()) {
+    if (peer === local.peer) continue;
+    const handshake = handshakes.get(peer);
+    const isPresent = handshake !== undefined && claims.known.has(peer) && !handshake.isSilent;
+    if (!isPresent && !isGathering) continue;
+    // Legacy peers do not count as voters, because they never answer handshakes. A peer with a
+    // host key is not a legacy peer, even if this host has not heard from it yet.
+    const mayVote = peers.isV3Peer(peer) || signatures.hasKey(peer);
+    if (isPresent && handshake.remoteEpoch === 0n && !mayVote) continue;
+    voters++;
+    if (isPresent && handshake.vote === 'agrees' && hasVoted(evidence, handshake)) agree++;
+    if (isPresent && handshake.vote === 'rejects') disagree++;
+  }
+  if (agree > 1 && 2 * agree > voters) return 'most';
+  return voters === 1 || 2 * disagree >= voters ? 'few' : 'unknown';
+}
+
+/** Returns whether a peer has voted on the local claim since that claim last gained addresses. */
+export function hasVoted({ local }: RangeEvidence, handshake: PeerHandshakeView): boolean {
+  return handshake.vote !== 'none' && local.isCoveredBy(handshake.acknowledged);
+}
+
+/**
+ * Returns whether most neighbours disagree with the local IPAM ring about who owns a disputed
+ * range. If so, this host probably received its ring from a dishonest peer.
+ */
+export function isMisled(objections: ReadonlyMap<PeerName, boolean>): boolean {
+  const objecting = [...objections.values()].filter((objects) => objects).length;
+  return objecting > 1 && 2 * objecting > objections.size;
+}

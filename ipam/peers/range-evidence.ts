@@ -1,0 +1,26 @@
+/**
+ * Defines the read-only view from which claims are checked (claim-checks.ts), votes are counted
+ * (ownership-votes.ts), a ring is chosen (ring-preference.ts) and a merge is planned.
+ */
+import type { PeerName } from '../../core/peer-name.js';
+import type { IpamMeshView } from '../interfaces.js';
+import type { ClaimView } from './claim-table.js';
+import type { LocalRangesView } from './local-ranges.js';
+import type { PeerHandshakeView } from './peer-handshake.js';
+import type { IpamPeerTable } from './peers.js';
+import type { IpamSignatures } from './signatures.js';
+import type { TransferLedger } from './transfer-ledger.js';
+
+export interface RangeEvidence {
+  readonly local: LocalRangesView;
+  readonly claims: ClaimView;
+  /** The handshake with each remote peer that is in the topology or has sent a message recently. */
+  readonly handshakes: ReadonlyMap<PeerName, PeerHandshakeView>;
+  readonly transfers: Pick<TransferLedger, 'isUnclaimed'>;
+  readonly mesh: Pick<IpamMeshView, 'uidOf' | 'admitsLegacyPeers'>;
+  readonly peers: Pick<IpamPeerTable, 'isV3Peer'>;
+  /** A peer that has a host key is a member, which means that it has not been removed. */
+  readonly signatures: Pick<IpamSignatures, 'hasKey'>;
+  /** The takeovers that this peer has started or agreed to. See removal/departures.ts. */
+  readonly departures: { mayConfirm(peer: PeerName): boolean };
+}
