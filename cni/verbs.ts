@@ -29,7 +29,7 @@ import {
 } from '../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { SerialQueue } from '../core/serial-queue.js';
-import type { IpamRunner } from '../ipam/io/runner.js';
+import type { IpamClient } from '../ipam/io/client.js';
 import type { PlannedRoute } from '../workloads/registry/connect.js';
 import {
   type CniConfig,
@@ -64,8 +64,8 @@ export interface PodAddressAllocator {
   readonly defaultSubnet: Cidr;
   /** The whole IP range from which addresses are allocated, across all subnets. */
   readonly universe: Cidr;
-  readonly runner: Pick<
-    IpamRunner,
+  readonly client: Pick<
+    IpamClient,
     'allocate' | 'claim' | 'freeIfOwnedBy' | 'list' | 'lookup' | 'release'
   >;
 }
@@ -186,15 +186,15 @@ export class CniCommandHandler {
     { addresses: wanted }: RequestedPodIpsAndMac,
     signal: AbortSignal,
   ): Promise<{ readonly cidrs: readonly Cidr[]; readonly fresh: boolean }> {
-    const { runner } = this.#requireAllocator();
+    const { client } = this.#requireAllocator();
     const subnet = getConfiguredSubnet(config);
     const holder = { ident, watched: false };
     if (wanted.length === 0) {
-      const { cidr, fresh } = await runner.allocate({ ...holder, subnet }, { signal });
+      const { cidr, fresh } = await client.allocate({ ...holder, subnet }, { signal });
       return { cidrs: [cidr], fresh };
     }
     const { cidrs, ipv4: cidr } = this.#validateStaticAddresses(wanted, subnet);
-    const other = runner.lookup(ident, null).find(({ address }) => address !== cidr.address);
+    const other = client.lookup(ident, null).find(({ address }) => address !== cidr.address);
     if (other !== undefined) {
       throw new CniError(
         CniErrorCode.failed,
@@ -203,7 +203,7 @@ export class CniCommandHandler {
       );
     }
     const request = { ...holder, cidr, optimistic: false };
-    return { cidrs, fresh: await runner.claim(request, { signal, isUnused: true }) };
+    return { cidrs, fresh: await client.claim(request, { signal, isUnused: true }) };
   }
 
   /**
@@ -296,7 +296,7 @@ export class CniCommandHandler {
       return formatCniResult(config.cniVersion, { ...given, interfaces, routes });
     } catch (error) {
       const fresh = granted?.fresh === true ? granted.cidrs : [];
-      for (const { address } of fresh) await allocator?.runner.freeIfOwnedBy(ident, address);
+      for (const { address } of fresh) await allocator?.client.freeIfOwnedBy(ident, address);
       throw error;
     }
   }
@@ -347,11 +347,11 @@ export class CniCommandHandler {
     // Remove the interface first, because a released address may be reassigned immediately.
     if (request.plugin === 'weave-net') await network.remove(ident);
     if (addresses === null || isThirdPartyIpam(config.ipam.type)) return;
-    await addresses.runner.release(ident);
+    await addresses.client.release(ident);
     // Also release any address that is registered under the plain container ID, which is the key
     // that Weave Net 2 used. `weave attach` uses the same key, for an interface that stays.
     if (this.#deps.isAttachedOutsideCni(request.containerId)) return;
-    await addresses.runner.release(request.containerId);
+    await addresses.client.release(request.containerId);
   }
 
   #check({ request, config, ident }: Attachment): void {
@@ -359,7 +359,7 @@ export class CniCommandHandler {
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     if (
       !usesThirdPartyIpam &&
-      (addresses?.runner.lookup(ident, getConfiguredSubnet(config)) ?? []).length === 0
+      (addresses?.client.lookup(ident, getConfiguredSubnet(config)) ?? []).length === 0
     ) {
       throw checkFailed("the pod's IP address is not allocated on this host");
     }
@@ -414,7 +414,7 @@ export class CniCommandHandler {
     keepsConnected: boolean,
   ): Promise<void> {
     const { network, addresses } = this.#deps;
-    const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
+    const held = (addresses?.client.list() ?? []).map(({ ident }) => ident);
     const present = [
       ...network.idents(prefix),
       ...held.filter((ident) => ident.startsWith(prefix)),
@@ -437,7 +437,7 @@ export class CniCommandHandler {
    */
   addressesOf(ident: string): readonly Ip[] {
     const { addresses, ipv6Mapping, families } = this.#deps;
-    const all = ipv6Mapping.withDerived(addresses?.runner.lookup(ident, null) ?? []);
+    const all = ipv6Mapping.withDerived(addresses?.client.lookup(ident, null) ?? []);
     return all.map(({ address }) => address).filter((ip) => families().includes(ipFamily(ip)));
   }
 
@@ -447,7 +447,7 @@ export class CniCommandHandler {
    */
   lost(): readonly string[] {
     const { network, addresses } = this.#deps;
-    const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
+    const held = (addresses?.client.list() ?? []).map(({ ident }) => ident);
     return network.missing(held.filter((ident) => ident.startsWith(CNI_ATTACHMENT_ID_PREFIX)));
   }
 
@@ -458,7 +458,7 @@ export class CniCommandHandler {
 
   async #removeAttachment(ident: string): Promise<void> {
     await this.#deps.network.remove(ident);
-    await this.#deps.addresses?.runner.release(ident);
+    await this.#deps.addresses?.client.release(ident);
     this.counters.collected += 1;
   }
 

@@ -434,7 +434,7 @@ export class DockerService implements WorkloadListener {
 const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
   stored
     .map((lease) => ({ ...lease, cidr: parseCidr(lease.cidr) }))
-    .filter(({ cidr: { address } }) => ipam === null || ipam.runner.findOwner(address) === address);
+    .filter(({ cidr: { address } }) => ipam === null || ipam.client.findOwner(address) === address);
 
 const storedLease = ({ takenMs: _, cidr, ...lease }: DockerLease): StoredLease => ({
   ...lease,

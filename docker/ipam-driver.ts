@@ -12,7 +12,7 @@ import { errorCode, RequestError } from '../core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, parseIp } from '../core/ip.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import { ANONYMOUS_OWNER_ID, EXPOSED_HOST_OWNER_ID } from '../ipam/interfaces.js';
-import type { IpamRunner } from '../ipam/io/runner.js';
+import type { IpamClient } from '../ipam/io/client.js';
 import { type AddressPool, createAddressPool, formatPoolId, parsePoolId } from './address-pool.js';
 import type { DockerLease, DockerLeases } from './leases.js';
 
@@ -23,8 +23,8 @@ import type { DockerLease, DockerLeases } from './leases.js';
  */
 export interface DockerAddressAllocator {
   readonly defaultSubnet: Cidr;
-  readonly runner: Pick<
-    IpamRunner,
+  readonly client: Pick<
+    IpamClient,
     'allocate' | 'claim' | 'explain' | 'freeIfOwnedBy' | 'findOwner'
   >;
 }
@@ -173,7 +173,7 @@ export class IpamDriver {
   }
 
   async #free(address: Ip): Promise<void> {
-    await this.#deps.addresses?.runner.freeIfOwnedBy(address, address);
+    await this.#deps.addresses?.client.freeIfOwnedBy(address, address);
   }
 
   /**
@@ -187,7 +187,7 @@ export class IpamDriver {
     const text = cidr.address;
     await this.#queue.run(text, async () => {
       if (addresses !== null) {
-        const owner = addresses.runner.findOwner(cidr.address);
+        const owner = addresses.client.findOwner(cidr.address);
         if (owner !== null) throw inUse(cidr, owner);
         await this.#claim(cidr, after(REQUEST_TIMEOUT_MS));
       }
@@ -207,7 +207,7 @@ export class IpamDriver {
   async #useExact(cidr: Cidr, isGateway: boolean, signal: AbortSignal): Promise<void> {
     const { leases, isPresent } = this.#deps;
     const { address } = cidr;
-    const owner = this.#addresses.runner.findOwner(address);
+    const owner = this.#addresses.client.findOwner(address);
     if (isGateway && owner === EXPOSED_HOST_OWNER_ID) return;
     if (owner !== null && owner !== address) throw inUse(cidr, owner);
     const lease = leases.at(address);
@@ -219,7 +219,7 @@ export class IpamDriver {
       }
     }
     // Check the owner again, because the address may have been released during the await above.
-    const isFree = this.#addresses.runner.findOwner(address) === null;
+    const isFree = this.#addresses.client.findOwner(address) === null;
     if (isFree) await this.#claim(cidr, signal);
     leases.use(cidr);
   }
@@ -228,7 +228,7 @@ export class IpamDriver {
   async #claim(cidr: Cidr, signal: AbortSignal): Promise<void> {
     const request = { ...ANONYMOUS_OWNER, cidr, optimistic: false };
     const options = { signal, isUnused: true };
-    await this.#explainTimeout(signal, cidr, () => this.#addresses.runner.claim(request, options));
+    await this.#explainTimeout(signal, cidr, () => this.#addresses.client.claim(request, options));
   }
 
   async #useAny(pool: AddressPool, signal: AbortSignal): Promise<Cidr> {
@@ -238,7 +238,7 @@ export class IpamDriver {
     // may want the same one.
     const previous = leases
       .released(pool.range)
-      .filter(({ cidr: { address } }) => this.#addresses.runner.findOwner(address) === address)
+      .filter(({ cidr: { address } }) => this.#addresses.client.findOwner(address) === address)
       .find(({ container }) => starting.has(container?.id ?? ''));
     const { address } = previous?.cidr ?? (await this.#allocate(pool.range, signal));
     const cidr = { address, prefixLength: pool.subnet.prefixLength };
@@ -268,7 +268,7 @@ export class IpamDriver {
     const { log } = this.#deps.env;
     const allocate = async (signal: AbortSignal): Promise<Cidr> => {
       const request = { ...ANONYMOUS_OWNER, subnet: range };
-      return (await this.#addresses.runner.allocate(request, { signal })).cidr;
+      return (await this.#addresses.client.allocate(request, { signal })).cidr;
     };
     if (leases.released(range).length > 0) {
       try {
@@ -293,7 +293,7 @@ export class IpamDriver {
       return await work();
     } catch (error) {
       if (!signal.aborted) throw error;
-      const reasons = this.#addresses.runner
+      const reasons = this.#addresses.client
         .explain()
         .map(({ message }) => message)
         .join('; ');

@@ -274,7 +274,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
     ipam &&
     new VmService(
       { bridge, range: ipam.universe, subnet: ipam.defaultSubnet },
-      { ...shared, runner: ipam.runner, names: names?.vms ?? null },
+      { ...shared, ipam: ipam.client, names: names?.vms ?? null },
     );
   const serving = names?.server.start() ?? Promise.resolve();
   // The caller awaits this promise only later. Attach an empty handler now, so that Node.js does
@@ -344,7 +344,7 @@ function createHostAddress(
   return new HostAddressAssigner({
     env,
     exposures: () => store.state.exposures,
-    ipam: () => ipam.runner.status(),
+    ipam: () => ipam.client.status(),
     mesh: () => {
       const { targets, peers, connections } = peering.runner.status();
       return {
@@ -373,7 +373,7 @@ function startDhcp(
       ...deps,
       vms,
       mesh: deps.peering.runner,
-      runner: ipam.runner,
+      ipam: ipam.client,
       configurationOf: (cidr) => attachments.reconciler.configurationOf(cidr),
       protect: (id) => rules.admit(id),
     },
@@ -388,7 +388,17 @@ function startRenumbering(
   { docker, cni }: LaterFeatures,
 ): void {
   if (ipam === null) return;
-  const { runner } = ipam;
-  const deps = { env, host, engines, ipv6Mapping, runner, names, registry, control, docker, cni };
+  const deps = {
+    env,
+    host,
+    engines,
+    ipv6Mapping,
+    ipam: ipam.client,
+    names,
+    registry,
+    control,
+    docker,
+    cni,
+  };
   void ipam.renumberWith(new WorkloadRenumberer(deps));
 }

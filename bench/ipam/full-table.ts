@@ -11,6 +11,7 @@ import { parseIpv4Cidr } from '../../core/ipv4.js';
 import { silentLogger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
+import { IpamClient } from '../../ipam/io/client.js';
 import { IpamRunner } from '../../ipam/io/runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
 import { systemRandom } from '../../sys/random.js';
@@ -44,17 +45,17 @@ export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
   try {
     const tables = [];
     for (const size of SIZES) {
-      const runner = makeRunner(join(directory, `${size}-`));
-      await fill(runner, size);
-      tables.push({ size, runner, allocateMs: [] as number[], releaseMs: [] as number[] });
+      const { runner, client } = startAllocator(join(directory, `${size}-`));
+      await fill(client, size);
+      tables.push({ size, runner, client, allocateMs: [] as number[], releaseMs: [] as number[] });
     }
     for (let round = 0; round < ROUNDS; round++) {
-      for (const { runner, allocateMs, releaseMs } of tables) {
+      for (const { client, allocateMs, releaseMs } of tables) {
         for (let i = 0; i < TIMED; i++) {
           const beganMs = performance.now();
-          await runner.allocate({ ident: 'timed', subnet: null, watched: true });
+          await client.allocate({ ident: 'timed', subnet: null, watched: true });
           const allocatedMs = performance.now();
-          await runner.freeAll('timed');
+          await client.freeAll('timed');
           allocateMs.push(allocatedMs - beganMs);
           releaseMs.push(performance.now() - allocatedMs);
         }
@@ -71,7 +72,7 @@ export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
   }
 }
 
-function makeRunner(dbPrefix: string): IpamRunner {
+function startAllocator(dbPrefix: string): { runner: IpamRunner; client: IpamClient } {
   const localPeer = 1 as PeerName;
   const machine = new Allocator(
     {
@@ -100,14 +101,14 @@ function makeRunner(dbPrefix: string): IpamRunner {
   const store = new IpamFileStore({ dbPrefix }, { log });
   const runner = new IpamRunner({ machine, store, clock: systemClock, readClocks, log });
   runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
-  return runner;
+  return { runner, client: new IpamClient({ machine, runner, clock: systemClock }) };
 }
 
-async function fill(runner: IpamRunner, addresses: number): Promise<void> {
+async function fill(client: IpamClient, addresses: number): Promise<void> {
   for (let next = 0; next < addresses; ) {
     const batch: Promise<unknown>[] = [];
     for (; next < addresses && batch.length < CONCURRENCY; next++) {
-      batch.push(runner.allocate({ ident: `c${next}`, subnet: null, watched: true }));
+      batch.push(client.allocate({ ident: `c${next}`, subnet: null, watched: true }));
     }
     await Promise.all(batch);
   }

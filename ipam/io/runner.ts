@@ -1,29 +1,21 @@
 /**
  * Drives the allocator: supplies timers, persists its state and performs its actions. Replies to
  * clients and messages to peers are held until the changes that they depend on are on disk. Changes
- * made during a write are batched into the next write.
+ * made during a write are batched into the next write. Other code makes requests through client.ts.
  *
  *    input ─> state machine ─> actions ─┬─ persist ─> store ──┐
  *                                       └─ other actions ─────┴─> replies, gossip
  */
 
-import { strict as assert } from 'node:assert';
 import { setTimeout as delay } from 'node:timers/promises';
 import { nextBackoffMs } from '../../core/backoff.js';
 import type { Clock } from '../../core/clock.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import { assertAssignableAddress } from '../../core/host-cidr.js';
-import { type Cidr, type Ip, isIpv6 } from '../../core/ip.js';
-import { formatIpv4, fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
-import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Logger } from '../../core/log.js';
-import type { Mac } from '../../core/mac.js';
 import { createFault, type Problem } from '../../core/problem.js';
 import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type {
   AddressInPeerRangeStatus,
-  AllocateAddressRequest,
-  ClaimAddressRequest,
   ExistingAllocation,
   IpamAction,
   IpamRequestId,
@@ -31,18 +23,10 @@ import type {
   IpamSnapshot,
   IpamStateDelta,
   IpamStateMachine,
-  IpamStatus,
-  LocalConflictStatus,
-  OwnedAddresses,
-  PeerRemovalOptions,
 } from '../interfaces.js';
 import { mergeIpamChanges } from '../snapshot.js';
 import { PersistedStateGossipChannel } from './durable-gossip.js';
 import { type ClockReadings, detectStall } from './stall-detection.js';
-
-/** Advice that follows the allocator's error message, whose wording is that of Weave Net 2. */
-const UNREACHABLE_OWNER_ADVICE =
-  "; that peer is unreachable and may be using the address, so reconnect it, choose another address, or run 'weave ipam check' to see how to reclaim its addresses";
 
 /** Maximum duration of a single timer. Longer waits are split into several timers. */
 const MAX_SLEEP_MS = 24 * 3600 * 1000;
@@ -67,30 +51,12 @@ export interface IpamStore {
   setAside(reason: 'other-peer' | 'other-range' | 'damaged'): void;
 }
 
-/** Probes the network to find out whether an address is already in use. */
-interface AddressProber {
-  /**
-   * Returns the MAC address of the device that uses the address, or null if no device replies.
-   * @param next Returns up to `count` addresses that are likely to be allocated next.
-   */
-  findOwner(address: Ip, next: (count: number) => readonly Ip[]): Promise<Mac | null>;
-  /**
-   * Checks that no device uses the address.
-   * @throws {RequestError} `address-in-use` if a device replies.
-   */
-  expectUnused(cidr: Cidr): Promise<void>;
-}
-
 export interface IpamRunnerDeps {
   readonly machine: IpamStateMachine;
   readonly store: IpamStore;
   readonly clock: Clock;
   readonly readClocks: () => ClockReadings;
   readonly log: Logger;
-  /** If omitted, addresses are allocated without probing the network first. */
-  readonly prober?: AddressProber;
-  /** Maps IPv4 addresses to derived IPv6 addresses. If omitted, only IPv4 is supported. */
-  readonly ipv6Mapping?: Ipv4ToIpv6Mapping;
 }
 
 export interface IpamStoreStatus {
@@ -103,31 +69,6 @@ export interface IpamStoreStatus {
   readonly error: string | null;
 }
 
-/**
- * Per-request options. Aborting `signal` cancels the request and releases any address that it
- * obtained.
- */
-export interface IpamRequestOptions {
-  readonly signal?: AbortSignal;
-}
-
-/** An `AllocateAddressRequest` whose subnet is in string form and may be IPv4 or IPv6. */
-export type AddressAllocationRequest = Omit<AllocateAddressRequest, 'subnet'> & {
-  readonly subnet: Cidr | null;
-};
-/**
- * The addresses allocated to one workload. This is the same as `OwnedAddresses`, except that the
- * addresses are strings rather than numbers.
- */
-export type AllocatedAddresses = Omit<OwnedAddresses, 'cidrs'> & {
-  readonly cidrs: readonly Cidr[];
-};
-export type AddressClaim = Omit<ClaimAddressRequest, 'cidr'> & { readonly cidr: Cidr };
-
-/**
- * Runs the allocator and accepts both IPv4 and derived IPv6 addresses. The state machine itself
- * only sees the IPv4 addresses.
- */
 export class IpamRunner {
   /**
    * Called when this host has connected to other peers and has finished checking for address
@@ -137,17 +78,11 @@ export class IpamRunner {
   onArrived: (strays: readonly AddressInPeerRangeStatus[]) => void = () => {};
   readonly #deps: IpamRunnerDeps;
   readonly #gossip: PersistedStateGossipChannel;
-  readonly #ipv6Mapping: Ipv4ToIpv6Mapping;
-  /**
-   * The ARP probes in progress that check whether a newly allocated address is already in use.
-   * Their number is capped by the allocator's limit on pending requests.
-   */
-  readonly #probing = new Map<Ip, Promise<boolean>>();
   /**
    * Completion callbacks of pending requests. Their number is capped by the allocator's limit on
    * pending requests.
    */
-  readonly #waiting = new Map<IpamRequestId, (answer: Answer) => void>();
+  readonly #waiting = new Map<IpamRequestId, (answer: IpamAnswer) => void>();
   /**
    * Callbacks waiting for all current changes to reach the disk. The size is limited by the number
    * of API calls in progress.
@@ -187,9 +122,8 @@ export class IpamRunner {
 
   constructor(deps: IpamRunnerDeps) {
     this.#deps = deps;
-    this.#ipv6Mapping = deps.ipv6Mapping ?? new Ipv4ToIpv6Mapping(null);
     this.#clocks = deps.readClocks();
-    this.#gossip = new PersistedStateGossipChannel(deps.machine, (input) => this.#run(input));
+    this.#gossip = new PersistedStateGossipChannel(deps.machine, (input) => this.run(input));
   }
 
   /** The gossip channel to register with the mesh. Pass the resulting sender to `start`. */
@@ -213,235 +147,7 @@ export class IpamRunner {
     const outcome = machine.start(snapshot, preClaims, clock.nowMs());
     if (outcome !== 'restored' && outcome !== 'empty') store.setAside(outcome);
     this.#gossip.noteDurable(this.#gossip.encodeNow());
-    this.#run(() => {});
-  }
-
-  /**
-   * Allocates an address from the subnet, and returns it with the subnet's prefix length.
-   * @throws {RequestError} If the request fails or is cancelled.
-   */
-  async allocate(
-    spec: AddressAllocationRequest,
-    options: IpamRequestOptions = {},
-  ): Promise<GrantedAddress> {
-    const subnet = spec.subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(spec.subnet));
-    const request = { ...spec, subnet };
-    const granted = await this.#whileStorable(options, (given) => this.#allocate(request, given));
-    const wantsIpv6 = spec.subnet !== null && isIpv6(spec.subnet.address);
-    return wantsIpv6
-      ? { ...granted, cidr: this.#ipv6Mapping.toIpv6(granted.cidr) as Cidr }
-      : granted;
-  }
-
-  async #allocate(
-    request: AllocateAddressRequest,
-    options: IpamRequestOptions,
-  ): Promise<GrantedAddress> {
-    for (;;) {
-      const start = (nowMs: number): IpamRequestId => this.#machine.allocate(request, nowMs);
-      const answer = await this.#request(start, options);
-      const { result } = answer;
-      assert(result.status === 'granted' && result.request === 'allocate');
-      const { fresh } = result;
-      const cidr = fromNumericIpv4Cidr(result.cidr);
-      const probing = fresh ? this.#probe(request.ident, cidr) : this.#probing.get(cidr.address);
-      if (probing !== undefined && !(await probing)) continue;
-      if (fresh && this.#isOutdated(answer)) {
-        this.rollBack(request.ident, cidr);
-        continue;
-      }
-      // Release the new address if the client has disconnected in the meantime.
-      if (fresh && options.signal?.aborted === true) this.rollBack(request.ident, cidr);
-      return { cidr, fresh };
-    }
-  }
-
-  /**
-   * Records an address conflict: another device has answered an ARP probe for an address that is
-   * allocated to a local workload.
-   */
-  recordUnmanaged({ address, mac }: { readonly address: Ip; readonly mac: Mac }): void {
-    if (this.findOwner(address) === null || this.#probing.has(address)) return;
-    const unmanaged = { address: toIpv4(address), mac };
-    this.#run((nowMs) => this.#machine.recordUnmanaged(unmanaged, nowMs));
-  }
-
-  /**
-   * Probes all known unmanaged addresses again, and forgets those that no longer answer.
-   * @param findAllOwners Returns the MAC addresses that answer ARP probes for an address.
-   */
-  async reprobeUnmanaged(findAllOwners: (address: Ip) => Promise<readonly Mac[]>): Promise<void> {
-    for (const unmanaged of this.#machine.unmanagedAddresses()) {
-      const isThere = (await findAllOwners(formatIpv4(unmanaged.address))).includes(unmanaged.mac);
-      this.#run((nowMs) => {
-        if (isThere) this.#machine.recordUnmanaged(unmanaged, nowMs);
-        else this.#machine.forgetUnmanaged(unmanaged.address, nowMs);
-      });
-    }
-  }
-
-  /**
-   * Sends an ARP probe to check that no device already uses a newly allocated address. The promise
-   * resolves to true if the address is usable. If it is not usable, the address is released and the
-   * promise resolves to false. Returns undefined if probing is disabled.
-   */
-  #probe(ident: string, cidr: Cidr): Promise<boolean> | undefined {
-    const { prober } = this.#deps;
-    if (prober === undefined) return undefined;
-    const address = toIpv4(cidr.address);
-    const next = (count: number): readonly Ip[] =>
-      this.#machine.nextFree(address, count).map(formatIpv4);
-    const ask = async (): Promise<boolean> => {
-      const mac = await prober.findOwner(cidr.address, next);
-      this.#probing.delete(cidr.address);
-      if (mac === null) return true;
-      const isAccepted = this.#run((nowMs) =>
-        this.#machine.recordUnmanaged({ address, mac }, nowMs),
-      );
-      if (isAccepted !== true) return true;
-      this.rollBack(ident, cidr);
-      return false;
-    };
-    const probing = ask();
-    this.#probing.set(cidr.address, probing);
-    return probing;
-  }
-
-  /**
-   * Claims a specific address. Returns whether the address was newly allocated.
-   * @param options.isUnused Whether to check a newly allocated address with an ARP probe. The claim
-   *   is rolled back if any device answers, including the claiming workload.
-   * @throws {RequestError} If the address is unavailable or the request is cancelled.
-   */
-  async claim(
-    spec: AddressClaim,
-    options: IpamRequestOptions & { readonly isUnused?: boolean } = {},
-  ): Promise<boolean> {
-    const request = { ...spec, cidr: this.#ipv6Mapping.requireIpv4Cidr(spec.cidr) };
-    assertAssignableAddress(request.cidr);
-    const fresh = await this.#whileStorable(options, (given) => this.#claim(request, given));
-    if (!fresh || options.isUnused !== true) return fresh;
-    try {
-      await this.#deps.prober?.expectUnused(request.cidr);
-    } catch (error) {
-      this.rollBack(request.ident, request.cidr);
-      throw error;
-    }
-    return fresh;
-  }
-
-  async #claim(request: AddressClaim, options: IpamRequestOptions): Promise<boolean> {
-    const claim = { ...request, cidr: toIpv4Cidr(request.cidr) };
-    for (;;) {
-      const start = (nowMs: number): IpamRequestId => this.#machine.claim(claim, nowMs);
-      const answer = await this.#request(start, options);
-      const { result } = answer;
-      assert(result.status === 'granted' && result.request === 'claim');
-      if (!result.fresh) return false;
-      const isOutdated = this.#isOutdated(answer);
-      if (isOutdated || options.signal?.aborted === true) {
-        this.rollBack(request.ident, request.cidr);
-      }
-      if (!isOutdated) return true;
-    }
-  }
-
-  /** Records an address that was found in use on this host. */
-  adopt(ident: string, cidr: Cidr): void {
-    const found = { ident, cidr: toIpv4Cidr(cidr), watched: false };
-    this.#run((nowMs) => this.#machine.adopt(found, nowMs));
-  }
-
-  /**
-   * Resolves once the allocation range has been divided among peers.
-   * @throws {RequestError} If the request is cancelled.
-   */
-  async prime(options: IpamRequestOptions = {}): Promise<void> {
-    await this.#request((nowMs) => this.#machine.prime(nowMs), options);
-  }
-
-  /**
-   * Takes over a dead peer's ranges, and returns the number of addresses gained.
-   * @throws {RequestError} `ipam-take-over-refused` if a safety check fails or a peer objects.
-   */
-  async takeOver(peer: string, options: PeerRemovalOptions): Promise<number> {
-    const start = (nowMs: number): IpamRequestId => this.#machine.takeOver(peer, options, nowMs);
-    const { result } = await this.#request(start, {});
-    assert(result.status === 'granted' && result.request === 'take-over');
-    return result.addresses;
-  }
-
-  /**
-   * Releases one address.
-   * @throws {RequestError} `ipam-not-found` if the address is not allocated to the workload
-   *   `ident`.
-   */
-  async free(ident: string, address: Ip): Promise<void> {
-    const ipv4 = this.#ipv6Mapping.toIpv4(address) ?? address;
-    this.#run((nowMs) => this.#machine.free(ident, toIpv4(ipv4), nowMs));
-    await this.flush();
-  }
-
-  /**
-   * Releases all addresses that are allocated to the workload `ident`.
-   * @throws {RequestError} `ipam-not-found` if the workload has no addresses.
-   */
-  async freeAll(ident: string): Promise<void> {
-    this.#run((nowMs) => this.#machine.freeAll(ident, nowMs));
-    await this.flush();
-  }
-
-  /**
-   * Releases all addresses of the workload `ident`. Unlike `freeAll`, it does not throw if the
-   * workload has no addresses.
-   */
-  async release(ident: string): Promise<void> {
-    try {
-      await this.freeAll(ident);
-    } catch (error) {
-      if (errorCode(error) !== 'ipam-not-found') throw error;
-    }
-  }
-
-  /**
-   * Releases one address if it is still allocated to the workload `ident`. Pass the workload on
-   * whose behalf the address is released. Passing the result of `findOwner` would defeat the check.
-   */
-  async freeIfOwnedBy(ident: string, address: Ip): Promise<void> {
-    this.rollBack(ident, { address });
-    await this.flush();
-  }
-
-  /** Rolls back a new allocation. Does nothing if the address no longer belongs to `ident`. */
-  rollBack(ident: string, cidr: Pick<Cidr, 'address'>): void {
-    const address = this.#ipv6Mapping.toIpv4(cidr.address);
-    if (address === null) return;
-    try {
-      this.#run((nowMs) => this.#machine.free(ident, toIpv4(address), nowMs));
-    } catch (error) {
-      if (!(error instanceof RequestError)) throw error;
-    }
-  }
-
-  /**
-   * Returns the ID of the workload that the address is allocated to, or null if the address is not
-   * allocated on this host.
-   */
-  findOwner(address: Ip): string | null {
-    const ipv4 = this.#ipv6Mapping.toIpv4(address);
-    return ipv4 && this.#machine.findOwner(toIpv4(ipv4));
-  }
-
-  /** Returns the IPv4 addresses within the subnet that are allocated to the workload `ident`. */
-  lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
-    const ipv4 = subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(subnet));
-    return this.#machine.lookup(ident, ipv4).map(fromNumericIpv4Cidr);
-  }
-
-  list(): readonly AllocatedAddresses[] {
-    return this.#machine
-      .list()
-      .map((owned) => ({ ...owned, cidrs: owned.cidrs.map(fromNumericIpv4Cidr) }));
+    this.run(() => {});
   }
 
   /**
@@ -452,56 +158,18 @@ export class IpamRunner {
     return this.#machine.isArriving || this.#isArrivalPending;
   }
 
-  /** Cancels the pending requests of a workload that has exited. */
-  cancelRequestsFor(ident: string): void {
-    this.#run((nowMs) => this.#machine.cancelRequestsFor(ident, nowMs));
-  }
-
-  /**
-   * Releases the addresses of a workload that has been removed permanently. This only applies if
-   * the addresses were requested with the `watched` option.
-   */
-  workloadGone(ident: string): void {
-    this.#run((nowMs) => this.#machine.workloadGone(ident, nowMs));
-  }
-
-  /**
-   * Transfers all of this peer's address ranges to another peer, and resolves once the change is on
-   * disk.
-   */
-  async leave(): Promise<void> {
-    this.#run((nowMs) => this.#machine.leave(nowMs));
-    await this.flush();
-  }
-
   handlePeersChanged(): void {
-    this.#run((nowMs) => this.#machine.handlePeersChanged(nowMs));
-  }
-
-  status(): IpamStatus {
-    return this.#machine.status(this.#deps.clock.nowMs());
-  }
-
-  localConflicts(): LocalConflictStatus {
-    return this.#machine.localConflicts();
-  }
-
-  counters(): Readonly<Record<string, number>> {
-    return this.#machine.counters;
+    this.run((nowMs) => this.#machine.handlePeersChanged(nowMs));
   }
 
   storeStatus(): IpamStoreStatus {
     return { saves: this.#saves, failures: this.#failures, error: this.#saveError };
   }
 
-  /** Returns the allocator's problems, including any disk write error. */
-  explain(): readonly Problem[] {
-    const problems = this.#machine.explain(this.#deps.clock.nowMs());
-    if (this.#saveError === null) return problems;
-    return [
-      createFault('save-failed', 'addresses', formatIpamStoreError(this.#saveError)),
-      ...problems,
-    ];
+  /** Returns the disk write error, if there is one. */
+  problems(): readonly Problem[] {
+    if (this.#saveError === null) return [];
+    return [createFault('save-failed', 'addresses', formatIpamStoreError(this.#saveError))];
   }
 
   /** Resolves when all changes so far are on disk. */
@@ -530,9 +198,9 @@ export class IpamRunner {
    * to disk. An unsaved allocation would be forgotten on restart, and the address could then be
    * assigned twice. If a rejected request later obtains an address, that address is released.
    */
-  #whileStorable<T>(
-    { signal }: IpamRequestOptions,
-    work: (options: IpamRequestOptions) => Promise<T>,
+  whileStorable<T>(
+    signal: AbortSignal | undefined,
+    work: (signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
     const cancel = new AbortController();
     const signals = signal === undefined ? [cancel.signal] : [cancel.signal, signal];
@@ -542,7 +210,7 @@ export class IpamRunner {
         reject(error);
       };
       this.#rejectors.add(refuse);
-      const done = work({ signal: AbortSignal.any(signals) });
+      const done = work(AbortSignal.any(signals));
       done.then(resolve, reject).finally(() => this.#rejectors.delete(refuse));
     });
   }
@@ -551,30 +219,23 @@ export class IpamRunner {
    * Returns whether the process has stalled since the allocator produced this result. Another peer
    * may have taken over the address during a stall.
    */
-  #isOutdated({ stallCount }: Answer): boolean {
-    this.#run(() => {});
+  isOutdated({ stallCount }: IpamAnswer): boolean {
+    this.run(() => {});
     return stallCount !== this.#stallCount;
   }
 
-  async #request(
-    start: (nowMs: number) => IpamRequestId,
-    options: IpamRequestOptions,
-  ): Promise<Answer> {
-    const { signal } = options;
-    const answer = await new Promise<Answer>((resolve) => {
+  /** Submits a request, and resolves with its result once the state that it changed is on disk. */
+  request(start: (nowMs: number) => IpamRequestId, signal?: AbortSignal): Promise<IpamAnswer> {
+    return new Promise((resolve) => {
       let id: IpamRequestId = 0;
-      this.#run((nowMs) => {
+      this.run((nowMs) => {
         id = start(nowMs);
         this.#waiting.set(id, resolve);
       });
-      const cancel = (): void => this.#run((nowMs) => this.#machine.cancel(id, nowMs));
+      const cancel = (): void => this.run((nowMs) => this.#machine.cancel(id, nowMs));
       if (signal?.aborted === true) cancel();
       else signal?.addEventListener('abort', cancel, { once: true });
     });
-    const { result } = answer;
-    if (result.status !== 'failed') return answer;
-    const advice = result.code === 'ipam-unreachable-owner' ? UNREACHABLE_OWNER_ADVICE : '';
-    throw new RequestError(result.code, result.text + advice);
   }
 
   /**
@@ -582,7 +243,7 @@ export class IpamRunner {
    * performs the actions that the allocator has queued. Exceptions thrown by `input` propagate to
    * the caller.
    */
-  #run<T>(input: (nowMs: number) => T): T | undefined {
+  run<T>(input: (nowMs: number) => T): T | undefined {
     if (this.#stopped) return undefined;
     try {
       const nowMs = this.#deps.clock.nowMs();
@@ -715,7 +376,7 @@ export class IpamRunner {
     if (next === null || this.#stopped) return;
     const sleepMs = Math.min(Math.max(0, next.atMs - this.#deps.clock.nowMs()), MAX_SLEEP_MS);
     this.#timer = setTimeout(
-      () => this.#run((nowMs) => this.#machine.handleTimeout(nowMs)),
+      () => this.run((nowMs) => this.#machine.handleTimeout(nowMs)),
       Math.ceil(sleepMs),
     );
   }
@@ -730,18 +391,9 @@ interface HeldAction {
   readonly stallCount: number;
 }
 
-interface Answer {
+export interface IpamAnswer {
   readonly result: IpamResult;
   readonly stallCount: number;
-}
-
-/**
- * The result of a successful allocation. `fresh` is true if the address was newly allocated, and
- * false if the workload already had it.
- */
-export interface GrantedAddress {
-  readonly cidr: Cidr;
-  readonly fresh: boolean;
 }
 
 const formatIpamStoreError = (errorMessage: string): string =>

@@ -149,7 +149,7 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   };
   const droppedNames = keys.map(({ name }) => name).filter((name) => !keptNames.has(name));
   const removedNames = new Set([...droppedNames, ...keyless]);
-  const ring = deps.ipam?.runner.status();
+  const ring = deps.ipam?.client.status();
   const isAccountedFor = (name: PeerName): boolean =>
     removedNames.has(name) || members.store.holderOf(name) !== null;
   return {

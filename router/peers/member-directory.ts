@@ -49,7 +49,7 @@ export interface MemberDirectory {
 export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory {
   const { members, mesh, ipam, store } = deps;
   const { connections, peers, protocolMinVersion } = mesh.status();
-  const owners = (ipam?.runner.status().owners ?? []).map(({ peer, nickname }) => ({
+  const owners = (ipam?.client.status().owners ?? []).map(({ peer, nickname }) => ({
     name: peer,
     nickname,
   }));

@@ -147,7 +147,7 @@ export class MemberService {
       .revocations()
       .filter(({ author, reason }) => author === members.name && reason === 'removed');
     const names = new Set([...removed.map(({ name }) => name), ...this.#unreleased]);
-    for (const { peer } of ipam?.runner.status().owners ?? []) {
+    for (const { peer } of ipam?.client.status().owners ?? []) {
       // A removed host may have rejoined with a new key, and then keeps its addresses.
       if (!names.has(peer) || members.store.holderOf(peer) !== null) continue;
       // Ignore failures, because this method runs periodically.
@@ -280,7 +280,7 @@ export class MemberService {
     const { peers, connections } = mesh.status();
     // A stolen admin can certify thousands of hosts that never existed.
     const seen = new Set([
-      ...(ipam?.runner.status().owners ?? []).map(({ peer }) => peer),
+      ...(ipam?.client.status().owners ?? []).map(({ peer }) => peer),
       ...peers.map(({ name }) => name),
       ...connections.flatMap(({ peer }) => peer?.name ?? []),
     ]);

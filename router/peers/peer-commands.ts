@@ -97,7 +97,7 @@ export class PeerCommands {
   async leave(): Promise<void> {
     const { ipam, mesh } = this.#deps;
     mesh.leave();
-    await ipam?.runner.leave();
+    await ipam?.client.leave();
   }
 
   joinToken({ seconds, uses, isAdmin, replaces: peer }: JoinTokenRequest): JoinTokenReply {

@@ -20,7 +20,7 @@ export interface PeerRemovalResult {
 
 export interface RemovePeerDeps {
   /** The IPAM service, or null if it is disabled. */
-  readonly ipam: { readonly runner: Pick<AddressService['runner'], 'status' | 'takeOver'> } | null;
+  readonly ipam: { readonly client: Pick<AddressService['client'], 'status' | 'takeOver'> } | null;
   readonly mesh: Pick<MeshRunner, 'removePeer'>;
   readonly store: Pick<StoredState<PeersState>, 'flush'>;
 }
@@ -38,11 +38,11 @@ export async function removePeer(
 ): Promise<PeerRemovalResult> {
   // Convert the nickname to a peer name first. IPAM forgets the nickname as soon as the peer's
   // address ranges have been transferred.
-  const owner = ipam?.runner.status().owners.find(({ nickname }) => nickname === nameOrNickname);
+  const owner = ipam?.client.status().owners.find(({ nickname }) => nickname === nameOrNickname);
   const peer = createValidatorFromParser(parsePeerName)(nameOrNickname)
     ? parsePeerName(nameOrNickname)
     : (owner?.peer ?? null);
-  const addresses = (await ipam?.runner.takeOver(nameOrNickname, options)) ?? 0;
+  const addresses = (await ipam?.client.takeOver(nameOrNickname, options)) ?? 0;
   const wasTarget = peer !== null && mesh.removePeer(peer);
   await store.flush();
   return { addresses, wasTarget };

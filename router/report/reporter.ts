@@ -84,7 +84,7 @@ export class Reporter {
       loopAgeMs: () => dataPlane.sleeve.loopAgeMs(),
       policyProblem: () => policies?.fault() ?? null,
       socketError: () => api.fault(),
-      addressError: () => workloads.ipam?.runner.localConflicts().conflict ?? null,
+      addressError: () => workloads.ipam?.client.localConflicts().conflict ?? null,
       probeDevice: () => dataPlane.probeDevice(),
     });
   }

@@ -21,6 +21,7 @@ import {
   EXPOSED_HOST_OWNER_ID,
   type IpamMeshView,
 } from '../../ipam/interfaces.js';
+import { IpamClient } from '../../ipam/io/client.js';
 import { IpamRunner } from '../../ipam/io/runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
 import type { MemberKeyring } from '../../mesh/members/keyring.js';
@@ -80,6 +81,7 @@ export class AddressService implements IpamOperations {
   /** The whole allocation range. */
   readonly universe;
   readonly runner: IpamRunner;
+  readonly client: IpamClient;
   readonly workloads: WorkloadRegistryRunner;
   readonly #deps: AddressServiceDeps;
   readonly #store: IpamFileStore;
@@ -140,12 +142,11 @@ export class AddressService implements IpamOperations {
         hasEnded: (ident) => workloads.registry.isResting(ident),
       },
     );
-    this.runner = new IpamRunner({
+    this.runner = new IpamRunner({ machine, store: this.#store, clock, log, readClocks });
+    this.client = new IpamClient({
       machine,
-      store: this.#store,
+      runner: this.runner,
       clock,
-      log,
-      readClocks,
       prober: deps.probes,
       ipv6Mapping: deps.hostDeps.ipv6Mapping,
     });
@@ -155,7 +156,7 @@ export class AddressService implements IpamOperations {
       else void this.#renumber();
     };
     mesh.dataHold = () => this.#dataHold();
-    deps.probes.onLateReply = (answer) => this.runner.recordUnmanaged(answer);
+    deps.probes.onLateReply = (answer) => this.client.recordUnmanaged(answer);
     this.workloads = workloads;
   }
 
@@ -179,8 +180,8 @@ export class AddressService implements IpamOperations {
       workloads.registry.ports(),
     );
     this.runner.start(snapshot, claims, mesh.registerChannel(this.runner.channel));
-    workloads.use({ addresses: this.runner });
-    const watched = this.runner.list().filter((holder) => holder.watched);
+    workloads.use({ addresses: this.client });
+    const watched = this.client.list().filter((holder) => holder.watched);
     await workloads.begin(new Map(watched.map(({ ident }) => [ident, ports.get(ident) ?? null])));
     // Defer the call, because the mesh invokes this callback while it is still updating its state.
     // One call covers a burst of changes, because the allocator rereads the whole topology.
@@ -230,10 +231,10 @@ export class AddressService implements IpamOperations {
     return {
       ipv6Range: range && formatCidr(range),
       renumbered: (this.#renumbering?.recent ?? []).map(formatRenumberedWorkload),
-      status: this.runner.status(),
-      problems: this.runner.explain(),
+      status: this.client.status(),
+      problems: this.client.explain(),
       store: this.runner.storeStatus(),
-      counters: this.runner.counters(),
+      counters: this.client.counters(),
     };
   }
 
@@ -259,7 +260,7 @@ export class AddressService implements IpamOperations {
     // this host connects to another Weave network.
     while (this.#stranded.length > 0) {
       const stranded = this.#stranded;
-      const { duplicates } = this.runner.localConflicts();
+      const { duplicates } = this.client.localConflicts();
       const taken = new Set(duplicates.map(({ cidr }) => formatIpv4(cidr.address)));
       await this.#renumbering.replace(stranded, taken);
       if (this.#stranded === stranded) this.#stranded = [];
@@ -274,19 +275,19 @@ export class AddressService implements IpamOperations {
    * before the address moved to another host.
    */
   async #releaseMoved(): Promise<void> {
-    const { duplicates } = this.runner.localConflicts();
+    const { duplicates } = this.client.localConflicts();
     if (duplicates.length === 0) return;
     const { host, hostDeps } = this.#deps;
     const { log } = this.#deps.env;
     const held = duplicates.map(({ ident, cidr }) => ({ ident, cidr: fromNumericIpv4Cidr(cidr) }));
     const used = await findConfiguredAddresses(host, hostDeps.ipv6Mapping);
     for (const { ident, address } of findAddressesNoLongerConfigured(held, used)) {
-      if (this.runner.findOwner(address) !== ident) continue;
+      if (this.client.findOwner(address) !== ident) continue;
       log.info('released an address that moved to another host', {
         address,
         holder: ident,
       });
-      await this.runner.free(ident, address);
+      await this.client.free(ident, address);
     }
   }
 
@@ -296,13 +297,13 @@ export class AddressService implements IpamOperations {
     probes.collect();
     if (clock.nowMs() - this.#lastUnmanagedCheckMs < UNMANAGED_CHECK_INTERVAL_MS) return;
     this.#lastUnmanagedCheckMs = clock.nowMs();
-    await this.runner.reprobeUnmanaged((address) => probes.findAllOwners(address));
+    await this.client.reprobeUnmanaged((address) => probes.findAllOwners(address));
   }
 
   #saveRange(): void {
     const { store } = this.#deps;
     const isInRange = ({ address }: Cidr): boolean => cidrContains(this.#config.universe, address);
-    const isUsed = this.runner
+    const isUsed = this.client
       .list()
       .some(({ ident, cidrs }) => ident !== EXPOSED_HOST_OWNER_ID && cidrs.some(isInRange));
     const range = toStoredAllocationRange(this.#config, isUsed);
@@ -314,7 +315,7 @@ export class AddressService implements IpamOperations {
     await this.#releaseMoved();
     await this.#checkUnmanaged();
     if (!this.keepsSources) return;
-    const localRanges = this.runner.status().entries.filter(({ peer }) => peer === this.#localPeer);
+    const localRanges = this.client.status().entries.filter(({ peer }) => peer === this.#localPeer);
     // Convert each locally owned IPAM range to its first and last address. The last address cannot
     // wrap around, because the status report splits a wrapping range in two.
     const { host, hostDeps } = this.#deps;

@@ -18,7 +18,7 @@ import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
-import type { IpamRequestOptions } from '../../ipam/io/runner.js';
+import type { IpamRequestOptions } from '../../ipam/io/client.js';
 import { cidrToHostRange, rangeContains } from '../../ipam/space/range.js';
 import type { AttachOptions, ExposeOptions } from '../attach-control.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
@@ -30,7 +30,7 @@ import type { AddressService } from './address-service.js';
 export interface AddressAssignerDeps {
   readonly env: Env;
   /** The address service, or null if IPAM is disabled. */
-  readonly ipam: Pick<AddressService, 'defaultSubnet' | 'runner'> | null;
+  readonly ipam: Pick<AddressService, 'defaultSubnet' | 'client'> | null;
   readonly host: HostNetwork;
   readonly weaveAttach: WorkloadInterfaceManager;
   readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'identify'>;
@@ -212,7 +212,7 @@ export class AddressAssigner {
         return use(cidrs.map(formatCidr));
       });
     } catch (error) {
-      for (const cidr of fresh) this.#deps.ipam?.runner.rollBack(owner.ident, cidr);
+      for (const cidr of fresh) this.#deps.ipam?.client.rollBack(owner.ident, cidr);
       throw error;
     }
   }
@@ -224,7 +224,7 @@ export class AddressAssigner {
   #assertHeld(ident: string, cidrs: readonly Cidr[]): void {
     const { ipam } = this.#deps;
     const lost = cidrs.find(
-      ({ address }) => ipam !== null && ipam.runner.findOwner(address) !== ident,
+      ({ address }) => ipam !== null && ipam.client.findOwner(address) !== ident,
     );
     if (lost === undefined) return;
     const text = `address ${formatCidr(lost)} was released by a concurrent request; try again`;
@@ -233,7 +233,7 @@ export class AddressAssigner {
 
   /** @throws {RequestError} `address-not-owned` if the address is allocated, but not to `ident`. */
   #assertNoOtherOwner(ident: string, { address }: Cidr): void {
-    const owner = this.#deps.ipam?.runner.findOwner(address) ?? ident;
+    const owner = this.#deps.ipam?.client.findOwner(address) ?? ident;
     if (owner === ident) return;
     const describe = (id: string): string => {
       if (id === EXPOSED_HOST_OWNER_ID) return 'this host';
@@ -249,7 +249,7 @@ export class AddressAssigner {
     if (argument.kind === 'any') {
       const { subnet } = argument;
       // `ipam` is not null here, because `#parse` rejects subnet arguments if IPAM is disabled.
-      return await (ipam as AddressService).runner.allocate({ ident, subnet, watched }, options);
+      return await (ipam as AddressService).client.allocate({ ident, subnet, watched }, options);
     }
     const { cidr } = argument;
     const anycast = options.anycast === true;
@@ -261,7 +261,7 @@ export class AddressAssigner {
     // A new address needs the approval of the peer that owns its range, because that peer may be
     // using it. An address that is already on the interface only has to be recorded.
     const request = { ident, cidr, watched, optimistic: !isUnused, anycast };
-    return { cidr, fresh: await ipam.runner.claim(request, { ...options, isUnused }) };
+    return { cidr, fresh: await ipam.client.claim(request, { ...options, isUnused }) };
   }
 
   /**
@@ -293,7 +293,7 @@ export class AddressAssigner {
       const subnet = argument.subnet ?? (ipam as AddressService).defaultSubnet;
       const range = cidrToHostRange(toIpv4Cidr(ipv6Mapping.requireIpv4Cidr(subnet)));
       for (const cidr of present) {
-        const isHeld = ipam?.runner.findOwner(cidr.address) != null;
+        const isHeld = ipam?.client.findOwner(cidr.address) != null;
         const ipv4 = ipv6Mapping.requireIpv4Cidr(cidr);
         if (isHeld && rangeContains(range, toIpv4(ipv4.address)))
           chosen.set(formatCidr(ipv4), cidr);
@@ -310,7 +310,7 @@ export class AddressAssigner {
     const { ipam, ipv6Mapping } = this.#deps;
     if (ipam === null) return [];
     const allocated = wanted.flatMap((argument) =>
-      argument.kind === 'any' ? ipam.runner.lookup(ident, argument.subnet) : [],
+      argument.kind === 'any' ? ipam.client.lookup(ident, argument.subnet) : [],
     );
     const seen = new Set(chosen.map(({ address }) => ipv6Mapping.toIpv4(address)));
     return allocated.filter(({ address }) => {
@@ -327,12 +327,12 @@ export class AddressAssigner {
    * @param before The interface's addresses before the removal.
    */
   async #release(ident: string, removed: readonly Cidr[], before: readonly Cidr[]): Promise<void> {
-    const runner = this.#deps.ipam?.runner;
+    const client = this.#deps.ipam?.client;
     const gone = new Set(removed.map(formatCidr));
     const left = before.filter((cidr) => !gone.has(formatCidr(cidr)));
     for (const { address } of removed) {
       const isKept = left.some((cidr) => this.#isSame(cidr.address, address));
-      if (!isKept) await runner?.freeIfOwnedBy(ident, address);
+      if (!isKept) await client?.freeIfOwnedBy(ident, address);
     }
   }
 }

@@ -1,6 +1,6 @@
 /** The interface through which the API uses the address allocator. */
 import type { Cidr } from '../../core/ip.js';
-import type { IpamRunner } from '../../ipam/io/runner.js';
+import type { IpamClient } from '../../ipam/io/client.js';
 
 /**
  * The allocator operations used by the API. Errors that the client can correct are reported as
@@ -13,8 +13,8 @@ export interface IpamOperations {
    * address, instead of being masqueraded.
    */
   readonly keepsSources: boolean;
-  readonly runner: Pick<
-    IpamRunner,
+  readonly client: Pick<
+    IpamClient,
     'allocate' | 'claim' | 'explain' | 'free' | 'freeAll' | 'list' | 'lookup' | 'prime'
   >;
   /**

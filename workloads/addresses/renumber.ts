@@ -54,7 +54,7 @@ export interface WorkloadRenumbererDeps {
     exposures(): readonly ExposedAddressRecord[];
   };
   readonly engines: Pick<ContainerEngines, 'names'>;
-  readonly runner: {
+  readonly ipam: {
     freeIfOwnedBy(ident: string, address: Ip): Promise<void>;
   };
   readonly docker: {
@@ -208,7 +208,7 @@ export class WorkloadRenumberer {
 
   /** Releases an address if it is still allocated to the workload that had the conflict. */
   async #release({ ident, cidr }: AddressInPeerRangeStatus): Promise<void> {
-    await this.#deps.runner.freeIfOwnedBy(ident, formatIpv4(cidr.address));
+    await this.#deps.ipam.freeIfOwnedBy(ident, formatIpv4(cidr.address));
   }
 
   async #nameOf({ ident, target }: AttachedWorkload): Promise<string> {

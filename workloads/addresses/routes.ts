@@ -38,7 +38,7 @@ export function createIpamApiRoutes(ipam: IpamOperations): Route[] {
       mayBlock: true,
       handle: async (_request, reply) => {
         const signal = createClientDisconnectSignal(reply);
-        await ipam.runner.prime({ signal });
+        await ipam.client.prime({ signal });
         return sendText(reply, 200, '');
       },
     },
@@ -54,7 +54,7 @@ export function createIpamApiRoutes(ipam: IpamOperations): Route[] {
         sendText(reply, 200, ipam.keepsSources ? 'no-masq-local\n' : '\n'),
     },
     createGetRoute(WorkloadEndpoints.ipamCheck, () => ({
-      problems: ipam.runner.explain(),
+      problems: ipam.client.explain(),
     })),
   ];
 }
@@ -78,7 +78,7 @@ function allocationRoutes(ipam: IpamOperations): Route[] {
     const [owner, signal] = [parseOwner(request), createClientDisconnectSignal(reply)];
     return await respondOrCancel(reply, async () => {
       const allocation = { ...owner, subnet };
-      const { cidr } = await run(owner, () => ipam.runner.allocate(allocation, { signal }));
+      const { cidr } = await run(owner, () => ipam.client.allocate(allocation, { signal }));
       return sendText(reply, 200, formatCidr(cidr));
     });
   };
@@ -102,7 +102,7 @@ function allocationRoutes(ipam: IpamOperations): Route[] {
         const allocation = { ...owner, cidr: cidrOf(request), optimistic };
         return await respondOrCancel(reply, async () => {
           await prefixed('Unable to claim: ', async () => {
-            await run(owner, () => ipam.runner.claim(allocation, { signal }));
+            await run(owner, () => ipam.client.claim(allocation, { signal }));
           });
           return sendText(reply, 204, '');
         });
@@ -115,11 +115,11 @@ function lookupRoutes(ipam: IpamOperations): Route[] {
   const lookup = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
     const id = identOf(request);
     // CNI allocates addresses for each interface of a container, under the ID of that attachment.
-    const attachments = ipam.runner
+    const attachments = ipam.client
       .list()
       .map(({ ident }) => ident)
       .filter((ident) => parseCniAttachmentId(ident)?.containerId === id);
-    const cidrs = [id, ...attachments].flatMap((ident) => ipam.runner.lookup(ident, subnet));
+    const cidrs = [id, ...attachments].flatMap((ident) => ipam.client.lookup(ident, subnet));
     return sendText(reply, 200, cidrs.map(formatCidr).join(' '));
   };
   return [
@@ -137,7 +137,7 @@ function lookupRoutes(ipam: IpamOperations): Route[] {
       method: 'GET',
       path: ApiPath.addresses,
       handle: async (_request, reply) => {
-        const owned = ipam.runner.list().map(({ ident, cidrs }) => ({
+        const owned = ipam.client.list().map(({ ident, cidrs }) => ({
           containerid: ident,
           addrs: cidrs.map(formatCidr),
         }));
@@ -154,7 +154,7 @@ function releaseRoutes(ipam: IpamOperations): Route[] {
       path: ApiPath.addressOf,
       handle: async (request, reply) => {
         const address = addressOf(request);
-        await prefixed('Unable to free: ', () => ipam.runner.free(identOf(request), address));
+        await prefixed('Unable to free: ', () => ipam.client.free(identOf(request), address));
         return sendText(reply, 204, '');
       },
     },
@@ -162,7 +162,7 @@ function releaseRoutes(ipam: IpamOperations): Route[] {
       method: 'DELETE',
       path: ApiPath.addressesOf,
       handle: async (request, reply) => {
-        await ipam.runner.freeAll(identOf(request));
+        await ipam.client.freeAll(identOf(request));
         return sendText(reply, 204, '');
       },
     },

@@ -14,7 +14,7 @@ import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import type { DnsNameRegistry } from '../../dns/names.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { IpamRunner } from '../../ipam/io/runner.js';
+import type { IpamClient } from '../../ipam/io/client.js';
 import { listBridgePortNames } from './bridge-ports.js';
 import { ContainerEngineWatcher } from './container-watch.js';
 import type { ContainerEvent } from './engine-api.js';
@@ -54,7 +54,7 @@ export interface WorkloadListener {
  * workload registry. Each service is registered through `use` when it starts.
  */
 export interface RegistryActionHandlers {
-  readonly addresses: Pick<IpamRunner, 'cancelRequestsFor' | 'findOwner' | 'workloadGone'>;
+  readonly addresses: Pick<IpamClient, 'cancelRequestsFor' | 'findOwner' | 'workloadGone'>;
   readonly names: Pick<DnsNameRegistry, 'remove'>;
   /** Reattaches a restarted container. */
   readonly attach: (

@@ -23,7 +23,7 @@ import { createWarning } from '../../core/problem.js';
 import { randomIntBelow } from '../../core/random.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
-import type { IpamRunner } from '../../ipam/io/runner.js';
+import type { IpamClient } from '../../ipam/io/client.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import { DhcpSocket } from '../../sys/ethernet/dhcp-socket.js';
 import { injectIngressFrame } from '../../sys/ethernet/inject-packet.js';
@@ -55,7 +55,7 @@ export interface DhcpServiceDeps {
   readonly vms: VmService;
   /** Applies a VM's access rules. This is called before the VM receives its address. */
   readonly protect: (id: string) => Promise<void>;
-  readonly runner: IpamRunner;
+  readonly ipam: IpamClient;
   readonly mesh: Pick<MeshRunner, 'status'>;
   readonly host: Pick<HostNetwork, 'exposures'>;
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
@@ -325,9 +325,9 @@ export class DhcpService {
   }
 
   async #perform(action: DhcpAction): Promise<void> {
-    const { runner, vms } = this.#deps;
+    const { ipam, vms } = this.#deps;
     if (action.type === 'declined') {
-      await runner.free(vmIdForMac(action.clientMac), action.address);
+      await ipam.free(vmIdForMac(action.clientMac), action.address);
       return;
     }
     if (action.type === 'released') {
@@ -350,14 +350,14 @@ export class DhcpService {
     message,
     wanted,
   }: DhcpAction & { type: 'obtain' }): Promise<Ip | null | 'no reply'> {
-    const { runner, vms } = this.#deps;
+    const { ipam, vms } = this.#deps;
     const { clientMac, type } = message;
     const ident = vmIdForMac(clientMac);
     if (!vms.isRunning(clientMac)) return 'no reply';
     for (const { address } of this.#held(ident)) {
       // The VM may have started to use an address from its previous host during the delay.
       if (address === wanted && !this.#isLost(address)) return address;
-      await runner.free(ident, address);
+      await ipam.free(ident, address);
     }
     const signal = AbortSignal.timeout(OBTAIN_MS);
     const preferred = wanted ?? vms.releasedAddressOf(clientMac);
@@ -368,7 +368,7 @@ export class DhcpService {
         : 'no reply';
     }
     const request = { ident, subnet: null, watched: false };
-    return (await runner.allocate(request, { signal })).cidr.address;
+    return (await ipam.allocate(request, { signal })).cidr.address;
   }
 
   /**
@@ -378,7 +378,7 @@ export class DhcpService {
    */
   #shouldNak({ clientMac, transaction }: DhcpMessage, address: Ip): boolean {
     if (!cidrContains(this.#options.range, address)) return true;
-    if (this.#deps.runner.findOwner(address) !== null) return true;
+    if (this.#deps.ipam.findOwner(address) !== null) return true;
     const isRepeated = this.#failedRequests.get(clientMac) === transaction;
     this.#failedRequests.set(clientMac, transaction);
     return isRepeated;
@@ -395,7 +395,7 @@ export class DhcpService {
     // The claim is optimistic so that a VM keeps its address when it is restarted here after its
     // previous host has failed.
     const claimRequest = { ident, cidr, watched: false, optimistic: true };
-    return await this.#deps.runner.claim(claimRequest, { signal }).then(
+    return await this.#deps.ipam.claim(claimRequest, { signal }).then(
       () => true,
       () => false,
     );
@@ -424,12 +424,12 @@ export class DhcpService {
   }
 
   #held(ident: string): readonly Cidr[] {
-    return this.#deps.runner.lookup(ident, this.#options.range);
+    return this.#deps.ipam.lookup(ident, this.#options.range);
   }
 
   /** Returns whether the address is in another host's range and that host has allocated it too. */
   #isLost(address: Ip): boolean {
-    const { stranded, duplicates } = this.#deps.runner.localConflicts();
+    const { stranded, duplicates } = this.#deps.ipam.localConflicts();
     const isIt = ({ cidr }: { readonly cidr: { readonly address: number } }): boolean =>
       formatIpv4(cidr.address as Ipv4) === address;
     return stranded.some(isIt) && duplicates.some(isIt);

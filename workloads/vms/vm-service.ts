@@ -16,7 +16,7 @@ import { createWarning } from '../../core/problem.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
-import type { IpamRunner } from '../../ipam/io/runner.js';
+import type { IpamClient } from '../../ipam/io/client.js';
 import type { ArpAddressProber } from '../addresses/address-probes.js';
 import type { VmDnsNameRegistrar } from '../names/vm-names.js';
 import { listBridgePortNames } from '../registry/bridge-ports.js';
@@ -41,7 +41,7 @@ export interface VmServiceOptions {
 
 export interface VmServiceDeps {
   readonly env: Env;
-  readonly runner: IpamRunner;
+  readonly ipam: IpamClient;
   readonly probes: Pick<ArpAddressProber, 'findAllOwners'>;
   readonly host: Pick<HostNetwork, 'portSecurity' | 'reconcile'>;
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
@@ -100,14 +100,14 @@ export class VmService {
   constructor(options: VmServiceOptions, deps: VmServiceDeps) {
     this.#options = options;
     this.#deps = deps;
-    const { runner, workloadStore } = deps;
+    const { ipam, workloadStore } = deps;
     const { clock, scheduler } = deps.env;
     this.#startedMs = clock.nowMs();
     this.#registry = new VmRegistry(
       options.range,
       workloadStore.loaded.vms,
-      runner.list().map(({ ident }) => ident),
-      { findOwner: (address) => runner.findOwner(address), countOf: (id) => this.#held(id).length },
+      ipam.list().map(({ ident }) => ident),
+      { findOwner: (address) => ipam.findOwner(address), countOf: (id) => this.#held(id).length },
       clock.wallMs(),
     );
     this.refreshPorts();
@@ -160,7 +160,7 @@ export class VmService {
     this.#perform(this.#registry.release(id));
     // The operator has freed the name, so a VM that asked for it gets it even if rules protect it.
     for (const vm of this.#registry.list()) if (vm.label === label) this.#updateName(vm, true);
-    await this.#deps.runner.flush();
+    await this.#deps.ipam.flush();
     await this.#deps.workloadStore.flush();
     return found.cidrs;
   }
@@ -223,7 +223,7 @@ export class VmService {
     if (this.#deps.names?.isPinned(id)) return;
     const released = { address, atMs: this.#deps.env.clock.wallMs() };
     this.#registry.amend(id, { usesDhcp: true, released });
-    await this.#deps.runner.free(id, address);
+    await this.#deps.ipam.free(id, address);
   }
 
   /** Returns the address that a VM gave up with DHCPRELEASE, or null. */
@@ -340,13 +340,13 @@ export class VmService {
   }
 
   #perform(action: VmAction): void {
-    const { runner, names } = this.#deps;
+    const { ipam, names } = this.#deps;
     const { subnet, range } = this.#options;
     switch (action.type) {
       case 'hold': {
         const { id, address } = action;
         const { prefixLength } = cidrContains(subnet, address) ? subnet : range;
-        runner.adopt(id, { address, prefixLength });
+        ipam.adopt(id, { address, prefixLength });
         // Reuse the VM's existing name, in case it has migrated from another host.
         if (this.#registry.labelOf(id) === null) {
           this.#registry.amend(id, { label: names?.labelOf(id) ?? null });
@@ -354,14 +354,14 @@ export class VmService {
         return;
       }
       case 'contest':
-        runner.recordUnmanaged(action);
+        ipam.recordUnmanaged(action);
         return;
       case 'refuse':
         this.#refused.add(action.port);
         return;
       case 'release':
         names?.set(action.id, null, []);
-        void runner.release(action.id);
+        void ipam.release(action.id);
     }
   }
 
@@ -371,7 +371,7 @@ export class VmService {
    * happened, this host releases the address.
    */
   async #detectMigrations(): Promise<void> {
-    const { runner, probes } = this.#deps;
+    const { ipam, probes } = this.#deps;
     const { clock } = this.#deps.env;
     const nowMs = clock.wallMs();
     const isWanted = ({ id, lastSeenMs }: StoredVm): boolean =>
@@ -385,7 +385,7 @@ export class VmService {
       const users = first === undefined ? [] : await probes.findAllOwners(first.address);
       const isElsewhere =
         users.includes(macFromVmId(id)) && !this.#localVmPorts().has(macFromVmId(id));
-      const isLeft = first === undefined || (isElsewhere && isShared(runner, first.address));
+      const isLeft = first === undefined || (isElsewhere && isShared(ipam, first.address));
       // The VM may have started again while the probe was in progress.
       if (isLeft && !this.#registry.isOn(id)) this.#perform(this.#registry.release(id));
     };
@@ -397,11 +397,11 @@ export class VmService {
    * local VM no longer uses it. A health warning is raised if two running VMs share a MAC address.
    */
   async #review(): Promise<void> {
-    const { runner, probes } = this.#deps;
+    const { ipam, probes } = this.#deps;
     const { health } = this.#deps.env;
-    const { moved, duplicates } = runner.localConflicts();
+    const { moved, duplicates } = ipam.localConflicts();
     const left = moved.filter(({ ident }) => !this.#registry.isOn(ident));
-    for (const { ident, cidr } of left) await runner.freeIfOwnedBy(ident, formatIpv4(cidr.address));
+    for (const { ident, cidr } of left) await ipam.freeIfOwnedBy(ident, formatIpv4(cidr.address));
     const duplicateMacs = moved.flatMap(({ ident }) =>
       this.#registry.isOn(ident) ? macFromVmId(ident) : [],
     );
@@ -424,14 +424,14 @@ export class VmService {
       // Check whether the VM still uses the duplicate address, because it may since have obtained a
       // different address over DHCP.
       const isUsed = (await probes.findAllOwners(address)).includes(macFromVmId(ident));
-      if (!isUsed) await runner.freeIfOwnedBy(ident, address);
+      if (!isUsed) await ipam.freeIfOwnedBy(ident, address);
     }
   }
 
   #held(id: string): readonly Cidr[] {
-    return this.#deps.runner.lookup(id, this.#options.range);
+    return this.#deps.ipam.lookup(id, this.#options.range);
   }
 }
 
-const isShared = (runner: IpamRunner, address: Ip): boolean =>
-  runner.localConflicts().moved.some(({ cidr }) => formatIpv4(cidr.address) === address);
+const isShared = (ipam: IpamClient, address: Ip): boolean =>
+  ipam.localConflicts().moved.some(({ cidr }) => formatIpv4(cidr.address) === address);

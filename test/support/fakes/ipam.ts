@@ -11,14 +11,14 @@ import type {
   AllocatedAddresses,
   GrantedAddress,
   IpamRequestOptions,
-} from '../../../ipam/io/runner.js';
+} from '../../../ipam/io/client.js';
 import { cidrToHostRange, rangeContains } from '../../../ipam/space/range.js';
 import type { IpamOperations } from '../../../workloads/addresses/ipam-control.js';
 
 export class FakeIpam implements IpamOperations {
   readonly defaultSubnet = parseCidr('10.32.0.0/12');
   readonly keepsSources = false;
-  readonly runner = this;
+  readonly client = this;
   owned = new Map<string, Cidr[]>();
   problems: Problem[] = [];
   calls: string[] = [];

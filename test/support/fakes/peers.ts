@@ -51,12 +51,12 @@ export class FakePeers implements PeerCommandHandlers {
   }
 
   async removePeer(peer: string, options: PeerRemovalOptions): Promise<PeerRemovalResult> {
-    const addresses = (await this.#ipam()?.runner.takeOver(peer, options)) ?? 0;
+    const addresses = (await this.#ipam()?.client.takeOver(peer, options)) ?? 0;
     return { addresses, wasTarget: peer === 'neighbour' };
   }
 
   async leave(): Promise<void> {
-    await this.#ipam()?.runner.leave();
+    await this.#ipam()?.client.leave();
   }
 
   /** Whether the fake network's password was chosen by a user. */

@@ -38,13 +38,13 @@ test('after a reboot, stale pod addresses are released only once, even if the ro
   const released: string[] = [];
   const pod = formatCniAttachmentId('net', 'c1', 'eth0');
   const start = async (): Promise<void> => {
-    const runner = {
+    const client = {
       list: () => [{ ident: pod, watched: false, cidrs: [] }],
       release: async (ident: string) => void released.push(ident),
     };
     const service = new CniService({ bridge: 'weave', procPath: '/proc', dbPrefix }, {
       hostDeps: { ip: { links: () => [], link: () => null }, netns: { host: { inode: 1 } } },
-      ipam: { runner },
+      ipam: { client },
       workloadStore: open(),
       env: { ...testEnv({ health }), scheduler: { every: () => () => {} } },
     } as unknown as CniServiceDeps);
@@ -87,7 +87,7 @@ test('a spooled DEL that fails is reported and retried, unless it can never succ
     { bridge: 'weave', procPath: '/proc', dbPrefix: join(folder, 'db-') },
     {
       hostDeps: { netns: { host: { inode: 1 } } },
-      ipam: { runner: { release } },
+      ipam: { client: { release } },
       workloads: { registry: { getSpec: () => null } },
       workloadStore: { section: () => section },
       env: { ...testEnv({ health }), scheduler: { every } },

@@ -64,7 +64,7 @@ class FakeHost implements PodNetworkOperations {
       addresses: {
         defaultSubnet: parseCidr('10.32.0.0/12'),
         universe: parseCidr('10.32.0.0/11'),
-        runner: {
+        client: {
           allocate: async ({ ident, subnet }) => {
             const known = this.held.get(ident);
             const base = subnet === null ? '10.32.0' : subnet.address.replace(/\.\d+$/, '');

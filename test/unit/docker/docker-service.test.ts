@@ -29,7 +29,7 @@ function makeService({
   readonly engineSockets?: readonly string[];
 }) {
   const kept = new Map<string, () => unknown>();
-  const runner = {
+  const client = {
     findOwner: (address: Ip) => held.get(address) ?? null,
     freeIfOwnedBy: async (_: string, address: Ip) => void held.delete(address),
   };
@@ -56,7 +56,7 @@ function makeService({
         }),
       },
       hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
-      ipam: { runner, defaultSubnet: parseCidr('10.36.0.0/16') },
+      ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
       env: testEnv(),
       names: null,
     } as unknown as DockerServiceDeps,

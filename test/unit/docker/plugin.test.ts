@@ -27,8 +27,8 @@ const container = (name: string) => ({ id: name.repeat(32).slice(0, 64), name, e
 class FakeAddresses implements DockerAddressAllocator {
   readonly defaultSubnet = parseCidr('10.36.0.0/16');
   readonly held = new Map<Ip, string>();
-  readonly runner: {
-    -readonly [Name in keyof DockerAddressAllocator['runner']]: DockerAddressAllocator['runner'][Name];
+  readonly client: {
+    -readonly [Name in keyof DockerAddressAllocator['client']]: DockerAddressAllocator['client'][Name];
   } = {
     allocate: async ({ subnet }, { signal } = {}) => {
       const range = subnet ?? this.defaultSubnet;
@@ -251,12 +251,12 @@ test('an address stays allocated if it is reassigned while its release is in pro
     await rig.start('a', digit, POOL, address);
     await rig.stop(`${address}/16`, digit);
   }
-  const { freeIfOwnedBy } = rig.addresses.runner;
+  const { freeIfOwnedBy } = rig.addresses.client;
   let store = (): void => {};
   const isStored = new Promise<void>((resolve) => {
     store = resolve;
   });
-  rig.addresses.runner.freeIfOwnedBy = async (ident, address) => {
+  rig.addresses.client.freeIfOwnedBy = async (ident, address) => {
     await freeIfOwnedBy(ident, address);
     await isStored;
   };

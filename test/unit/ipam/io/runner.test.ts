@@ -13,6 +13,7 @@ import { type Logger, silentLogger } from '../../../../core/log.js';
 import type { Mac } from '../../../../core/mac.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { IpamSnapshot, IpamStateDelta } from '../../../../ipam/interfaces.js';
+import { IpamClient } from '../../../../ipam/io/client.js';
 import { IpamRunner, type IpamStore } from '../../../../ipam/io/runner.js';
 import type { ClockReadings } from '../../../../ipam/io/stall-detection.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
@@ -63,6 +64,7 @@ function rig(log: Logger = silentLogger) {
   let nowMs = 0;
   const clock = { nowMs: () => nowMs++, wallMs: () => 0 };
   const runner = new IpamRunner({ machine, store, clock, readClocks, log });
+  const client = new IpamClient({ machine, runner, clock });
   const sent: string[] = [];
   const broadcasts: GossipData[] = [];
   runner.start(null, [], {
@@ -75,17 +77,17 @@ function rig(log: Logger = silentLogger) {
   });
   const encode = (data: GossipData | null): string =>
     [...(data?.encode() ?? [])].map((bytes) => Buffer.from(bytes).toString()).join();
-  return { machine, store, runner, sent, broadcasts, encode };
+  return { machine, store, runner, client, sent, broadcasts, encode };
 }
 
 const SUBNET = parseCidr('10.32.0.0/12');
 const any = (ident: string) => ({ ident, subnet: SUBNET, watched: true });
 
 test('IP allocations complete only after they are saved, and those made during a disk write share the next write', async () => {
-  const { store, runner } = rig();
+  const { store, client } = rig();
   const answers: Cidr[] = [];
   const note = async (ident: string): Promise<void> => {
-    answers.push((await runner.allocate(any(ident))).cidr);
+    answers.push((await client.allocate(any(ident))).cidr);
   };
   const first = note('c1');
   await turn();
@@ -103,8 +105,8 @@ test('IP allocations complete only after they are saved, and those made during a
 });
 
 test('workload traffic is blocked until address conflicts have been saved and reported', async () => {
-  const { machine, store, runner } = rig();
-  const granted = runner.allocate(any('c1'));
+  const { machine, store, runner, client } = rig();
+  const granted = client.allocate(any('c1'));
   await store.finishWrite();
   await granted;
   let told = 0;
@@ -121,9 +123,9 @@ test('workload traffic is blocked until address conflicts have been saved and re
 });
 
 test('IPAM gossip sent during a disk write contains only state that has been saved', async () => {
-  const { machine, store, runner, sent, broadcasts, encode } = rig();
+  const { machine, store, runner, client, sent, broadcasts, encode } = rig();
   machine.send('ring update');
-  const granted = runner.allocate(any('c1'));
+  const granted = client.allocate(any('c1'));
   await turn();
   assert.equal(encode(runner.channel.completeState()), 'state of 0');
   assert.deepEqual(sent, [], 'gossip waits for the disk write');
@@ -131,7 +133,7 @@ test('IPAM gossip sent during a disk write contains only state that has been sav
   await granted;
   assert.deepEqual(sent, ['unicast ring update', 'broadcast']);
   assert.equal(encode(runner.channel.completeState()), 'state of 1');
-  const more = runner.allocate(any('c2'));
+  const more = client.allocate(any('c2'));
   await turn();
   // A broadcast queued earlier is encoded with the most recently saved state.
   assert.equal(encode(broadcasts[0] ?? null), 'state of 1');
@@ -142,15 +144,15 @@ test('IPAM gossip sent during a disk write contains only state that has been sav
 
 test('allocations wait while the disk is full and resume when a write succeeds', async () => {
   const errors: string[] = [];
-  const { store, runner } = rig({ ...silentLogger, error: (text) => errors.push(text) });
+  const { store, runner, client } = rig({ ...silentLogger, error: (text) => errors.push(text) });
   store.failures = 2;
   let granted = false;
-  const request = runner.allocate(any('c1')).then(() => {
+  const request = client.allocate(any('c1')).then(() => {
     granted = true;
   });
   await waitFor('two failures', 5_000, () => runner.storeStatus().failures === 2);
   assert.match(
-    runner.explain()[0]?.message ?? '',
+    client.explain()[0]?.message ?? '',
     /cannot save address data \(ENOSPC.*free disk space/,
   );
   assert.deepEqual([granted, errors.length], [false, 1]);
@@ -161,9 +163,9 @@ test('allocations wait while the disk is full and resume when a write succeeds',
 });
 
 test('a pending allocation fails with the disk error after repeated write failures', async () => {
-  const { store, runner } = rig();
+  const { store, runner, client } = rig();
   store.failures = 3;
-  await assert.rejects(runner.allocate(any('c1')), {
+  await assert.rejects(client.allocate(any('c1')), {
     httpStatus: 503,
     message: /cannot allocate an address because saving it to disk failed \(ENOSPC/,
   });
@@ -173,12 +175,12 @@ test('a pending allocation fails with the disk error after repeated write failur
 });
 
 test('freeing an address completes only after the change is saved', async () => {
-  const { store, runner } = rig();
-  const granting = runner.allocate(any('c1'));
+  const { store, client } = rig();
+  const granting = client.allocate(any('c1'));
   await store.finishWrite();
   const { cidr } = await granting;
   let freed = false;
-  const freeing = runner.free('c1', cidr.address).then(() => {
+  const freeing = client.free('c1', cidr.address).then(() => {
     freed = true;
   });
   await turn();
@@ -186,20 +188,20 @@ test('freeing an address completes only after the change is saved', async () => 
   await store.finishWrite();
   await freeing;
   assert.deepEqual(store.saved.at(-1)?.owned, []);
-  await assert.rejects(runner.free('c1', cidr.address), { code: 'ipam-not-found' });
+  await assert.rejects(client.free('c1', cidr.address), { code: 'ipam-not-found' });
 });
 
 test('an aborted allocation request leaves no address allocated', async () => {
-  const { machine, store, runner } = rig();
+  const { machine, store, client } = rig();
   const gone = new AbortController();
-  const request = runner.allocate(any('c1'), { signal: gone.signal });
+  const request = client.allocate(any('c1'), { signal: gone.signal });
   gone.abort();
   await store.finishWrite();
   await request;
   assert.deepEqual(machine.list(), []);
   machine.holdBack = true;
   const cancelled = new AbortController();
-  const waiting = runner.allocate(any('c2'), { signal: cancelled.signal });
+  const waiting = client.allocate(any('c2'), { signal: cancelled.signal });
   cancelled.abort();
   const rejected = assert.rejects(waiting, (error) => {
     assert.ok(error instanceof RequestError);
@@ -232,29 +234,29 @@ test('an address that answers an ARP probe is not allocated', async () => {
     store,
     clock,
     readClocks,
-    prober,
     log: silentLogger,
   });
+  const client = new IpamClient({ machine, runner, clock, prober });
   runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
-  const granted = runner.allocate(any('c1'));
+  const granted = client.allocate(any('c1'));
   await waitFor('the first address probe', 1000, () => answers.get(used), 1);
   answers.get(used)?.();
   const second = nextIp(used);
   await waitFor('the second address probe', 1000, () => answers.get(second), 1);
   assert.deepEqual(machine.noted, [toIpv4(used)]);
-  assert.equal(runner.findOwner(used), null, 'the address was released');
+  assert.equal(client.findOwner(used), null, 'the address was released');
   answers.get(second)?.();
   assert.equal((await granted).cidr.address, second);
   assert.deepEqual(asked, [used, second, second, nextIp(used, 2)]);
   // A claim for a specific address fails instead, unless the caller skips the probe.
   const cidr = { address: parseIp('10.32.7.7'), prefixLength: 12 };
   const request = { ident: 'c2', cidr, watched: true, optimistic: true };
-  await assert.rejects(runner.claim(request, { isUnused: true }), { code: 'address-in-use' });
-  assert.equal(runner.findOwner(cidr.address), null);
-  assert.ok(await runner.claim(request));
+  await assert.rejects(client.claim(request, { isUnused: true }), { code: 'address-in-use' });
+  assert.equal(client.findOwner(cidr.address), null);
+  assert.ok(await client.claim(request));
   // A late ARP reply is recorded only if the address is allocated on this host.
-  runner.recordUnmanaged({ address: second, mac });
-  runner.recordUnmanaged({ address: used, mac });
+  client.recordUnmanaged({ address: second, mac });
+  client.recordUnmanaged({ address: used, mac });
   assert.deepEqual(machine.noted, [used, second].map(toIpv4));
 });
 
@@ -271,8 +273,9 @@ test('an IP allocation made just before the host was suspended is redone after t
     readClocks: readTimes,
     log: silentLogger,
   });
+  const client = new IpamClient({ machine, runner, clock });
   runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
-  const granted = runner.allocate(any('c1'));
+  const granted = client.allocate(any('c1'));
   await turn();
   // The host is suspended during the write, so another peer may own the address by now.
   seconds = 100;
@@ -282,7 +285,7 @@ test('an IP allocation made just before the host was suspended is redone after t
   if (store.isWriting) await store.finishWrite();
   assert.equal((await granted).cidr.address, parseIp('10.32.0.2'));
   assert.deepEqual(machine.events, ['stall']);
-  assert.equal(runner.findOwner(parseIp('10.32.0.1')), null);
+  assert.equal(client.findOwner(parseIp('10.32.0.1')), null);
 });
 
 test('an unusable IPAM state file is renamed to a backup at startup', () => {
@@ -301,10 +304,10 @@ test('an unusable IPAM state file is renamed to a backup at startup', () => {
 });
 
 test('a late rollback does not release an address that now belongs to another workload', async () => {
-  const { store, runner } = rig();
-  const granted = runner.allocate(any('new'));
+  const { store, client } = rig();
+  const granted = client.allocate(any('new'));
   await store.finishWrite();
   const { cidr } = await granted;
-  runner.rollBack('former', cidr);
-  assert.equal(runner.findOwner(cidr.address), 'new');
+  client.rollBack('former', cidr);
+  assert.equal(client.findOwner(cidr.address), 'new');
 });

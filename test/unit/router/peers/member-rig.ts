@@ -155,7 +155,7 @@ export class MemberRig {
         removePeer: () => false,
       },
       ipam: {
-        runner: {
+        client: {
           status: () => ({ owners: owners(), entries: this.ringEntries }) as unknown as IpamStatus,
           takeOver: async (peer) => {
             if (this.takeOverError !== null) throw this.takeOverError;

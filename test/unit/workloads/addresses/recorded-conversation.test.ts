@@ -7,6 +7,7 @@ import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../core/ipv4.js';
 import { silentLogger } from '../../../../core/log.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { Allocator } from '../../../../ipam/allocator.js';
+import { IpamClient } from '../../../../ipam/io/client.js';
 import { IpamRunner } from '../../../../ipam/io/runner.js';
 import { readClocks } from '../../../../ipam/io/stall-detection.js';
 import { ApiRejectionCounters } from '../../../../router/http/counters.js';
@@ -27,7 +28,7 @@ interface Call {
 }
 
 /** Starts an allocator that has no peers, like the router in the recording. */
-function startSinglePeerRunner(): IpamRunner {
+function startSinglePeer(): { runner: IpamRunner; client: IpamClient } {
   const self = { name: parsePeerName('82:00:00:00:00:01'), nickname: 'host1' };
   const range = parseIpv4Cidr('10.32.0.0/12');
   const machine = new Allocator(
@@ -62,18 +63,18 @@ function startSinglePeerRunner(): IpamRunner {
     readClocks,
   });
   runner.start(null, [], { unicast: () => false, broadcast: () => {}, neighbours: () => {} });
-  return runner;
+  return { runner, client: new IpamClient({ machine, runner, clock: systemClock }) };
 }
 
 test('IPAM API responses match those recorded from Weave Net 2', async (t) => {
   const control = new FakeRouter();
-  const runner = startSinglePeerRunner();
+  const { runner, client } = startSinglePeer();
   t.after(() => runner.stop());
   const expectRunning = async (ident: string): Promise<void> => {
     throw new RequestError('ipam-cancelled', `${ident} is not running`);
   };
   const defaultSubnet = fromNumericIpv4Cidr(parseIpv4Cidr('10.32.0.0/12'));
-  const ipam = { defaultSubnet, keepsSources: false, runner, expectRunning };
+  const ipam = { defaultSubnet, keepsSources: false, client, expectRunning };
   const routes = selectRoutesForListener('control', Object.assign(control, { ipam }).routes());
   const app = createApiHandler(
     routes,

@@ -70,7 +70,7 @@ async function replace(given: Case) {
       ],
     },
     engines: { names: async () => new Map([[CONTAINER, 'web']]) },
-    runner: {
+    ipam: {
       freeIfOwnedBy: async (ident, address: Ip) => note(`free ${ident.slice(0, 5)} ${address}`),
     },
     docker: { renumber: async () => given.byEngine ?? null },
