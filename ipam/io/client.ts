@@ -9,7 +9,7 @@ import { strict as assert } from 'node:assert';
 import type { Clock } from '../../core/clock.js';
 import { errorCode, RequestError } from '../../core/errors.js';
 import { assertAssignableAddress } from '../../core/host-cidr.js';
-import { type Cidr, type Ip, isIpv6 } from '../../core/ip.js';
+import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
 import { formatIpv4, fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
 import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Mac } from '../../core/mac.js';
@@ -24,6 +24,7 @@ import type {
   OwnedAddresses,
   PeerRemovalOptions,
 } from '../interfaces.js';
+import { ANONYMOUS_OWNER_ID } from '../interfaces.js';
 import type { IpamAnswer, IpamRunner } from './runner.js';
 
 /** Advice that follows the allocator's error message, whose wording is that of Weave Net 2. */
@@ -85,16 +86,23 @@ export interface GrantedAddress {
   readonly fresh: boolean;
 }
 
+/** An address that the allocator has granted, but that the caller has not received yet. */
+interface Grant extends GrantedAddress {
+  readonly ident: string;
+  readonly answer: IpamAnswer;
+  readonly signal: AbortSignal;
+}
+
 export class IpamClient {
   readonly #deps: IpamClientDeps;
   readonly #machine: IpamStateMachine;
   readonly #runner: IpamRunner;
   readonly #ipv6Mapping: Ipv4ToIpv6Mapping;
   /**
-   * The ARP probes in progress that check whether a newly allocated address is already in use.
-   * Their number is capped by the allocator's limit on pending requests.
+   * The results of `#checkNewAddress` that are still pending. Their number is capped by the
+   * allocator's limit on pending requests.
    */
-  readonly #probing = new Map<Ip, Promise<boolean>>();
+  readonly #checks = new Map<Ip, Promise<boolean>>();
 
   constructor(deps: IpamClientDeps) {
     this.#deps = deps;
@@ -130,16 +138,55 @@ export class IpamClient {
       assert(result.status === 'granted' && result.request === 'allocate');
       const { fresh } = result;
       const cidr = fromNumericIpv4Cidr(result.cidr);
-      const probing = fresh ? this.#probe(request.ident, cidr) : this.#probing.get(cidr.address);
-      if (probing !== undefined && !(await probing)) continue;
-      if (fresh && this.#runner.isOutdated(answer)) {
-        this.rollBack(request.ident, cidr);
-        continue;
-      }
-      // Release the new address if the client has disconnected in the meantime.
-      if (fresh && signal.aborted) this.rollBack(request.ident, cidr);
-      return { cidr, fresh };
+      const grant = { ident: request.ident, cidr, fresh, answer, signal };
+      if (await this.#isDeliverable(grant, () => this.#probe(cidr))) return { cidr, fresh };
     }
+  }
+
+  /**
+   * Decides whether a granted address may be returned to the caller. If the result is false, the
+   * request must be repeated.
+   * @param probe Resolves to whether no device uses the address. It only runs for a new address.
+   */
+  async #isDeliverable(grant: Grant, probe: () => Promise<boolean>): Promise<boolean> {
+    const { address } = grant.cidr;
+    if (!grant.fresh) {
+      // The earlier request that obtained the address may still roll it back.
+      await this.#checks.get(address)?.catch(() => false);
+      return this.#isStillAllocated(grant);
+    }
+    const check = this.#checkNewAddress(grant, probe);
+    this.#checks.set(address, check);
+    try {
+      return await check;
+    } finally {
+      if (this.#checks.get(address) === check) this.#checks.delete(address);
+    }
+  }
+
+  /** Returns true if a new address is safe to use. In every other case, it is rolled back. */
+  async #checkNewAddress(grant: Grant, probe: () => Promise<boolean>): Promise<boolean> {
+    const { ident, cidr, answer, signal } = grant;
+    try {
+      const isUnused = !signal.aborted && (await probe());
+      if (signal.aborted)
+        throw new RequestError('ipam-cancelled', `request for ${ident} cancelled`);
+      if (!this.#isStillAllocated(grant)) {
+        const text = `address ${formatCidr(cidr)} was released by a concurrent request; try again`;
+        throw new RequestError('address-released', text, 409);
+      }
+      if (isUnused && !this.#runner.isOutdated(answer)) return true;
+    } catch (error) {
+      this.rollBack(ident, cidr);
+      throw error;
+    }
+    this.rollBack(ident, cidr);
+    return false;
+  }
+
+  #isStillAllocated({ ident, cidr }: Grant): boolean {
+    const owner = this.findOwner(cidr.address);
+    return ident === ANONYMOUS_OWNER_ID ? owner !== null : owner === ident;
   }
 
   /**
@@ -147,7 +194,7 @@ export class IpamClient {
    * allocated to a local workload.
    */
   recordUnmanaged({ address, mac }: { readonly address: Ip; readonly mac: Mac }): void {
-    if (this.findOwner(address) === null || this.#probing.has(address)) return;
+    if (this.findOwner(address) === null || this.#checks.has(address)) return;
     const unmanaged = { address: toIpv4(address), mac };
     this.#runner.run((nowMs) => this.#machine.recordUnmanaged(unmanaged, nowMs));
   }
@@ -167,30 +214,16 @@ export class IpamClient {
   }
 
   /**
-   * Sends an ARP probe to check that no device already uses a newly allocated address. The promise
-   * resolves to true if the address is usable. If it is not usable, the address is released and the
-   * promise resolves to false. Returns undefined if probing is disabled.
+   * Sends an ARP probe for a newly allocated address. Returns false if a device answers, unless the
+   * allocator ignores the answer because it has recorded too many of them.
    */
-  #probe(ident: string, cidr: Cidr): Promise<boolean> | undefined {
-    const { prober } = this.#deps;
-    if (prober === undefined) return undefined;
+  async #probe(cidr: Cidr): Promise<boolean> {
     const address = toIpv4(cidr.address);
     const next = (count: number): readonly Ip[] =>
       this.#machine.nextFree(address, count).map(formatIpv4);
-    const ask = async (): Promise<boolean> => {
-      const mac = await prober.findOwner(cidr.address, next);
-      this.#probing.delete(cidr.address);
-      if (mac === null) return true;
-      const isAccepted = this.#runner.run((nowMs) =>
-        this.#machine.recordUnmanaged({ address, mac }, nowMs),
-      );
-      if (isAccepted !== true) return true;
-      this.rollBack(ident, cidr);
-      return false;
-    };
-    const probing = ask();
-    this.#probing.set(cidr.address, probing);
-    return probing;
+    const mac = (await this.#deps.prober?.findOwner(cidr.address, next)) ?? null;
+    if (mac === null) return true;
+    return !this.#runner.run((nowMs) => this.#machine.recordUnmanaged({ address, mac }, nowMs));
   }
 
   /**
@@ -205,33 +238,21 @@ export class IpamClient {
   ): Promise<boolean> {
     const request = { ...spec, cidr: this.#ipv6Mapping.requireIpv4Cidr(spec.cidr) };
     assertAssignableAddress(request.cidr);
-    const fresh = await this.#runner.whileStorable(options.signal, (signal) =>
-      this.#claim(request, signal),
-    );
-    if (!fresh || options.isUnused !== true) return fresh;
-    try {
-      await this.#deps.prober?.expectUnused(request.cidr);
-    } catch (error) {
-      this.rollBack(request.ident, request.cidr);
-      throw error;
-    }
-    return fresh;
-  }
-
-  async #claim(request: AddressClaim, signal: AbortSignal): Promise<boolean> {
-    const claim = { ...request, cidr: toIpv4Cidr(request.cidr) };
-    for (;;) {
-      const start = (nowMs: number): IpamRequestId => this.#machine.claim(claim, nowMs);
-      const answer = await this.#request(start, signal);
-      const { result } = answer;
-      assert(result.status === 'granted' && result.request === 'claim');
-      if (!result.fresh) return false;
-      const isOutdated = this.#runner.isOutdated(answer);
-      if (isOutdated || signal.aborted) {
-        this.rollBack(request.ident, request.cidr);
+    const { ident, cidr } = request;
+    const claim = { ...request, cidr: toIpv4Cidr(cidr) };
+    const probe = async (): Promise<boolean> => {
+      if (options.isUnused === true) await this.#deps.prober?.expectUnused(cidr);
+      return true;
+    };
+    return await this.#runner.whileStorable(options.signal, async (signal) => {
+      for (;;) {
+        const answer = await this.#request((nowMs) => this.#machine.claim(claim, nowMs), signal);
+        const { result } = answer;
+        assert(result.status === 'granted' && result.request === 'claim');
+        const { fresh } = result;
+        if (await this.#isDeliverable({ ident, cidr, fresh, answer, signal }, probe)) return fresh;
       }
-      if (!isOutdated) return true;
-    }
+    });
   }
 
   /** Records an address that was found in use on this host. */

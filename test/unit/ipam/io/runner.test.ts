@@ -196,8 +196,8 @@ test('an aborted allocation request leaves no address allocated', async () => {
   const gone = new AbortController();
   const request = client.allocate(any('c1'), { signal: gone.signal });
   gone.abort();
-  await store.finishWrite();
-  await request;
+  // A caller whose signal is a timeout would use the released address if the request succeeded.
+  await Promise.all([assert.rejects(request, { code: 'ipam-cancelled' }), store.finishWrite()]);
   assert.deepEqual(machine.list(), []);
   machine.holdBack = true;
   const cancelled = new AbortController();
@@ -310,4 +310,49 @@ test('a late rollback does not release an address that now belongs to another wo
   const { cidr } = await granted;
   client.rollBack('former', cidr);
   assert.equal(client.findOwner(cidr.address), 'new');
+});
+
+/** Returns a client whose disk writes finish immediately, and whose claims all fail their probe. */
+function rigWithFastDisk(): IpamClient {
+  const machine = new ScriptedAllocator();
+  const clock = { nowMs: () => 0, wallMs: () => 0 };
+  const store = { load: () => null, save: async () => {}, setAside: () => {} };
+  const runner = new IpamRunner({ machine, store, clock, readClocks, log: silentLogger });
+  runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
+  const prober = {
+    findOwner: () => turn(null),
+    expectUnused: async () => {
+      await turn();
+      throw new RequestError('address-in-use', 'an interface answers for it');
+    },
+  };
+  return new IpamClient({ machine, runner, clock, prober });
+}
+
+test('a repeated allocation does not return the address that its aborted predecessor released', async () => {
+  const client = rigWithFastDisk();
+  const gone = new AbortController();
+  const first = client.allocate(any('c1'), { signal: gone.signal }).catch(() => null);
+  const second = client.allocate(any('c1'));
+  gone.abort();
+  await first;
+  assert.equal(client.findOwner((await second).cidr.address), 'c1');
+});
+
+test('a repeated claim does not succeed while the ARP probe of the first is pending', async () => {
+  const client = rigWithFastDisk();
+  const cidr = parseCidr('10.32.7.7/12');
+  const request = { ident: 'c1', cidr, watched: true, optimistic: false };
+  const expectRefusal = (): Promise<void> =>
+    assert.rejects(client.claim(request, { isUnused: true }), { code: 'address-in-use' });
+  await Promise.all([expectRefusal(), expectRefusal()]);
+  assert.equal(client.findOwner(cidr.address), null);
+});
+
+test('an allocation fails if its address is released before the reply', async () => {
+  const client = rigWithFastDisk();
+  const granted = client.allocate(any('c1'));
+  client.rollBack('c1', { address: parseIp('10.32.0.1') });
+  await assert.rejects(granted, { code: 'address-released' });
+  assert.deepEqual(client.list(), []);
 });

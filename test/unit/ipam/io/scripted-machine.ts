@@ -66,6 +66,12 @@ export class ScriptedAllocator implements IpamStateMachine {
   allocate({ ident, watched }: AllocateAddressRequest): number {
     const id = this.#nextId++;
     if (this.holdBack) return id;
+    const [known] = this.#owned.find((owned) => owned.ident === ident)?.cidrs ?? [];
+    if (known !== undefined) {
+      const result = { status: 'granted', request: 'allocate', cidr: known, fresh: false } as const;
+      this.#actions.push({ type: 'complete', id, result });
+      return id;
+    }
     const cidr = { address: this.#nextAddress++ as Ipv4, prefixLength: 12 };
     this.#owned.push({ ident, watched, cidrs: [cidr] });
     this.#persist();
@@ -76,9 +82,10 @@ export class ScriptedAllocator implements IpamStateMachine {
 
   claim({ ident, cidr, watched }: ClaimAddressRequest): number {
     const id = this.#nextId++;
-    this.#owned.push({ ident, watched, cidrs: [cidr] });
+    const fresh = this.findOwner(cidr.address) !== ident;
+    if (fresh) this.#owned.push({ ident, watched, cidrs: [cidr] });
     this.#persist();
-    const result = { status: 'granted', request: 'claim', fresh: true } as const;
+    const result = { status: 'granted', request: 'claim', fresh } as const;
     this.#actions.push({ type: 'complete', id, result });
     return id;
   }
