@@ -37,7 +37,7 @@ import { FreeSpaceRequestTracker } from './space-searches.js';
 const MAX_REQUESTS = 20_000;
 /**
  * Maximum number of attempts to claim a specific address while the peer that owns it is
- * unreachable. After that, the request fails.
+ * unreachable, or while another peer still uses it. After that, the request fails.
  */
 const MAX_CLAIM_TRIES = 6;
 /**
@@ -356,8 +356,22 @@ export class PendingAddressRequests {
       if (optimistic) this.#grantOptimistically(id, claim);
     } else if (!allocationState.space.owns(address)) {
       this.#askForClaim(id, claim, owner, nowMs);
-    } else if (this.#usablePart({ start: address, end: address + 1 }) === null) {
-      return;
+    } else if (this.#usablePart({ start: address, end: address + 1 }) !== null) {
+      this.#tryLocal(id, claim);
+    }
+  }
+
+  /** Tries to claim an address in a range that this peer owns and may allocate from. */
+  #tryLocal(id: IpamRequestId, claim: PendingClaimRequest): void {
+    const { allocationState, handshakes, peers } = this.#deps;
+    const { cidr } = claim;
+    const { address } = cidr;
+    const user = handshakes.shared.findUser(address);
+    if (user !== null) {
+      // The peer may be leaving, or its report may be a few seconds old, so wait before failing.
+      if (claim.tries < MAX_CLAIM_TRIES) return;
+      const text = `address ${formatIpv4Cidr(cidr)} already in use at ${peers.describe(user)}; detach it there first`;
+      this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
     } else if (allocationState.claimLocal(claim, cidr)) {
       this.#completeClaim(id);
     } else {

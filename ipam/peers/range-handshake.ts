@@ -154,7 +154,7 @@ export class RangeHandshakeManager {
     return this.#awaited;
   }
 
-  get shared(): Pick<RemoteAddressUsageTracker, 'list' | 'strays'> {
+  get shared(): Pick<RemoteAddressUsageTracker, 'list' | 'strays' | 'findUser'> {
     return this.#shared;
   }
 

@@ -88,6 +88,14 @@ export class RemoteAddressUsageTracker {
     return [...found].map(([address, ident]) => ({ address, ident }));
   }
 
+  /** Returns a peer that uses the address although it does not own it, or null if there is none. */
+  findUser(address: Ipv4): PeerName | null {
+    const { claims } = this.#evidence;
+    return (
+      [...claims.withForeignAddresses].find((peer) => claims.of(peer).uses.has(address)) ?? null
+    );
+  }
+
   /** Returns whether there are duplicate addresses that the peer has not reported itself. */
   hasNewDuplicates(peer: PeerName): boolean {
     const reported = new Set(this.#evidence.claims.of(peer).shared.map(({ address }) => address));

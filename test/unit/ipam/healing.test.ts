@@ -440,6 +440,23 @@ test('the addresses used by a peer that is leaving are not reallocated until tha
   assert.equal(rig.resultOf(1, late), '10.0.0.4');
 });
 
+test('an address that a leaving peer still uses cannot be claimed until that peer is gone', () => {
+  const rig = new IpamRig([1, 2]);
+  rig.gossip();
+  const address = rig.allocate(2, 'd1') ?? assert.fail();
+  const { allocator, name } = rig.get(2);
+  allocator.leave(rig.nowMs);
+  rig.drain(rig.get(2));
+  rig.deliver();
+  const early = rig.claim(1, 'early', address);
+  rig.pass(40 * SECOND);
+  assert.equal(rig.resultOf(1, early), 'ipam-address-in-use');
+  const late = rig.claim(1, 'late', address);
+  rig.down.add(name);
+  rig.pass(15 * SECOND);
+  assert.equal(rig.resultOf(1, late), 'granted');
+});
+
 test('a peer downgraded to Weave Net 2 is not sent v3 IPAM messages', () => {
   const originals: number[] = [];
   const rig = new IpamRig([1, 2, 3], { legacyPeers: originals });
