@@ -5,7 +5,7 @@
 
 import { nameSuffixOf } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
-import { createFault, createWarning, type Problem, type Severity } from '../core/problem.js';
+import { createFault, createWarning, type Problem } from '../core/problem.js';
 import { parseTargetHost } from '../core/target-address.js';
 import {
   explainConnectionFault,
@@ -13,34 +13,8 @@ import {
   isConnectionOverTcp,
   type MembershipState,
 } from './connection-problems.js';
+import type { HealthLevel, HostState } from './host-state.js';
 import type { ConnectionStatusReport, ExtendedStatusReport, RouterStatusReport } from './report.js';
-
-export const HOST_STATES = [
-  /** The host that produced the report. */
-  'self',
-  'connected',
-  /** Connected without encryption. */
-  'unencrypted',
-  /** The direct link is missing or avoided. Other hosts relay the traffic. */
-  'relayed',
-  /** Connected, with high latency. */
-  'slow',
-  /** Connected, with packet loss. */
-  'lossy',
-  /** The first connection attempt is still in progress. */
-  'connecting',
-  /**
-   * The host's router is not running. If the router was shut down cleanly, this state is not
-   * treated as a fault during the first hour.
-   */
-  'stopped',
-  'unreachable',
-] as const;
-export type HostState = (typeof HOST_STATES)[number];
-
-/** The severities that a host can have, from best to worst. `ok` means that it has no problem. */
-export const HEALTH_LEVELS = ['ok', 'warning', 'fault'] as const satisfies Severity[];
-export type HealthLevel = (typeof HEALTH_LEVELS)[number];
 
 interface Assessment {
   readonly state: HostState;

@@ -7,6 +7,11 @@ export const DEFAULT_BRIDGE_NAME = 'weave';
 /** Name prefix of the interfaces that belong to Weave Net, including Weave Net 2. */
 export const WEAVE_INTERFACE_NAME_PREFIX = 'vethwe';
 /**
+ * The name prefix of the bridge ports that lead to other hosts (the TAP and VXLAN devices). All
+ * other interfaces that start with the prefix above belong to workloads.
+ */
+export const OVERLAY_INTERFACE_NAME_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}-`;
+/**
  * Name of the router's main nftables table. It exists in the ip and ip6 families on the host, and
  * in the ip family in each workload's namespace.
  */

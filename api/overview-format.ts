@@ -1,5 +1,5 @@
 /** Formatting helpers for the network status that `weave top` and the web dashboard display. */
-import type { HostState } from './host-health.js';
+import type { HostState } from './host-state.js';
 import type { NetworkEvent, NetworkOverview } from './overview.js';
 
 export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {

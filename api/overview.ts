@@ -6,7 +6,7 @@
 
 import { defineGetEndpoint } from '../core/json-endpoint.js';
 import type { Problem } from '../core/problem.js';
-import type { HealthLevel, HostState } from './host-health.js';
+import type { HealthLevel, HostState } from './host-state.js';
 
 /**
  * The endpoints that the dashboard and `weave top` poll. They are read-only, so they are also

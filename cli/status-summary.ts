@@ -3,8 +3,8 @@
  * the problems. It shows the same data as the web dashboard.
  */
 
-import type { HealthLevel } from '../api/host-health.js';
 import { formatLocalRole } from '../api/host-labels.js';
+import type { HealthLevel } from '../api/host-state.js';
 import type { HostStatusSummary, NetworkOverview } from '../api/overview.js';
 import { formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
 import { formatProblemLines } from '../api/problem-list.js';

@@ -9,6 +9,8 @@ import {
   levelOf,
 } from '../api/host-health.js';
 import { createMemberLabeler } from '../api/host-labels.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../api/host-resources.js';
+import { buildMulticastStatusRows } from '../api/multicast-rows.js';
 import {
   type FrameDropSummary,
   type HostStatusSummary,
@@ -23,8 +25,6 @@ import type { MembershipReport, PeerStatusReport, RouterStatusReport } from '../
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/workloads.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/containers.js';
 import { areaOf, type Problem } from '../core/problem.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../host/linux/interface-names.js';
-import { buildMulticastStatusRows } from '../multicast/index.js';
 import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-texts.js';
 import { summarizeHealth } from './headline.js';
 import { summarizeRoutes, summarizeRules } from './rules-and-routes.js';

@@ -9,7 +9,8 @@
  * is logged only after two consecutive polls have seen it.
  */
 
-import { type HostState, levelOf } from '../api/host-health.js';
+import { levelOf } from '../api/host-health.js';
+import type { HostState } from '../api/host-state.js';
 import type { HostStatusSummary, NetworkEvent } from '../api/overview.js';
 import { parseIpOrNull } from '../core/ip.js';
 import { MAX_PEERS } from '../core/limits.js';

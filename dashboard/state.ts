@@ -1,6 +1,6 @@
 /** The dashboard's section of `state.json`. */
 import * as z from 'zod';
-import { HEALTH_LEVELS } from '../api/host-health.js';
+import { HEALTH_LEVELS } from '../api/host-state.js';
 
 const networkEvent = z.object({
   atSeconds: z.number(),

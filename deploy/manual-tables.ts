@@ -2,12 +2,12 @@
  * `npm run docs`: generates the command and option tables in docs/ from the `--help` texts. Each
  * table goes between `<!-- commands: GROUP -->` or `<!-- options: GROUP -->` and `<!-- end -->`.
  */
-import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { pathToFileURL } from 'node:url';
 import { commandName } from '../cli/command-interface.js';
 import { COMMAND_GROUPS } from '../cli/command-list.js';
 import { optionGroups } from '../router/options/option-table.js';
+import { listDocumentPaths } from './package/document-paths.js';
 
 const TABLE = /<!-- (commands|options): ([\w ]+?) -->\n[\s\S]*?<!-- end -->/g;
 
@@ -42,11 +42,6 @@ function optionRows(group: string): string[][] {
     return [`${flag}${variable}`, fallback === '' ? '' : `\`${fallback}\``, spec.description];
   });
   return [['option, variable', 'default', 'meaning'], ['---', '---', '---'], ...rows];
-}
-
-export function listDocumentPaths(root: string): string[] {
-  const names = readdirSync(join(root, 'docs'), { encoding: 'utf8' });
-  return names.filter((name) => name.endsWith('.md')).map((name) => join(root, 'docs', name));
 }
 
 if (import.meta.url === pathToFileURL(process.argv[1] ?? '').href) {

@@ -20,10 +20,12 @@ import {
   ALLOW_RULES_NFT_TABLE,
   BRIDGE_PORT_NFT_TABLE,
   DOCKER_PLUGIN_SOCKET_PATHS,
+  EXIT_NFT_TABLE,
   FIREWALL_PROBE_NFT_TABLE,
   isWeaveRouterUnit,
   NFT_TABLE,
   NPC_NFT_TABLE,
+  SERVICES_NFT_TABLE,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../api/host-resources.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
@@ -42,8 +44,6 @@ import {
 import type { NftChainInfo } from '../core/nftables.js';
 import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
-import { SERVICES_TABLE } from './cluster-services/service-rules.js';
-import { EXIT_TABLES } from './exit-node/exit-rules.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/foreign-chain-scripts.js';
 import { removeAcceptChain } from './firewall/foreign-chains.js';
 import { ENABLED_FORWARDING_CHAIN, TRANSIT_TABLES } from './firewall/transit-rules.js';
@@ -83,8 +83,9 @@ const TABLES: readonly NftTableName[] = [
   { family: 'ip', name: NFT_TABLE },
   { family: 'ip6', name: NFT_TABLE },
   ...TRANSIT_TABLES,
-  SERVICES_TABLE,
-  ...EXIT_TABLES,
+  { family: 'ip', name: SERVICES_NFT_TABLE },
+  { family: 'ip', name: EXIT_NFT_TABLE },
+  { family: 'ip6', name: EXIT_NFT_TABLE },
   // The firewall probe tables are left behind if the router is killed during `weave trace`.
   { family: 'ip', name: FIREWALL_PROBE_NFT_TABLE },
   { family: 'ip6', name: FIREWALL_PROBE_NFT_TABLE },

@@ -11,8 +11,6 @@ import { registerMulticastMetrics } from './metrics.js';
 import { MulticastService, type MulticastServiceDeps } from './multicast-service.js';
 import { buildMulticastReport } from './report.js';
 
-export { buildMulticastStatusRows } from './report.js';
-
 /** How long the status report caches workload names. Listing the workloads is slow. */
 const NAMES_VALID_MS = 10_000;
 

@@ -2,7 +2,7 @@
  * `weave top` shows a live view of each host's latency, loss and throughput, and of dropped frames.
  */
 
-import { HEALTH_LEVELS } from '../../api/host-health.js';
+import { HEALTH_LEVELS } from '../../api/host-state.js';
 import {
   type HostStatusSummary,
   type NetworkOverview,

@@ -1,7 +1,7 @@
 /** The small components that several parts of the dashboard use: cards, buttons and icons. */
 import { type ComponentChildren, createContext } from 'preact';
 import { useContext, useId, useState } from 'preact/hooks';
-import type { HealthLevel } from '../../api/host-health.js';
+import type { HealthLevel } from '../../api/host-state.js';
 import type { HostStatusSummary } from '../../api/overview.js';
 
 /** Provides the function that selects a host, or deselects it if it is already selected. */

@@ -1,5 +1,5 @@
 /** The table of hosts, in which the hosts that need attention come first. */
-import { HEALTH_LEVELS } from '../../api/host-health.js';
+import { HEALTH_LEVELS } from '../../api/host-state.js';
 import type { HostStatusSummary } from '../../api/overview.js';
 import { formatBitRate, formatLatency, HOST_STATE_LABELS } from '../../api/overview-format.js';
 import { formatDuration } from '../../core/duration.js';

@@ -14,7 +14,7 @@ import {
 import { dirname, join, relative } from 'node:path';
 import { gzipSync } from 'node:zlib';
 import { generateCompletionScript } from '../../cli/completion.js';
-import { listDocumentPaths } from '../manual-tables.js';
+import { listDocumentPaths } from './document-paths.js';
 import { type Architecture, NODE_PROGRAMS } from './executables.js';
 import { SBOM_AND_LICENCE_FILES } from './inventory.js';
 import {

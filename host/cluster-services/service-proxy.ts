@@ -15,7 +15,7 @@ import {
   renderTableDiffScript,
 } from '../firewall/table-change.js';
 import type { HostDeps } from '../linux/host-deps.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import type { LinkState } from '../linux/link-state.js';
 import { compileServiceTable, SERVICES_TABLE, type ServiceRulesInput } from './service-rules.js';
 

@@ -31,11 +31,8 @@ import {
 import { DEFAULT_MTU } from '../../core/limits.js';
 import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
-import {
-  OVERLAY_INTERFACE_GROUP,
-  OVERLAY_INTERFACE_NAME_PREFIX,
-  WORKLOAD_INTERFACE_GROUP,
-} from '../linux/interface-names.js';
+import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import {
   buildPodPortSetElements,
   buildPortNameSetElement,

@@ -19,7 +19,7 @@ import {
 import type { NftTraceEvent } from '../../core/nftables.js';
 import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
 import type { HostDeps } from '../linux/host-deps.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import type { AttachedWorkload, LinkState } from '../linux/link-state.js';
 import {
   buildFirewallProbePacket,

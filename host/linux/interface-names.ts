@@ -5,7 +5,10 @@
  * Source: docs/reference/host-network.md 3.
  */
 import { createHash } from 'node:crypto';
-import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
+import {
+  OVERLAY_INTERFACE_NAME_PREFIX,
+  WEAVE_INTERFACE_NAME_PREFIX,
+} from '../../api/host-resources.js';
 
 /** The maximum length of an interface name: IFNAMSIZ minus the terminating NUL. */
 export const MAX_INTERFACE_NAME_LENGTH = 15;
@@ -25,11 +28,6 @@ export const WORKLOAD_READY_FLAG = 0x20;
 export const WORKLOAD_VETH_NAME_PREFIX = 'vethwepl';
 /** The veth name prefixes for Docker network endpoints, in this version and in Weave Net 2. */
 export const DOCKER_VETH_NAME_PREFIXES = ['vethwed', 'vethwl'] as const;
-/**
- * The name prefix of the bridge ports that lead to other hosts (the TAP and VXLAN devices). All
- * other interfaces that start with `INTERFACE_PREFIX` belong to workloads.
- */
-export const OVERLAY_INTERFACE_NAME_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}-`;
 /**
  * The Linux interface group numbers (`ip link set group`) of the bridge ports. The TAP or VXLAN
  * device is in the overlay group, and workload veths are in the workload group. nftables compares

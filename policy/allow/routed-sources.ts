@@ -7,7 +7,7 @@
  */
 import { cidrContains, cidrsOverlap, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
 import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../host/linux/interface-names.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 
 export interface LanAntiSpoofingRules {

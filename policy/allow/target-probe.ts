@@ -35,7 +35,7 @@ import {
 } from '../../host/firewall/probe-packet.js';
 import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../host/linux/interface-names.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import type { AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
 
 /** The time limit for all probes together. Targets not probed in time are reported as unknown. */

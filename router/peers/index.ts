@@ -18,6 +18,7 @@ import { LivenessChecker } from './liveness.js';
 import { readMemberDirectory } from './member-directory.js';
 import { MembershipMonitor } from './member-monitor.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
+import { findForkWarning } from './membership-warnings.js';
 import { registerPeerMetrics } from './metrics.js';
 import { findPeerNameChangeWarning } from './name-taken.js';
 import { collectNetworkOptions } from './network-options.js';
@@ -33,7 +34,6 @@ import { buildMembersReport } from './report-members.js';
 import { RouterInfoExchange } from './router-info.js';
 import { createMemberApiRoutes, createPeerApiRoutes } from './routes.js';
 import {
-  findForkWarning,
   findUnderlayOverlapWarning,
   updateForwardingLoopWarning,
   updateIpv6RangeWarning,

@@ -11,8 +11,8 @@ import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { AuthenticatedHost, MemberSummary } from '../../mesh/members/membership-types.js';
 import type { PolicyEntry } from '../../mesh/members/trust-record.js';
+import type { StoredMembershipState } from './membership-state.js';
 import type { RemovePeerDeps } from './remove-peer.js';
-import type { PeersState } from './state.js';
 
 /**
  * Matches the text of a route approval: a CIDR, the gateway's peer name and the gateway's key ID.
@@ -22,7 +22,10 @@ const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 export interface MemberDirectoryDeps extends Pick<RemovePeerDeps, 'ipam'> {
   readonly members: NetworkMembership;
   readonly mesh: Pick<MeshRunner, 'status' | 'canReach' | 'hasLeftPermanently'>;
-  readonly store: Pick<StoredState<PeersState>, 'state' | 'update'>;
+  readonly store: Pick<
+    StoredState<StoredMembershipState>,
+    'state' | 'update'
+  >;
 }
 
 /** The known hosts at one point in time. */

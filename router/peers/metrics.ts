@@ -2,7 +2,8 @@
 
 import { Counter, Gauge, type Registry } from 'prom-client';
 import { isConnectionOverTcp } from '../../api/connection-problems.js';
-import { assessHostHealth, HOST_STATES, levelOf } from '../../api/host-health.js';
+import { assessHostHealth, levelOf } from '../../api/host-health.js';
+import { HOST_STATES } from '../../api/host-state.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
   buildLabelledSamples,

@@ -9,7 +9,6 @@ import { createValidatorFromParser } from '../../core/text.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { AddressService } from '../../workloads/index.js';
-import type { PeersState } from './state.js';
 
 export interface PeerRemovalResult {
   /** The number of addresses that this host took over. */
@@ -22,7 +21,7 @@ export interface RemovePeerDeps {
   /** The IPAM service, or null if it is disabled. */
   readonly ipam: { readonly client: Pick<AddressService['client'], 'status' | 'takeOver'> } | null;
   readonly mesh: Pick<MeshRunner, 'removePeer'>;
-  readonly store: Pick<StoredState<PeersState>, 'flush'>;
+  readonly store: Pick<StoredState<unknown>, 'flush'>;
 }
 
 /**

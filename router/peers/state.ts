@@ -4,6 +4,7 @@ import { DecodeError } from '../../core/errors.js';
 import { parseEndpoint } from '../../core/ip.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import { truncateForErrorMessage } from '../../core/text.js';
+import { membershipStateSchema } from './membership-state.js';
 
 export const peersStateSchema = z.object({
   /** The local peer name, in MAC address format. */
@@ -17,16 +18,6 @@ export const peersStateSchema = z.object({
   configuredTargets: z.array(z.string()).default([]),
   /** Previously connected peers, with the addresses at which they can be dialled. */
   neighbours: z.array(z.object({ name: z.string(), address: z.string() })).default([]),
-  /**
-   * The nicknames of current and removed members, by peer name. They are stored because the mesh
-   * forgets offline hosts.
-   */
-  memberNicknames: z.record(z.string(), z.string()).default({}),
-  /**
-   * The last public CA key for which this host had the password, or null if it has never been an
-   * admin. If that key is retired, a rotation has made this host a worker.
-   */
-  adminCaKey: z.string().nullable().default(null),
   /** The machine on which the host key was last used (see machine-binding.ts). */
   machineBinding: z
     .object({
@@ -44,21 +35,7 @@ export const peersStateSchema = z.object({
     })
     .nullable()
     .default(null),
-  /**
-   * Details of the last time that this host had to give up its peer name because another host had
-   * the same name. Null if that has never happened.
-   */
-  nameConflict: z
-    .object({
-      /** The old peer name, in MAC address format. */
-      name: z.string(),
-      /** A human-readable description of the host that kept the name. */
-      ownerDescription: z.string(),
-      /** The time of the conflict, in Unix milliseconds. */
-      atMs: z.number(),
-    })
-    .nullable()
-    .default(null),
+  ...membershipStateSchema.shape,
 });
 
 export type PeersState = z.infer<typeof peersStateSchema>;

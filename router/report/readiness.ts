@@ -10,7 +10,7 @@ import {
   toConnectionError,
 } from '../../api/connection-problems.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { findNetworkRejectionReason } from '../peers/warnings.js';
+import { findNetworkRejectionReason } from '../peers/membership-warnings.js';
 
 export interface HealthProbeResult {
   readonly ok: boolean;

@@ -12,6 +12,7 @@
 
 import { HOST_AREA } from '../../api/host-health.js';
 import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../api/host-labels.js';
+import { buildMulticastStatusRows } from '../../api/multicast-rows.js';
 import { formatLocalTime } from '../../api/overview-format.js';
 import { labelProblem } from '../../api/problem-list.js';
 import type {
@@ -25,7 +26,6 @@ import type {
   RouterStatusReport,
 } from '../../api/report.js';
 import { areaOf, formatProblem, type Problem } from '../../core/problem.js';
-import { buildMulticastStatusRows } from '../../multicast/index.js';
 
 /**
  * Maps each argument of `weave status VIEW` to the function that renders that view as text. A

@@ -6,7 +6,7 @@ import { encodeUtf8 } from '../../core/bytes.js';
 import { SigningKey } from '../../core/crypto/host-key.js';
 import { formatProblem } from '../../core/problem.js';
 import { signTrustRecord } from '../../mesh/members/trust-record.js';
-import { listMembershipWarnings } from '../../router/peers/warnings.js';
+import { listMembershipWarnings } from '../../router/peers/membership-warnings.js';
 import { networkPassword } from '../support/members.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
 import { SeededRandom } from './world/seeded-random.js';

@@ -1,6 +1,6 @@
 /** Generates a synthetic router report and history for a fully meshed network of any size. */
 
-import type { HealthLevel } from '../../../api/host-health.js';
+import type { HealthLevel } from '../../../api/host-state.js';
 import {
   type HostConnectionHistory,
   type NetworkHistory,

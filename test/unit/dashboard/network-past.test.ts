@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HOST_STATES, type HostState } from '../../../api/host-health.js';
+import { HOST_STATES, type HostState } from '../../../api/host-state.js';
 import { formatEventSuffix } from '../../../api/overview-format.js';
 import { MAX_PEERS } from '../../../core/limits.js';
 import { buildNetworkSnapshot } from '../../../dashboard/build-overview.js';
