@@ -1,9 +1,9 @@
 /**
  * Defines the API endpoints for `weave route use`, which selects an exit node for this host's
- * Internet traffic. They are implemented in host/exit-node/.
+ * Internet traffic. They are implemented in gateway/exit-node/.
  */
 
-import { defineGetEndpoint, definePostEndpoint } from '../core/json-endpoint.js';
+import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
 import type { RouteCheckReply } from './route-check.js';
 
 /** The argument of `weave route use` that stops using an exit node. */

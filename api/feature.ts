@@ -7,7 +7,7 @@
  */
 
 import type { Registry } from 'prom-client';
-import type { Route } from '../core/io/route-helpers.js';
+import type { Route } from '../core/http/io/route-helpers.js';
 import type { CollectorFactory } from '../core/metrics.js';
 import type { Problem } from '../core/problem.js';
 import type { NetworkEvent } from './overview.js';

@@ -51,7 +51,7 @@ export const REPLY_ROUTING_TABLE = 0x574e;
 export const UNDERLAY_ROUTING_TABLE = 0x574f;
 /** ID of the routing table for `weave route`. See host/linux/lan-routes.ts. */
 export const LAN_ROUTING_TABLE = 0x5750;
-/** IDs of the routing tables for `weave route use`. See host/exit-node/exit-routes.ts. */
+/** IDs of the routing tables for `weave route use`. See gateway/exit-node/exit-routes.ts. */
 export const EXIT_ROUTING_TABLE = 0x5751;
 export const EXIT_DNS_ROUTING_TABLE = 0x5752;
 
@@ -74,11 +74,11 @@ export const StateFileName = {
   addresses: 'ipam.json',
   addressJournal: 'ipam.journal',
   joinTokens: 'join-tokens.json',
-  /** The file that stores the host's 32-byte private key. See api/io/host-key-file.ts. */
+  /** The file that stores the host's 32-byte private key. See api/join/io/host-key-file.ts. */
   hostKey: 'host-key',
   /**
    * The file that stores the network's keys and certificates, and on an admin also the password.
-   * See router/peers/members-store.ts.
+   * See membership/members-store.ts.
    */
   members: 'members.json',
   /** The file that stores the result of `weave join` until the router has applied it. */
@@ -103,7 +103,7 @@ export const StateFileName = {
 
 /**
  * The directory for the state files of a temporary test router. Such a router is started to check
- * new settings before the running router is replaced. See router/process/dry-run.ts.
+ * new settings before the running router is replaced. See router/upgrade/dry-run.ts.
  */
 export const DRY_RUN_DIRECTORY = 'dry-run';
 

@@ -1,5 +1,5 @@
 /** `GET /liveness` makes the router test whether the hosts that it lists are still alive. */
-import { defineGetEndpoint } from '../core/json-endpoint.js';
+import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 
 /**
  * Returns once every host has replied or is known to be unreachable, so that the next report is up

@@ -2,7 +2,7 @@
  * `POST /members` removes hosts from the network and rotates its password. The current members are
  * listed in the report. Weave Net 2 has no such route.
  */
-import { definePostEndpoint } from '../core/json-endpoint.js';
+import { definePostEndpoint } from '../core/http/json-endpoint.js';
 import type { MemberKeyStatus, MemberRole } from './report.js';
 
 export const CHANGE_MEMBERS_ENDPOINT = definePostEndpoint<ChangeMembersRequest, ChangeMembersReply>(

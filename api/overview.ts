@@ -4,7 +4,7 @@
  * `hosts`.
  */
 
-import { defineGetEndpoint } from '../core/json-endpoint.js';
+import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem } from '../core/problem.js';
 import type { HealthLevel, HostState } from './host-state.js';
 

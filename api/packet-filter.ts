@@ -1,5 +1,5 @@
 /** `POST /packet-filter` sends probe packets to find out whether the host's firewall drops them. */
-import { definePostEndpoint } from '../core/json-endpoint.js';
+import { definePostEndpoint } from '../core/http/json-endpoint.js';
 
 export const PacketFilterEndpoints = {
   /**

@@ -1,5 +1,5 @@
 /** `GET /ping` sends one probe to a neighbouring router or to an overlay address. */
-import { defineGetEndpoint, type QueryValues } from '../core/json-endpoint.js';
+import { defineGetEndpoint, type QueryValues } from '../core/http/json-endpoint.js';
 
 const QUERY = ['peer', 'address', 'bytes'] as const;
 export type PingQuery = QueryValues<(typeof QUERY)[number]>;

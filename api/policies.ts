@@ -3,7 +3,7 @@
  * requests.
  */
 import { RequestError } from '../core/errors.js';
-import { defineGetEndpoint } from '../core/json-endpoint.js';
+import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 
 export const POLICIES_DISABLED_MESSAGE =
   'Kubernetes network policies are not enabled on this router (see --expect-npc)';

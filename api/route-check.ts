@@ -3,7 +3,7 @@
  * kernel's routing decision and sends pings along the route.
  */
 
-import { defineGetEndpoint } from '../core/json-endpoint.js';
+import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem } from '../core/problem.js';
 
 export const ROUTE_CHECK_ENDPOINT = defineGetEndpoint<RouteCheckReply>('/routes/check');

@@ -3,7 +3,7 @@
  * response, and `ApiResponseError` if the router returns an error.
  */
 
-import type { JsonEndpoint } from '../core/json-endpoint.js';
+import type { JsonEndpoint } from '../core/http/json-endpoint.js';
 import { ApiPath, fillPathPlaceholders } from './http-paths.js';
 import { API_WRITE_REQUEST_TIMEOUT_MS } from './limits.js';
 import { POLICIES_DISABLED_MESSAGE } from './policies.js';

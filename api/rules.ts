@@ -1,5 +1,5 @@
 /** The endpoints of `weave allow` and `weave route`, with their request and reply types. */
-import { defineGetEndpoint, definePostEndpoint } from '../core/json-endpoint.js';
+import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
 import type { PolicyExplanationReply } from './policies.js';
 
 export const AllowRuleEndpoints = {

@@ -3,7 +3,7 @@
  * validated in workloads/routes.ts. Weave Net 2 has no such routes.
  */
 
-import { defineGetEndpoint, definePostEndpoint } from '../core/json-endpoint.js';
+import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem } from '../core/problem.js';
 
 export const IPAM_DISABLED_MESSAGE = 'IPAM is disabled on this router (--ipalloc-range is empty)';

@@ -5,9 +5,9 @@
 import { errorText } from '../core/errors.js';
 import type { Impairments } from '../test/support/lab/impairments.js';
 import { waitReachable } from './measure/latency.js';
+import type { BenchmarkOverlayDeps } from './measure/measure-system.js';
 import { trackStealTime, waitForIdleCpu } from './measure/quiet.js';
 import { measureTcp, startTcpServer } from './measure/tcp.js';
-import type { BenchmarkOverlayDeps } from './measure.js';
 import type { BenchOptions } from './options.js';
 import { finiteValues, median } from './report/statistics.js';
 import { alignColumns, formatValue } from './report/table.js';

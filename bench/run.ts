@@ -11,9 +11,9 @@ import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
 import { benchmarkImpairedLinks, formatImpairedResults, type ImpairedSample } from './impaired.js';
 import { describeMachine, formatMachineSummary } from './machine.js';
+import { benchmarkOverlay } from './measure/measure-system.js';
 import { IDLE_CPU_UTILISATION_THRESHOLD } from './measure/quiet.js';
-import { benchmarkOverlay } from './measure.js';
-import { type MicrobenchmarkReport, runMicrobenchmarks } from './micro.js';
+import { type MicrobenchmarkReport, runMicrobenchmarks } from './micro/run.js';
 import { addBuiltProgramsToPath, buildNewestCompetitorRelease } from './newest.js';
 import { type BenchOptions, parseBenchOptions, USAGE } from './options.js';
 import { drawChart } from './report/chart.js';
@@ -37,7 +37,7 @@ import {
   IMPAIRED_SYSTEM_IDS,
   SYSTEMS_UNDER_TEST,
   selectSystemsUnderTest,
-} from './systems.js';
+} from './systems/system-list.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /** The load average above which the benchmark warns that its results are unreliable. */

@@ -1,7 +1,7 @@
 /** Exit codes, and the exceptions that carry them. Source: docs/reference/cli.md 2. */
 import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../api/transport.js';
 import { DecodeError, RequestError } from '../core/errors.js';
-import { HostsFileError } from '../core/etc-hosts-of-container.js';
+import { HostsFileError } from '../core/etc-hosts/container-entries.js';
 
 export const EXIT_CODES = {
   ok: 0,

@@ -1,10 +1,11 @@
 /** Detects the addresses that `weave ping` and `weave trace` cannot probe. */
-import type { ResolvedEndpoint } from '../api/find-endpoint.js';
+
 import { PING_ENDPOINT } from '../api/ping.js';
 import type { RouterStatusReport } from '../api/report.js';
 import { WorkloadEndpoints } from '../api/workloads.js';
 import { EXTERNAL_ADDRESS_ID } from '../core/containers.js';
 import { cidrContains, isIpv6, parseCidr, parseIp } from '../core/ip.js';
+import type { ResolvedEndpoint } from '../health/find-endpoint.js';
 import type { CommandContext } from './command-interface.js';
 import { CliCommandError, EXIT_CODES } from './exit.js';
 

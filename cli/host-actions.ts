@@ -2,10 +2,11 @@
  * Defines the side effects that commands have on the local host, such as starting the router and
  * cleaning up after it. Tests substitute a fake implementation.
  */
-import type { ConnectionError } from '../api/connection-problems.js';
-import type { JoinTokenReply, NetworkWideOptions } from '../api/join-token-request.js';
-import type { ContainerHostsFile } from '../core/etc-hosts-of-container.js';
+
+import type { JoinTokenReply, NetworkWideOptions } from '../api/join/token-request.js';
+import type { ContainerHostsFile } from '../core/etc-hosts/container-entries.js';
 import type { Family } from '../core/ip.js';
+import type { ConnectionError } from '../health/connection-problems.js';
 
 export interface LaunchRequest {
   /** Command-line options for `weaver`, the router executable. They never contain secrets. */

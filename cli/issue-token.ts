@@ -4,7 +4,7 @@ import {
   JOIN_TOKEN_ENDPOINT,
   type JoinTokenReply,
   type JoinTokenRequest,
-} from '../api/join-token-request.js';
+} from '../api/join/token-request.js';
 import { DEFAULT_MESH_PORT } from '../core/ports.js';
 import { formatTargetHost, replaceTargetPort } from '../core/target-address.js';
 import type { CommandContext } from './command-interface.js';

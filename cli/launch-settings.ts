@@ -2,7 +2,7 @@
  * Helpers for the router's config file. `weave launch` saves its options there, so that a reboot or
  * a later `weave launch` starts the router with the same settings.
  */
-import { NETWORK_WIDE_OPTION_NAMES } from '../api/join-token-request.js';
+import { NETWORK_WIDE_OPTION_NAMES } from '../api/join/token-request.js';
 import { CliCommandError, EXIT_CODES } from './exit.js';
 
 /**

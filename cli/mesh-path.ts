@@ -4,10 +4,11 @@
  * the local router's own connections.
  * Source: docs/reference/wire-protocol.md 7.
  */
-import { isConnectionOverTcp } from '../api/connection-problems.js';
-import { formatHostLabel } from '../api/find-endpoint.js';
-import { isUnencryptedConnection } from '../api/host-health.js';
+
 import type { PeerStatusReport, RouterStatusReport } from '../api/report.js';
+import { isConnectionOverTcp } from '../health/connection-problems.js';
+import { formatHostLabel } from '../health/find-endpoint.js';
+import { isUnencryptedConnection } from '../health/host-health.js';
 
 /** One hop between two adjacent hosts. */
 export interface PathHop {

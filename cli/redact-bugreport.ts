@@ -102,7 +102,7 @@ const FIELD = / (\w+)=("(?:[^"\\]|\\.)*"|\S*)/g;
 const STACK_FRAME = /^\s+at [\w.<>#* ]+\(?(?:file:\/\/|node:)?[\w./-]*:\d+:\d+\)?$/;
 
 /**
- * Redacts a log in the format of core/io/log-lines.ts. Lines in other formats are counted and
+ * Redacts a log in the format of router/process/create-logger.ts. Lines in other formats are counted and
  * omitted.
  */
 export function redactLog(text: string): string {

@@ -7,10 +7,10 @@ import { formatLocalRole } from '../api/host-labels.js';
 import type { HealthLevel } from '../api/host-state.js';
 import type { HostStatusSummary, NetworkOverview } from '../api/overview.js';
 import { formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
-import { formatProblemLines } from '../api/problem-list.js';
 import type { RouterStatusReport } from '../api/report.js';
 import { compareSeverities } from '../core/problem.js';
 import { escapeUnprintable } from '../core/text.js';
+import { formatProblemLines } from '../health/problem-list.js';
 import { joinLines } from './command-interface.js';
 import { formatTable } from './table.js';
 

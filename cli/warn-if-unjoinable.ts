@@ -1,7 +1,7 @@
 /** Warns the user who is about to add hosts if this host's firewall would turn them away. */
 import { PacketFilterEndpoints } from '../api/packet-filter.js';
-import { formatProblemLines } from '../api/problem-list.js';
 import { ApiResponseError } from '../api/transport.js';
+import { formatProblemLines } from '../health/problem-list.js';
 import type { CommandContext } from './command-interface.js';
 import { buildJoinProbes, diagnoseFirewallDrops } from './doctor/firewall-checks.js';
 

@@ -3,7 +3,7 @@
  * the request body carries the command, and the response body carries any error code.
  */
 import { CniEndpoints } from '../api/cni.js';
-import { createPostRoute, type Route } from '../core/io/route-helpers.js';
+import { createPostRoute, type Route } from '../core/http/io/route-helpers.js';
 import type { CniService } from './cni-service.js';
 import { cniRequestSchema } from './request-schema.js';
 

@@ -10,10 +10,10 @@ import type { RouterStatusReport } from '../api/report.js';
 import type { Env } from '../core/env.js';
 import { formatPeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
+import { buildNetworkSnapshot } from '../health/build-overview.js';
+import { LinkHistory } from '../health/link-history.js';
+import { NetworkEventLog } from '../health/network-event-log.js';
 import type { Mesh } from '../mesh/mesh.js';
-import { buildNetworkSnapshot } from './build-overview.js';
-import { NetworkEventLog } from './events.js';
-import { LinkHistory } from './link-history.js';
 import type { RttMeasurementExchange } from './round-trips.js';
 import type { DashboardState } from './state.js';
 

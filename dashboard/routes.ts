@@ -6,12 +6,12 @@ import { ApiPath } from '../api/http-paths.js';
 import { OverviewEndpoints } from '../api/overview.js';
 import type { RouterStatusReport } from '../api/report.js';
 import type { WorkloadAttachmentInfo } from '../api/workloads.js';
-import { sendResponse } from '../core/io/http-routes.js';
+import { sendResponse } from '../core/http/io/http-routes.js';
 import {
   createGetRoute,
   type Route,
   STATUS_LISTENER_ROUTE_OPTIONS,
-} from '../core/io/route-helpers.js';
+} from '../core/http/io/route-helpers.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import type { HistoryRecorder } from './history-recorder.js';
 import type { DashboardFileName } from './static-files.js';
@@ -72,7 +72,7 @@ function pageRoutes(): Route[] {
 /** Returns the JSON routes that the dashboard, `weave top` and `weave events` use. */
 function overviewRoutes(sources: DashboardDataSources, recorder: DashboardHistorySource): Route[] {
   const overview = singleFlight(async () => {
-    const { buildDashboardOverview } = await import('./build-overview.js');
+    const { buildDashboardOverview } = await import('../health/build-overview.js');
     await sources.probeReadiness();
     const [report, attachments] = await Promise.all([sources.report(), sources.attachments()]);
     return buildDashboardOverview(report, attachments, recorder.events);

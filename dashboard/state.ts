@@ -13,7 +13,7 @@ const networkEvent = z.object({
 export const dashboardStateSchema = z.object({
   /**
    * The network event log, together with the known hosts and other data needed to detect new events
-   * after a restart. See `StoredEventLog` in events.ts.
+   * after a restart. See `StoredEventLog` in network-event-log.ts.
    */
   eventLog: z
     .object({

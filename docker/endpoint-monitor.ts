@@ -2,10 +2,11 @@
  * Watches the interfaces of running containers on the plugin's networks. It restores the multicast
  * route after a link flap, and reports the containers whose lease is missing from `workloads.json`.
  */
-import { SHORT_CONTAINER_ID_LENGTH } from '../api/find-endpoint.js';
+
 import { isContainerId } from '../core/containers.js';
 import type { Env } from '../core/env.js';
 import { createWarning } from '../core/problem.js';
+import { SHORT_CONTAINER_ID_LENGTH } from '../health/find-endpoint.js';
 import type { HostNetwork } from '../host/host-network.js';
 import { hasFlapped, readCarrierChanges } from '../host/linux/carrier-changes.js';
 import type { AttachedWorkload } from '../host/linux/link-state.js';

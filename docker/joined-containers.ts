@@ -3,12 +3,13 @@
  * steps that Docker does not perform: setting interface sysctls, sending a gratuitous ARP and
  * registering DNS names.
  */
-import { SHORT_CONTAINER_ID_LENGTH } from '../api/find-endpoint.js';
+
 import { isContainerId } from '../core/containers.js';
 import { parseHostName } from '../core/domain-name.js';
 import { formatCidr } from '../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { SerialQueue } from '../core/serial-queue.js';
+import { SHORT_CONTAINER_ID_LENGTH } from '../health/find-endpoint.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { AttachedWorkload } from '../host/linux/link-state.js';
 import type { NameService } from '../workloads/names/name-service.js';

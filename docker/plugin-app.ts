@@ -7,7 +7,11 @@ import type { RequestListener } from 'node:http';
 import * as z from 'zod';
 import { MAX_BODY_BYTES } from '../api/limits.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.js';
-import { createRequestListener, type HttpRoute, sendResponse } from '../core/io/http-routes.js';
+import {
+  createRequestListener,
+  type HttpRoute,
+  sendResponse,
+} from '../core/http/io/http-routes.js';
 import type { Logger } from '../core/log.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { NetworkDriver } from './network-driver.js';

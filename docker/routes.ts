@@ -3,7 +3,7 @@
  * protocol.
  */
 import { ApiPath } from '../api/http-paths.js';
-import { type Route, sendText } from '../core/io/route-helpers.js';
+import { type Route, sendText } from '../core/http/io/route-helpers.js';
 import type { DockerService } from './docker-service.js';
 
 export const createDockerRoutes = (docker: Pick<DockerService, 'status'>): Route[] => [

@@ -31,7 +31,7 @@ import { DropReason, errnoToDropReason } from './drop-reason.js';
 import { ReceivedDatagram } from './inbound/datagram.js';
 import { InboundFrameDispatcher } from './inbound/dispatch.js';
 import { ForwardingLoopDetector } from './inbound/loop-guard.js';
-import { InboundPipeline } from './inbound.js';
+import { InboundPipeline } from './inbound/pipeline.js';
 import type { BpfMacTableMirror } from './kernel/kernel-macs.js';
 import {
   getDestinationPeerIdFromVni,
@@ -48,8 +48,8 @@ import { ArpBroadcastToUnicastConverter } from './outbound/directed-arp.js';
 import { FrameForwarder } from './outbound/forward.js';
 import { FrameSealer } from './outbound/frame-sealer.js';
 import { MulticastLinkSelector } from './outbound/multicast-links.js';
+import { OutboundPipeline } from './outbound/pipeline.js';
 import { OutboundDatagramBuilder } from './outbound/seal.js';
-import { OutboundPipeline } from './outbound.js';
 import { Frame, parseFrame } from './packet/frame.js';
 import type { GsoFrame } from './packet/gso-frame.js';
 import type { IcmpErrorSink } from './packet/icmp.js';

@@ -7,13 +7,13 @@
  */
 
 import type { PacketVerdict, ProbePacket } from '../api/packet-filter.js';
-import { formatSetMtuCommand } from '../api/problem-list.js';
 import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
 import { parseInterfaceCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { formatMac, type Mac, parseMac } from '../core/mac.js';
 import { createWarning, fixByRunning } from '../core/problem.js';
+import { formatSetMtuCommand } from '../health/problem-list.js';
 import type { MulticastFloodReason } from '../multicast/flood-reasons.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';

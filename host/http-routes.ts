@@ -1,7 +1,7 @@
 /** The HTTP route that tests packets against the firewall, for `weave doctor` and `weave trace`. */
 import * as z from 'zod';
 import { MAX_PROBE_PACKETS, PacketFilterEndpoints } from '../api/packet-filter.js';
-import { createPostRoute, type Route } from '../core/io/route-helpers.js';
+import { createPostRoute, type Route } from '../core/http/io/route-helpers.js';
 import type { HostNetwork } from './host-network.js';
 
 const ipText = z.union([z.ipv4(), z.ipv6()], 'expected an IP address');

@@ -33,7 +33,7 @@ import {
   HOSTS_FILE,
   listManagedHostsLines,
   replaceManagedHostsLines,
-} from '../core/etc-hosts-of-host.js';
+} from '../core/etc-hosts/host-entries.js';
 import { editFile, readRegularFileOrNull } from '../core/io/edit-file.js';
 import {
   findHostRootForNetns,

@@ -32,9 +32,9 @@ import {
   preloadDockerModules,
 } from '../docker/index.js';
 import { dockerStateSection } from '../docker/state.js';
-import { startExitNodeFeature } from '../host/exit-node/index.js';
+import { startExitNodeFeature } from '../gateway/exit-node/index.js';
+import { startLanGateway } from '../gateway/lan/index.js';
 import type { HostFeature } from '../host/index.js';
-import { startLanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
 import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import { createMulticastFeature } from '../multicast/index.js';
@@ -50,16 +50,15 @@ import {
   resolveAllocationRange,
   startWorkloads,
 } from '../workloads/index.js';
+import { createRouterHandover } from './create-take-over.js';
 import { loadDataPlane } from './data-plane/index.js';
 import { createRouterHttpApi } from './http/index.js';
 import { inspectHost } from './inspect-host.js';
 import { lockAndLoadState } from './open-state.js';
 import { createPeerApi, createPeerManagementFeature, startMembership } from './peers/index.js';
 import { startRejoining } from './peers/start-rejoining.js';
-import { createRouterHandover } from './process/create-take-over.js';
 import { createLifecycleRoutes } from './process/routes.js';
 import { SystemdNotifier } from './process/service-manager.js';
-import type { RouterHandover } from './process/take-over.js';
 import { type StatusReportingFeature, startReporting } from './report/index.js';
 import type { RouterInstanceContext, RouterInstanceDeps } from './run-context.js';
 import type {
@@ -68,6 +67,7 @@ import type {
   HostNetworkingComponents,
   RunningComponents,
 } from './started-parts.js';
+import type { RouterHandover } from './upgrade/take-over.js';
 
 export class RouterInstance {
   /**

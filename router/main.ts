@@ -7,16 +7,14 @@ import { existsSync, mkdirSync, realpathSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
 import { DEFAULT_DB_PREFIX } from '../api/defaults.js';
-import { hasStoredMembership, readPendingJoin } from '../api/io/pending-join.js';
-import type { RouterIdentityOutput } from '../api/join-token-request.js';
+import { hasStoredMembership, readPendingJoin } from '../api/join/io/pending-join.js';
+import type { RouterIdentityOutput } from '../api/join/token-request.js';
 import { systemClock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { HealthTracker } from '../core/health.js';
 import { editFile } from '../core/io/edit-file.js';
-import { createLogger } from '../core/io/log-lines.js';
 import { readPackageVersion } from '../core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../core/io/router-requirements.js';
-import { writeToStandardError } from '../core/io/standard-error.js';
 import { type Logger, SwitchableLogger, silentLogger } from '../core/log.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { type KubernetesNode, prepareKubernetes } from '../kubernetes/index.js';
@@ -34,15 +32,17 @@ import { choosePeerName } from './peers/choose-peer-name.js';
 import { ensureNetworkPassword } from './peers/first-password.js';
 import { readSystemIds } from './peers/system-ids.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './process/conceal-secrets.js';
+import { createLogger } from './process/create-logger.js';
 import { ExitReasonRecorder } from './process/exit-reason.js';
 import { applyMemorySettings } from './process/memory-settings.js';
 import { ConfigReloader } from './process/reload.js';
 import { handleSignals } from './process/signals.js';
+import { writeToStandardError } from './process/standard-error.js';
 import { describeStartFailure } from './process/start-failure.js';
-import { ReplacementRouterProcess } from './process/start-successor.js';
 import { raiseControlThreadPriority } from './process/thread-priority.js';
 import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';
+import { ReplacementRouterProcess } from './upgrade/successor-process.js';
 
 /**
  * The exit code that is used when a new router process has taken over from this one. It tells

@@ -2,11 +2,11 @@
 import { removeStateFiles } from '../api/io/stored-files.js';
 import { adoptJoinedPeerName } from './peers/change-identity.js';
 import { assertNoPeerNameConflict } from './peers/name-taken.js';
-import type { RouterHandover } from './process/take-over.js';
 import type { RouterInstanceContext } from './run-context.js';
 import { findDamagedStateFiles, recordDeletedState } from './state/check-state-files.js';
 import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
 import { checkLegacyDatabase } from './state/legacy/newer-database.js';
+import type { RouterHandover } from './upgrade/take-over.js';
 
 const FILE_POLL_MS = 5_000;
 

@@ -6,20 +6,20 @@ import { systemClock } from '../core/clock.js';
 import { errorText, WeaveError } from '../core/errors.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { ShutdownCoordinator } from '../core/shutdown.js';
+import { type ConfiguredPassword, MembersStore } from '../membership/index.js';
 import { RouterInstance } from './compose.js';
-import { Linger } from './lingering.js';
 import type { LoadedConfig } from './options/router-config.js';
 import {
   discardHostKey,
   type IdentityChange,
   replacePeerIdentity,
 } from './peers/change-identity.js';
-import { type ConfiguredPassword, MembersStore } from './peers/members-store.js';
 import { createPeerNameConflictError } from './peers/name-taken.js';
 import { filterSupportedCiphers } from './process/usable-ciphers.js';
 import type { RouterDeps, RouterInstanceContext } from './run-context.js';
 import type { RunningComponents } from './started-parts.js';
 import { StateStore } from './state/state-store.js';
+import { Linger } from './upgrade/lingering.js';
 
 export class Router {
   readonly #deps: RouterDeps;

@@ -8,11 +8,11 @@ import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { ShutdownCoordinator } from '../core/shutdown.js';
 import type { KubernetesNode } from '../kubernetes/index.js';
-import type { Linger } from './lingering.js';
+import type { MembersStore } from '../membership/index.js';
 import type { RouterConfig } from './options/router-config.js';
 import type { IdentityChange } from './peers/change-identity.js';
-import type { MembersStore } from './peers/members-store.js';
 import type { StateStore } from './state/state-store.js';
+import type { Linger } from './upgrade/lingering.js';
 
 /** The dependencies that main.ts provides to the router. */
 export interface RouterDeps {

@@ -3,19 +3,19 @@
 import type { CniFeature } from '../cni/index.js';
 import type { Dashboard, RttMeasurementExchange } from '../dashboard/index.js';
 import type { DockerFeature } from '../docker/index.js';
-import type { ExitNodeFeature } from '../host/exit-node/index.js';
+import type { ExitNodeFeature } from '../gateway/exit-node/index.js';
+import type { LanGateway } from '../gateway/lan/index.js';
 import type { HostFeature } from '../host/index.js';
-import type { LanGateway } from '../host/lan-gateway/index.js';
 import type { MulticastFeature } from '../multicast/index.js';
 import type { RuleEnforcement } from '../policy/allow/index.js';
 import type { NetworkPolicyFeature } from '../policy/network-policy/index.js';
 import type { WorkloadsFeature } from '../workloads/index.js';
 import type { DataPlaneFeature } from './data-plane/index.js';
 import type { RouterHttpApi } from './http/index.js';
-import type { LingeringRouter } from './lingering.js';
 import type { MembershipFeature, PeerApi, PeerManagementFeature } from './peers/index.js';
 import type { SystemdNotifier } from './process/service-manager.js';
 import type { StatusReportingFeature } from './report/index.js';
+import type { LingeringRouter } from './upgrade/lingering.js';
 
 /**
  * The components of a running router that are needed after startup, to handle signals and

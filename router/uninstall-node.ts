@@ -4,10 +4,10 @@
  * router's own firewall rules are removed separately, by `weave reset --force`.
  */
 import { systemClock } from '../core/clock.js';
-import { createLogger } from '../core/io/log-lines.js';
-import { writeToStandardError } from '../core/io/standard-error.js';
 import { uninstallNode } from '../kubernetes/index.js';
 import { parseStartupAction } from './options/router-config.js';
+import { createLogger } from './process/create-logger.js';
+import { writeToStandardError } from './process/standard-error.js';
 
 const log = createLogger(
   { level: 'info', format: 'text' },

@@ -8,9 +8,9 @@ import { dirname, join, relative, resolve } from 'node:path';
 import { test } from 'node:test';
 import { StateFileName } from '../api/host-resources.js';
 import { COMMAND_GROUPS } from '../cli/command-list.js';
-import { regenerateDocumentTables } from '../deploy/manual-tables.js';
 import { listDocumentPaths } from '../deploy/package/document-paths.js';
 import { optionGroups } from '../router/options/option-table.js';
+import { regenerateDocumentTables } from '../scripts/manual-tables.js';
 import { projectRoot } from './support/vectors.js';
 
 const IGNORED_DIRECTORIES = new Set(['node_modules', 'dist', 'dist-packages', '.git', '.tmp']);

@@ -13,14 +13,14 @@ import {
 import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../api/workloads.js';
 import { parseHostName } from '../core/domain-name.js';
 import { errorText, RequestError } from '../core/errors.js';
-import type { HttpRequest } from '../core/io/http-routes.js';
+import type { HttpRequest } from '../core/http/io/http-routes.js';
 import {
   createGetRoute,
   createPostRoute,
   parseBooleanParameter,
   type Route,
   sendText,
-} from '../core/io/route-helpers.js';
+} from '../core/http/io/route-helpers.js';
 import { formatCidr, parseCidr } from '../core/ip.js';
 import type { Problem } from '../core/problem.js';
 import type { IpamOperations } from './addresses/ipam-control.js';

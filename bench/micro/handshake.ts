@@ -9,7 +9,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { systemRandom } from '../../sys/random.js';
 import { ConnectionRig, exchange } from '../../test/sim/world/connection-rig.js';
 import { membersOf } from '../../test/support/members.js';
-import type { HandshakeCost } from '../micro.js';
+import type { HandshakeCost } from './run.js';
 import { measureStageCost } from './timing.js';
 
 const HEADER = concatBytes(encodeUtf8('weave'), Uint8Array.of(2, 3));

@@ -10,8 +10,8 @@ import { Host } from '../../test/support/lab/host.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { holdFor, waitFor } from '../../test/support/wait.js';
 import { readProcessMemory } from '../measure/processor.js';
-import type { RouterMemoryReport } from '../micro.js';
 import { shippedRouter } from '../shipped-router.js';
+import type { RouterMemoryReport } from './run.js';
 
 const CHILD = join(dirname(fileURLToPath(import.meta.url)), 'peers-child.js');
 const PEERS = 100;

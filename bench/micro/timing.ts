@@ -1,6 +1,7 @@
 /** Measures the per-packet cost of a function in nanoseconds, as the median of many short runs. */
-import type { DataPathStageCost } from '../micro.js';
+
 import { median } from '../report/statistics.js';
+import type { DataPathStageCost } from './run.js';
 
 export interface BenchmarkStage {
   readonly name: string;

@@ -1,11 +1,5 @@
 /** `weave allow` adds, removes and lists access rules, and synchronises them with a file. */
 
-import {
-  explainMissingName,
-  explainUnmatchedRules,
-  listAbsentHosts,
-} from '../../api/absent-hosts.js';
-import { assessHostHealth } from '../../api/host-health.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import {
   type AllowRuleChangeEffect,
@@ -15,6 +9,12 @@ import {
   type UnmatchedRule,
 } from '../../api/rules.js';
 import { errorText } from '../../core/errors.js';
+import {
+  explainMissingName,
+  explainUnmatchedRules,
+  listAbsentHosts,
+} from '../../health/absent-hosts.js';
+import { assessHostHealth } from '../../health/host-health.js';
 import { flag, optional, singleValue } from '../argument-types.js';
 import { checkLiveness } from '../check-liveness.js';
 import {

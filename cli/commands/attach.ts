@@ -9,7 +9,7 @@ import {
   addHostsFileEntries,
   type ContainerHostsFile,
   removeHostsFileEntries,
-} from '../../core/etc-hosts-of-container.js';
+} from '../../core/etc-hosts/container-entries.js';
 import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
 import {
   ADDRESS_HELP,

@@ -2,16 +2,16 @@
  * Implements the two commands that add a host to a network. On an existing host, `weave join-token`
  * prints a `weave join` command line with that host's address and a token. The user then runs that
  * line on the new host. The token is passed on stdin because command-line arguments are visible to
- * all local users. The protocol is in api/join-exchange.ts.
+ * all local users. The protocol is in api/join/exchange.ts.
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
-import { parseJoinToken } from '../../api/join-token.js';
+import { parseJoinToken } from '../../api/join/token.js';
 import {
   JOIN_ENDPOINT,
   MAX_JOIN_TOKEN_TTL_SECONDS,
   NETWORK_WIDE_OPTION_NAMES,
-} from '../../api/join-token-request.js';
+} from '../../api/join/token-request.js';
 import { nameSuffixOf } from '../../core/domain-name.js';
 import { parseDuration } from '../../core/duration.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';

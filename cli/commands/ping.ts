@@ -1,10 +1,5 @@
 /** `weave ping` measures latency and packet loss to a host or workload over the overlay. */
-import { describeAbsentHosts, listAbsentHosts } from '../../api/absent-hosts.js';
-import {
-  formatHostLabel,
-  NAME_LOOKUP_API_ENDPOINT,
-  type ResolvedEndpoint,
-} from '../../api/find-endpoint.js';
+
 import {
   buildPingQuery,
   MAX_PING_BYTES,
@@ -12,9 +7,15 @@ import {
   PING_ENDPOINT,
   type PingTarget,
 } from '../../api/ping.js';
-import { formatSetMtuCommand, suggestWorkloadMtu } from '../../api/problem-list.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
+import { describeAbsentHosts, listAbsentHosts } from '../../health/absent-hosts.js';
+import {
+  formatHostLabel,
+  NAME_LOOKUP_API_ENDPOINT,
+  type ResolvedEndpoint,
+} from '../../health/find-endpoint.js';
+import { formatSetMtuCommand, suggestWorkloadMtu } from '../../health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
 import { checkLiveness } from '../check-liveness.js';
 import { type CommandContext, defineCommand } from '../command-interface.js';

@@ -4,14 +4,14 @@
  * Source: docs/reference/cli.md 5.
  */
 
+import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import {
   findAttachments,
   isPod,
   SHORT_CONTAINER_ID_LENGTH,
   workloadDisplayName,
-} from '../../api/find-endpoint.js';
-import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
-import { WorkloadEndpoints } from '../../api/workloads.js';
+} from '../../health/find-endpoint.js';
 import { list } from '../argument-types.js';
 import { defineCommand, printResult } from '../command-interface.js';
 

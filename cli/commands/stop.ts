@@ -1,6 +1,7 @@
 /** Implements `weave stop` and `weave reset`. Source: docs/reference/cli.md 4 "stop, reset". */
-import { getMembershipState } from '../../api/host-health.js';
+
 import { errorText } from '../../core/errors.js';
+import { getMembershipState } from '../../health/host-health.js';
 import { flag } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';

@@ -1,15 +1,5 @@
 /** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
-import {
-  describeAbsentHost,
-  describeAbsentHosts,
-  listAbsentHosts,
-} from '../../api/absent-hosts.js';
-import {
-  formatHostLabel,
-  NAME_LOOKUP_API_ENDPOINT,
-  type ResolvedEndpoint,
-} from '../../api/find-endpoint.js';
 import { PacketFilterEndpoints } from '../../api/packet-filter.js';
 import { PING_ENDPOINT } from '../../api/ping.js';
 import { PolicyEndpoints, type PortSpec, parsePort } from '../../api/policies.js';
@@ -21,6 +11,16 @@ import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { cidrContains, parseCidr, parseIp } from '../../core/ip.js';
 import { createSkippedCheck, type Problem } from '../../core/problem.js';
+import {
+  describeAbsentHost,
+  describeAbsentHosts,
+  listAbsentHosts,
+} from '../../health/absent-hosts.js';
+import {
+  formatHostLabel,
+  NAME_LOOKUP_API_ENDPOINT,
+  type ResolvedEndpoint,
+} from '../../health/find-endpoint.js';
 import { optional, required } from '../argument-types.js';
 import { checkLiveness } from '../check-liveness.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';

@@ -3,10 +3,7 @@
  * A check that throws is reported as `UNKNOWN`.
  */
 
-import { explainConnectionError } from '../../api/connection-problems.js';
 import { DEFAULT_CONFIG_PATH } from '../../api/defaults.js';
-import { assessHostHealth, HOST_AREA } from '../../api/host-health.js';
-import { explainNotReady, isCutOff, problemsOf } from '../../api/problem-list.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { errorText } from '../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
@@ -25,6 +22,9 @@ import {
   parseTargetHost,
   replaceTargetPort,
 } from '../../core/target-address.js';
+import { explainConnectionError } from '../../health/connection-problems.js';
+import { assessHostHealth, HOST_AREA } from '../../health/host-health.js';
+import { explainNotReady, isCutOff, problemsOf } from '../../health/problem-list.js';
 import { CliCommandError } from '../exit.js';
 import {
   buildFirewallProbes,

@@ -4,14 +4,6 @@
  * host/firewall/find-dropping-rule.ts.
  */
 
-import {
-  getPeerUdpPort,
-  isConnectionOverTcp,
-  isFastdpHeartbeatMissing,
-  isPeerUnresponsive,
-} from '../../api/connection-problems.js';
-import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
-import { assessHostHealth } from '../../api/host-health.js';
 import { NFT_TABLE } from '../../api/host-resources.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
@@ -32,6 +24,14 @@ import {
 import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
 import { getExtraThreadUdpPort } from '../../core/ports.js';
 import { createFault, createWarning, fixByCommand, type Problem } from '../../core/problem.js';
+import {
+  getPeerUdpPort,
+  isConnectionOverTcp,
+  isFastdpHeartbeatMissing,
+  isPeerUnresponsive,
+} from '../../health/connection-problems.js';
+import type { ResolvedEndpoint } from '../../health/find-endpoint.js';
+import { assessHostHealth } from '../../health/host-health.js';
 import type { HostInspector } from '../host-actions.js';
 
 /**

@@ -2,7 +2,6 @@
 
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
-import type { ConnectionError } from '../../api/connection-problems.js';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import {
   DEFAULT_BRIDGE_NAME as BRIDGE,
@@ -13,6 +12,7 @@ import { SLOW_LINK_CONNECT_OPTIONS } from '../../api/io/connect-options.js';
 import { errorCode } from '../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { parseTargetAddress } from '../../core/target-address.js';
+import type { ConnectionError } from '../../health/connection-problems.js';
 import type { HostInspector } from '../host-actions.js';
 import { findIpv4DefaultRouteDevice } from './default-route.js';
 import { detectUnderlayCidr } from './own-address.js';

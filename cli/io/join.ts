@@ -3,8 +3,8 @@
 import { randomBytes } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createInterface } from 'node:readline';
-import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../api/join-token.js';
-import type { RouterIdentityOutput } from '../../api/join-token-request.js';
+import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../api/join/token.js';
+import type { RouterIdentityOutput } from '../../api/join/token-request.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
@@ -51,10 +51,10 @@ export async function askToJoin(
   const token = parseJoinToken(text);
   if (token === null) throw new CliCommandError(EXIT_CODES.badInput, INVALID_JOIN_TOKEN_MESSAGE);
   // Load the crypto modules lazily, because no other command needs them.
-  const { redeemJoinToken } = await import('../../api/io/redeem-join-token.js');
-  const { readHostKey } = await import('../../api/io/host-key-file.js');
+  const { redeemJoinToken } = await import('../../api/join/io/redeem-join-token.js');
+  const { readHostKey } = await import('../../api/join/io/host-key-file.js');
   const { getRoleAfterJoin, removePendingJoin, savePendingJoin } = await import(
-    '../../api/io/pending-join.js'
+    '../../api/join/io/pending-join.js'
   );
   const hostKeySeed = readHostKey(dbPrefix);
   const applicant = { name: parsePeerName(name), isNameConfigured, nickname, hostKeySeed };

@@ -8,7 +8,7 @@ import {
   OverviewEndpoints,
 } from '../../api/overview.js';
 import { computeThroughput, type ThroughputRates } from '../../api/overview-format.js';
-import type { GetEndpoint } from '../../core/json-endpoint.js';
+import type { GetEndpoint } from '../../core/http/json-endpoint.js';
 import { RttTable } from './rtt-table.js';
 
 const INTERVAL_MS = 3_000;

@@ -24,7 +24,7 @@ import { stripNativeCode } from './native-code.js';
 import { fetchPackage } from './npm-package.js';
 
 /** Matches the files in `dist/` that are only used in development and are not packaged. */
-const FOR_DEVELOPERS = /^(test|bench|deploy)\b|\.map$|^\./;
+const FOR_DEVELOPERS = /^(test|bench|scripts|deploy)\b|\.map$|^\./;
 /**
  * Patterns for the files in an npm package that are not needed at runtime. The patterns are matched
  * against paths relative to the package directory.

@@ -25,6 +25,7 @@
 import {
   BRIDGE_PORT_NFT_TABLE,
   DHCP_NFLOG_GROUP,
+  OVERLAY_INTERFACE_NAME_PREFIX,
   OVERSIZED_NFLOG_GROUP,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../api/host-resources.js';
@@ -32,7 +33,6 @@ import { DEFAULT_MTU } from '../../core/limits.js';
 import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import {
   buildPodPortSetElements,
   buildPortNameSetElement,

@@ -3,7 +3,10 @@
  * a probe packet and reads the kernel's nftrace events. A probe takes about a millisecond, and is
  * normally discarded after the last chain.
  */
-import { FIREWALL_PROBE_NFT_TABLE } from '../../api/host-resources.js';
+import {
+  FIREWALL_PROBE_NFT_TABLE,
+  OVERLAY_INTERFACE_NAME_PREFIX,
+} from '../../api/host-resources.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
@@ -19,7 +22,6 @@ import {
 import type { NftTraceEvent } from '../../core/nftables.js';
 import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
 import type { HostDeps } from '../linux/host-deps.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import type { AttachedWorkload, LinkState } from '../linux/link-state.js';
 import {
   buildFirewallProbePacket,

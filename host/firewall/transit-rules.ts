@@ -12,11 +12,10 @@
  *                      runs first, because other programs can overwrite marks with CONNMARK.
  *   ip forward         Drops packets from the recorded addresses, except replies and DNAT traffic.
  */
-import { TRANSIT_NFT_TABLE } from '../../api/host-resources.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX, TRANSIT_NFT_TABLE } from '../../api/host-resources.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, type Family, ipFamily } from '../../core/ip.js';
 import type { NftTableName } from '../linux/host-deps.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
 import { renderAttachedMarkRules } from './isolation-rules.js';
 import type { NftChains, NftTableSpec } from './table-change.js';

@@ -13,7 +13,7 @@ import {
   SERVICE_SHARDS,
   type ServicePort,
   type ServiceTable,
-} from '../../host/cluster-services/service-record.js';
+} from '../../gateway/cluster-services/service-record.js';
 import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/record.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 

@@ -10,7 +10,7 @@ import type { Env } from '../../core/env.js';
 import type { Ip } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { createWarning } from '../../core/problem.js';
-import { encodeServiceRecords } from '../../host/cluster-services/service-record.js';
+import { encodeServiceRecords } from '../../gateway/cluster-services/service-record.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { KubernetesClient } from '../client/client.js';

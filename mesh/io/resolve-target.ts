@@ -6,7 +6,7 @@ import {
   HOSTS_FILE,
   listManagedHostsLines,
   parseHostsLineNames,
-} from '../../core/etc-hosts-of-host.js';
+} from '../../core/etc-hosts/host-entries.js';
 import { readRegularFileOrNull } from '../../core/io/edit-file.js';
 import { type Ip, isIpv6, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';

@@ -5,9 +5,10 @@
  * spoofing the address. Packets with a source address in that LAN are therefore accepted only from
  * the LAN's gateways. Other LANs are not checked, so they add no per-packet cost.
  */
-import { cidrContains, cidrsOverlap, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
-import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
+
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
+import { cidrContains, cidrsOverlap, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
+import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 
 export interface LanAntiSpoofingRules {

@@ -1,7 +1,7 @@
 /** Defines the HTTP API routes for `weave allow` and for the rule check in `weave trace`. */
 import * as z from 'zod';
 import { AllowRuleEndpoints } from '../../api/rules.js';
-import { createGetRoute, createPostRoute, type Route } from '../../core/io/route-helpers.js';
+import { createGetRoute, createPostRoute, type Route } from '../../core/http/io/route-helpers.js';
 import type { RuleCommands } from './rule-commands.js';
 import type { RuleDiagnostics } from './rule-diagnostics.js';
 

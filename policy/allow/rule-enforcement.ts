@@ -5,8 +5,8 @@
 
 import type { StoredState } from '../../core/stored-state.js';
 import { truncateText } from '../../core/text.js';
+import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
 import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
-import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
 import { type AllowRule, formatAllowRule, parseAndSortRules } from './rule.js';
 import {
   AllowRuleEnforcer,

@@ -14,12 +14,15 @@
  * source address was verified. Otherwise, an attacker could spoof a request from the target and
  * have its own packets pass as replies.
  */
-import { ALLOW_RULES_NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
+import {
+  ALLOW_RULES_NFT_TABLE,
+  OVERLAY_INTERFACE_NAME_PREFIX,
+  WEAVE_INTERFACE_NAME_PREFIX,
+} from '../../api/host-resources.js';
 import { type Cidr, FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
+import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
 import type { NftTableSpec } from '../../host/firewall/table-change.js';
-import type { RoutedNetwork } from '../../host/lan-gateway/gateway-selector.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import { hashForNftName } from '../compiler/policy-rules.js';
 import { DROP_NFLOG_GROUP, renderChainRules } from '../compiler/render.js';
 import type { Rule } from '../compiler/ruleset.js';

@@ -10,7 +10,10 @@
  * A bridged probe has an unknown destination MAC address, so the bridge floods it. Only the copy
  * for the target's port is kept. This works for any port, and does not need br_netfilter.
  */
-import { FIREWALL_PROBE_NFT_TABLE } from '../../api/host-resources.js';
+import {
+  FIREWALL_PROBE_NFT_TABLE,
+  OVERLAY_INTERFACE_NAME_PREFIX,
+} from '../../api/host-resources.js';
 import type { RuleTargetProbeResult } from '../../api/rules.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
@@ -35,7 +38,6 @@ import {
 } from '../../host/firewall/probe-packet.js';
 import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import type { AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
 
 /** The time limit for all probes together. Targets not probed in time are reported as unknown. */

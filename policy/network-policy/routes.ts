@@ -1,11 +1,12 @@
 /** Defines the HTTP API routes for network policies. All of them are read-only. */
-import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
+
 import { ApiPath } from '../../api/http-paths.js';
 import { PolicyEndpoints, type PolicyExplanationReply } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
-import { sendResponse } from '../../core/io/http-routes.js';
-import { createGetRoute, type Route, sendText } from '../../core/io/route-helpers.js';
+import { sendResponse } from '../../core/http/io/http-routes.js';
+import { createGetRoute, type Route, sendText } from '../../core/http/io/route-helpers.js';
 import { parseIpOrNull } from '../../core/ip.js';
+import type { ResolvedEndpoint } from '../../health/find-endpoint.js';
 
 /** The part of `PolicyService` that the routes call. */
 export interface NetworkPolicyOperations {

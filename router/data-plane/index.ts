@@ -23,8 +23,8 @@ import {
   VXLAN_DEVICE_NAME,
 } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import type { Linger } from '../lingering.js';
 import type { RouterConfig } from '../options/router-config.js';
+import type { Linger } from '../upgrade/lingering.js';
 import { FlowSampler } from './flow-sampler.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
 import { KernelSelfTestCache } from './kernel-tests.js';

@@ -3,8 +3,8 @@
  * started, so that loading it does not delay the first connections to peers.
  */
 import type { Env } from '../../core/env.js';
+import type { Route } from '../../core/http/io/route-helpers.js';
 import { openOptionalListener } from '../../core/io/optional-listeners.js';
-import type { Route } from '../../core/io/route-helpers.js';
 import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { lookUpClientUid } from './caller-uid.js';

@@ -14,14 +14,14 @@ import {
   type HttpRoute,
   type IncomingHttpMessage,
   type RequestListener,
-} from '../../core/io/http-routes.js';
+} from '../../core/http/io/http-routes.js';
 import {
   type ListenerKind,
   type Route,
   rejectUnknownParameters,
   sendJson,
   sendText,
-} from '../../core/io/route-helpers.js';
+} from '../../core/http/io/route-helpers.js';
 import type { Logger } from '../../core/log.js';
 import type { ApiRejectionCounters } from './counters.js';
 import { checkCrossSiteRequest } from './cross-site-guard.js';

@@ -6,9 +6,9 @@
  * Source: docs/reference/http-api.md 1, 9.
  */
 
+import type { ListenerKind } from '../../core/http/io/route-helpers.js';
 import { type HttpListener, listen } from '../../core/io/listen.js';
 import type { OptionalListenerName } from '../../core/io/optional-listeners.js';
-import type { ListenerKind } from '../../core/io/route-helpers.js';
 import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
 import {
   type ApiServerDeps,

@@ -6,7 +6,7 @@
  */
 import { rmSync } from 'node:fs';
 import { StateFileName } from '../../api/host-resources.js';
-import { readPendingJoin, removePendingJoin } from '../../api/io/pending-join.js';
+import { readPendingJoin, removePendingJoin } from '../../api/join/io/pending-join.js';
 import type { Env } from '../../core/env.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';

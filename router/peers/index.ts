@@ -7,30 +7,33 @@
 import type { RouterFeature } from '../../api/feature.js';
 import { LIVENESS_ENDPOINT } from '../../api/liveness.js';
 import { toDnsLabel } from '../../core/domain-name.js';
+import { createGetRoute } from '../../core/http/io/route-helpers.js';
 import { readKernelBootId } from '../../core/io/boot-id.js';
-import { createGetRoute } from '../../core/io/route-helpers.js';
 import type { RouterMembershipOperations } from '../../kubernetes/index.js';
+import {
+  buildMembersReport,
+  createNodeMembership,
+  findForkWarning,
+  HostNaming,
+  JoinService,
+  loadOrCreateHostKey,
+  MemberService,
+  type MemberServiceDeps,
+  MembershipMonitor,
+  readMemberDirectory,
+} from '../../membership/index.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { HostNaming } from './host-naming.js';
-import { JoinService } from './join-service.js';
 import { LivenessChecker } from './liveness.js';
-import { readMemberDirectory } from './member-directory.js';
-import { MembershipMonitor } from './member-monitor.js';
-import { MemberService, type MemberServiceDeps } from './member-service.js';
-import { findForkWarning } from './membership-warnings.js';
 import { registerPeerMetrics } from './metrics.js';
 import { findPeerNameChangeWarning } from './name-taken.js';
 import { collectNetworkOptions } from './network-options.js';
-import { createNodeMembership } from './node-membership.js';
-import { loadOrCreateHostKey } from './own-host-key.js';
 import { PeerCommands, type PeerCommandsDeps } from './peer-commands.js';
 import {
   PeerConnectionService,
   type PeerConnectionServiceDeps,
   type PeerManagementContext,
 } from './peering.js';
-import { buildMembersReport } from './report-members.js';
 import { RouterInfoExchange } from './router-info.js';
 import { createMemberApiRoutes, createPeerApiRoutes } from './routes.js';
 import {

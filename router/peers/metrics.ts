@@ -1,8 +1,6 @@
 /** The Prometheus metrics of the mesh. Source: docs/reference/metrics.md 2, 4. */
 
 import { Counter, Gauge, type Registry } from 'prom-client';
-import { isConnectionOverTcp } from '../../api/connection-problems.js';
-import { assessHostHealth, levelOf } from '../../api/host-health.js';
 import { HOST_STATES } from '../../api/host-state.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
@@ -10,6 +8,8 @@ import {
   type CollectorFactory,
   type MetricSample,
 } from '../../core/metrics.js';
+import { isConnectionOverTcp } from '../../health/connection-problems.js';
+import { assessHostHealth, levelOf } from '../../health/host-health.js';
 
 /**
  * Matches the names of the counters for handshake outcomes. The capture group is the outcome, which

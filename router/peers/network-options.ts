@@ -1,5 +1,5 @@
 /** Collects the settings that a new host needs to join this network. */
-import type { NetworkWideOptions } from '../../api/join-token-request.js';
+import type { NetworkWideOptions } from '../../api/join/token-request.js';
 import { formatCidr } from '../../core/ip.js';
 import { deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
 import type { RouterConfig } from '../options/router-config.js';

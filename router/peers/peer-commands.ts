@@ -2,7 +2,7 @@
  * Implements the commands `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. It also
  * implements the operation with which this host leaves the network.
  */
-import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
+import type { JoinTokenReply, JoinTokenRequest } from '../../api/join/token-request.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import { errorText } from '../../core/errors.js';
 import { parseEndpointIp } from '../../core/ip.js';
@@ -11,11 +11,11 @@ import type { StoredState } from '../../core/stored-state.js';
 import { normalizeTargetAddress } from '../../core/target-address.js';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
+import type { JoinService } from '../../membership/index.js';
+import { type PeerRemovalResult, removePeer } from '../../membership/index.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { AddressService, ArpAddressProber } from '../../workloads/index.js';
-import type { JoinService } from './join-service.js';
-import { type PeerRemovalResult, removePeer } from './remove-peer.js';
 import type { PeersState } from './state.js';
 import type { PeerHostnameResolver } from './unresolved-targets.js';
 

@@ -2,7 +2,7 @@
 
 import * as z from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
-import { JOIN_TOKEN_ENDPOINT, MAX_JOIN_TOKEN_TTL_SECONDS } from '../../api/join-token-request.js';
+import { JOIN_TOKEN_ENDPOINT, MAX_JOIN_TOKEN_TTL_SECONDS } from '../../api/join/token-request.js';
 import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';
 import {
   CHANGE_MEMBERS_ENDPOINT,
@@ -18,7 +18,7 @@ import {
   type PingTarget,
 } from '../../api/ping.js';
 import { RequestError } from '../../core/errors.js';
-import type { HttpRequest } from '../../core/io/http-routes.js';
+import type { HttpRequest } from '../../core/http/io/http-routes.js';
 import {
   createGetRoute,
   createPostRoute,
@@ -27,10 +27,10 @@ import {
   parseBooleanParameter,
   type Route,
   sendText,
-} from '../../core/io/route-helpers.js';
+} from '../../core/http/io/route-helpers.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import { createValidatorFromParser } from '../../core/text.js';
-import type { MemberService } from './member-service.js';
+import type { MemberService } from '../../membership/index.js';
 import type { PeerCommands } from './peer-commands.js';
 
 const renameRequest = z.strictObject({

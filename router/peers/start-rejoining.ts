@@ -4,11 +4,11 @@
  */
 import * as z from 'zod';
 import type { RouterFeature } from '../../api/feature.js';
-import { JOIN_ENDPOINT } from '../../api/join-token-request.js';
-import { createPostRoute } from '../../core/io/route-helpers.js';
+import { JOIN_ENDPOINT } from '../../api/join/token-request.js';
+import { createPostRoute } from '../../core/http/io/route-helpers.js';
+import { RejoinService } from '../../membership/index.js';
 import type { PeerApi, PeerManagementFeature } from './index.js';
 import type { PeerConnectionServiceDeps, PeerManagementContext } from './peering.js';
-import { RejoinService } from './rejoin-service.js';
 
 const CLONE_CHECK_INTERVAL_MS = 1_000;
 

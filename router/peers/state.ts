@@ -4,7 +4,7 @@ import { DecodeError } from '../../core/errors.js';
 import { parseEndpoint } from '../../core/ip.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import { truncateForErrorMessage } from '../../core/text.js';
-import { membershipStateSchema } from './membership-state.js';
+import { membershipStateSchema } from '../../membership/state.js';
 
 export const peersStateSchema = z.object({
   /** The local peer name, in MAC address format. */

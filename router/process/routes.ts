@@ -3,8 +3,8 @@
  * upgrade.
  */
 import { ApiPath } from '../../api/http-paths.js';
-import type { HttpRequest } from '../../core/io/http-routes.js';
-import { getParameterValues, type Route, sendText } from '../../core/io/route-helpers.js';
+import type { HttpRequest } from '../../core/http/io/http-routes.js';
+import { getParameterValues, type Route, sendText } from '../../core/http/io/route-helpers.js';
 
 export interface RouterLifecycleHandlers {
   /**

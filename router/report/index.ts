@@ -3,7 +3,7 @@
  * the text output of `weave status`, the Prometheus metrics and the health probes.
  */
 import type { RouterFeature } from '../../api/feature.js';
-import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
+import type { ResolvedEndpoint } from '../../health/find-endpoint.js';
 import { Reporter, type ReporterContext, type ReportSources } from './reporter.js';
 
 export interface StatusReportingFeature extends RouterFeature {

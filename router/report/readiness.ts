@@ -8,9 +8,9 @@ import {
   CONNECTION_ERRORS,
   type ConnectionError,
   toConnectionError,
-} from '../../api/connection-problems.js';
+} from '../../health/connection-problems.js';
+import { findNetworkRejectionReason } from '../../membership/index.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { findNetworkRejectionReason } from '../peers/membership-warnings.js';
 
 export interface HealthProbeResult {
   readonly ok: boolean;

@@ -6,9 +6,7 @@
  * Source: docs/reference/http-api.md 7 (connection states), 8.
  */
 
-import { explainUnmatchedRules } from '../../api/absent-hosts.js';
 import type { ReportSection } from '../../api/feature.js';
-import { assembleProblems, explainNotReady } from '../../api/problem-list.js';
 import type {
   ConnectionStatusReport,
   ExtendedStatusReport,
@@ -24,6 +22,8 @@ import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-nam
 import type { Problem } from '../../core/problem.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
+import { explainUnmatchedRules } from '../../health/absent-hosts.js';
+import { assembleProblems, explainNotReady } from '../../health/problem-list.js';
 import type { HolePunchFailure } from '../../mesh/pair/direct-links-through-nat.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
 import {

@@ -9,7 +9,6 @@ import type { RouterStatusReport } from '../../api/report.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { singleFlight } from '../../core/io/single-flight.js';
-import { mapInTimeSlices } from '../../core/io/time-slices.js';
 import type { NetworkPolicyFeature } from '../../policy/network-policy/index.js';
 import type { WorkloadsFeature } from '../../workloads/index.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
@@ -18,6 +17,7 @@ import type { PeerManagementFeature } from '../peers/index.js';
 import { RouterMetrics } from './metrics.js';
 import { HealthProbeHandler } from './readiness.js';
 import { buildReport } from './report.js';
+import { mapInTimeSlices } from './time-slices.js';
 
 const REVIEW_INTERVAL_MS = 30_000;
 

@@ -4,17 +4,16 @@
  * Source: docs/reference/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
 
-import {
-  findEndpoint,
-  NAME_LOOKUP_API_ENDPOINT,
-  type ResolvedEndpoint,
-} from '../../api/find-endpoint.js';
 import { ApiPath, fillPathPlaceholders } from '../../api/http-paths.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { RequestError } from '../../core/errors.js';
 import { splitReportJson } from '../../core/exact-json.js';
-import { type HttpRequest, type HttpResponse, sendResponse } from '../../core/io/http-routes.js';
+import {
+  type HttpRequest,
+  type HttpResponse,
+  sendResponse,
+} from '../../core/http/io/http-routes.js';
 import {
   createGetRoute,
   getParameterValues,
@@ -22,12 +21,17 @@ import {
   STATUS_LISTENER_ROUTE_OPTIONS,
   sendJsonText,
   sendText,
-} from '../../core/io/route-helpers.js';
-import { mapInTimeSlices } from '../../core/io/time-slices.js';
+} from '../../core/http/io/route-helpers.js';
+import {
+  findEndpoint,
+  NAME_LOOKUP_API_ENDPOINT,
+  type ResolvedEndpoint,
+} from '../../health/find-endpoint.js';
 import type { HealthProbeHandler, HealthProbeResult } from './readiness.js';
 import type { Reporter } from './reporter.js';
 import { renderStatus, statusViewRenderers } from './status-views.js';
 import { renderReportTemplate } from './template.js';
+import { mapInTimeSlices } from './time-slices.js';
 
 export interface ReportProvider
   extends Pick<Reporter, 'ready' | 'report' | 'metrics' | 'publicMetrics'> {

@@ -10,11 +10,9 @@
  * Source: docs/reference/http-api.md 7, docs/reference/cli.md 5 and 10.
  */
 
-import { HOST_AREA } from '../../api/host-health.js';
 import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../api/host-labels.js';
 import { buildMulticastStatusRows } from '../../api/multicast-rows.js';
 import { formatLocalTime } from '../../api/overview-format.js';
-import { labelProblem } from '../../api/problem-list.js';
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
@@ -26,6 +24,8 @@ import type {
   RouterStatusReport,
 } from '../../api/report.js';
 import { areaOf, formatProblem, type Problem } from '../../core/problem.js';
+import { HOST_AREA } from '../../health/host-health.js';
+import { labelProblem } from '../../health/problem-list.js';
 
 /**
  * Maps each argument of `weave status VIEW` to the function that renders that view as text. A

@@ -15,7 +15,7 @@ import { replaceFile } from '../../core/io/replace-file.js';
 import type { Logger } from '../../core/log.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { dashboardStateSchema } from '../../dashboard/state.js';
-import { lanGatewayStateSchema } from '../../host/lan-gateway/state.js';
+import { lanGatewayStateSchema } from '../../gateway/lan/state.js';
 import { hostStateSchema, sanitizeHostState } from '../../host/state.js';
 import { allowRulesStateSchema } from '../../policy/allow/state.js';
 import { storedIpamRangeSchema, validateStoredRange } from '../../workloads/state.js';

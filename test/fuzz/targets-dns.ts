@@ -16,7 +16,7 @@ import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-recor
 import { DnsNameRegistry } from '../../dns/names.js';
 import { isNameServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
 import { LocalDnsZone } from '../../dns/zone-answers.js';
-import { decodeRouteRecord } from '../../host/lan-gateway/route-record.js';
+import { decodeRouteRecord } from '../../gateway/lan/route-record.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 

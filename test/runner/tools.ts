@@ -60,7 +60,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   socat: small({ socat: 'socat' }),
   tcpdump: small({ tcpdump: 'tcpdump' }),
 
-  // For this tool, deploy/bootstrap.mjs installs a compiler and builds the AEGIS library from
+  // For this tool, scripts/bootstrap.mjs installs a compiler and builds the AEGIS library from
   // source.
   aegis: large({}),
   'apt-ftparchive': large({ 'apt-ftparchive': 'apt-utils' }),
@@ -68,7 +68,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   chromium: large({ chromium: 'chromium' }),
   'cni-plugins': large(CNI_PLUGINS),
   createrepo_c: large({ createrepo_c: 'createrepo-c' }),
-  // deploy/bootstrap.mjs adds the compiler itself, as it does for `npm run package`.
+  // scripts/bootstrap.mjs adds the compiler itself, as it does for `npm run package`.
   'cross-compiler': large(
     process.arch === 'x64'
       ? { 'aarch64-linux-gnu-strip': 'binutils-aarch64-linux-gnu' }
@@ -126,7 +126,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
 
 /**
  * Returns the programs and Debian packages of the named tools, filtered by `kind`.
- * @public `deploy/bootstrap.mjs` imports this from the build output.
+ * @public `scripts/bootstrap.mjs` imports this from the build output.
  */
 export function requiredPackages(names: readonly string[], kind: Tool['kind']): Tool['packages'] {
   const tools = names.flatMap((name) => TOOLS[name] ?? []).filter((tool) => tool.kind === kind);

@@ -6,11 +6,11 @@ import { type Ip, parseCidr } from '../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DnsNameTable } from '../../dns/name-table.js';
-import { ServiceDirectory } from '../../host/cluster-services/service-directory.js';
+import { ServiceDirectory } from '../../gateway/cluster-services/service-directory.js';
 import {
   encodeServiceRecords,
   type SavedServices,
-} from '../../host/cluster-services/service-record.js';
+} from '../../gateway/cluster-services/service-record.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import { parseRule } from '../../policy/allow/rule.js';
 import { RuleNames } from '../../policy/allow/rule-names.js';

@@ -15,8 +15,8 @@ import {
   type JoinTokenIssuer,
   runJoinInitiator,
   runJoinResponder,
-} from '../../api/join-exchange.js';
-import { formatJoinToken } from '../../api/join-token.js';
+} from '../../api/join/exchange.js';
+import { formatJoinToken } from '../../api/join/token.js';
 import { ByteWriter, concatBytes, encodeUtf8, fromHex, toHex } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
 import { computeHostId, HostKey, isSignedBy, SigningKey } from '../../core/crypto/host-key.js';

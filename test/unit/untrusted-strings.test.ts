@@ -7,7 +7,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { decodeNetworkSecrets } from '../../api/join-exchange.js';
+import { decodeNetworkSecrets } from '../../api/join/exchange.js';
 import { concatBytes, encodeUtf8 } from '../../core/bytes.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import { WeaveError } from '../../core/errors.js';
@@ -18,8 +18,8 @@ import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
 import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-records.js';
 import { parseWeaveCidrVariable } from '../../docker/proxy-rules.js';
-import { decodeServiceRecord } from '../../host/cluster-services/service-record.js';
-import { decodeRouteRecord } from '../../host/lan-gateway/route-record.js';
+import { decodeServiceRecord } from '../../gateway/cluster-services/service-record.js';
+import { decodeRouteRecord } from '../../gateway/lan/route-record.js';
 import {
   decodeIpamState,
   decodeIpamUnicast,
@@ -27,6 +27,7 @@ import {
   encodeIpamUnicast,
 } from '../../ipam/peers/codec.js';
 import { parseNetworkAnnotation } from '../../kubernetes/second-network/parse-annotation.js';
+import { formatPolicyText } from '../../membership/member-directory.js';
 import {
   decodePeerNameMessage,
   encodePeerNameMessage,
@@ -39,7 +40,6 @@ import { decodeTopology, encodeTopology } from '../../mesh/topology/topology-cod
 import { decodeMulticastSubscriptions } from '../../multicast/group-subscriptions.js';
 import { decodeRuleNameNotices } from '../../policy/allow/name-notices.js';
 import { decodeRuleFault } from '../../policy/allow/rule-faults.js';
-import { formatPolicyText } from '../../router/peers/member-directory.js';
 import { decodeRouterInfo } from '../../router/peers/router-info.js';
 import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
 import { dhcpRequest } from '../support/traffic/dhcp.js';
@@ -104,7 +104,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
   ],
   ruleFault: ['policy/allow/rule-faults.ts', (s) => decodeRuleFault(encodeUtf8(s('no-dns')))],
   routes: [
-    'host/lan-gateway/route-record.ts',
+    'gateway/lan/route-record.ts',
     (s) => {
       const saved = { network: LAN, rank: 1, site: 'home', sameLan: [MAC] };
       const offer = {
@@ -121,7 +121,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     },
   ],
   services: [
-    'host/cluster-services/service-record.ts',
+    'gateway/cluster-services/service-record.ts',
     (s) =>
       [
         { ranges: [LAN], domain: 'cluster.local', nameServers: [IP], isStale: false },
@@ -235,7 +235,7 @@ const DECODERS: readonly Decoder[] = [
       ),
   ],
   [
-    'api/join-exchange.ts',
+    'api/join/exchange.ts',
     (s) => {
       const grant = { psk: '00', caKey: '00', certificate: '00', password: null };
       return decodeNetworkSecrets(json(s, { grant, options: { [s('ipalloc-range')]: LAN } }));
@@ -259,12 +259,12 @@ const EXEMPT = {
   'the password is never printed': [
     'core/crypto/network-password.ts',
     'mesh/members/members.ts',
-    'router/peers/members-store.ts',
+    'membership/members-store.ts',
   ],
   'the text comes from root on this host': [
     'ipam/legacy/persisted-state.ts',
     'router/options/router-config.ts',
-    'router/process/dry-run.ts',
+    'router/upgrade/dry-run.ts',
     'router/state/legacy/bolt.ts',
   ],
 };

@@ -9,7 +9,7 @@ import { parseCniAttachmentId } from '../../api/cni.js';
 import { ApiPath } from '../../api/http-paths.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { errorText, RequestError } from '../../core/errors.js';
-import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
+import type { HttpRequest, HttpResponse } from '../../core/http/io/http-routes.js';
 import {
   createClientDisconnectSignal,
   createGetRoute,
@@ -17,7 +17,7 @@ import {
   type Route,
   sendJson,
   sendText,
-} from '../../core/io/route-helpers.js';
+} from '../../core/http/io/route-helpers.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
 import { ANONYMOUS_OWNER_ID } from '../../ipam/interfaces.js';

@@ -4,7 +4,7 @@
  */
 
 import type { Env } from '../../core/env.js';
-import { formatHostsLine } from '../../core/etc-hosts-of-host.js';
+import { formatHostsLine } from '../../core/etc-hosts/host-entries.js';
 import { cidrContains, formatCidr, networkOf, parseCidr, parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { HostNetwork } from '../../host/host-network.js';

@@ -11,7 +11,7 @@ import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { DnsServer } from '../../dns/io/dns-server.js';
 import { listHostInterfaceAddresses } from '../../dns/io/served-networks.js';
 import type { DnsNameRegistry } from '../../dns/names.js';
-import type { ClusterDns } from '../../host/cluster-services/service-directory.js';
+import type { ClusterDns } from '../../gateway/cluster-services/service-directory.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { createQueryDurationHistogram } from './metrics.js';

@@ -6,13 +6,13 @@ import { ApiPath } from '../../api/http-paths.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import { assertAssignableAddress } from '../../core/host-cidr.js';
-import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
+import type { HttpRequest, HttpResponse } from '../../core/http/io/http-routes.js';
 import {
   getParameterValues,
   parseBooleanParameter,
   type Route,
   sendText,
-} from '../../core/io/route-helpers.js';
+} from '../../core/http/io/route-helpers.js';
 import { getAddressBitLength, parseIp } from '../../core/ip.js';
 import {
   compareNameEntriesForDisplay,

@@ -6,7 +6,7 @@
 
 import { statSync } from 'node:fs';
 import { errorText } from '../../core/errors.js';
-import { HOSTS_FILE, replaceManagedHostsLines } from '../../core/etc-hosts-of-host.js';
+import { HOSTS_FILE, replaceManagedHostsLines } from '../../core/etc-hosts/host-entries.js';
 import type { HealthTracker } from '../../core/health.js';
 import { editFile } from '../../core/io/edit-file.js';
 import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.js';

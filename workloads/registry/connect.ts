@@ -286,7 +286,7 @@ export class WorkloadConnector {
     if (ipv6Mapping.withoutDerived(rest).length === 0) {
       await this.detach(port);
       if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, getMulticastFilterChainName(dev));
-      // Routing rules outlive the interface (see host/lan-gateway/workload-routes.ts).
+      // Routing rules outlive the interface (see gateway/lan/workload-routes.ts).
       ip.syncLanRoutes(netns, { routes: [], sources: [] });
       return;
     }

@@ -4,8 +4,8 @@
  */
 import type { EtcHostsSpec } from '../../api/workloads.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import { addHostsFileEntries } from '../../core/etc-hosts-of-container.js';
-import { findContainerHostsFile } from '../../core/io/edit-container-hosts.js';
+import { addHostsFileEntries } from '../../core/etc-hosts/container-entries.js';
+import { findContainerHostsFile } from '../../core/etc-hosts/io/edit-container-hosts.js';
 import { stripPrefixLength } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { sendContainerEngineRequest } from './engine-api.js';

@@ -7,8 +7,8 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../core/ip.js';
-import { ServiceProxy } from '../../../host/cluster-services/service-proxy.js';
-import type { ServicePort } from '../../../host/cluster-services/service-record.js';
+import { ServiceProxy } from '../../../gateway/cluster-services/service-proxy.js';
+import type { ServicePort } from '../../../gateway/cluster-services/service-record.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';

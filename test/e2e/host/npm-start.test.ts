@@ -13,7 +13,7 @@ const PRELUDE = `
   mknod -m 666 /dev/net/tun c 10 200
   echo '127.0.0.1 localhost' > /etc/hosts
   ip link set lo up
-  npm() { verb=$1; shift; $AS "$NODE" deploy/bootstrap.mjs $verb "$@"; }
+  npm() { verb=$1; shift; $AS "$NODE" scripts/bootstrap.mjs $verb "$@"; }
   traces() {
     find /etc /run /var/lib /var/log -mindepth 1 ! -path '/run/mount*' ! -path /etc/hosts
     grep weave /etc/hosts; nft list tables; ip -o link | grep -v ' lo:\\| eth[01]@'; true
@@ -126,7 +126,7 @@ e2e(
     const fetchPage =
       "fetch('http://127.0.0.1:6782/status').then((r) => r.text()).then(console.log)";
     const [demo, page, ended, traces] = await onNewHost(`mkfifo /run/output
-    ${unprivileged.join(' ')} "$NODE" deploy/bootstrap.mjs start --demo --keep > /run/output &
+    ${unprivileged.join(' ')} "$NODE" scripts/bootstrap.mjs start --demo --keep > /run/output &
     sed '/Ctrl+C/q' /run/output; rm /run/output; echo ==
     "$NODE" -e "${fetchPage}"; echo ==
     kill -TERM $!; wait $!; echo "exit $?"; echo ==

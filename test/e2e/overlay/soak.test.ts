@@ -1,5 +1,5 @@
 /**
- * Runs a short version of `npm run soak`. See bench/soak.ts.
+ * Runs a short version of `npm run soak`. See test/soak/run.ts.
  *
  * @tools iperf3
  */
@@ -11,7 +11,7 @@ import { requireNetns, requireTool, requireTun } from '../../support/requirement
 import { run } from '../../support/shell.js';
 import { searchSize } from '../../support/thoroughness.js';
 
-const SOAK = join(dirname(fileURLToPath(import.meta.url)), '../../../bench/soak.js');
+const SOAK = join(dirname(fileURLToPath(import.meta.url)), '../../soak/run.js');
 
 test('a short soak test under mixed load finds no leaks or inconsistent IPAM rings', async (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;

@@ -1,13 +1,13 @@
 /**
  * Fakes for peer and membership commands, for testing the routes in router/peers/ without a mesh.
  */
-import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join-token-request.js';
+import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join/token-request.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../../api/members.js';
 import type { PingReply, PingTarget } from '../../../api/ping.js';
 import { errorText } from '../../../core/errors.js';
 import { parseTargetAddress } from '../../../core/target-address.js';
 import type { PeerRemovalOptions } from '../../../ipam/interfaces.js';
-import type { PeerRemovalResult } from '../../../router/peers/remove-peer.js';
+import type { PeerRemovalResult } from '../../../membership/remove-peer.js';
 import type { PeerCommandHandlers } from '../../../router/peers/routes.js';
 import type { FakeIpam } from './ipam.js';
 

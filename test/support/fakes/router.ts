@@ -1,11 +1,11 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
 import { EXIT_ROUTE } from '../../../api/rules.js';
 import { createCniApiRoutes } from '../../../cni/routes.js';
-import type { Route } from '../../../core/io/route-helpers.js';
+import type { Route } from '../../../core/http/io/route-helpers.js';
 import { createDashboardRoutes, type DashboardHistorySource } from '../../../dashboard/routes.js';
+import { parseRoutedNetwork } from '../../../gateway/lan/parse-network.js';
+import { createLanGatewayApiRoutes } from '../../../gateway/lan/routes.js';
 import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
-import { parseRoutedNetwork } from '../../../host/lan-gateway/parse-network.js';
-import { createLanGatewayApiRoutes } from '../../../host/lan-gateway/routes.js';
 import { createAllowRuleRoutes } from '../../../policy/allow/routes.js';
 import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
 import { formatRuleFileLine, parseRuleFile } from '../../../policy/allow/rule-file.js';

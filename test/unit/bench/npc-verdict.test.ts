@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PolicyChurnResult } from '../../../bench/npc/churn.js';
-import { evaluatePolicyChurnResult } from '../../../bench/soak/npc-verdict.js';
+import { evaluatePolicyChurnResult } from '../../soak/npc-verdict.js';
 
 const HEALTHY: PolicyChurnResult = {
   changes: 1000,

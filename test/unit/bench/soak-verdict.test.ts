@@ -1,7 +1,7 @@
 /** Tests the evaluation of soak test samples. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { evaluateSoakSamples, fitLine, type SoakSample } from '../../../bench/soak/verdict.js';
+import { evaluateSoakSamples, fitLine, type SoakSample } from '../../soak/verdict.js';
 import { SeededNumbers } from '../../support/traffic/garbage.js';
 
 /** Returns 40 healthy samples that span one hour. `change` overrides fields to inject a failure. */

@@ -8,15 +8,15 @@ import { type AddressInfo, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { storeHostKey } from '../../../api/io/host-key-file.js';
-import { readPendingJoin } from '../../../api/io/pending-join.js';
 import {
   JoinExchange,
   type JoiningHost,
   JoinRejectionCode,
   runJoinResponder,
-} from '../../../api/join-exchange.js';
-import { formatJoinToken } from '../../../api/join-token.js';
+} from '../../../api/join/exchange.js';
+import { storeHostKey } from '../../../api/join/io/host-key-file.js';
+import { readPendingJoin } from '../../../api/join/io/pending-join.js';
+import { formatJoinToken } from '../../../api/join/token.js';
 import { askToJoin } from '../../../cli/io/join.js';
 import { computeHostId, HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';

@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { CONNECTION_ERRORS, type ConnectionError } from '../../../api/connection-problems.js';
 import type { RouterStatusReport } from '../../../api/report.js';
 import { runDoctorChecks } from '../../../cli/doctor/checks.js';
 import type { DoctorDataSources } from '../../../cli/doctor/sources.js';
 import { CliCommandError } from '../../../cli/exit.js';
 import { createFault, identifyProblem, type Problem } from '../../../core/problem.js';
+import { CONNECTION_ERRORS, type ConnectionError } from '../../../health/connection-problems.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { withProblems } from '../../support/problems.js';

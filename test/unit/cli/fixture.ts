@@ -6,7 +6,6 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import type { ConnectionError } from '../../../api/connection-problems.js';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
 import type {
   AcceptedJoin,
@@ -17,6 +16,7 @@ import type {
 } from '../../../cli/host-actions.js';
 import { runCli } from '../../../cli/run.js';
 import { silentLogger } from '../../../core/log.js';
+import type { ConnectionError } from '../../../health/connection-problems.js';
 import { ApiRejectionCounters } from '../../../router/http/counters.js';
 import { ApiServer } from '../../../router/http/server.js';
 import { FakeRouter } from '../../support/fakes/router.js';

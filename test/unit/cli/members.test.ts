@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { MembersChangeResult } from '../../../api/members.js';
 import { EXIT_CODES } from '../../../cli/exit.js';
-import { addRule, MemberRig, nameOf, peerOf, replicate } from '../router/peers/member-rig.js';
+import { addRule, MemberRig, nameOf, peerOf, replicate } from '../membership/member-rig.js';
 import { fixture } from './fixture.js';
 
 /** Creates a network in which host1 and host2 are admins, and host3 and host4 share a token. */

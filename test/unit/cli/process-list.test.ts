@@ -5,7 +5,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { type AddressInfo, createServer } from 'node:net';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { formatJoinToken } from '../../../api/join-token.js';
+import { formatJoinToken } from '../../../api/join/token.js';
 import { renderWeaveWrapperScript } from '../../../deploy/package/weave-command.js';
 import { systemRandom } from '../../../sys/random.js';
 import { requireRoot } from '../../support/requirements.js';

@@ -8,8 +8,8 @@ import type { PortSecurityReport, RouterStatusReport } from '../../../api/report
 import { stringifyReportJson } from '../../../core/exact-json.js';
 import { parseMac } from '../../../core/mac.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { buildDashboardOverview } from '../../../dashboard/build-overview.js';
 import type { MulticastStreamStats } from '../../../fastdp/status.js';
+import { buildDashboardOverview } from '../../../health/build-overview.js';
 import { registerMulticastMetrics } from '../../../multicast/metrics.js';
 import { buildMulticastReport } from '../../../multicast/report.js';
 import { buildReport } from '../../../router/report/report.js';

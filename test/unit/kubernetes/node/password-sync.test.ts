@@ -15,8 +15,8 @@ import {
   PasswordSecretSync,
   type PasswordSyncDeps,
 } from '../../../../kubernetes/node/password-sync.js';
+import { createNodeMembership } from '../../../../membership/node-membership.js';
 import type { NetworkMembership } from '../../../../mesh/members/members.js';
-import { createNodeMembership } from '../../../../router/peers/node-membership.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { membersOf } from '../../../support/members.js';
 import { problemLines } from '../../../support/problems.js';

@@ -1,7 +1,7 @@
 /** Tests how Kubernetes objects become the Service table for hosts outside the cluster. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeServiceRecords } from '../../../../host/cluster-services/service-record.js';
+import { encodeServiceRecords } from '../../../../gateway/cluster-services/service-record.js';
 import { ServiceCache } from '../../../../kubernetes/services/service-cache.js';
 
 const service = (name: string, address: string, spec: object = {}): object => ({

@@ -6,8 +6,8 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { HostNameGuard } from '../../../../dns/host-name-guard.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { parseDnsRecordData } from '../../../../dns/record-data.js';
+import { HostNaming } from '../../../../membership/host-naming.js';
 import { NetworkMembership } from '../../../../mesh/members/members.js';
-import { HostNaming } from '../../../../router/peers/host-naming.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { hostKeyOf, networkPassword } from '../../../support/members.js';
 

@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { StateFileName } from '../../../../api/host-resources.js';
-import { savePendingJoin } from '../../../../api/io/pending-join.js';
+import { savePendingJoin } from '../../../../api/join/io/pending-join.js';
 import { encodeUtf8 } from '../../../../core/bytes.js';
 import { systemClock } from '../../../../core/clock.js';
 import { HostKey } from '../../../../core/crypto/host-key.js';
@@ -16,8 +16,8 @@ import { silentLogger as log } from '../../../../core/log.js';
 import { peerNameFromNumber } from '../../../../core/peer-name.js';
 import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
 import { NodeFileManager } from '../../../../kubernetes/node/host-files.js';
-import { JoinService } from '../../../../router/peers/join-service.js';
-import { MembersStore } from '../../../../router/peers/members-store.js';
+import { JoinService } from '../../../../membership/join-service.js';
+import { MembersStore } from '../../../../membership/members-store.js';
 import {
   checkStateFiles,
   findDamagedStateFiles,

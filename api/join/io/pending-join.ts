@@ -1,0 +1,128 @@
+/**
+ * Stores the result of `weave join` until the router has applied it. A join can change the peer
+ * name, the host key and the membership state, which are in three different files. Writing the
+ * result to a single file first makes the join atomic: if the router stops halfway through, it
+ * applies the result again at its next start.
+ */
+import { rmSync } from 'node:fs';
+import * as z from 'zod';
+import { WeaveError } from '../../../core/errors.js';
+import { DurableFile } from '../../../core/io/durable-file.js';
+import { silentLogger } from '../../../core/log.js';
+import { StateFileName } from '../../host-resources.js';
+import { listStateFiles } from '../../io/stored-files.js';
+
+const hexBytes = (count: number) => z.string().regex(new RegExp(`^[0-9a-f]{${2 * count}}$`));
+
+export const joinGrantSchema = z.object({
+  psk: hexBytes(16),
+  caKey: hexBytes(32),
+  certificate: z.string().regex(/^([0-9a-f]{2})+$/),
+  password: z.string().min(1).nullable(),
+});
+
+/** A reusable worker token, and the `HOST:PORT` of the router that issued it. */
+export const reusableTokenSchema = z.object({ issuerAddress: z.string(), token: z.string() });
+export type ReusableToken = z.infer<typeof reusableTokenSchema>;
+
+const pendingJoinSchema = z.object({
+  /** The peer name under which this host was admitted, in MAC address format. */
+  name: z.string(),
+  /**
+   * Whether this host had to choose a new peer name in order to join. If so, the IP addresses that
+   * it allocated under the old name must be discarded.
+   */
+  isRenamed: z.boolean(),
+  /** The hex-encoded seed of the host key with which this host joined. */
+  hostKeySeed: hexBytes(32),
+  /** The certificate and the network's keys, or null if the network is not encrypted. */
+  grant: joinGrantSchema.nullable(),
+  /**
+   * The join token that this host used, or null if the token was single-use. A reusable token is
+   * saved so that a VM cloned from this host can use it to join under a new identity.
+   */
+  reusableToken: reusableTokenSchema.nullable(),
+});
+
+/** The result of a successful join. It contains secrets. */
+export type PendingJoin = z.infer<typeof pendingJoinSchema>;
+
+const openFile = <T>(path: string, content: z.ZodType<T>): DurableFile<T> =>
+  new DurableFile({ path, content }, { log: silentLogger });
+
+const pendingJoinFile = (dbPrefix: string): DurableFile<PendingJoin> =>
+  openFile(`${dbPrefix}${StateFileName.pendingJoin}`, pendingJoinSchema);
+
+const membershipSchema = z.object({
+  caKey: z.string(),
+  password: z.object({}).nullable(),
+  retiredCaKeys: z.array(z.string()),
+});
+
+const peekMembership = (dbPrefix: string): z.infer<typeof membershipSchema> | null =>
+  openFile(`${dbPrefix}${StateFileName.members}`, membershipSchema).peek();
+
+/**
+ * Returns the role that this host has after a join, or null if the network is not encrypted. A host
+ * that is already an admin of the network remains one even if it joins with a worker token, because
+ * it still has the current password.
+ */
+export function getRoleAfterJoin(
+  dbPrefix: string,
+  { grant }: PendingJoin,
+): 'admin' | 'worker' | null {
+  if (grant === null) return null;
+  const state = peekMembership(dbPrefix);
+  const hasPassword = state?.caKey === grant.caKey && state.password !== null;
+  return grant.password !== null || hasPassword ? 'admin' : 'worker';
+}
+
+/**
+ * Reads the saved result of a `weave join` that the router has not applied yet. Returns null if the
+ * file is missing or unreadable.
+ */
+export const readPendingJoin = (dbPrefix: string): PendingJoin | null =>
+  pendingJoinFile(dbPrefix).peek();
+
+/**
+ * Saves the result of a join, in a file that only root can read.
+ * @throws {WeaveError} With code `ca-key-retired` if the token's issuer still uses an old network
+ *   password, or with code `state-unwritable`. Nothing has changed in either case.
+ */
+export function savePendingJoin(dbPrefix: string, join: PendingJoin): void {
+  const state = peekMembership(dbPrefix);
+  if (join.grant !== null && state?.retiredCaKeys.includes(join.grant.caKey)) {
+    throw new WeaveError(
+      'ca-key-retired',
+      'the host that issued the token still uses an old network password; use a token from an admin that has the current password',
+    );
+  }
+  pendingJoinFile(dbPrefix).replaceSync(join);
+}
+
+export function removePendingJoin(dbPrefix: string): void {
+  rmSync(pendingJoinFile(dbPrefix).path, { force: true });
+}
+
+/** Returns the paths of the membership state files, including backups of corrupt files. */
+export const listMembershipFiles = (dbPrefix: string): string[] =>
+  listStateFiles(dbPrefix).filter((path) => path.includes(StateFileName.members, dbPrefix.length));
+
+/**
+ * Returns whether this host's state files show that it belongs to an encrypted network. The result
+ * is true even if the membership file is corrupt, so that file corruption cannot cause the router
+ * to start without encryption.
+ */
+export function hasStoredMembership(dbPrefix: string): boolean {
+  const pending = readPendingJoin(dbPrefix);
+  if (pending !== null) return pending.grant !== null;
+  const names = [StateFileName.members, StateFileName.pendingJoin];
+  try {
+    return listStateFiles(dbPrefix).some((path) =>
+      names.some((name) => path.includes(name, dbPrefix.length)),
+    );
+  } catch {
+    // Only root may list the state directory. Other users can't start a router anyway.
+    return true;
+  }
+}

@@ -1,0 +1,84 @@
+/**
+ * `POST /join-token` issues a token with which new hosts can join, and `POST /join` makes a running
+ * router redeem one. Weave Net 2 has no such routes.
+ */
+import { definePostEndpoint } from '../../core/http/json-endpoint.js';
+
+export const JOIN_TOKEN_ENDPOINT = definePostEndpoint<JoinTokenRequest, JoinTokenReply>(
+  '/join-token',
+);
+
+export interface JoinTokenRequest {
+  /** Lifetime of the token. */
+  readonly seconds: number;
+  /** Maximum number of hosts that may use the token, or null for no limit. */
+  readonly uses: number | null;
+  /** Whether the host receives the password and becomes an admin. `uses` must then be 1. */
+  readonly isAdmin?: boolean | undefined;
+  /** The peer name of the member that the host replaces. `uses` must then be 1. */
+  readonly replaces?: string | undefined;
+}
+
+export interface JoinTokenReply {
+  /** The secret token to pass to `weave join`. */
+  readonly token: string;
+  /** Expiry time in RFC 3339 format. */
+  readonly expires: string;
+  /** The port that the new host should connect to. */
+  readonly port: number;
+  /** The role that the new host gets, or null if the network is not encrypted and has no roles. */
+  readonly role: 'admin' | 'worker' | null;
+  /** Whether a user chose the current password, so that a worker may be able to guess it. */
+  readonly isPasswordGuessable: boolean;
+}
+
+/** The timeout allows for three attempts, because a host may need a new key and a new name. */
+export const JOIN_ENDPOINT = definePostEndpoint<JoinRequest, JoinReply>('/join', {
+  timeoutMs: 40_000,
+});
+
+export interface JoinRequest {
+  /** The `HOST[:PORT]` of the router that issued the token. */
+  readonly peer: string;
+  readonly token: string;
+}
+
+export interface JoinReply {
+  readonly isAdmin: boolean;
+  /**
+   * The new peer name that this host will use because another host already has its current name, or
+   * null if the name does not change.
+   */
+  readonly newName: string | null;
+}
+
+/** The output of `weaver --print-identity`, which `weave join` needs if the router is stopped. */
+export interface RouterIdentityOutput {
+  /** The peer name that the router would use, in MAC address format. */
+  readonly name: string;
+  /** Whether the peer name is set by the `name` option. */
+  readonly isNameConfigured: boolean;
+  /** The name that this host asks to have in its certificate. */
+  readonly nickname?: string | undefined;
+  /** The path prefix of the state files. */
+  readonly dbPrefix: string;
+}
+
+/** Maximum token lifetime: one year. */
+export const MAX_JOIN_TOKEN_TTL_SECONDS = 366 * 86_400;
+
+/**
+ * The router options that a joining host copies from the router that issued its token. Any other
+ * option that the router sends is not accepted.
+ */
+export const NETWORK_WIDE_OPTION_NAMES = [
+  'port',
+  'ipalloc-range',
+  'ipalloc-range6',
+  'ipalloc-default-subnet',
+  'dns-domain',
+  'min-protocol-version',
+] as const;
+export type NetworkWideOptions = Readonly<
+  Partial<Record<(typeof NETWORK_WIDE_OPTION_NAMES)[number], string>>
+>;

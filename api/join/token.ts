@@ -1,0 +1,51 @@
+/**
+ * Formats and parses join tokens. A token is `weave-` followed by 40 bytes in base64url:
+ * - 8 bytes: the token ID, by which the issuing router looks up the token.
+ * - 16 bytes: the secret, which is never sent over the network.
+ * - 16 bytes: the issuing router's host ID, which lets the new host authenticate that router.
+ *
+ * A token that replaces a member has 6 more bytes, which are that member's peer name.
+ */
+import { concatBytes } from '../../core/bytes.js';
+import { HOST_ID_BYTES } from '../../core/crypto/host-id-size.js';
+import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/peer-name.js';
+
+const PREFIX = 'weave-';
+export const TOKEN_ID_BYTES = 8;
+export const TOKEN_SECRET_BYTES = 16;
+const ISSUER_OFFSET = TOKEN_ID_BYTES + TOKEN_SECRET_BYTES;
+const REPLACES_OFFSET = ISSUER_OFFSET + HOST_ID_BYTES;
+/** Length of the 40 token bytes when encoded as base64url. */
+const TOKEN_BASE64_LENGTH = 54;
+const REPLACEMENT_BASE64_LENGTH = 62;
+
+export const INVALID_JOIN_TOKEN_MESSAGE = `invalid join token: expected 'weave-' and ${TOKEN_BASE64_LENGTH} characters (${REPLACEMENT_BASE64_LENGTH} with --replace), as printed by 'weave join-token'`;
+
+export interface JoinToken {
+  readonly id: Uint8Array;
+  readonly secret: Uint8Array;
+  /** The host ID of the issuing router. */
+  readonly issuer: Uint8Array;
+  /** The member that the new host replaces, and whose peer name it must use. */
+  readonly replaces?: PeerName | undefined;
+}
+
+export function formatJoinToken({ id, secret, issuer, replaces }: JoinToken): string {
+  const name = replaces === undefined ? new Uint8Array(0) : peerNameToBytes(replaces);
+  return PREFIX + Buffer.from(concatBytes(id, secret, issuer, name)).toString('base64url');
+}
+
+/** Parses a join token. Returns null if it is malformed. */
+export function parseJoinToken(text: string): JoinToken | null {
+  const encoded = text.slice(PREFIX.length);
+  if (!text.startsWith(PREFIX) || !/^[\w-]+$/.test(encoded)) return null;
+  const bytes = new Uint8Array(Buffer.from(encoded, 'base64url'));
+  const isReplacement = encoded.length === REPLACEMENT_BASE64_LENGTH;
+  if (encoded.length !== TOKEN_BASE64_LENGTH && !isReplacement) return null;
+  return {
+    id: bytes.slice(0, TOKEN_ID_BYTES),
+    secret: bytes.slice(TOKEN_ID_BYTES, ISSUER_OFFSET),
+    issuer: bytes.slice(ISSUER_OFFSET, REPLACES_OFFSET),
+    ...(isReplacement && { replaces: peerNameFromBytes(bytes.slice(REPLACES_OFFSET)) }),
+  };
+}

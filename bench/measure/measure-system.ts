@@ -1,0 +1,164 @@
+/**
+ * Benchmarks one overlay network once: creates the test hosts, starts the overlay and runs each
+ * test in turn. If a test fails, its result is recorded as null with a note, and the remaining
+ * tests still run.
+ */
+import { setTimeout as delay } from 'node:timers/promises';
+import { errorText } from '../../core/errors.js';
+import { type BenchOptions, selectTestDurations, type TestDurations } from '../options.js';
+import {
+  type BenchMetricKey,
+  type BenchMetricValues,
+  type BenchSample,
+  emptyMetricValues,
+} from '../sample.js';
+import { BenchNetwork } from '../setting.js';
+import type { RunningSystemUnderTest, SystemUnderTest } from '../system.js';
+import { measureLatency, waitReachable } from './latency.js';
+import { readMeanMemoryMb } from './processor.js';
+import { trackStealTime, waitForIdleCpu } from './quiet.js';
+import { measureTcp, startTcpServer } from './tcp.js';
+import {
+  computeLargeUdpPayloadBytes,
+  measureUdp,
+  QUIC_TRAFFIC_PROFILE,
+  SMALL_UDP_PAYLOAD_BYTES,
+} from './udp.js';
+
+const WARM_UP_SECONDS = 3;
+const PACED_SHARE = 0.8;
+/** The maximum time to wait for the CPUs to become idle before a measurement starts. */
+const QUIET_LIMIT_MS = 6_000;
+const QUICK_QUIET_LIMIT_MS = 2_000;
+
+export interface BenchmarkOverlayDeps {
+  readonly keepDirectory: string;
+  /** Called with the name of each step when the step begins. */
+  readonly progress: (step: string) => void;
+}
+
+/**
+ * Starts a system on two new hosts and runs all tests against it.
+ * @throws {Error} If the system fails to start. The message includes the tail of each log.
+ */
+export async function benchmarkOverlay(
+  system: SystemUnderTest,
+  round: number,
+  options: BenchOptions,
+  deps: BenchmarkOverlayDeps,
+): Promise<BenchSample> {
+  deps.progress('waiting for the machine to become idle');
+  const busyBefore = await waitForIdleCpu(options.quick ? QUICK_QUIET_LIMIT_MS : QUIET_LIMIT_MS);
+  const network = new BenchNetwork(options, deps.keepDirectory);
+  try {
+    deps.progress('start');
+    let running: RunningSystemUnderTest;
+    try {
+      running = await system.start(network);
+      await waitReachable(network.lab, running);
+    } catch (error) {
+      throw new Error(`${errorText(error)} — ${network.logTails()}`);
+    }
+    const notes = running.note === undefined ? [] : [running.note];
+    const values = emptyMetricValues();
+    const durations = selectTestDurations(options);
+    deps.progress('settling');
+    await delay(durations.settleMs);
+    const stolenShare = trackStealTime();
+    await runTests(network, running, durations, { values, notes }, deps.progress);
+    const otherShare = Math.max(busyBefore, stolenShare());
+    return { system: system.id, round, values, otherShare, notes };
+  } finally {
+    network.close();
+  }
+}
+
+interface Collected {
+  readonly values: BenchMetricValues;
+  readonly notes: string[];
+}
+
+async function runTests(
+  network: BenchNetwork,
+  running: RunningSystemUnderTest,
+  durations: TestDurations,
+  { values, notes }: Collected,
+  progress: (step: string) => void,
+): Promise<void> {
+  const { lab } = network;
+  const step = async (
+    name: string,
+    take: () => Promise<Partial<BenchMetricValues>>,
+  ): Promise<void> => {
+    progress(name);
+    try {
+      Object.assign(values, await take());
+    } catch (error) {
+      notes.push(`${name} failed: ${errorText(error)}`);
+    }
+  };
+  values.residentIdleMb = readMeanMemoryMb(running.pids, 'residentMb');
+  values.privateIdleMb = readMeanMemoryMb(running.pids, 'privateMb');
+  await startTcpServer(lab, running);
+  // Warm up first, so that JIT compilation and TCP slow start don't affect the results.
+  await step('warm-up', async () => {
+    await measureTcp(lab, running, 1, WARM_UP_SECONDS);
+    return {};
+  });
+  await step('TCP', async () => {
+    // Discard one reading of the event loop delay. Each reading resets the statistic, so the next
+    // reading covers only the TCP test.
+    await running.loopDelayP99Ms?.();
+    const tcp = await measureTcp(lab, running, 1, durations.tcpSeconds);
+    return {
+      tcp1Mbps: tcp.megabits,
+      cpuPerGb: tcp.machineSecondsPerGb,
+      overlayCpuPerGb: tcp.overlaySecondsPerGb,
+      loopDelayP99Ms: (await running.loopDelayP99Ms?.()) ?? null,
+    };
+  });
+  await step('TCP x4', async () => {
+    const { megabits } = await measureTcp(lab, running, 4, durations.manyStreamsSeconds);
+    return { tcp4Mbps: megabits };
+  });
+  await step('latency', async () => {
+    const { floodMeanMs, p50Ms, p99Ms } = await measureLatency(lab, running, durations.pings);
+    return { floodMeanMs, pingP50Ms: p50Ms, pingP99Ms: p99Ms };
+  });
+  const udpPair = async (
+    payloadBytes: number,
+    fps: BenchMetricKey,
+    loss: BenchMetricKey,
+  ): Promise<void> => {
+    const datagrams = { payloadBytes, group: 1 };
+    await step(`UDP ${payloadBytes}`, async () => {
+      const flood = await measureUdp(lab, running, datagrams, durations.floodSeconds, 0);
+      return { [fps]: flood.framesPerSecond };
+    });
+    const rate = values[fps];
+    if (rate === null) return;
+    await step(`UDP ${payloadBytes} paced`, async () => {
+      const pace = rate * PACED_SHARE;
+      const paced = await measureUdp(lab, running, datagrams, durations.pacedSeconds, pace);
+      return { [loss]: paced.lossPercent };
+    });
+  };
+  await udpPair(SMALL_UDP_PAYLOAD_BYTES, 'smallFps', 'smallLossPercent');
+  await udpPair(computeLargeUdpPayloadBytes(network.workloadMtu), 'largeFps', 'largeLossPercent');
+  await step('batched UDP', async () => {
+    const flood = await measureUdp(lab, running, QUIC_TRAFFIC_PROFILE, durations.floodSeconds, 0);
+    // Measure the CPU cost at 80% of the maximum rate, where few or no datagrams are lost. A real
+    // protocol with congestion control would send at a similar rate.
+    const pace = flood.framesPerSecond * PACED_SHARE;
+    const paced = await measureUdp(
+      lab,
+      running,
+      QUIC_TRAFFIC_PROFILE,
+      2 * durations.pacedSeconds,
+      pace,
+    );
+    return { quicMbps: flood.megabits, quicCpuPerGb: paced.machineSecondsPerGb };
+  });
+  values.residentLoadedMb = readMeanMemoryMb(running.pids, 'residentMb');
+  values.privateLoadedMb = readMeanMemoryMb(running.pids, 'privateMb');
+}

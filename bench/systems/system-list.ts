@@ -1,0 +1,47 @@
+/** Lists all benchmarked systems in table order, and selects the systems for a run. */
+import { findProgram } from '../../core/io/find-program.js';
+import type { BenchOptions } from '../options.js';
+import type { SystemUnderTest } from '../system.js';
+import { bareVeth } from './bare.js';
+import { nebula } from './nebula.js';
+import { openvpn } from './openvpn.js';
+import { weaveBenchmarkVariants } from './ours.js';
+import { tinc } from './tinc.js';
+import { vpncloud } from './vpncloud.js';
+import { vxlan } from './vxlan.js';
+import { wireguardGo } from './wireguard-go.js';
+
+export const SYSTEMS_UNDER_TEST: readonly SystemUnderTest[] = [
+  ...[bareVeth, vxlan],
+  ...[tinc, openvpn, vpncloud, nebula, wireguardGo],
+  ...weaveBenchmarkVariants,
+];
+
+/** The systems that are measured on impaired links, unless `impaired --only` selects others. */
+export const IMPAIRED_SYSTEM_IDS: readonly string[] = [bareVeth.id, wireguardGo.id, 'ours-aes'];
+
+/**
+ * Returns the systems that the options select. The list is empty for `--micro` or if `--only`
+ * matches nothing.
+ */
+export function selectSystemsUnderTest(options: BenchOptions): SystemUnderTest[] {
+  const { engines, microOnly, impairedOnly } = options;
+  const only = impairedOnly && options.only.length === 0 ? IMPAIRED_SYSTEM_IDS : options.only;
+  if (microOnly) return [];
+  return SYSTEMS_UNDER_TEST.filter((system) => {
+    if (only.includes(system.id)) return true;
+    if (system.optional === true && !engines) return false;
+    return only.length === 0 || only.includes(system.group);
+  });
+}
+
+/** Returns a message that lists the system's missing binaries, or null if all are installed. */
+export function describeMissingPrograms(system: SystemUnderTest): string | null {
+  const searchPath = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin`;
+  const missing = Object.entries(system.needs).filter(
+    ([program]) => findProgram(program, searchPath) === null,
+  );
+  if (missing.length === 0) return null;
+  const list = missing.map(([program, name]) => `${program} (Debian package ${name})`);
+  return `required programs are not installed: ${list.join(', ')}`;
+}

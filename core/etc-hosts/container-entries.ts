@@ -1,0 +1,112 @@
+/**
+ * Edits a container's /etc/hosts for `weave attach --rewrite-hosts` and `--add-host`. Added lines
+ * go between two marker comments. The container engine has already written entries for the
+ * container's own name, which would conflict with the added entries. The engine's entries are
+ * therefore commented out, and are restored when the container's last overlay address is detached.
+ * Source: docs/reference/cli.md 4 "attach options", docs/reference/docker.md 3; hosts(5).
+ */
+import { WeaveError } from '../errors.js';
+
+const BEGIN = '# written by weave attach: begin';
+const END = '# written by weave attach: end';
+const DISABLED_PREFIX = '# instead of: ';
+
+/** A handle to a container's /etc/hosts file. */
+export interface ContainerHostsFile {
+  /** The container's own host names, longest first. */
+  readonly names: readonly string[];
+  /**
+   * Replaces the file's content with the result of `edit`.
+   * @throws {HostsFileError} If the file cannot be updated.
+   */
+  change(edit: (text: string) => string): void;
+}
+
+/** Thrown when a container's /etc/hosts cannot be updated. */
+export class HostsFileError extends WeaveError {
+  constructor(message: string) {
+    super('hosts-file', message);
+  }
+}
+
+export interface HostsFileChange {
+  /** The container's own host names, longest first. */
+  readonly names: readonly string[];
+  /** The addresses to which `names` should resolve. */
+  readonly addresses: readonly string[];
+  /** Additional lines for other host names. */
+  readonly others: readonly string[];
+}
+
+/**
+ * Returns the file content with the given entries added. Entries from earlier calls are preserved.
+ */
+export function addHostsFileEntries(
+  text: string,
+  { names, addresses, others }: HostsFileChange,
+): string {
+  const { foreign, own, disabled } = split(text);
+  const conflicts = (line: string): boolean => addresses.length > 0 && definesName(line, names);
+  const added = [...addresses.map((address) => `${address}\t${names.join(' ')}`), ...others];
+  return join({
+    foreign: foreign.filter((line) => !conflicts(line)),
+    own: [...new Set([...own, ...added])],
+    disabled: [...disabled, ...foreign.filter(conflicts)],
+  });
+}
+
+/** Returns the file content with the entries for the given addresses removed. */
+export function removeHostsFileEntries(
+  text: string,
+  { names, addresses }: Pick<HostsFileChange, 'names' | 'addresses'>,
+): string {
+  const { foreign, own, disabled } = split(text);
+  const remaining = own.filter((line) => !addresses.includes(line.split('\t')[0] ?? ''));
+  const isNamed = remaining.some((line) => definesName(line, names));
+  return join({
+    foreign: isNamed ? foreign : [...foreign, ...disabled],
+    own: remaining,
+    disabled: isNamed ? disabled : [],
+  });
+}
+
+interface HostsSections {
+  readonly foreign: readonly string[];
+  readonly own: readonly string[];
+  /** The entries that the container engine wrote and that Weave Net has commented out. */
+  readonly disabled: readonly string[];
+}
+
+function split(text: string): HostsSections {
+  const lines = text.split('\n');
+  if (lines.at(-1) === '') lines.pop();
+  const begin = lines.indexOf(BEGIN);
+  const end = lines.indexOf(END);
+  if (begin < 0 || end < begin) return { foreign: lines, own: [], disabled: [] };
+  const managedLines = lines.slice(begin + 1, end);
+  return {
+    foreign: [...lines.slice(0, begin), ...lines.slice(end + 1)],
+    own: managedLines.filter((line) => !line.startsWith(DISABLED_PREFIX)),
+    disabled: managedLines.flatMap((line) =>
+      line.startsWith(DISABLED_PREFIX) ? line.slice(DISABLED_PREFIX.length) : [],
+    ),
+  };
+}
+
+function join({ foreign, own, disabled }: HostsSections): string {
+  const commentedOut = disabled.map((line) => `${DISABLED_PREFIX}${line}`);
+  const managedLines =
+    own.length + commentedOut.length === 0 ? [] : [BEGIN, ...own, ...commentedOut, END];
+  return `${[...foreign, ...managedLines].join('\n')}\n`;
+}
+
+/**
+ * Returns whether a hosts file line maps one of the given names to an address. Returns false for
+ * loopback addresses, so that those lines are never commented out. Programs in the container may
+ * rely on them.
+ */
+function definesName(line: string, names: readonly string[]): boolean {
+  const [address = '', ...words] = line.replace(/#.*/, '').trim().split(/\s+/);
+  if (address.startsWith('127.') || address === '::1') return false;
+  return words.some((word) => names.includes(word));
+}

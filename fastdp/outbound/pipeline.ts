@@ -1,0 +1,120 @@
+/**
+ * Runs the outbound pipeline for each captured frame: capture → forward → fragment → seal →
+ * transmit. Relayed frames enter at the forwarding stage.
+ * Source: docs/reference/wire-protocol.md 12.1.
+ */
+import type { PeerName } from '../../core/peer-name.js';
+import type { DataPlaneCounters } from '../counters.js';
+import { DropReason } from '../drop-reason.js';
+import type { ForwardingLoopDetector } from '../inbound/loop-guard.js';
+import type { MacLookup } from '../mac-table.js';
+import { Frame, parseFrame } from '../packet/frame.js';
+import type { GsoFrame } from '../packet/gso-frame.js';
+import { parseCapturedFrame } from './capture.js';
+import { OutboundFlowCache } from './captured-flow-run.js';
+import type { FrameForwarder } from './forward.js';
+import { GsoSegmentRateLimiter } from './segment-limit.js';
+import { SendTarget } from './send-target.js';
+
+export interface OutboundPipelineDeps {
+  readonly macs: MacLookup;
+  readonly forwarding: FrameForwarder;
+  readonly counters: DataPlaneCounters;
+  /**
+   * Remembers the flooded frames that recently arrived from other hosts. It is used to recognise
+   * such a frame if the local bridge sends it back.
+   */
+  readonly loops: ForwardingLoopDetector;
+}
+
+export class OutboundPipeline {
+  readonly #localPeer: PeerName;
+  readonly #macs: MacLookup;
+  readonly #forwarding: FrameForwarder;
+  readonly #counters: DataPlaneCounters;
+  readonly #loops: ForwardingLoopDetector;
+  readonly #frame = new Frame();
+  readonly #flowCache = new OutboundFlowCache();
+  readonly #segments = new GsoSegmentRateLimiter();
+  /** Destination of the cached flow. */
+  readonly #target = new SendTarget();
+
+  constructor(options: { readonly localPeer: PeerName }, deps: OutboundPipelineDeps) {
+    this.#localPeer = options.localPeer;
+    this.#target.source = options.localPeer;
+    this.#macs = deps.macs;
+    this.#forwarding = deps.forwarding;
+    this.#counters = deps.counters;
+    this.#loops = deps.loops;
+  }
+
+  /** Invalidates the flow cache. Call this before peers or addresses change. */
+  endRun(): void {
+    this.#flowCache.end();
+  }
+
+  /** Forwards a captured frame. Returns `none` on success, or the drop reason. */
+  handleFrame(buffer: Uint8Array, offset: number, frameBytes: number, nowMs: number): DropReason {
+    const frame = this.#frame;
+    const target = this.#target;
+    this.#counters.framesCaptured += 1;
+    if (this.#flowCache.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
+      parseFrame(frame, buffer, offset, frameBytes);
+      frame.mayBePartial = true;
+      return this.#forwarding.sendTo(target, frame);
+    }
+    this.#flowCache.end();
+    let reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
+    if (reason === DropReason.macReflected && this.#hasMoved(frame, nowMs)) {
+      this.#macs.moveHere?.(frame.sourceMac, nowMs);
+      reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
+    }
+    if (reason !== DropReason.none) return this.#counters.drop(reason);
+    const result = this.#forwarding.forward(target, frame, nowMs);
+    if (target.link !== null) this.#flowCache.begin(buffer, offset, nowMs, this.#macs.changes);
+    return result;
+  }
+
+  /**
+   * Checks a captured frame whose source MAC address is listed as remote. Returns true if the
+   * address has moved to this host. Returns false if the frame may have come from another host and
+   * been reflected by the local bridge.
+   *
+   * Moves must be detected immediately for VRRP to work. VRRP routers briefly share a MAC address,
+   * and they need each other's frames to elect a master.
+   */
+  #hasMoved(frame: Frame, nowMs: number): boolean {
+    const isForOthers = this.#macs.lookup(frame.destinationMac) !== this.#localPeer;
+    return isForOthers && !this.#loops.wasRecentlyReceived(frame, nowMs);
+  }
+
+  /**
+   * Forwards a GSO frame with a single route lookup for all of its segments. Returns the number of
+   * frames that the caller should count towards its read limit. Returns 0 if the caller must
+   * segment the frame and forward each segment itself.
+   */
+  handleGsoFrame(gsoFrame: GsoFrame, nowMs: number): number {
+    const limit = this.#segments.check(gsoFrame, nowMs);
+    if (limit !== DropReason.none) {
+      this.#counters.drop(limit);
+      return 1;
+    }
+    const frame = this.#frame;
+    const { buffer, offset, headerBytes, segmentBytes, payloadBytes } = gsoFrame;
+    const frameBytes = headerBytes + Math.min(segmentBytes, payloadBytes);
+    const target = this.#target;
+    if (this.#flowCache.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
+      parseFrame(frame, buffer, offset, frameBytes);
+      frame.mayBePartial = true;
+    } else {
+      this.#flowCache.end();
+      const reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
+      if (reason !== DropReason.none) return 0;
+      if (!this.#forwarding.findLink(target, frame.destinationMac, nowMs)) return 0;
+      this.#flowCache.begin(buffer, offset, nowMs, this.#macs.changes);
+    }
+    if (!this.#forwarding.sendLargeTo(target, frame, gsoFrame)) return 0;
+    this.#counters.framesCaptured += gsoFrame.count;
+    return gsoFrame.count;
+  }
+}

@@ -1,0 +1,374 @@
+/** Explains why a connection to another host does not work, and suggests a fix. */
+
+import type {
+  ConnectionStatusReport,
+  ExtendedStatusReport,
+  MembershipReport,
+} from '../api/report.js';
+import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
+import { DEFAULT_MESH_PORT } from '../core/ports.js';
+import { createFault, type Problem } from '../core/problem.js';
+import { parseTargetHost } from '../core/target-address.js';
+
+/**
+ * Whether this host is currently part of a network. `new` means that it has never joined a network.
+ * `cut off` means that it has joined one but can no longer reach the other hosts. The advice for
+ * some faults depends on this state, because a host loses its IP addresses if it joins a different
+ * network.
+ */
+export type MembershipState = 'new' | 'cut off' | 'connected';
+
+interface FixParameters {
+  /** The remote host's address or hostname. */
+  readonly host: string;
+  readonly port: number;
+  readonly membership: MembershipState;
+}
+
+interface Explanation {
+  /** The code of the problem, if it is not the key in the table. */
+  readonly code?: string;
+  readonly message: string;
+  /** The quoted commands must work when pasted. test/support/remedies.ts checks each one. */
+  readonly fix: (parameters: FixParameters) => string;
+}
+
+/**
+ * Builds the advice for making a remote host rejoin the network. The advice starts with "if",
+ * because an administrator may have removed that host on purpose.
+ */
+const rejoinRemoteHost = ({ host }: Pick<FixParameters, 'host'>): string =>
+  `if ${host} belongs to this network, run 'weave join-token' on an admin; then run 'weave stop' and the printed command on ${host}`;
+
+/**
+ * Builds the advice for two hosts that have different network passwords, for example because one of
+ * them was reinstalled.
+ */
+const mergeNetworks = ({ host, membership }: Omit<FixParameters, 'port'>): string =>
+  ({
+    new:
+      `run 'weave join-token' on ${host}; then run 'weave stop' and the printed command on this host. ` +
+      `If ${host} runs Weave Net 2, run 'weave stop' and 'weave launch --password=PASSWORD ${host}' here instead`,
+    'cut off': `run 'weave join-token' on the host whose network you want to keep (this host or ${host}); then run 'weave stop' and the printed command on the other host`,
+    connected: `${rejoinRemoteHost({ host })}. If ${host} runs Weave Net 2, relaunch it with this network's password instead`,
+  })[membership];
+
+const rejoinWith = (command: string): string =>
+  `run '${command}' on an admin; then run 'weave stop' and the printed command on this host`;
+
+const rejoinThisHost = (): string => rejoinWith('weave join-token');
+
+/** The peer name and role under which this host may be a member with a key that it has lost. */
+type FormerMember = Pick<MembershipReport['Hosts'][number], 'Peer' | 'Role'>;
+
+/**
+ * Builds the advice for a host that has lost the key under which it is a member. Without
+ * `--replace`, it would join as another host, and lose its name, addresses and approvals. That
+ * option does not suit a removed host, because only a current member can be replaced.
+ */
+const replaceMember = ({ Peer, Role }: FormerMember): string =>
+  `${rejoinWith(`weave join-token${Role === 'admin' ? ' --admin' : ''} --replace ${Peer}`)}. If this host has never been that member, omit the options`;
+
+/** Only the remote host knows whether it has lost its key, and therefore needs `--replace`. */
+const diagnoseRemoteHost = ({ host }: FixParameters): string =>
+  `if ${host} belongs to this network, run 'weave doctor' there, which shows how to rejoin`;
+
+/** Formats a quoted `weave forget` command, with the target written as `weave status` shows it. */
+const forget = (host: string, port: number): string =>
+  `'weave forget ${port === DEFAULT_MESH_PORT ? host : formatEndpoint({ ip: host as Ip, port })}'`;
+
+const checkRoute = ({ host }: FixParameters): string =>
+  `check the route with 'ip route get ${host}'`;
+
+export const adviseMergingSides = (hosts: string): string =>
+  `if you trust ${hosts}, merge the two sides: run 'weave join-token --admin' on an admin of this side, and the printed command on an admin of the other side`;
+
+/** The explanations, keyed by the connection's error code. */
+export const CONNECTION_ERRORS = {
+  'tcp-econnrefused': {
+    code: 'router-stopped',
+    message: 'no router is running on that host',
+    // The advice covers two cases that look the same from here: the remote router is stopped, or
+    // the remote host was reset or reinstalled.
+    fix: () =>
+      "run 'weave launch' on that host; if it was reset or reinstalled, run 'weave join-token' here and the printed command there",
+  },
+  'tcp-etimedout': {
+    code: 'host-unreachable',
+    message: 'connection timed out',
+    fix: ({ port }) =>
+      `if the host is up, open its firewall: 'ufw allow ${port}/tcp' and 'ufw allow ${port}/udp'`,
+  },
+  'tcp-ehostunreach': {
+    code: 'host-unreachable',
+    message: 'no route to host',
+    fix: checkRoute,
+  },
+  unresolvable: {
+    code: 'host-not-found',
+    message: 'the hostname does not resolve',
+    fix: ({ host }) =>
+      `if the hostname is wrong, run 'weave forget ${host}', then run 'weave connect' with the correct hostname`,
+  },
+  'lookup-failed': {
+    message: 'the hostname does not resolve, because the lookup failed; the host may still exist',
+    fix: ({ host }) =>
+      `check the name servers in /etc/resolv.conf; if the hostname is wrong, run 'weave forget ${host}'`,
+  },
+  'not-weave': {
+    message:
+      'the remote host closed the connection; it is not a Weave router or has a different password',
+    fix: () => "run 'weave status' on that host",
+  },
+  'other-program': {
+    message: 'another program is using the Weave port on that host',
+    fix: ({ port }) =>
+      `on that host, find the process with 'ss -lntp sport = :${port}' and stop it`,
+  },
+  'data-path-lost': {
+    code: 'host-unreachable',
+    message: 'traffic has stopped flowing over this connection',
+    fix: ({ host }) =>
+      `check the route with 'ip route get ${host}', and run 'weave doctor' on that host to check its firewall`,
+  },
+  'no-datagrams': {
+    message: 'no UDP datagrams get through',
+    fix: ({ port }) => `open UDP port ${port} on both hosts: 'ufw allow ${port}/udp'`,
+  },
+  'addresses-first': {
+    message: 'traffic is held until the address conflict check completes',
+    fix: () => "if this takes a long time, run 'weave ipam check' to see what is pending",
+  },
+  'wrong-password': { message: 'the peer has a different password', fix: mergeNetworks },
+  'password-only-remote': {
+    message: 'the peer has a password, but this host has none',
+    fix: mergeNetworks,
+  },
+  'password-only-local': {
+    message: 'the peer has no password, but this host has one',
+    fix: rejoinRemoteHost,
+  },
+  // Any host that has the pre-shared key can cause the following refusals, even a removed host.
+  // Their texts therefore attribute the claim to the peer, and their advice is conditional.
+  removed: {
+    message: 'a peer says that this host was removed from the network',
+    fix: rejoinThisHost,
+  },
+  'new-password': {
+    message: 'a peer says that the network password has changed and this host is not a member',
+    fix: rejoinThisHost,
+  },
+  'no-certificate': {
+    message: 'a peer says that this host has no certificate for the network',
+    fix: rejoinThisHost,
+  },
+  'name-held': {
+    message: "a peer says that this host's peer name is registered to a different host key",
+    fix: rejoinThisHost,
+  },
+  'missed-password': {
+    message: 'the peer uses an old network password and is not a member',
+    fix: ({ host }) => mergeNetworks({ host, membership: 'connected' }),
+  },
+  'peer-uncertified': {
+    message: 'the peer has no certificate for this network',
+    fix: diagnoseRemoteHost,
+  },
+  'peer-name-held': {
+    message: "the peer's name is registered to a different host key",
+    fix: diagnoseRemoteHost,
+  },
+  'other-ca': {
+    message: 'the peer uses a different network password',
+    fix: ({ host }) => adviseMergingSides(host),
+  },
+  'legacy-needs-admin': {
+    message: 'the peer runs Weave Net 2, so only admin hosts can connect to it directly',
+    fix: ({ host }) => `run 'weave connect ${host}' on an admin, and keep that admin running`,
+  },
+  'legacy-over-ipv6': {
+    message: 'the peer runs Weave Net 2, which requires an IPv4 underlay',
+    fix: ({ host, port }) => `run ${forget(host, port)}, then 'weave connect IPV4_ADDRESS'`,
+  },
+  'name-collision': {
+    message:
+      'the peer runs Weave Net 2 and has the same peer name as another host, probably because of a cloned disk',
+    fix: () =>
+      "on that host, run 'weave reset' and 'weave launch --name NAME', where NAME is a unique peer name such as 82:00:00:00:00:01",
+  },
+  'no-common-cipher': {
+    message: 'the two hosts have no cipher in common',
+    fix: () => 'launch both hosts with the same --cipher, or omit the option',
+  },
+  'version-mismatch': {
+    message: 'the two hosts have no protocol version in common',
+    fix: () =>
+      'launch both hosts with the same --min-protocol-version; to accept Weave Net 2 peers, set it to 2',
+  },
+  'connected-to-self': {
+    message: 'the peer address is a local address of this host',
+    fix: checkRoute,
+  },
+} as const satisfies Readonly<Record<string, Explanation>>;
+
+export type ConnectionError = keyof typeof CONNECTION_ERRORS;
+
+/** Maps equivalent error codes to one key of the table. */
+const CODE_ALIASES: readonly (readonly [RegExp, ConnectionError])[] = [
+  [/-timeout$|^socket-unacknowledged$/, 'tcp-etimedout'],
+  [/^tcp-(enetunreach|ehostdown|enetdown)$/, 'tcp-ehostunreach'],
+  [/^(EAI_\w+|target-lookup-failed)$/, 'lookup-failed'],
+  [/^ENOTFOUND$|resol/, 'unresolvable'],
+  [/^closed-during-handshake$/, 'not-weave'],
+];
+
+export function toConnectionError(error: string | null | undefined): ConnectionError | null {
+  const known = CODE_ALIASES.find(([codes]) => codes.test(error ?? ''))?.[1] ?? error ?? '';
+  return Object.hasOwn(CONNECTION_ERRORS, known) ? (known as ConnectionError) : null;
+}
+
+export function explainConnectionError(
+  error: ConnectionError,
+  subject: string,
+  parameters: FixParameters,
+): Problem {
+  const { code = error, message, fix }: Explanation = CONNECTION_ERRORS[error];
+  return createFault(code, subject, message, fix(parameters));
+}
+
+/**
+ * Connection error codes that show that the whole network rejects this host, not just one peer. If
+ * one of these errors occurs, any other connection failures are assumed to have the same cause.
+ */
+const NETWORK_REJECTION_CODES: readonly string[] = [
+  'removed',
+  'new-password',
+  'no-certificate',
+  'name-held',
+] satisfies ConnectionError[];
+
+/** The reasons why this host is not a member, according to its own signed records. */
+const LOCAL_MEMBER_FAULTS = {
+  removed: 'this host was removed from the network',
+  replaced: "this host's key was revoked because another host took over its peer name",
+  uncertified: 'this host has no certificate for the network',
+  unsupported: "this host's certificate has a restriction that this version cannot enforce",
+  shadowed: "this host's peer name is registered to a different host key",
+} as const;
+
+/** Creates the problem that stands for all failed connections of a host that is not a member. */
+const notAMember = (message: string, fix = rejoinThisHost()): Problem =>
+  createFault('not-a-member', 'hosts', message, fix);
+
+/** Returns why this host is not a member, or null if it is a member. */
+export function explainLocalMemberStatus(
+  status: MembershipReport['Status'],
+  former?: FormerMember,
+): Problem | null {
+  if (status === 'member') return null;
+  const message = LOCAL_MEMBER_FAULTS[status];
+  if (status === 'unsupported') return notAMember(message, 'upgrade Weave Net on this host');
+  const isRevoked = status === 'removed' || status === 'replaced';
+  return notAMember(message, former && !isRevoked ? replaceMember(former) : undefined);
+}
+
+/**
+ * Checks whether the network rejects this host, for example because the host was removed. If so,
+ * returns the reason and a suggested fix. Returns null if any connection is established, or if no
+ * connection failed for such a reason.
+ */
+export function explainNetworkRejection(
+  connections: readonly { readonly state: string; readonly code: string | null }[],
+  former?: FormerMember,
+): Problem | null {
+  if (connections.some(({ state }) => state === 'established')) return null;
+  const code = connections.find((connection) =>
+    NETWORK_REJECTION_CODES.includes(connection.code ?? ''),
+  )?.code as ConnectionError;
+  if (code === undefined) return null;
+  const fix = former && code === 'name-held' ? replaceMember(former) : undefined;
+  return notAMember(CONNECTION_ERRORS[code].message, fix);
+}
+
+/**
+ * Error codes that explain why a connection is still pending. If a pending connection has none of
+ * these codes, its UDP port is assumed to be blocked.
+ */
+const PENDING_REASON_CODES: ReadonlySet<string | null> = new Set<ConnectionError>([
+  'addresses-first',
+  'data-path-lost',
+]);
+
+/**
+ * Describes why a connection is not working, and suggests a fix.
+ * @param extra The connection's entry in `WeaveNet.Connections`. Undefined if the report comes from
+ *   a Weave Net 2 router.
+ */
+export function explainConnectionFault(
+  connection: ConnectionStatusReport,
+  extra: ExtendedStatusReport['Connections'][number] | undefined,
+  subject: string,
+  membership: MembershipState,
+  localPort: number,
+): Problem {
+  const { Address, State, Info, Outbound } = connection;
+  const error = extra?.ErrorCode ?? null;
+  const code =
+    State === 'pending' && !PENDING_REASON_CODES.has(error)
+      ? 'no-datagrams'
+      : toConnectionError(error);
+  if (code === null) return createFault('connection-failed', subject, Info.trim() || State);
+  const reason = code === 'no-datagrams' ? (extra?.OverlayReason ?? null) : null;
+  // Keep an unresolvable target exactly as the user typed it, so that `weave forget` matches it.
+  const host =
+    code === 'unresolvable' || code === 'lookup-failed' ? Address : parseTargetHost(Address);
+  const port = getPeerUdpPort(connection, localPort);
+  // If no router has ever responded at this address, the address may just be an outdated entry in
+  // the user's peer list. In that case, also suggest `weave forget`.
+  const isUnknown = Outbound && extra?.Peer === null && /^tcp-/.test(code);
+  const orForget = `; if that host no longer exists, run ${forget(host, port)} here`;
+  const { fix, ...problem } = explainConnectionError(code, subject, { host, port, membership });
+  return {
+    ...problem,
+    message: `${problem.message}${reason === null ? '' : ` (${reason})`}`,
+    fix: fix && isUnknown ? { ...fix, text: `${fix.text}${orForget}` } : fix,
+  };
+}
+
+/**
+ * Reports whether the remote host has not responded yet, which suggests that a firewall is blocking
+ * the connection.
+ */
+export function isPeerUnresponsive(
+  { State }: ConnectionStatusReport,
+  extra: ExtendedStatusReport['Connections'][number] | undefined,
+): boolean {
+  const error = extra?.ErrorCode ?? '';
+  const isUnanswered = error === '' || toConnectionError(error) === 'tcp-etimedout';
+  return State !== 'established' && (State === 'pending' || isUnanswered);
+}
+
+/** Reports whether a connection carries its datagrams over TCP because it has no UDP path. */
+export const isConnectionOverTcp = (
+  extra: ExtendedStatusReport['Connections'][number] | undefined,
+): boolean => extra?.ErrorCode === 'over-tcp';
+
+/**
+ * Returns the UDP port of a connection's peer. An inbound connection comes from an ephemeral port,
+ * so the peer is then assumed to use the same port as this host.
+ */
+export const getPeerUdpPort = (
+  { Address, Outbound }: ConnectionStatusReport,
+  localPort: number,
+): number => (Outbound && parseEndpoint(Address)?.port) || localPort;
+
+/**
+ * Reports whether a connection is established but receives no heartbeats over fastdp (the kernel
+ * fast path).
+ */
+export function isFastdpHeartbeatMissing(
+  { State }: ConnectionStatusReport,
+  extra: ExtendedStatusReport['Connections'][number] | undefined,
+): boolean {
+  return State === 'established' && extra?.IsFastdpSilent === true;
+}

@@ -1,0 +1,326 @@
+/**
+ * Classifies the health of each host from one router's point of view. `weave doctor`, `weave top`,
+ * the dashboard and the metrics all use this classification, so they always agree.
+ */
+
+import type { HealthLevel, HostState } from '../api/host-state.js';
+import type {
+  ConnectionStatusReport,
+  ExtendedStatusReport,
+  RouterStatusReport,
+} from '../api/report.js';
+import { nameSuffixOf } from '../core/domain-name.js';
+import { formatDuration } from '../core/duration.js';
+import { createFault, createWarning, type Problem } from '../core/problem.js';
+import { parseTargetHost } from '../core/target-address.js';
+import {
+  explainConnectionFault,
+  getPeerUdpPort,
+  isConnectionOverTcp,
+  type MembershipState,
+} from './connection-problems.js';
+
+interface Assessment {
+  readonly state: HostState;
+  readonly problem: Problem | null;
+}
+
+export const levelOf = ({ problem }: Pick<Assessment, 'problem'>): HealthLevel =>
+  problem === null ? 'ok' : problem.severity === 'fault' ? 'fault' : 'warning';
+
+/** The area of the problems that concern another host. Their object is the host's nickname. */
+export const HOST_AREA = 'host';
+
+export interface HostHealth extends Assessment {
+  /** The peer name, or null if no router has responded at the connection's address yet. */
+  readonly name: string | null;
+  /** The host's nickname, or its address if the nickname is unknown. */
+  readonly nickname: string;
+  /**
+   * The index of this host's connection in the report's `Router.Connections` and
+   * `WeaveNet.Connections` arrays. Null if there is no connection to the host.
+   */
+  readonly connection: number | null;
+}
+
+type Extra = ExtendedStatusReport['Connections'][number];
+
+/** Minimum probe loss at which a connection is reported as lossy. */
+const LOSS_PERCENT = 5;
+/**
+ * Minimum number of lost probes for a connection to be reported as lossy. Fewer losses could be
+ * caused by a single short outage.
+ */
+const MIN_LOST = 4;
+const MIN_PROBES = 10;
+/**
+ * RTT at which a connection is reported as slow. Voice calls degrade above a one-way delay of 150
+ * ms. Source: ITU-T G.114.
+ */
+const SLOW_MS = 300;
+
+/** Compares names in natural order, so that `node-9` sorts before `node-10`. */
+export const { compare: compareNames } = new Intl.Collator('en', { numeric: true });
+
+const ok = (state: HostState): Assessment => ({ state, problem: null });
+
+const adviseMeasuringLoss = (host: string): string =>
+  `run 'weave ping ${host} --sweep' to see whether loss depends on packet size, and 'ip -s link' to check for NIC errors`;
+
+/**
+ * Returns the health of every host. The local host comes first, followed by the other peers sorted
+ * by nickname. Addresses that this host dials but that have never responded come last.
+ */
+export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
+  const { Router: router, WeaveNet: weaveNet } = report;
+  const connections = new Connections(report);
+  // After this router restarts, it no longer knows offline hosts from the mesh topology, so take
+  // their nicknames from the saved members.
+  const known = new Map(weaveNet?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
+  const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
+  const avoided = new Map(weaveNet?.AvoidedLinks?.map(({ Peer, Reason }) => [Peer, Reason]));
+  const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
+    const connection = connections.findIndexByPeer(name);
+    const address = () => (connection === null ? '' : connections.addressOf(connection));
+    const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
+    if (name === router.Name) return { ...host, ...ok('self') };
+    const subject = `${HOST_AREA}/${host.nickname}`;
+    // A connection over TCP has its own diagnosis, which names the port to open.
+    const isOverTcp = connection !== null && isConnectionOverTcp(weaveNet?.Connections[connection]);
+    if (avoided.has(name) && !isOverTcp) {
+      const text = `the direct link is avoided because of ${avoided.get(name)}`;
+      const fix = adviseMeasuringLoss(address() || name);
+      return {
+        ...host,
+        state: 'relayed',
+        problem: createWarning('link-avoided', subject, text, fix),
+      };
+    }
+    const direct = connection === null ? null : connections.assess(connection, subject);
+    if (direct !== null && connections.isEstablished(connection)) return { ...host, ...direct };
+    // The route to this peer is direct although there is no TCP connection. This means that the
+    // link was set up by NAT traversal.
+    if (routes.get(name) === name) return { ...host, ...ok('connected') };
+    // Traffic is relayed. A missing direct connection is normal behind NAT, so it is not a fault.
+    if (routes.has(name)) return Object.assign(host, ok('relayed'));
+    return { ...host, ...assessUnreachable(subject, direct, absentSeconds) };
+  };
+  const peers = router.Peers ?? [];
+  const present = new Set(peers.map(({ Name }) => Name));
+  const hosts = [
+    ...peers.map(({ Name, NickName }) => assess(Name, NickName, null)),
+    // Add the unreachable peers. They are no longer in the mesh topology, but the IP address
+    // allocator (IPAM) still lists them because they own address ranges.
+    ...(weaveNet?.Ipam?.Owners ?? [])
+      .filter(({ Peer, Reachable }) => !Reachable && !present.has(Peer))
+      .map(({ Peer, NickName, UnreachableSeconds, Stopped }) => {
+        const host = assess(Peer, NickName, UnreachableSeconds);
+        // If the host announced a clean shutdown, report it as stopped. If it has responded to a
+        // connection attempt since then, its router must be running again, so keep the state that
+        // was determined above. A rejected connection also counts as a response.
+        const isStopped = Stopped && (host.connection === null || host.state === 'stopped');
+        return isStopped ? { ...host, ...ok('stopped') } : host;
+      }),
+  ]
+    // Skip hosts that were removed on purpose. They may still be trying to connect.
+    .filter(({ connection }) => !connections.isRemoved(connection))
+    .sort(
+      (a, b) =>
+        Number(b.state === 'self') - Number(a.state === 'self') ||
+        compareNames(a.nickname, b.nickname) ||
+        compareNames(`${a.name}`, `${b.name}`),
+    );
+  const healthyNicknames = new Set(
+    // A reinstalled host gets a suffix while its former identity still has the certified name.
+    hosts.flatMap(({ problem, name, nickname }) =>
+      problem === null ? nickname.replace(`-${nameSuffixOf(name ?? '')}`, '') : [],
+    ),
+  );
+  const withSuggestedFix = (host: HostHealth): HostHealth => {
+    const { problem, name, nickname } = host;
+    if (problem?.severity !== 'fault' || problem.fix !== null || !healthyNicknames.has(nickname))
+      return host;
+    const message = `${problem.message}; another host has the same nickname`;
+    const fix = `if the host was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${name}' on an admin`;
+    return { ...host, problem: createFault(problem.code, problem.subject, message, fix) };
+  };
+  return [
+    ...hosts.map(withSuggestedFix),
+    ...connections.assessUnknownTargets(new Set(hosts.map(({ name }) => name))),
+  ];
+}
+
+/**
+ * Returns the health of a host that cannot be reached, either directly or through other peers.
+ * @param seconds How long the host has been unreachable, or null if unknown.
+ */
+function assessUnreachable(
+  subject: string,
+  direct: Assessment | null,
+  seconds: number | null,
+): Assessment {
+  if (direct !== null && seconds === null) return direct;
+  if (direct?.state === 'stopped' && direct.problem === null) return direct;
+  const text = `unreachable${seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`}`;
+  if (direct?.problem?.severity !== 'fault')
+    return { state: 'unreachable', problem: createFault('host-unreachable', subject, text) };
+  return {
+    ...direct,
+    problem: { ...direct.problem, message: `${text}: ${direct.problem.message}` },
+  };
+}
+
+export function getMembershipState({
+  Router: router,
+  WeaveNet: weaveNet,
+}: RouterStatusReport): MembershipState {
+  if (router.Connections?.some(({ State }) => State === 'established')) return 'connected';
+  const members = weaveNet?.Members?.Hosts.filter(({ HasLeft }) => !HasLeft);
+  return (members ?? weaveNet?.Ipam?.Owners ?? []).length > 1 ? 'cut off' : 'new';
+}
+
+/** Indexes and classifies the connections in a report. */
+class Connections {
+  readonly #connections: readonly ConnectionStatusReport[];
+  readonly #extras: readonly Extra[];
+  readonly #hasPassword: boolean;
+  readonly #port: number;
+  readonly #membership: MembershipState;
+  readonly #reachesLegacyPeer: boolean;
+  readonly #byPeer = new Map<string, number>();
+
+  constructor(report: RouterStatusReport) {
+    const { Router: router, WeaveNet: weaveNet } = report;
+    this.#connections = router.Connections ?? [];
+    this.#hasPassword = router.Encryption;
+    this.#port = router.Port;
+    // `WeaveNet.Connections` has the same order as `Router.Connections`.
+    this.#extras = weaveNet?.Connections ?? [];
+    this.#membership = getMembershipState(report);
+    this.#reachesLegacyPeer =
+      weaveNet?.Members?.LegacyPeers?.some((peer) => peer.Reachable) ?? false;
+    for (const [index, { Peer }] of this.#extras.entries()) {
+      if (Peer === null || Peer === undefined) continue;
+      // Prefer the established connection. A peer may also have failed attempts at other addresses.
+      if (!this.#byPeer.has(Peer) || this.isEstablished(index)) this.#byPeer.set(Peer, index);
+    }
+  }
+
+  findIndexByPeer(peer: string): number | null {
+    return this.#byPeer.get(peer) ?? null;
+  }
+
+  addressOf(index: number): string {
+    return parseTargetHost(this.#connections[index]?.Address ?? '');
+  }
+
+  isEstablished(index: number | null): boolean {
+    return index !== null && this.#connections[index]?.State === 'established';
+  }
+
+  /** Reports whether the remote host was removed with `weave remove`. */
+  isRemoved(index: number | null): boolean {
+    return index !== null && this.#extras[index]?.ErrorCode === 'peer-removed';
+  }
+
+  assess(index: number, subject: string): Assessment {
+    const connection = this.#connections[index] as ConnectionStatusReport;
+    const extra = this.#extras[index];
+    if (isConnectionOverTcp(extra)) {
+      const port = getPeerUdpPort(connection, this.#port);
+      const text = 'connected over TCP, because UDP is blocked';
+      const fix = `for more speed, open UDP port ${port} on both hosts and on any firewall between them: 'ufw allow ${port}/udp'`;
+      const isPlain = isUnencryptedConnection(connection.Attrs, this.#hasPassword);
+      return {
+        state: isPlain ? 'unencrypted' : 'connected',
+        problem: createWarning('over-tcp', subject, text, fix),
+      };
+    }
+    if (connection.State === 'established')
+      return assessEstablished(subject, connection, extra, this.#hasPassword);
+    if (connection.State === 'stopped') {
+      // An inbound connection attempt from the host, even a failed one, shows that its router is
+      // running again. An attempt by another host behind the same NAT does not.
+      const inboundIndex = this.#connections.findIndex(
+        ({ Outbound, Address }, other) =>
+          !Outbound &&
+          [null, extra?.Peer].includes(this.#extras[other]?.Peer ?? null) &&
+          parseTargetHost(Address) === parseTargetHost(connection.Address),
+      );
+      return inboundIndex < 0 ? ok('stopped') : this.assess(inboundIndex, subject);
+    }
+    if (connection.State === 'connecting' || connection.State === 'waiting') {
+      return {
+        state: 'connecting',
+        problem: createWarning('connecting', subject, 'not connected yet'),
+      };
+    }
+    const problem = explainConnectionFault(
+      connection,
+      extra,
+      subject,
+      this.#membership,
+      this.#port,
+    );
+    const isStopped = extra?.ErrorCode === 'tcp-econnrefused';
+    return { state: isStopped ? 'stopped' : 'unreachable', problem };
+  }
+
+  /**
+   * Returns the health of dial targets that do not match any peer in `hosts`. Typically such a
+   * target has never responded. Inbound connection attempts are ignored, because any host can make
+   * them, even one that was removed from the network.
+   */
+  assessUnknownTargets(hosts: ReadonlySet<string | null>): HostHealth[] {
+    return this.#connections.flatMap(({ Outbound, Address }, connection) => {
+      const { Peer: name = null, NickName = '', ErrorCode } = this.#extras[connection] ?? {};
+      // Ignore a target that is this host itself. Administrators often give all hosts the same peer
+      // list.
+      if (name === null && ErrorCode === 'connected-to-self') return [];
+      // A worker's handshake with Weave Net 2 fails before the peer gives its name. That is
+      // expected as long as an admin relays the traffic.
+      if (name === null && ErrorCode === 'legacy-needs-admin' && this.#reachesLegacyPeer) return [];
+      if (!Outbound || this.isRemoved(connection) || (name !== null && hosts.has(name))) return [];
+      const nickname = NickName || Address;
+      return [
+        { name, nickname, connection, ...this.assess(connection, `${HOST_AREA}/${nickname}`) },
+      ];
+    });
+  }
+}
+
+/** Classifies an established connection by its loss, latency and encryption. */
+function assessEstablished(
+  subject: string,
+  { Address, Attrs }: ConnectionStatusReport,
+  extra: Extra | undefined,
+  hasPassword: boolean,
+): Assessment {
+  const {
+    Milliseconds: ms = null,
+    LossPercent: loss = 0,
+    Probes: probes = 0,
+  } = extra?.RoundTrip ?? {};
+  const host = parseTargetHost(Address);
+  const degraded = (state: 'lossy' | 'slow', text: string, fix: string): Assessment => ({
+    state,
+    problem: createWarning(state, subject, text, fix),
+  });
+  const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
+  if (isCertain && loss >= LOSS_PERCENT)
+    return degraded('lossy', `${loss} % packet loss`, adviseMeasuringLoss(host));
+  if (ms !== null && ms >= SLOW_MS)
+    return degraded('slow', `${Math.round(ms)} ms round-trip time`, `weave ping ${host}`);
+  return ok(isUnencryptedConnection(Attrs, hasPassword) ? 'unencrypted' : 'connected');
+}
+
+/**
+ * Reports whether a connection's traffic is unencrypted, for example between trusted subnets. The
+ * transport (sleeve or fastdp) only reports its encryption state once it knows the MTU. Until then,
+ * the connection is assumed to be encrypted if the network has a password.
+ */
+export const isUnencryptedConnection = (
+  attributes: ConnectionStatusReport['Attrs'],
+  hasPassword: boolean,
+): boolean =>
+  attributes?.['encrypted'] !== true && (attributes?.['mtu'] !== undefined || !hasPassword);

@@ -1,0 +1,199 @@
+/**
+ * Assembles the router's list of problems, `WeaveNet.Problems` in the report. `weave status`, the
+ * dashboard and the metrics show that list, and `weave doctor` adds the results of its probes.
+ */
+
+import type { RouterStatusReport } from '../api/report.js';
+import { IPV6_MIN_MTU } from '../core/limits.js';
+import {
+  areaOf,
+  compareSeverities,
+  createFault,
+  createWarning,
+  fixByCommand,
+  type Problem,
+  removeDuplicateProblems,
+} from '../core/problem.js';
+import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
+import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
+
+/** The allocator's problems that are only symptoms if this host reaches no other host. */
+const SYMPTOMS_OF_ISOLATION: ReadonlySet<string> = new Set([
+  'allocation-delayed',
+  'cut-off',
+  'no-owners',
+  'none-free',
+  'not-told',
+  'owner-gone',
+]);
+
+/**
+ * Returns all problems of a router, most severe first.
+ * @param reported The problems that the router's features have reported.
+ */
+export function assembleProblems(
+  report: RouterStatusReport,
+  reported: readonly Problem[],
+): Problem[] {
+  const hosts = assessHostHealth(report);
+  // If the network rejects this host, every failed connection has that same cause.
+  const rejection = findNetworkRejection(report, reported);
+  const hidesSymptoms = isCutOff(report, hosts);
+  return removeDuplicateProblems([
+    ...(rejection === null ? hosts.flatMap(({ problem }) => problem ?? []) : [rejection]),
+    ...reported.filter(({ code }) => !(hidesSymptoms && SYMPTOMS_OF_ISOLATION.has(code))),
+    ...findPathMtuProblems(report, hosts),
+    ...findRuleProblems(report),
+    ...findMulticastProblems(report),
+  ]).sort((a, b) => compareSeverities(a.severity, b.severity));
+}
+
+/** Returns the problems in a report. A Weave Net 2 router lists none, so they are derived here. */
+export const problemsOf = (report: RouterStatusReport): readonly Problem[] =>
+  report.WeaveNet?.Problems ?? assembleProblems(report, []);
+
+export const explainNotReady = (reason: string): Problem =>
+  createFault('not-ready', 'router', `not ready: ${reason.trim()}`);
+
+/** Returns what to print in front of a problem's message. */
+export function labelProblem(problem: Problem): string {
+  const area = areaOf(problem);
+  return area === HOST_AREA ? `to ${problem.subject.slice(area.length + 1)}` : area;
+}
+
+/** Formats a problem for a terminal: its label and message, and its fix on a second line. */
+export const formatProblemLines = (problem: Problem, label = labelProblem(problem)): string[] => [
+  `${label}: ${problem.message}`,
+  ...(problem.fix === null ? [] : [`  -> ${problem.fix.text}`]),
+];
+
+/** Returns whether there are other hosts, and none of them can be reached. */
+export const isIsolated = ([, ...others]: readonly HostHealth[]): boolean =>
+  others.length > 0 && others.every((host) => levelOf(host) === 'fault');
+
+/** Returns whether this host is isolated, or rejected by the network. */
+export const isCutOff = (report: RouterStatusReport, hosts = assessHostHealth(report)): boolean =>
+  isIsolated(hosts) || findNetworkRejection(report) !== null;
+
+function findNetworkRejection(
+  { Router: router, WeaveNet: extras }: RouterStatusReport,
+  reported: readonly Problem[] = [],
+): Problem | null {
+  const connections = (router.Connections ?? []).map(({ State: state }, index) => ({
+    state,
+    code: extras?.Connections?.[index]?.ErrorCode ?? null,
+  }));
+  // A clone that has switched to a new peer name has no member to replace.
+  const hasNewName = reported.some(({ code }) => code === 'peer-name-changed');
+  const former = hasNewName
+    ? undefined
+    : { Peer: router.Name, Role: extras?.Members?.Role ?? 'worker' };
+  return (
+    explainLocalMemberStatus(extras?.Members?.Status ?? 'member', former) ??
+    explainNetworkRejection(connections, former)
+  );
+}
+
+/**
+ * Returns the command that changes the MTU of the bridge and its workloads, and saves the setting
+ * for later starts.
+ */
+export const formatSetMtuCommand = (mtu: number): string => `weave launch --take-over --mtu=${mtu}`;
+
+/** Returns the workload MTU to advise for a path. The advice never disables IPv6. */
+export const suggestWorkloadMtu = (pathMtu: number, bridgeMtu: number): number =>
+  Math.max(pathMtu, bridgeMtu >= IPV6_MIN_MTU ? IPV6_MIN_MTU : 0);
+
+/**
+ * Returns a warning for each connection that would benefit from a lower bridge MTU. All warnings
+ * suggest the same MTU, which is based on the smallest path MTU.
+ *
+ * If the bridge MTU is at least 1280, the minimum for IPv6, the suggestion never goes below 1280.
+ * On a path with a smaller MTU, the data plane clamps the TCP MSS and fragments IPv6 packets, so a
+ * bridge MTU of 1280 is not a problem.
+ */
+function findPathMtuProblems(
+  { Router: router, WeaveNet: extras }: RouterStatusReport,
+  hosts: readonly HostHealth[],
+): Problem[] {
+  const bridgeMtu = extras?.BridgeMtu ?? 0;
+  const lowestMtu = suggestWorkloadMtu(0, bridgeMtu);
+  const narrow = hosts.flatMap(({ nickname, connection }) => {
+    const { State, Attrs } = router.Connections?.[connection ?? -1] ?? {};
+    const mtu = State === 'established' ? Number(Attrs?.['mtu'] ?? 0) : 0;
+    return mtu > 0 && Math.max(mtu, lowestMtu) < bridgeMtu ? { nickname, mtu } : [];
+  });
+  const suggested = Math.max(lowestMtu, Math.min(...narrow.map(({ mtu }) => mtu)));
+  const [senders, fix] =
+    extras?.PodNetwork == null
+      ? ['workloads', fixByCommand(formatSetMtuCommand(suggested))]
+      : ['pods', `set WEAVE_MTU=${suggested} in the weave-net DaemonSet`];
+  return narrow.map(({ nickname, mtu }) => {
+    const limit = mtu < lowestMtu ? `, and IPv6 needs at least ${lowestMtu}` : '';
+    const text = `${senders} send packets that are larger than the path MTU of ${mtu}. Workloads use the bridge MTU, which is currently ${bridgeMtu}${limit}`;
+    return createWarning('path-mtu', `${HOST_AREA}/${nickname}`, text, fix);
+  });
+}
+
+/** Maximum number of listed rules that protect nothing. `weave allow` lists all of them. */
+const MAX_UNMATCHED_RULES = 5;
+
+/**
+ * Reports the hosts that do not enforce the access rules, and the rules whose target is missing,
+ * because the intended workload may be open. A missing source opens nothing, so it is no problem.
+ * A rule whose target may be on an absent host is still needed, so its removal is never advised.
+ */
+function findRuleProblems({ WeaveNet: extras }: RouterStatusReport): Problem[] {
+  const { Unenforced: gaps = [], Unmatched = [] } = extras?.Rules ?? {};
+  const unmatched = Unmatched.filter(({ Side, Cause }) => Side === 'target' && Cause === 'missing');
+  const total = `${unmatched.length} rules in total match nothing`;
+  return [
+    ...gaps.map((host) =>
+      createWarning('rules-not-enforced', `rules/${host}`, `rules are not enforced on ${host}`),
+    ),
+    ...unmatched
+      .slice(0, MAX_UNMATCHED_RULES)
+      .map(({ Rule, Arguments, Reason }) =>
+        createWarning(
+          'rule-unmatched',
+          `rules/${Rule}`,
+          `the rule ${Rule} protects nothing, because ${Reason}`,
+          `if the target is wrong, run 'weave allow --remove ${Arguments}'`,
+        ),
+      ),
+    ...(unmatched.length > MAX_UNMATCHED_RULES
+      ? [createWarning('rule-unmatched', 'rules', total, 'weave allow')]
+      : []),
+  ];
+}
+
+/**
+ * Returns a warning for each workload whose multicast traffic is being dropped. The warning names
+ * the group to which the workload sends the most frames.
+ */
+function findMulticastProblems({ WeaveNet: extras }: RouterStatusReport): Problem[] {
+  const streams = (extras?.Multicast?.Groups ?? [])
+    .flatMap(({ Group: group, Senders }) => Senders.map((sender) => ({ group, ...sender })))
+    .sort((a, b) => b.FramesPerSecond - a.FramesPerSecond);
+  const busiest = new Map(streams.toReversed().map((stream) => [stream.Workload, stream]));
+  return [...busiest.values()].flatMap((stream) => {
+    const { group, Workload: name, FramesPerSecond: rate, DroppedFrames, DroppedCopies } = stream;
+    const text = `${name} sends ${rate} frames per second to ${group}`;
+    if (rate === 0) return [];
+    if (DroppedFrames > 0) {
+      return createWarning(
+        'multicast-limit',
+        `multicast/${name}`,
+        `${text}; ${DroppedFrames} frames were dropped by the multicast rate limit`,
+        'send fewer, larger packets, or spread the traffic across several workloads',
+      );
+    }
+    if (DroppedCopies === 0) return [];
+    return createWarning(
+      'multicast-copies',
+      `multicast/${name}`,
+      `${text}, and ${DroppedCopies} frames were dropped while being flooded to hosts that receive all multicast groups`,
+      "run 'weave status multicast' to see which hosts receive all groups, and why",
+    );
+  });
+}

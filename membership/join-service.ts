@@ -1,0 +1,389 @@
+/**
+ * Lets new hosts join with a token. This service issues and stores tokens, and handles join
+ * requests on the mesh port. The protocol is in api/join/exchange.ts.
+ */
+import * as z from 'zod';
+import { StateFileName } from '../api/host-resources.js';
+import {
+  computeNetworkTag,
+  JOIN_GREETING,
+  JoinExchange,
+  type JoinIdentity,
+  type JoiningHost,
+  JoinRejectionCode,
+  type JoinTokenIssuer,
+  runJoinResponder,
+} from '../api/join/exchange.js';
+import { formatJoinToken } from '../api/join/token.js';
+import type { JoinTokenReply, NetworkWideOptions } from '../api/join/token-request.js';
+import { equalBytes, fromHex } from '../core/bytes.js';
+import { computeHostId } from '../core/crypto/host-key.js';
+import { isGeneratedPassword } from '../core/crypto/network-password.js';
+import type { Env } from '../core/env.js';
+import { errorCode, errorText, RequestError } from '../core/errors.js';
+import { DurableFile } from '../core/io/durable-file.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import { RateLimitedLog } from '../core/rate-limited-log.js';
+import type { JoinClientConnection, JoinClientHandler, JoinProtocol } from '../mesh/io/runner.js';
+import type { NetworkMembership } from '../mesh/members/members.js';
+import type { JoinGrant } from '../mesh/members/membership-types.js';
+import { computeHostKeyId } from '../mesh/members/trust-record.js';
+import { AcceptRateLimiter } from '../mesh/peer/accept-gate.js';
+import { type IssuedJoinToken, type JoinTokenLimits, JoinTokenRegistry } from './join-tokens.js';
+
+/**
+ * The time limit for a client to complete the join protocol. Because new attempts are also
+ * rate-limited, this timeout bounds the number of joins in progress.
+ */
+const EXCHANGE_TIMEOUT_MS = 10_000;
+
+const tokensSchema = z.array(
+  z.object({
+    id: z.string(),
+    secret: z.string(),
+    issuedAtMs: z.number(),
+    expiresAtMs: z.number(),
+    usesLeft: z.number().int().nullable(),
+    isReusable: z.boolean(),
+    isAdmin: z.boolean(),
+    replaces: z.number().optional(),
+    epoch: z.string(),
+  }),
+);
+
+export interface JoinServiceOptions {
+  readonly dbPrefix: string;
+  readonly identity: JoinIdentity;
+  /** The router options that joining hosts copy. */
+  readonly networkOptions: NetworkWideOptions;
+}
+
+export interface JoinServiceDeps {
+  readonly env: Env;
+  /** This host's membership, or null if the network is not encrypted. */
+  readonly members: NetworkMembership | null;
+  /** Writes the membership to disk before it returns, and throws if that fails. */
+  readonly saveMembers: () => void;
+  /** Returns whether a host name is unavailable to a joining host, although no member has it. */
+  readonly isNameWithheld: (label: string, peer: PeerName) => boolean;
+  /** Returns whether a running host with this peer name is connected to the mesh. */
+  readonly isReachable: (name: PeerName) => boolean;
+}
+
+export interface JoinTokenDetails extends Omit<JoinTokenReply, 'expires' | 'port'> {
+  readonly expiresAtMs: number;
+}
+
+interface Waiting {
+  readonly connection: JoinClientConnection;
+  /**
+   * Starts the join protocol on this connection. `early` holds the bytes that the client sent while
+   * it was waiting.
+   */
+  readonly start: (early: Uint8Array) => void;
+}
+
+export class JoinService {
+  /** Returns whether a Weave Net 2 host has this name. It is set once IPAM has started. */
+  isLegacyPeer: (name: PeerName) => boolean = () => false;
+  readonly #options: JoinServiceOptions;
+  readonly #deps: JoinServiceDeps;
+  /** A rate-limited log for events that unauthenticated clients can trigger. */
+  readonly #log: RateLimitedLog;
+  readonly #file: DurableFile<IssuedJoinToken[]>;
+  #tokens: JoinTokenRegistry | null = null;
+  /**
+   * Rate-limits join attempts, because each costs about 1 ms of CPU time even with an invalid
+   * token.
+   */
+  readonly #rateLimiter = new AcceptRateLimiter();
+  /**
+   * Join connections that the rate limiter has not let through yet, by connection ID. BOUNDED by
+   * the size of the rate limiter's queue.
+   */
+  readonly #waiting = new Map<number, Waiting>();
+  #nextConnId = 0;
+  #acceptTimer: NodeJS.Timeout | null = null;
+  #joined = 0;
+  #refused = 0;
+
+  constructor(options: JoinServiceOptions, deps: JoinServiceDeps) {
+    this.#options = options;
+    this.#deps = deps;
+    this.#log = new RateLimitedLog(deps.env);
+    this.#file = new DurableFile(
+      { path: `${options.dbPrefix}${StateFileName.joinTokens}`, content: tokensSchema },
+      deps.env,
+    );
+  }
+
+  get counters(): Readonly<Record<string, number>> {
+    return { 'hosts-joined-by-token': this.#joined, 'join-attempts-refused': this.#refused };
+  }
+
+  /**
+   * The handler for join requests. They arrive on the same TCP port as peer connections and are
+   * recognised by their first bytes, `JOIN_GREETING`.
+   */
+  get protocol(): JoinProtocol {
+    return { greeting: JOIN_GREETING, open: (connection) => this.#open(connection) };
+  }
+
+  /**
+   * Issues a join token and stores it on disk. The caller must have checked that this host is an
+   * admin. A token from a worker would be rejected when it is redeemed.
+   * @throws {RequestError} If an admin token is requested for several hosts, or if the token cannot
+   *   be stored. Such a token would stop working when the router restarts.
+   */
+  issue(limits: JoinTokenLimits): JoinTokenDetails {
+    const { members, saveMembers, env } = this.#deps;
+    if (limits.isAdmin && limits.uses !== 1) {
+      throw new RequestError('join-token-invalid', 'an admin token can be used by only one host');
+    }
+    const { replaces } = limits;
+    if (replaces !== undefined && limits.uses !== 1) {
+      throw new RequestError(
+        'join-token-invalid',
+        'a token that replaces a member can be used by only one host',
+      );
+    }
+    if (replaces !== undefined && members === null) {
+      throw new RequestError(
+        'join-token-invalid',
+        'a network without a password has no members to replace; omit --replace',
+      );
+    }
+    if (replaces === this.#options.identity.name) {
+      throw new RequestError(
+        'join-token-invalid',
+        'a host cannot issue the token that replaces it; run this command on another admin',
+      );
+    }
+    const wallMs = env.clock.wallMs();
+    const tokens = this.#load();
+    const token = tokens.issue(limits, wallMs, members?.tokenEpoch ?? '');
+    try {
+      // The token is valid only in the current epoch, so the epoch must survive a restart too.
+      saveMembers();
+      this.#file.replaceSync([...tokens.list()]);
+    } catch (error) {
+      throw new RequestError(
+        'state-unwritable',
+        `cannot store the join token: ${errorText(error)}`,
+        500,
+      );
+    }
+    const { name, hostKey } = this.#options.identity;
+    const issuer = computeHostId(name, hostKey.publicKey);
+    const password = members?.password() ?? null;
+    return {
+      token: formatJoinToken({ ...token, issuer, replaces }),
+      expiresAtMs: wallMs + limits.validMs,
+      role: members && (limits.isAdmin ? 'admin' : 'worker'),
+      isPasswordGuessable: password !== null && !isGeneratedPassword(password),
+    };
+  }
+
+  #load(): JoinTokenRegistry {
+    this.#tokens ??= new JoinTokenRegistry(this.#file.load() ?? [], this.#deps.env.random);
+    return this.#tokens;
+  }
+
+  #open(connection: JoinClientConnection): JoinClientHandler {
+    const { remoteAddr } = connection;
+    const connId = this.#nextConnId++;
+    const timer = setTimeout(() => connection.close(), EXCHANGE_TIMEOUT_MS);
+    let serve: ((chunk: Uint8Array) => void) | null = null;
+    const start = (early: Uint8Array): void => {
+      serve = this.#receive(connection);
+      if (early.length > 0) serve(early);
+    };
+    this.#waiting.set(connId, { connection, start });
+    const rejected = this.#rateLimiter.add({ connId, remoteAddr, localAddr: '' });
+    if (rejected !== null) {
+      this.#refused++;
+      this.#waiting.get(rejected.connId)?.connection.close();
+      this.#waiting.delete(rejected.connId);
+    }
+    this.#admit();
+    return {
+      handleBytes: (chunk) => {
+        if (serve !== null) serve(chunk);
+        else if (!this.#rateLimiter.hold(connId, chunk)) connection.close();
+      },
+      handleClosed: () => {
+        clearTimeout(timer);
+        this.#rateLimiter.remove(connId);
+        this.#waiting.delete(connId);
+      },
+    };
+  }
+
+  /**
+   * Starts the join protocol on as many waiting connections as the rate limit allows, and sets a
+   * timer for the rest.
+   */
+  #admit(): void {
+    const nowMs = this.#deps.env.clock.nowMs();
+    if (this.#acceptTimer !== null) clearTimeout(this.#acceptTimer);
+    this.#acceptTimer = null;
+    for (
+      let next = this.#rateLimiter.take(nowMs);
+      next !== null;
+      next = this.#rateLimiter.take(nowMs)
+    ) {
+      const { connId } = next.caller;
+      const waiting = this.#waiting.get(connId);
+      this.#waiting.delete(connId);
+      waiting?.start(next.early);
+    }
+    const next = this.#rateLimiter.nextTimeout(nowMs);
+    if (next === null) return;
+    this.#acceptTimer = setTimeout(() => this.#admit(), Math.ceil(next.atMs - nowMs)).unref();
+  }
+
+  /**
+   * Starts the server side of the join protocol for a connection. Returns the function that handles
+   * the bytes received on that connection.
+   */
+  #receive(connection: JoinClientConnection): (chunk: Uint8Array) => void {
+    const { clock, random } = this.#deps.env;
+    const { remoteAddr } = connection;
+    const { identity } = this.#options;
+    const issuer: JoinTokenIssuer = {
+      identity,
+      find: (id) => {
+        const token = this.#find(id);
+        return typeof token === 'number' ? token : fromHex(token.secret);
+      },
+      admit: (id, host) => this.#admitHost(id, host, remoteAddr),
+    };
+    const exchange = new JoinExchange(runJoinResponder(issuer, random));
+    return (chunk) => {
+      if (exchange.result !== null) return;
+      connection.write(exchange.handleBytes(chunk));
+      if (exchange.result === null) return;
+      connection.close();
+      if (exchange.result === 'joined') {
+        this.#joined++;
+        this.#rateLimiter.refundToken(remoteAddr, clock.nowMs());
+        return;
+      }
+      this.#refused++;
+      const text = 'rejected a request to join the network with a token';
+      this.#log.info('refused', text, { remoteAddr }, clock.nowMs());
+    };
+  }
+
+  #find(id: Uint8Array): IssuedJoinToken | JoinRejectionCode {
+    const { members } = this.#deps;
+    const { clock } = this.#deps.env;
+    try {
+      const token = this.#load().find(id, clock.wallMs(), members?.tokenEpoch ?? '');
+      const isVoid = typeof token !== 'number' && members?.isAdmin === false;
+      return isVoid ? JoinRejectionCode.replaced : token;
+    } catch (error) {
+      // Catch disk errors, so that a remote client cannot crash the router.
+      const text = 'cannot read the join tokens';
+      this.#log.warn('unreadable', text, { error: errorText(error) }, clock.nowMs());
+      return JoinRejectionCode.unknownToken;
+    }
+  }
+
+  /**
+   * Admits a host that has presented a valid join token, and returns its certificate and the
+   * network's settings. The use of the token is saved to disk first, so that a crash cannot allow
+   * more joins than the token permits.
+   */
+  #admitHost(
+    id: Uint8Array,
+    host: JoiningHost,
+    remoteAddr: string,
+  ): ReturnType<JoinTokenIssuer['admit']> {
+    // Check the token again. Since the client's first message, the token may have expired or been
+    // used up by another host.
+    const token = this.#find(id);
+    if (typeof token === 'number') return token;
+    const refusal = this.#checkIdentity(host, token);
+    if (refusal !== null) return refusal;
+    const tokens = this.#load();
+    const unused = tokens.list();
+    tokens.use(id);
+    if (!this.#saveTokens(tokens.list())) return JoinRejectionCode.unsaved;
+    const grant = this.#certify(host, token);
+    if (grant === JoinRejectionCode.membershipFull) this.#saveTokens(unused);
+    if (typeof grant === 'number') return grant;
+    const role = grant === null ? {} : { role: token.isAdmin ? 'admin' : 'worker' };
+    const fields = { peer: formatPeerName(host.name), ...role, remoteAddr };
+    this.#deps.env.log.info('host joined with a token', fields);
+    return { grant, isReusable: token.isReusable, options: this.#options.networkOptions };
+  }
+
+  /** Returns the reason why the host cannot join with this name and key, or null if it can. */
+  #checkIdentity(host: JoiningHost, token: IssuedJoinToken): JoinRejectionCode | null {
+    const { members, isReachable } = this.#deps;
+    const { name, publicKey, networkTag } = host;
+    if (networkTag !== null) {
+      const expected = members && computeNetworkTag(members.psk, fromHex(token.id));
+      const isSameNetwork = expected !== null && equalBytes(networkTag, expected);
+      if (!isSameNetwork) return JoinRejectionCode.otherNetwork;
+    }
+    if (members === null) return null;
+    if ((token.replaces ?? name) !== name) return JoinRejectionCode.unknownToken;
+    if (name === members.name) return JoinRejectionCode.nameHeld;
+    const standing = members.checkJoiningHost(host);
+    if (standing === 'key-revoked') return JoinRejectionCode.keyRevoked;
+    const keyId = computeHostKeyId(publicKey);
+    const known = members.list();
+    // A revocation applies to a key under all of its names, so each name needs its own key.
+    if (known.some((member) => member.keyId === keyId && member.name !== name)) {
+      return JoinRejectionCode.keyRevoked;
+    }
+    if (token.replaces === name)
+      return isReachable(name) ? JoinRejectionCode.replacedHostRunning : null;
+    // Admitting the host would revoke all other keys for its name.
+    const hasRival = known.some((member) => member.name === name && member.keyId !== keyId);
+    if (hasRival) return JoinRejectionCode.nameHeld;
+    // If the member with this key is running but the joining host's router is not, the joining host
+    // is a clone of that member. A name without a certificate can belong to a Weave Net 2 host.
+    const isAnotherHost = standing !== 'member' || networkTag === null;
+    if (isAnotherHost && isReachable(name)) return JoinRejectionCode.nameHeld;
+    // A host that went back to Weave Net 2 has only revoked keys, but still owns its addresses.
+    const isDowngraded = standing === 'new' && members.revocationReasonOf(name) === 'replaced';
+    const isLegacy = isDowngraded || this.isLegacyPeer(name);
+    // A host with the password could use a Weave Net 2 host's name without any token.
+    return !token.isAdmin && isLegacy ? JoinRejectionCode.legacyNameHeld : null;
+  }
+
+  /** Issues the host's certificate and saves it. Returns null if the network is not encrypted. */
+  #certify(host: JoiningHost, token: IssuedJoinToken): JoinGrant | JoinRejectionCode | null {
+    const { members, saveMembers, env } = this.#deps;
+    if (members === null) return null;
+    try {
+      const label = members.chooseHostName(host.name, host.nickname, (one) =>
+        this.#deps.isNameWithheld(one, host.name),
+      );
+      const grant = members.admit(host, { isAdmin: token.isAdmin, tokenId: token.id, label });
+      saveMembers();
+      return grant;
+    } catch (error) {
+      env.log.error('failed to issue a certificate to a joining host', { error: errorText(error) });
+      const isFull = errorCode(error) === 'membership-full';
+      return isFull ? JoinRejectionCode.membershipFull : JoinRejectionCode.certificateUnsaved;
+    }
+  }
+
+  /** Replaces the stored tokens. Returns false, and keeps the tokens on disk, if that fails. */
+  #saveTokens(tokens: readonly IssuedJoinToken[]): boolean {
+    const { log, random } = this.#deps.env;
+    try {
+      this.#file.replaceSync([...tokens]);
+      this.#tokens = new JoinTokenRegistry(tokens, random);
+      return true;
+    } catch (error) {
+      log.error('failed to record the use of a join token', { error: errorText(error) });
+      this.#tokens = null;
+      return false;
+    }
+  }
+}

@@ -1,0 +1,235 @@
+/**
+ * Plans the removal of hosts from the network, or a rotation of the network password. The plan
+ * lists which hosts, access rules and route approvals are kept and which are dropped. The same code
+ * plans both the preview that the user sees and the actual change, so that the two are consistent.
+ */
+
+import type { ListedEntry, ListedHost, MembersChangeSummary } from '../api/members.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import { describeRingLeftovers } from '../ipam/removal/ring-leftovers.js';
+import { isConfirmedName } from '../mesh/members/certified-names.js';
+import type { MemberSummary, PolicySummary } from '../mesh/members/membership-types.js';
+import { formatPolicyKey } from '../mesh/members/trust-store.js';
+import {
+  fingerprintOf,
+  formatPolicyText,
+  type MemberDirectory,
+  type MemberDirectoryDeps,
+  readMemberDirectory,
+} from './member-directory.js';
+
+/**
+ * The hosts, access rules and route approvals that remain valid after a password rotation. The keys
+ * are the strings returned by `formatEntryId`.
+ */
+export type KeptEntries = ReadonlyMap<string, ListedEntry>;
+
+export interface ChangeIntent {
+  readonly remove: ReadonlySet<PeerName>;
+  /**
+   * Whether to force a password rotation. Removing only worker hosts does not normally need one,
+   * because workers do not know the password.
+   */
+  readonly mustRotate: boolean;
+  /**
+   * A cutoff, as a Unix time in milliseconds. Hosts, rules and route approvals that were first seen
+   * after this time are dropped. Infinity means that there is no cutoff.
+   */
+  readonly sinceMs: number;
+  /**
+   * The hosts, rules and route approvals that the user agreed to keep when previewing the change,
+   * or null if there was no preview.
+   */
+  readonly approved: KeptEntries | null;
+}
+
+export interface ChangePlanDeps extends MemberDirectoryDeps {
+  /** Returns the name of a peer's Kubernetes node, or null if the peer is not a node. */
+  readonly nodeOf: (peer: string) => string | null;
+  /** Returns a warning for each name of a rule's target that ends with the given hosts. */
+  readonly describeEndingNames: (hosts: ReadonlySet<PeerName>) => readonly string[];
+}
+
+export interface ChangePlan {
+  readonly summary: MembersChangeSummary;
+  readonly kept: KeptEntries;
+  /**
+   * The peer names of all hosts that this change removes: members that are left without a valid
+   * key, and removed Weave Net 2 hosts, which never had a key.
+   */
+  readonly removedNames: readonly PeerName[];
+  /** The other hosts that are still members of the network after the change. */
+  readonly remaining: ReadonlyMap<PeerName, ListedHost>;
+}
+
+type Entry = MemberSummary | PolicySummary;
+type Fate = 'kept' | 'removed' | 'departed' | 'too-new' | 'unapproved' | 'shadowed';
+
+const isHost = (entry: Entry): entry is MemberSummary => 'keyId' in entry;
+
+/**
+ * Returns a unique ID for a host, rule or route approval. A host's ID includes both its peer name
+ * and its key, because the same key can be certified for several peer names.
+ */
+export const formatEntryId = (entry: Entry): string =>
+  isHost(entry)
+    ? `host ${entry.name} ${Buffer.from(entry.publicKey).toString('base64')}`
+    : formatPolicyKey(entry);
+
+export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePlan {
+  const { members, mesh, nodeOf } = deps;
+  const { remove, approved } = intent;
+  const directory = readMemberDirectory(deps);
+  // Find the hosts to remove that never had a certificate. They must have authenticated with the
+  // network password, so removing them requires a password rotation.
+  const revoked = new Set(members.revocations().map(({ name }) => name));
+  const keyless = [...remove].filter(
+    (name) =>
+      members.store.holderOf(name) === null &&
+      (!revoked.has(name) || directory.legacyPeers.includes(name)),
+  );
+  const rotates =
+    intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...remove]);
+  const keys = directory.keys.filter(({ name }) => name !== members.name);
+  const policies = rotates
+    ? [...members.policies('rule'), ...members.policies('route')].filter((one) => one.isActive)
+    : [];
+
+  const fates = new Map<Entry, Fate>();
+  const keptNames = new Set<PeerName>();
+  const decide = (entry: Entry): Fate => {
+    if (isHost(entry) && remove.has(entry.name)) return 'removed';
+    // An admin host that has left the network still knows the password, so it can only be removed
+    // by rotating the password.
+    const hasLeft = isHost(entry) && mesh.hasLeftPermanently(entry.name);
+    if (hasLeft && (rotates || !members.needsRotationToRemove([entry.name]))) return 'departed';
+    if (isHost(entry) && keptNames.has(entry.name)) return 'shadowed';
+    if (entry.firstSeenMs > intent.sinceMs) return 'too-new';
+    if (rotates && approved?.has(formatEntryId(entry)) === false) return 'unapproved';
+    return 'kept';
+  };
+  // If several host keys have the same peer name, only the first acceptable key is kept. The keys
+  // for each name are already sorted in byte order, which is their order of precedence.
+  for (const entry of [...keys, ...policies]) {
+    fates.set(entry, decide(entry));
+    if (isHost(entry) && fates.get(entry) === 'kept') keptNames.add(entry.name);
+  }
+
+  const newestFirst = [...fates.keys()].reverse().sort((a, b) => b.firstSeenMs - a.firstSeenMs);
+  const select = (fate: Fate): Entry[] => newestFirst.filter((one) => fates.get(one) === fate);
+  const describe = (entry: Entry): ListedEntry => describeEntry(entry, directory);
+  const describeHosts = (hosts: readonly MemberSummary[]): ListedHost[] =>
+    hosts.map((key) => describeKey(key, directory));
+  const keptKeys = select('kept').filter(isHost);
+  const removedKeys = select('removed').filter(isHost);
+  const tokens = new Set(removedKeys.flatMap(({ tokenId }) => tokenId ?? []));
+  // A host keeps the name that the preview showed, even if a stolen admin has renamed it since.
+  const kept = new Map(
+    select('kept').map((entry) => [
+      formatEntryId(entry),
+      approved?.get(formatEntryId(entry)) ?? describe(entry),
+    ]),
+  );
+  const remaining = new Map(keptKeys.map((key) => [key.name, describeKey(key, directory)]));
+  const describeLegacy = (name: PeerName): ListedHost => describeLegacyPeer(name, directory);
+
+  const rotation = {
+    isNewCa: !members.isAdmin,
+    kept: [...kept.values()],
+    tooNew: select('too-new').map(describe),
+    addedAfterPreview: select('unapproved').map(describe),
+    removedAfterPreview: [...(approved ?? [])].flatMap(([id, entry]) =>
+      kept.has(id) ? [] : entry,
+    ),
+    unknownEntries: members.unknownEntries,
+    demoted: [...remaining.values()].filter(
+      ({ role, peer }) => role === 'admin' && nodeOf(peer) === null,
+    ),
+    disconnected: directory.legacyPeers.filter((name) => !remove.has(name)).map(describeLegacy),
+  };
+  const droppedNames = keys.map(({ name }) => name).filter((name) => !keptNames.has(name));
+  const removedNames = new Set([...droppedNames, ...keyless]);
+  const ring = deps.ipam?.client.status();
+  const isAccountedFor = (name: PeerName): boolean =>
+    removedNames.has(name) || members.store.holderOf(name) !== null;
+  return {
+    summary: {
+      removed: [...describeHosts(removedKeys), ...keyless.map(describeLegacy)],
+      departed: describeHosts(select('departed').filter(isHost)),
+      sameToken: describeHosts(keptKeys.filter(({ tokenId }) => tokens.has(tokenId ?? ''))),
+      unreachable: listUnreachable(remaining, mesh),
+      aftermath: [
+        ...deps.describeEndingNames(removedNames),
+        ...(rotates ? describeRenames(members, keptNames) : []),
+        ...(ring === undefined ? [] : describeRingLeftovers(ring, isAccountedFor)),
+      ],
+      rotation: rotates ? rotation : null,
+    },
+    kept,
+    removedNames: [...removedNames],
+    remaining,
+  };
+}
+
+/**
+ * Lists the remaining hosts whose names have changed under the current password. A stolen admin may
+ * have renamed them, so that other rules apply to them.
+ */
+function describeRenames(
+  members: ChangePlanDeps['members'],
+  kept: ReadonlySet<PeerName>,
+): string[] {
+  const firstNames = new Map<PeerName, string>();
+  for (const entry of [...members.store.records.values()].flatMap(({ entries }) => entries)) {
+    if (entry.type !== 'certificate' || !isConfirmedName(entry.hostName)) continue;
+    if (!firstNames.has(entry.name)) firstNames.set(entry.name, entry.hostName.label);
+  }
+  return [members.name, ...kept].flatMap((name) => {
+    const [former, current] = [firstNames.get(name), members.hostNames.nameOf(name)];
+    if (former === undefined || former === current) return [];
+    const peer = formatPeerName(name);
+    return `${former} was renamed to ${current ?? peer}; to undo that, run 'weave rename ${peer} ${former}' afterwards`;
+  });
+}
+
+export const listUnreachable = (
+  hosts: ChangePlan['remaining'],
+  mesh: Pick<ChangePlanDeps['mesh'], 'canReach'>,
+): ListedHost[] => [...hosts].flatMap(([name, host]) => (mesh.canReach(name) ? [] : host));
+
+function describeEntry(entry: Entry, directory: MemberDirectory): ListedEntry {
+  if (isHost(entry)) return describeKey(entry, directory);
+  return {
+    type: entry.type,
+    text: formatPolicyText(entry, directory.labelOf),
+    author: directory.labelOf(entry.author),
+    firstSeen: new Date(entry.firstSeenMs).toISOString(),
+  };
+}
+
+function describeKey(key: MemberSummary, { labelOf }: MemberDirectory): ListedHost {
+  return {
+    type: 'host',
+    peer: formatPeerName(key.name),
+    label: labelOf(key.name),
+    ...(key.hostName !== null && { hostName: key.hostName }),
+    role: key.isAdmin ? 'admin' : 'worker',
+    status: key.status,
+    fingerprint: fingerprintOf(key),
+    author: labelOf(key.admittedBy),
+    firstSeen: new Date(key.firstSeenMs).toISOString(),
+  };
+}
+
+function describeLegacyPeer(name: PeerName, { labelOf }: MemberDirectory): ListedHost {
+  return {
+    type: 'host',
+    peer: formatPeerName(name),
+    label: labelOf(name),
+    role: 'admin',
+    status: 'active',
+    fingerprint: null,
+    author: null,
+    firstSeen: null,
+  };
+}

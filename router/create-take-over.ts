@@ -1,0 +1,104 @@
+/**
+ * Creates the `RouterHandover` object that lets this process replace a running router. Before the
+ * handover, the new settings are checked in two ways: by starting a temporary test router (a dry
+ * run), and by making test connections to peers. This file provides both checks.
+ */
+import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
+import type { HostFeature } from '../host/index.js';
+import { TRIAL_PASSED_EXIT_CODE, TRIAL_VARIABLE } from '../kubernetes/options.js';
+import { type HandshakeProbeOptions, probeHandshake } from '../mesh/io/handshake-probe.js';
+import { warmUpMesh } from '../mesh/warm-up.js';
+import { shouldReuseStoredPeers } from './peers/choose-start-targets.js';
+import { chooseMinProtocolVersion } from './peers/min-protocol-version.js';
+import { buildHandshakeFeatures } from './peers/peering.js';
+import type { RouterDeps, RouterInstanceContext } from './run-context.js';
+import { RouterHandover } from './upgrade/take-over.js';
+
+/**
+ * The router instance that is starting up. Both fields are reassigned during startup, so read them
+ * when needed instead of keeping a copy.
+ */
+interface StartingRun {
+  readonly context: RouterInstanceContext;
+  readonly host: Pick<HostFeature, 'hasBridge'> | null;
+}
+
+export function createRouterHandover(
+  run: StartingRun,
+  processEnv: RouterDeps['processEnv'],
+): RouterHandover {
+  const { config, env } = run.context;
+  let probeOptions: HandshakeProbeOptions | null = null;
+  const endTrial = (hasPassed: boolean): never => {
+    if (hasPassed) env.log.info('the trial passed; this router could take over');
+    else env.log.error('the trial failed, because no other router is running on this host');
+    return process.exit(hasPassed ? TRIAL_PASSED_EXIT_CODE : 1);
+  };
+  // The temporary router of a dry run inherits the variable, but runs without `--take-over`.
+  const isTrial = config.takeOver && processEnv[TRIAL_VARIABLE] === '1';
+  return new RouterHandover(config, {
+    env,
+    ...(isTrial ? { endTrial } : {}),
+    dryRun: async () => {
+      const failure = await tryDryRun(run, processEnv);
+      // Warm up after the dry run, because V8 discards compiled code that stays unused for long.
+      if (failure === null) warmUpMesh(config, env);
+      return failure;
+    },
+    newPeers: () => newPeers(run.context),
+    probe: (address) => {
+      probeOptions ??= buildProbeOptions(run.context);
+      return probeHandshake(address, probeOptions, { random: env.random });
+    },
+  });
+}
+
+/**
+ * Tests the new settings by starting a temporary, isolated router. Returns null if that router
+ * becomes ready. Otherwise returns a message that explains the failure.
+ */
+async function tryDryRun(
+  { context, host }: StartingRun,
+  processEnv: RouterDeps['processEnv'],
+): Promise<string | null> {
+  const { bridge, dbPrefix, socketPath } = context.config;
+  if (host === null || !host.hasBridge()) {
+    return `the bridge ${bridge} is not in this process's network namespace; run the new router in the host's namespace`;
+  }
+  if (isUnprivilegedRelay()) {
+    context.env.log.info('skipping the dry run, which needs CAP_SYS_ADMIN');
+    return null;
+  }
+  const { dryRunRouter } = await import('./upgrade/dry-run.js');
+  return await dryRunRouter({
+    dbPrefix,
+    socketPath: socketPath ?? '',
+    args: context.args,
+    password: context.members.configuredPassword,
+    env: processEnv,
+  });
+}
+
+/**
+ * Returns the configured peers if they differ from the peers that the running router was configured
+ * with. Returns an empty list if this process will reuse the running router's peers.
+ */
+function newPeers({ config, store }: RouterInstanceContext): readonly string[] {
+  const { peers: given, resume } = config;
+  const stored = { given: store.state.configuredTargets, targets: store.state.targets };
+  return shouldReuseStoredPeers({ given, resume, stored }) ? [] : given;
+}
+
+function buildProbeOptions({ config, members }: RouterInstanceContext): HandshakeProbeOptions {
+  const password = members.peekCredentials();
+  return {
+    minVersion: chooseMinProtocolVersion(config, password?.psk ?? null),
+    maxVersion: config.maxProtocolVersion,
+    addresses: config.host,
+    password,
+    extraFeatures: buildHandshakeFeatures(config),
+    // The probe normally checks that the peer supports one of the configured ciphers. Skip that
+    // check if traffic may be unencrypted anyway: without a password, or within trusted subnets.
+    ciphers: password !== null && config.trustedSubnets.length === 0 ? config.ciphers : null,
+  };
+}

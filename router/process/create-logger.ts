@@ -1,0 +1,102 @@
+/**
+ * Formats the daemon's log, one line per event. The text format matches Weave Net 2:
+ *   INFO: 2022/04/06 12:30:00.123456 text key=value
+ * The JSON format is pino's. Fields may contain data from peers, so control characters are escaped
+ * to prevent log injection.
+ * Source: docs/reference/cli.md 6 "Log line".
+ */
+import { createRequire } from 'node:module';
+import type { Clock } from '../../core/clock.js';
+import type { LogFields, Logger, LogThreshold } from '../../core/log.js';
+import { escapeUnprintable } from '../../core/text.js';
+
+export interface LogOptions {
+  readonly level: LogThreshold;
+  readonly format: 'text' | 'json';
+}
+
+export interface LogDeps {
+  readonly clock: Clock;
+  /** Writes one complete line, including its newline. */
+  readonly write: (line: string, level: LogThreshold) => void;
+}
+
+/** Fields whose values are always redacted. */
+const SECRET_FIELDS = ['password', 'token', 'sessionKey', 'privateKey', 'key'];
+const LEVELS = ['debug', 'info', 'warning', 'error'] as const;
+const LABELS = { debug: 'DEBU', info: 'INFO', warning: 'WARN', error: 'ERRO' } as const;
+
+export function createLogger(options: LogOptions, deps: LogDeps): Logger {
+  const emit = options.format === 'json' ? jsonEmitter(deps) : textEmitter(deps);
+  const lowest = LEVELS.indexOf(options.level);
+  const at =
+    (level: LogThreshold) =>
+    (text: string, fields?: LogFields): void => {
+      if (LEVELS.indexOf(level) >= lowest) emit(level, text, fields ?? {});
+    };
+  return { error: at('error'), warn: at('warning'), info: at('info'), debug: at('debug') };
+}
+
+type Emit = (level: LogThreshold, text: string, fields: LogFields) => void;
+
+function textEmitter({ clock, write }: LogDeps): Emit {
+  return (level, text, fields) => {
+    const pairs = Object.entries(fields)
+      .filter(([, value]) => value !== undefined)
+      .map(([key, value]) => ` ${key}=${fieldText(key, value)}`)
+      .join('');
+    write(
+      `${LABELS[level]}: ${timestamp(clock.wallMs())} ${escapeUnprintable(text)}${pairs}\n`,
+      level,
+    );
+  };
+}
+
+function fieldText(key: string, value: LogFields[string]): string {
+  if (SECRET_FIELDS.includes(key)) return '<redacted>';
+  const text = String(value);
+  // JSON.stringify does not escape DEL, C1 control characters or line separators.
+  return /^[^\s"=\p{Cc}]+$/u.test(text)
+    ? escapeUnprintable(text)
+    : escapeUnprintable(JSON.stringify(text));
+}
+
+/** Formats a timestamp in local time, such as `2022/04/06 12:30:00.123456`. */
+function timestamp(wallMs: number): string {
+  const date = new Date(wallMs);
+  const two = (number: number): string => String(number).padStart(2, '0');
+  const micros = Math.floor((wallMs % 1000) * 1000);
+  const day = `${date.getFullYear()}/${two(date.getMonth() + 1)}/${two(date.getDate())}`;
+  const time = `${two(date.getHours())}:${two(date.getMinutes())}:${two(date.getSeconds())}`;
+  return `${day} ${time}.${String(micros).padStart(6, '0')}`;
+}
+
+/**
+ * Creates the JSON log writer. pino is loaded on demand, because it uses about 9 MB and most hosts
+ * log text.
+ */
+function jsonEmitter({ clock, write }: LogDeps): Emit {
+  const { pino } = createRequire(import.meta.url)('pino') as typeof import('pino');
+  let current: LogThreshold = 'info';
+  const logger = pino(
+    {
+      level: 'debug',
+      base: null,
+      messageKey: 'message',
+      redact: { paths: SECRET_FIELDS, censor: '<redacted>' },
+      formatters: { level: (label) => ({ level: label === 'warn' ? 'warning' : label }) },
+      timestamp: () => `,"time":"${new Date(clock.wallMs()).toISOString()}"`,
+    },
+    // JSON does not escape C1 control characters, which terminals interpret. Escaping them does not
+    // change the parsed value.
+    { write: (line: string) => write(`${escapeUnprintable(line.trimEnd())}\n`, current) },
+  );
+  return (level, text, fields) => {
+    // Log bigints as strings, because JSON numbers cannot represent all 64-bit integers.
+    const plain = Object.fromEntries(
+      Object.entries(fields).map(([k, v]) => [k, typeof v === 'bigint' ? String(v) : v]),
+    );
+    current = level;
+    logger[level === 'warning' ? 'warn' : level](plain, text);
+  };
+}

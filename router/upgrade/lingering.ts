@@ -1,0 +1,146 @@
+/**
+ * Lets an old router process keep forwarding frames ("linger") while the process that replaces it
+ * loads the stored state.
+ *
+ * The old router stops all of its features, saves its state and releases the state lock. Only its
+ * data plane threads linger, with the keys and routes that they already have, and its TCP
+ * connections stay open so that peers keep their links. No key is passed between the processes.
+ *
+ * The two processes coordinate over a Unix socket:
+ *
+ *   old router                              new router
+ *   listens, then releases the state lock
+ *                                           acquires the lock and connects
+ *                                           loads the state and creates the mesh
+ *                                           sends one byte
+ *   disconnects, closes the TAP device
+ *   closes the connection
+ *                                           opens the TAP device and dials its peers
+ *
+ * If either process dies, the kernel closes the connection, so the surviving process does not hang.
+ * If the connection closes before the byte arrives, the old router knows that the new router has
+ * died.
+ */
+import { once } from 'node:events';
+import { rmSync } from 'node:fs';
+import { connect, createServer, type Socket } from 'node:net';
+import { errorText } from '../../core/errors.js';
+import type { Logger } from '../../core/log.js';
+
+/**
+ * Maximum time for which the old router keeps forwarding while the new router starts. The limit is
+ * short, because the old router no longer reacts to changes in the network. It must be less than
+ * the router's shutdown timeout.
+ */
+const LINGER_LIMIT_MS = 5_000;
+/** How long the new router waits for the old router to stop forwarding. */
+const STOP_LIMIT_MS = 15_000;
+
+const getLingerSocketPath = (controlSocketPath: string): string => `${controlSocketPath}.old`;
+
+/** Runs in the old router during a handover, and keeps it forwarding until the new one is ready. */
+export class Linger {
+  readonly #log: Logger;
+  /** The shutdown steps that have been postponed. There is at most one for each component. */
+  readonly #postponed: (() => void | Promise<void>)[] = [];
+  #path: string | null = null;
+  #isAbandoned = false;
+
+  constructor(log: Logger) {
+    this.#log = log;
+  }
+
+  /** Whether this router will keep forwarding frames after it releases the lock on its state. */
+  get isEnabled(): boolean {
+    return this.#path !== null;
+  }
+
+  /** Whether `run` returned because the new router process died or never connected. */
+  get isAbandoned(): boolean {
+    return this.#isAbandoned;
+  }
+
+  /**
+   * Makes the router keep forwarding during shutdown until its replacement is ready. This has no
+   * effect if the router has no control socket. Call this before the shutdown begins.
+   */
+  enable(controlSocketPath: string | null): void {
+    this.#path = controlSocketPath && getLingerSocketPath(controlSocketPath);
+  }
+
+  /**
+   * Postpones a shutdown step until this router stops forwarding. The step must not write any state
+   * to disk, because the new router may hold the state lock by then.
+   */
+  postpone(stop: () => void | Promise<void>): void {
+    this.#postponed.push(stop);
+  }
+
+  /**
+   * Calls `releaseLock`, waits until the new router is ready to forward, and then runs the
+   * postponed shutdown steps. If `isEnabled` is false, this only calls `releaseLock`.
+   */
+  async run(releaseLock: () => void, limitMs = LINGER_LIMIT_MS): Promise<void> {
+    const path = this.#path;
+    if (path === null) return releaseLock();
+    const successors: Socket[] = [];
+    const server = createServer();
+    let timer: NodeJS.Timeout | undefined;
+    try {
+      rmSync(path, { force: true });
+      await once(server.listen(path), 'listening');
+      releaseLock();
+      this.#log.info('released the state lock; forwarding until the new router is ready');
+      this.#isAbandoned = await new Promise<boolean>((resolve, reject) => {
+        // If the new router is still connected when the timer fires, it is slow rather than dead,
+        // so the handover does not count as abandoned.
+        timer = setTimeout(() => resolve(successors.length === 0), limitMs);
+        server.on('error', reject).on('connection', (socket) => {
+          successors.push(socket);
+          socket.on('data', () => resolve(false));
+          socket.on('error', () => {}).on('close', () => resolve(true));
+        });
+      });
+    } catch (error) {
+      this.#log.warn('cannot keep forwarding during the handover', { error: errorText(error) });
+    }
+    clearTimeout(timer);
+    await Promise.allSettled(this.#postponed.map(async (stop) => await stop()));
+    releaseLock();
+    server.close();
+    for (const socket of successors) socket.destroy();
+  }
+}
+
+/** The new router's connection to the old router, which keeps forwarding during a handover. */
+export class LingeringRouter {
+  readonly #socket: Socket;
+  readonly #closed: Promise<void>;
+
+  private constructor(socket: Socket) {
+    this.#socket = socket;
+    this.#closed = new Promise((resolve) => socket.once('close', () => resolve()));
+    // An error means that the old router has exited. The `close` event follows.
+    socket.on('error', () => {}).resume();
+  }
+
+  /**
+   * Connects to the old router process. Returns null if no old router is still forwarding. Call
+   * this after acquiring the state lock.
+   */
+  static async find(controlSocketPath: string): Promise<LingeringRouter | null> {
+    const socket = connect(getLingerSocketPath(controlSocketPath));
+    try {
+      await once(socket, 'connect');
+      return new LingeringRouter(socket);
+    } catch {
+      return null;
+    }
+  }
+
+  /** Tells the old router to stop forwarding, and waits until its devices and ports are closed. */
+  async stop(): Promise<void> {
+    this.#socket.setTimeout(STOP_LIMIT_MS, () => this.#socket.destroy()).write('\n');
+    await this.#closed;
+  }
+}

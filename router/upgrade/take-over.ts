@@ -1,0 +1,300 @@
+/**
+ * Implements `--take-over`, with which a new router process replaces a running one with minimal
+ * downtime. A wrong setting must not disconnect the host, so the new process makes two checks
+ * first. It starts a temporary, isolated router (dry-run.ts), and it makes test connections to the
+ * old router's peers. Only if both checks pass does it ask the old router to hand over. The old
+ * router then saves its state and releases the lock on the state files. If asked to, it keeps
+ * forwarding until the new process is ready to open the TAP device (lingering.ts).
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { createHttpTransport } from '../../api/io/http-transport.js';
+import { RouterClient } from '../../api/router-client.js';
+import { RouterUnreachableError } from '../../api/transport.js';
+import type { Env } from '../../core/env.js';
+import { errorText, WeaveError } from '../../core/errors.js';
+import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
+import { parseTargetAddress } from '../../core/target-address.js';
+import { StateLock } from '../../host/index.js';
+import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
+import { LingeringRouter } from './lingering.js';
+
+/**
+ * How long a router that is started without `--take-over` waits for the lock on the state files. A
+ * previous router that is still shutting down may hold the lock.
+ */
+const ORDINARY_WAIT_MS = 2_000;
+/**
+ * How long the new router waits for the old router to release the lock on the state files. This
+ * must be longer than the old router's shutdown timeout.
+ */
+const TAKE_OVER_WAIT_MS = 15_000;
+/**
+ * How long the new router keeps retrying when a peer rejects its test connection. After this time,
+ * it aborts the handover. The limit allows for a cluster-wide password change, during which some
+ * peers keep using the old password for 20 s.
+ */
+const REFUSED_LIMIT_MS = 25_000;
+/**
+ * How long the new router keeps retrying when a peer does not respond to its test connection. The
+ * limit is over a minute, because the old router takes up to a minute to disconnect from a dead
+ * peer. Once disconnected, that peer no longer blocks the handover.
+ */
+const SILENT_LIMIT_MS = 75_000;
+const PROBE_INTERVAL_MS = 2_000;
+/** Maximum number of the old router's peers to which the new router makes test connections. */
+const MAX_PROBED = 16;
+
+export interface RouterHandoverOptions {
+  /** Whether `--take-over` is set. */
+  readonly takeOver: boolean;
+  /** The running router's control socket, or null if the socket is disabled. */
+  readonly socketPath: string | null;
+  readonly dbPrefix: string;
+  /** The port on which the new router will listen for peer connections (`--port`). */
+  readonly port: number;
+}
+
+/** Returns the `ip:port` of each peer that is given as an IP address. Hostnames are skipped. */
+const addressesOf = (given: readonly string[], localPort: number): readonly Neighbour[] =>
+  given.flatMap((text) => {
+    const { ip, port } = parseTargetAddress(text);
+    if (ip === null) return [];
+    return [{ address: formatEndpoint({ ip, port: Number(port ?? localPort) }), isDialable: true }];
+  });
+
+export interface RouterHandoverDeps {
+  readonly env: Env;
+  /**
+   * Tests the new settings by starting a temporary router in a private network namespace. Returns
+   * null on success, or a message that explains the failure.
+   */
+  readonly dryRun: () => Promise<string | null>;
+  /**
+   * Returns the configured peers if they differ from those of the running router. Otherwise returns
+   * an empty list.
+   */
+  readonly newPeers: () => readonly string[];
+  /** Probes the router at `ip:port` to check whether it would accept a connection. */
+  readonly probe: (address: string) => Promise<HandshakeProbeResult>;
+  /**
+   * If set, this process only checks that it could take over. The function is called in place of
+   * the handover, and exits the process.
+   */
+  readonly endTrial?: (hasPassed: boolean) => never;
+}
+
+interface Neighbour {
+  /** The `ip:port` on which the neighbour is assumed to listen. */
+  readonly address: string;
+  /**
+   * Whether this peer should be reachable by an outgoing connection. That is true if it is a
+   * configured peer or if the running router dialled it. A peer that only connected inbound may be
+   * behind NAT.
+   */
+  readonly isDialable: boolean;
+}
+
+export class RouterHandover {
+  readonly #options: RouterHandoverOptions;
+  readonly #deps: RouterHandoverDeps;
+  readonly #lock: StateLock;
+  /** The API client for the running router, or null if the control socket is disabled. */
+  readonly #running: RouterClient | null;
+
+  constructor(options: RouterHandoverOptions, deps: RouterHandoverDeps) {
+    const { socketPath: path } = options;
+    this.#running =
+      path === null ? null : new RouterClient(createHttpTransport([{ kind: 'unix', path }]));
+    this.#options = options;
+    this.#deps = deps;
+    this.#lock = new StateLock(options, deps.env);
+  }
+
+  /**
+   * Acquires the lock on the state files. Call this before reading any state. If `--take-over` is
+   * set and the running router still holds the lock, this method returns without waiting. `finish`
+   * then acquires the lock later.
+   * @throws {WeaveError} With code `state-in-use` if another process holds the lock,
+   *   `state-elsewhere` if a router with a different state directory is running, or
+   *   `state-unwritable` if the lock file cannot be created.
+   */
+  async begin(): Promise<void> {
+    const hasLock = this.#lock.tryAcquire();
+    // Even though the lock was free, a router with a different state directory may be running. To
+    // find out, request a status report on the control socket. Ignore any other response, because
+    // the socket could belong to an unrelated program.
+    const other = hasLock ? await this.#running?.report().catch(() => null) : null;
+    if (other?.Router !== undefined) {
+      const text =
+        'another router is running on this host with a different state directory; check --db-prefix';
+      throw new WeaveError('state-elsewhere', text);
+    }
+    if (hasLock || this.#willAsk) return;
+    await this.#lock.acquire(ORDINARY_WAIT_MS);
+  }
+
+  /**
+   * Whether an old router process is still running and holds the lock on the state files. That
+   * process keeps forwarding traffic until `finish` is called.
+   */
+  get isPending(): boolean {
+    return !this.#lock.tryAcquire();
+  }
+
+  /**
+   * Replaces the running router, if there is one: checks the new settings, asks that router to
+   * exit, and waits for the lock on the state files. Call this once this process has done all
+   * the work that does not need the final state.
+   * @param linger Whether to ask the old router to keep forwarding after it has released the lock.
+   * @returns The old router if it is still forwarding, in which case the caller must stop it.
+   * @throws {WeaveError} With code `trial-failed` if the checks fail, `hand-over-refused` if the
+   *   running router does not agree to exit, or `state-in-use` or `state-unwritable` if the lock
+   *   cannot be acquired.
+   */
+  async finish({ linger = false } = {}): Promise<LingeringRouter | null> {
+    await this.#replaceRunningRouter(linger);
+    const { socketPath } = this.#options;
+    return linger && socketPath !== null ? await LingeringRouter.find(socketPath) : null;
+  }
+
+  async #replaceRunningRouter(linger: boolean): Promise<void> {
+    const { log } = this.#deps.env;
+    const running = this.#running;
+    if (this.#lock.tryAcquire() || running === null) return this.#deps.endTrial?.(false);
+    const fault = await this.#deps.dryRun();
+    if (fault !== null) {
+      throw new WeaveError(
+        'trial-failed',
+        `handover aborted, and the current router keeps running: ${fault}`,
+      );
+    }
+    await this.#awaitAcceptance(running);
+    this.#deps.endTrial?.(this.isPending);
+    if (this.#lock.tryAcquire()) return;
+    log.info('taking over from the running router');
+    if (!(await requestHandOver(running, linger)))
+      log.warn('cannot reach the API of the running router; waiting for that router to exit');
+    await this.#lock.acquire(TAKE_OVER_WAIT_MS);
+  }
+
+  release(): void {
+    this.#lock.release();
+  }
+
+  get #willAsk(): boolean {
+    return this.#options.takeOver && this.#options.socketPath !== null;
+  }
+
+  /**
+   * Checks that the running router's peers would accept connections made with the new settings. It
+   * retries until they do, or until the running router exits.
+   * @throws {WeaveError} With code `trial-failed` if the time limit is reached first.
+   */
+  async #awaitAcceptance(running: RouterClient): Promise<void> {
+    const { newPeers, probe } = this.#deps;
+    const { clock, log } = this.#deps.env;
+    const given = addressesOf(newPeers(), this.#options.port);
+    const accepted = new Set<string>();
+    let last: string | null = null;
+    for (const startMs = clock.nowMs(); ; await sleep(PROBE_INTERVAL_MS)) {
+      const { neighbours, port } = await this.#peeringOf(running);
+      const fault =
+        neighbours.length > 0 && port !== this.#options.port
+          ? {
+              reason: `the port cannot be changed, because the other hosts connect to port ${port}`,
+              limitMs: REFUSED_LIMIT_MS,
+            }
+          : ((await probeNeighbours(neighbours, accepted, probe)) ??
+            (neighbours.length > 0 ? await probeNeighbours(given, accepted, probe) : null));
+      if (fault === null || this.#lock.tryAcquire()) return;
+      const { reason, limitMs } = fault;
+      if (clock.nowMs() - startMs >= limitMs) {
+        const advice = 'to change this setting on all hosts, stop the current router first';
+        throw new WeaveError(
+          'trial-failed',
+          `handover aborted, and the current router keeps running: ${reason}; ${advice}`,
+        );
+      }
+      if (reason !== last)
+        log.warn('handover to the new router process is delayed; retrying', { reason });
+      last = reason;
+    }
+  }
+
+  /**
+   * Asks the running router for its directly connected peers and its listening port. If the router
+   * does not respond, the list of peers is empty.
+   */
+  async #peeringOf(running: RouterClient): Promise<{
+    readonly neighbours: readonly Neighbour[];
+    readonly port: number;
+  }> {
+    const report = await running.report().catch(() => null);
+    const { port: localPort } = this.#options;
+    const established = (report?.Router?.Connections ?? []).filter(
+      ({ State }) => State === 'established',
+    );
+    const neighbours = established.slice(0, MAX_PROBED).flatMap(({ Address, Outbound }) => {
+      const remote = parseEndpoint(Address);
+      if (remote === null) return [];
+      // For an inbound connection the remote port is ephemeral, so assume that the neighbour
+      // listens on the same port as this router.
+      const port = Outbound ? remote.port : localPort;
+      return [{ address: formatEndpoint({ ip: remote.ip, port }), isDialable: Outbound }];
+    });
+    return { neighbours, port: report?.Router?.Port ?? localPort };
+  }
+}
+
+interface Blocker {
+  /** The reason why the new router cannot replace the running one. */
+  readonly reason: string;
+  /** How long to keep retrying before the handover is aborted. */
+  readonly limitMs: number;
+}
+
+/**
+ * Makes a test connection to each peer, to check that it would accept the new router. Returns null
+ * if the takeover can proceed. Otherwise returns the reason why it cannot.
+ * @param accepted The addresses that have already accepted a test connection. They are not tested
+ *   again, and newly successful addresses are added.
+ */
+async function probeNeighbours(
+  neighbours: readonly Neighbour[],
+  accepted: Set<string>,
+  probe: RouterHandoverDeps['probe'],
+): Promise<Blocker | null> {
+  const open = neighbours.filter(({ address }) => !accepted.has(address));
+  let refusal: Blocker | null = null;
+  let timeout: Blocker | null = null;
+  const ask = async ({ address, isDialable }: Neighbour): Promise<void> => {
+    const result = await probe(address);
+    const toBlocker = (why: string, limitMs: number): Blocker => ({
+      reason: `cannot connect to ${address}: ${why}`,
+      limitMs,
+    });
+    if (result.type === 'accepted') accepted.add(address);
+    else if (result.type === 'refused') refusal = toBlocker(result.reason, REFUSED_LIMIT_MS);
+    else if (isDialable) timeout = toBlocker('no response', SILENT_LIMIT_MS);
+  };
+  await Promise.all(open.map(ask));
+  // A single peer that does not respond may simply be down. Treat timeouts as a reason to delay the
+  // takeover only if no peer at all accepted a test connection.
+  const isIsolated = !neighbours.some(({ address }) => accepted.has(address));
+  return refusal ?? (isIsolated ? timeout : null);
+}
+
+/**
+ * Asks the running router to exit so that this process can replace it. Returns false if its API
+ * refuses the connection, for example because it is already stopping.
+ */
+async function requestHandOver(running: RouterClient, linger: boolean): Promise<boolean> {
+  try {
+    await running.handOver({ linger });
+    return true;
+  } catch (error) {
+    if (error instanceof RouterUnreachableError && error.reason === 'refused') return false;
+    const text = `the running router refused or failed the handover: ${errorText(error)}; stop that router, then start the new one`;
+    throw new WeaveError('hand-over-refused', text);
+  }
+}

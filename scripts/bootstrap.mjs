@@ -1,0 +1,288 @@
+#!/usr/bin/env node
+/**
+ * Entry point of `npm start`, `npm test` and the `chaos`, `bench`, `soak`, `package` and `release`
+ * scripts. It installs missing tools and packages, builds the project, and runs the compiled
+ * program. This file is plain JavaScript because it runs before anything is installed or built.
+ */
+import { spawnSync } from 'node:child_process';
+import { existsSync, readFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { build, buildWaitPrograms } from './build.mjs';
+import {
+  BENCH_PEERS,
+  CHAOS_TOOLS,
+  CROSS_TOOLS,
+  confirmInstall,
+  installTools,
+  LAB_TOOLS,
+  PACKAGE_TOOLS,
+  RUN_TOOLS,
+} from './debian-packages.mjs';
+import { installNode, installPackages } from './npm-packages.mjs';
+import { runDemo } from './run-demo.mjs';
+import { inspectHost, planStart } from './start-plan.mjs';
+import { checkRouterTools, provideDemoTools } from './start-tools.mjs';
+
+const root = dirname(dirname(fileURLToPath(import.meta.url)));
+const [verb, ...rest] = process.argv.slice(2);
+
+function fail(text) {
+  console.error(text);
+  process.exit(1);
+}
+
+/**
+ * Re-executes this script with a newer Node if the current one is too old. Debian 12 ships Node 18.
+ */
+async function requireCurrentNode() {
+  const [major, minor] = process.versions.node.split('.').map(Number);
+  const { engines, cpu } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
+  if (!cpu.includes(process.arch)) {
+    const why = `This Node binary is for ${process.arch}, but Weave Net supports only ${cpu.join(' and ')}`;
+    fail(`${why}. On a Raspberry Pi, install the 64-bit operating system.`);
+  }
+  if (major > 20 || (major === 20 && minor >= 19)) return;
+  const tooOld = `Node ${process.versions.node} is too old; this program needs ${engines.node}.`;
+  console.error(`${tooOld} Downloading a newer version into this directory …`);
+  const node = await installNode(root);
+  if (node === null) {
+    fail(
+      'The download failed. Install the weave-net package, which includes Node, or install a current Node from https://nodejs.org/en/download.',
+    );
+  }
+  const result = spawnSync(node, process.argv.slice(1), { stdio: 'inherit' });
+  process.exit(result.status ?? 1);
+}
+
+async function installAndBuild() {
+  const problem = await installPackages(root);
+  if (problem !== null) fail(problem);
+  if (!build()) fail('The build failed; see the errors above.');
+}
+
+/**
+ * Installs the tools that the selected test files require. Large tools are only installed with the
+ * user's consent.
+ */
+async function installTestTools(args) {
+  const runner = join(root, 'dist/test/runner');
+  const { parseRunOptions, UsageError } = await import(join(runner, 'run-options.js'));
+  const { selectFiles, declaredTools } = await import(join(runner, 'plan.js'));
+  const { NETWORK_TOOLS, requiredPackages } = await import(join(runner, 'tools.js'));
+  let options;
+  try {
+    options = parseRunOptions(args);
+  } catch (error) {
+    // The test runner reports usage errors itself.
+    if (error instanceof UsageError) return;
+    throw error;
+  }
+  const names = declaredTools(selectFiles(options));
+  const needsAegis = names.includes('aegis');
+  const small = { ...NETWORK_TOOLS, ...requiredPackages(names, 'small') };
+  const large = {
+    ...requiredPackages(names, 'large'),
+    ...(needsAegis && PACKAGE_TOOLS),
+    ...(names.includes('cross-compiler') && CROSS_TOOLS),
+    // Some tools come in packages that also contain a system service. Install those only if systemd
+    // is not running, because systemd would start the services and some of them change the
+    // firewall.
+    ...(!existsSync('/run/systemd/system') && requiredPackages(names, 'service')),
+  };
+  const hasConsent = options.yes || !['', '0', 'false'].includes(process.env.CI ?? '');
+  const withLarge = options.allTools && (hasConsent || (await confirmInstall(large)));
+  if (options.allTools && !withLarge)
+    console.error('Tests that need these packages will be skipped.');
+  installTools(withLarge ? { ...small, ...large } : small);
+  // The C compiler may have just been installed.
+  buildWaitPrograms();
+  if (withLarge && needsAegis) buildAegis();
+}
+
+/**
+ * Compiles the AEGIS-256 library, which the packages, package tests and benchmarks use. If
+ * compilation fails, the router falls back to AES-GCM.
+ */
+function buildAegis() {
+  const script = join(root, 'deploy/package/libaegis.sh');
+  const { status } = spawnSync('sh', [script, join(root, 'dist')], { stdio: 'inherit' });
+  if (status !== 0) console.error('Continuing without the AEGIS-256 cipher.');
+}
+
+function runBuilt(script, args, node = process.execPath) {
+  const result = spawnSync(node, [join(root, 'dist', script), ...args], {
+    cwd: root,
+    stdio: 'inherit',
+  });
+  process.exit(result.status ?? 1);
+}
+
+/**
+ * Runs a benchmark or soak test, and the routers that it starts, with the Node binary that the .deb
+ * and .rpm packages contain.
+ */
+async function runOnShippedNode(script, args) {
+  const { fetchShippedNode } = await import(join(root, 'dist/bench/shipped-router.js'));
+  let node;
+  try {
+    node = fetchShippedNode();
+  } catch (error) {
+    fail(
+      `Cannot download the Node version that the packages contain: ${error.message}\nCheck that the npm registry is reachable, and try again.`,
+    );
+  }
+  runBuilt(script, args, node);
+}
+
+/**
+ * Benchmarks for `npm run bench -- NAME`, each with its script and any extra tools that it needs.
+ */
+const BENCHMARKS = {
+  cni: ['bench/cni/attach.js', { '/usr/lib/cni/bridge': 'containernetworking-plugins' }],
+  npc: ['bench/npc/enforcement.js', {}],
+  handover: ['bench/handover.js', {}],
+  lanes: ['bench/lanes.js', {}],
+  memory: ['bench/micro/memory.js', {}],
+  mesh: ['bench/mesh.js', {}],
+  scale: ['bench/scale/run.js', {}],
+  members: ['bench/members/run.js', {}],
+  messages: ['bench/messages.js', {}],
+  ipam: ['bench/ipam/hosts.js', {}],
+};
+
+/** Soak tests for `npm run soak -- NAME`. */
+const SOAK_TESTS = {
+  transfers: 'test/soak/transfers.js',
+  npc: 'test/soak/npc.js',
+  isolation: 'test/soak/isolation.js',
+  hosts: 'test/soak/hosts.js',
+  homes: 'test/soak/homes.js',
+  wire: 'test/soak/wire.js',
+  cluster: 'test/soak/cluster.js',
+};
+
+const START_HELP = `npm start [-- OPTION...]
+  As root: installs what is missing, builds, launches an encrypted router on this host, and prints its
+  address, the join command and the dashboard URL. OPTION is any option of \`weave launch\`.
+  Without root: runs the demo.
+echo TOKEN | npm start -- join PEER [OPTION...]
+  Launches a router that joins PEER's network. \`npm start\` on PEER prints this command.
+npm start -- join-token
+  Prints a new join command.
+npm start -- PEER... [OPTION...]
+  Launches a router on a host that already has the network's password in /etc/weave/password.
+npm start -- --demo [--keep]
+  Connects two hosts in private namespaces and measures the overlay. It needs no root and changes
+  nothing outside this directory. --keep serves their dashboard until you press Ctrl+C.
+
+\`npm stop\` stops the router. After the first start, \`./weave launch --help\` lists all options.`;
+
+const STOP_HELP = `npm stop [-- --purge]
+  Stops the router. The bridge, addresses and password are kept for the next \`npm start\`.
+  --purge also leaves the network and removes the bridge, nftables tables, state, password and log.`;
+
+const TEST_HELP = `npm test [-- OPTION...]
+  Builds, installs a few small tools, and runs the short suite, which takes under four minutes.
+  Without root it uses a user namespace. Tests that cannot run here are skipped with the reason.
+npm run test:all [-- OPTION...]
+  Also runs the slow tests. It lists the large packages that they need and asks before installing.
+npm test -- [GROUP...] [--only TEXT] [OPTION...]
+  Runs all files of these groups whose path contains TEXT, and installs only their tools. GROUP is
+  unit, sim, e2e, structure or cluster/life (default: all five), or interop, cluster or boot.
+
+Options:
+  --short, --rest      Run only the files that are in the short suite, or only those that are not.
+  --all-tools          Also install the large tools that a few tests of the short suite need.
+  --yes                Install large tools without asking. Setting CI has the same effect.
+  --verbose            Print every test, and the time that each file took.
+  --thorough           Run random searches at full length.
+  --in-kernel          Use the kernel path in end-to-end tests that work on either path.
+  --underlay 4|6|both  Choose the address families of the hosts in end-to-end tests.
+
+test/README.md has the details.`;
+
+/** Help texts that can be printed without installing or building anything. */
+const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP };
+
+const [name, ...others] = rest;
+const asksHelp = rest.some((arg) => arg === '--help' || arg === '-h');
+if (asksHelp && Object.hasOwn(HELP, verb)) {
+  console.log(HELP[verb]);
+  process.exit();
+}
+if (rest.some((arg) => /^weave-[\w-]{32,}$/.test(arg))) {
+  fail(
+    'Do not pass the token as an argument, because other users of this host could see it in the process list. Omit it, and you will be prompted for it.',
+  );
+}
+await requireCurrentNode();
+if (asksHelp) {
+  // The help text of the other commands comes from their compiled programs. Build the project in
+  // order to print it, but do not install any system tools.
+  await installAndBuild();
+  const programs = { chaos: 'test/chaos/run.js', bench: 'bench/run.js', soak: 'test/soak/run.js' };
+  runBuilt(programs[verb] ?? 'deploy/package/build.js', rest);
+} else if (verb === 'start') {
+  // If the user types `npm start --demo` instead of `npm start -- --demo`, npm passes the option as
+  // the environment variable `npm_config_demo`. Honour that variable too, so that a real router is
+  // not launched by mistake.
+  const flags = ['demo', 'keep'].filter((flag) => process.env[`npm_config_${flag}`] === 'true');
+  const args = [...rest, ...flags.map((flag) => `--${flag}`)];
+  const host = inspectHost();
+  const { mode, messages, inUserNamespace } = planStart(host, args);
+  if (mode === 'impossible') fail(messages.join('\n\n'));
+  for (const message of messages) console.error(`${message}\n`);
+  if (mode === 'router' && host.packageManager === 'apt-get') installTools(RUN_TOOLS);
+  const problem = mode === 'router' ? checkRouterTools(host) : provideDemoTools(root, host);
+  if (problem !== null) fail(problem);
+  await installAndBuild();
+  if (mode === 'router') runBuilt('scripts/start.js', args);
+  process.exit(await runDemo(root, { inUserNamespace, keep: args.includes('--keep') }));
+} else if (verb === 'stop') {
+  // Do not rebuild if a build exists, so that a compile error cannot prevent the user from stopping
+  // the router.
+  if (!existsSync(join(root, 'dist/scripts/stop.js'))) {
+    if (rest.length === 0 && !existsSync('/run/weave')) {
+      console.log('Weave Net is not running.');
+      process.exit();
+    }
+    await installAndBuild();
+  }
+  runBuilt('scripts/stop.js', rest);
+} else if (verb === 'test') {
+  await installAndBuild();
+  await installTestTools(rest);
+  runBuilt('test/run.js', rest);
+} else if (verb === 'chaos') {
+  installTools({ ...RUN_TOOLS, ...CHAOS_TOOLS });
+  await installAndBuild();
+  runBuilt('test/chaos/run.js', rest);
+} else if (verb === 'bench' && Object.hasOwn(BENCHMARKS, name ?? '')) {
+  const [program, tools] = BENCHMARKS[name];
+  installTools({ ...RUN_TOOLS, ...LAB_TOOLS, ...tools });
+  await installAndBuild();
+  await runOnShippedNode(program, others);
+} else if (verb === 'bench') {
+  installTools({ ...RUN_TOOLS, ...LAB_TOOLS, ...PACKAGE_TOOLS, ...BENCH_PEERS });
+  await installAndBuild();
+  buildAegis();
+  await runOnShippedNode('bench/run.js', rest);
+} else if (verb === 'soak') {
+  installTools({ ...RUN_TOOLS, ...LAB_TOOLS });
+  await installAndBuild();
+  if (Object.hasOwn(SOAK_TESTS, name ?? '')) await runOnShippedNode(SOAK_TESTS[name], others);
+  await runOnShippedNode('test/soak/run.js', rest);
+} else if (verb === 'package') {
+  const target = /--architecture[= ](\S+)/.exec(rest.join(' '))?.[1];
+  const isCross = target !== process.arch && ['x64', 'arm64', 'all'].includes(target);
+  installTools({ ...PACKAGE_TOOLS, ...(isCross && CROSS_TOOLS) });
+  await installAndBuild();
+  buildAegis();
+  runBuilt('deploy/package/build.js', rest);
+} else if (verb === 'release') {
+  await installAndBuild();
+  runBuilt('scripts/release.js', rest);
+} else {
+  fail('Usage: bootstrap.mjs start|stop|test|chaos|bench|soak|package|release [ARGUMENT...]');
+}

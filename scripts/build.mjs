@@ -1,0 +1,146 @@
+#!/usr/bin/env node
+/**
+ * Implements `npm run build`, which compiles the project to `dist/` and bundles the code of each
+ * router thread into one file. It does nothing if no source file has changed since the last
+ * successful build. This file is plain JavaScript because it runs before the compiler.
+ */
+import { spawnSync } from 'node:child_process';
+import { createHash } from 'node:crypto';
+import {
+  chmodSync,
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  realpathSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
+import { dirname, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+
+const projectRoot = dirname(dirname(fileURLToPath(import.meta.url)));
+const dist = join(projectRoot, 'dist');
+/** Path of the file that stores the digest of the sources from which `dist/` was built. */
+const STAMP = join(dist, '.sources');
+
+/** Configuration files that affect the build output, in addition to the sources. */
+const SETTINGS = ['tsconfig.json', 'package-lock.json', 'scripts/build.mjs'];
+/** Executables to link into node_modules/.bin. Users may also link them into their PATH. */
+const PROGRAMS = {
+  weave: 'cli/weave.js',
+  weaver: 'router/main.js',
+  'weave-net': 'cni/plugin/weave-net.cjs',
+};
+
+/** The dashboard's directory. It is compiled separately, against the browser's type definitions. */
+const DASHBOARD = 'dashboard/browser';
+
+const CROSS_COMPILERS = { x64: 'x86_64-linux-gnu-gcc', arm64: 'aarch64-linux-gnu-gcc' };
+/** `/w/w` is linked without a C library, so the compiler must not generate calls to one. */
+const WAIT_FLAGS = '-Os -Wall -s -static -nostdlib -ffreestanding -fno-stack-protector'.split(' ');
+
+function sources() {
+  const { include } = JSON.parse(readFileSync(join(projectRoot, 'tsconfig.json'), 'utf8'));
+  const listDirectory = (directory) =>
+    readdirSync(join(projectRoot, directory), { recursive: true, encoding: 'utf8' })
+      .filter((name) => /\.(tsx?|json|html|css)$/.test(name))
+      .map((name) => join(directory, name));
+  return include
+    .filter((directory) => existsSync(join(projectRoot, directory)))
+    .flatMap(listDirectory);
+}
+
+function computeDigest(files) {
+  // A build for coverage differs from a normal one; see bundle.ts.
+  const hash = createHash('sha256').update(`${process.version} ${process.env.NODE_V8_COVERAGE}`);
+  for (const file of [...files, ...SETTINGS].sort()) {
+    const { size, mtimeMs } = statSync(join(projectRoot, file));
+    hash.update(`${file} ${size} ${mtimeMs}\n`);
+  }
+  return hash.digest('hex');
+}
+
+/**
+ * Deletes compiled files whose sources no longer exist, so that deleted tests do not keep running.
+ * @param directory The build output directory.
+ * @param files The source files, relative to the project root.
+ */
+export function removeOrphans(directory, files) {
+  const known = new Set(files.map((file) => file.replace(/\.tsx?$/, '.js')));
+  for (const name of readdirSync(directory, { recursive: true, encoding: 'utf8' })) {
+    const isCompiled = /\.(js|js\.map|json)$/.test(name);
+    if (isCompiled && !known.has(name.replace(/\.map$/, ''))) rmSync(join(directory, name));
+  }
+}
+
+function runStep(program, args) {
+  const { status, error } = spawnSync(program, args, { cwd: projectRoot, stdio: 'inherit' });
+  if (error) console.error(`cannot run ${program}: ${error.message}`);
+  return status === 0;
+}
+
+/** Creates symlinks to the project's executables in node_modules/.bin. */
+function linkPrograms() {
+  const directory = join(projectRoot, 'node_modules/.bin');
+  for (const [name, program] of Object.entries(PROGRAMS)) {
+    const [file, link] = [join(dist, program), join(directory, name)];
+    // Only change the mode and the link if necessary. After `sudo npm start`, these files belong to
+    // root and other users cannot modify them.
+    if ((statSync(file).mode & 0o777) !== 0o755) chmodSync(file, 0o755);
+    if (existsSync(link) && realpathSync(link) === realpathSync(file)) continue;
+    rmSync(link, { force: true });
+    symlinkSync(join('../../dist', program), link);
+  }
+}
+
+/**
+ * Compiles both variants of the Docker API proxy's `/w/w` to `dist/wait/ARCHITECTURE/`, for each
+ * architecture that has a C compiler. The router runs without them, so a failure is only reported.
+ */
+export function buildWaitPrograms() {
+  const source = join(projectRoot, 'docker/wait/wait.c');
+  for (const [architecture, crossCompiler] of Object.entries(CROSS_COMPILERS)) {
+    const compiler = architecture === process.arch ? 'gcc' : crossCompiler;
+    const directory = join(dist, 'wait', architecture);
+    for (const [name, waits] of Object.entries({ wait: 1, 'no-wait': 0 })) {
+      const target = join(directory, name);
+      if (existsSync(target) && statSync(target).mtimeMs >= statSync(source).mtimeMs) continue;
+      if (spawnSync(compiler, ['--version']).error) break;
+      mkdirSync(directory, { recursive: true });
+      if (runStep(compiler, [...WAIT_FLAGS, `-DWAITS=${waits}`, source, '-o', target])) continue;
+      console.error(
+        `Continuing without /w/w for ${architecture}, which the Docker API proxy needs.`,
+      );
+      break;
+    }
+  }
+}
+
+/** Builds the project if needed. Returns whether `dist/` is up to date. */
+export function build() {
+  if (!compile()) return false;
+  buildWaitPrograms();
+  linkPrograms();
+  return true;
+}
+
+function compile() {
+  const files = sources();
+  const digest = computeDigest(files);
+  if (existsSync(STAMP) && readFileSync(STAMP, 'utf8') === digest) return true;
+  console.error('Building …');
+  rmSync(STAMP, { force: true });
+  const compiler = join(projectRoot, 'node_modules/.bin/tsc');
+  if (!runStep(compiler, ['-p', 'tsconfig.json'])) return false;
+  if (!runStep(compiler, ['-p', DASHBOARD])) return false;
+  removeOrphans(dist, files);
+  if (!runStep(process.execPath, [join(dist, 'scripts/bundle.js')])) return false;
+  writeFileSync(STAMP, digest);
+  return true;
+}
+
+const isProgram = realpathSync(process.argv[1] ?? '.') === fileURLToPath(import.meta.url);
+if (isProgram && !build()) process.exitCode = 1;

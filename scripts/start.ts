@@ -1,0 +1,162 @@
+/**
+ * `npm start`: launches an encrypted router, or joins a network, and prints this host's address,
+ * the join command and the dashboard URL. Unlike `weave launch`, it prints the same summary whether
+ * or not stdout is a terminal.
+ */
+import { existsSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { hostname } from 'node:os';
+import { dirname } from 'node:path';
+import { DEFAULT_PASSWORD_PATH } from '../api/defaults.js';
+import { hasStoredMembership } from '../api/join/io/pending-join.js';
+import { ApiResponseError } from '../api/transport.js';
+import { COMMANDS } from '../cli/command-list.js';
+import { launchRouter } from '../cli/commands/launch.js';
+import { waitAndDescribeOverlayAddress } from '../cli/describe-this-host.js';
+import { CliCommandError, EXIT_CODES } from '../cli/exit.js';
+import { waitForFirstPeerConnection } from '../cli/first-connection.js';
+import { formatJoinCommand, requestJoinInvitation } from '../cli/issue-token.js';
+import { dispatchCommand } from '../cli/parser.js';
+import { findOptionValue, removeOptionFromArgs } from '../cli/router-arguments.js';
+import { readLocalFile } from '../router/options/local-files.js';
+import { parseCommandLineSettings } from '../router/options/option-sources.js';
+import { parseStartupAction } from '../router/options/router-config.js';
+import { createSourceCheckoutContext, runMain } from './source-checkout.js';
+
+const CONNECT_TIMEOUT_MS = 5_000;
+
+const given = process.argv.slice(2);
+const args = removeOptionFromArgs('socket', given);
+const checkout = createSourceCheckoutContext(findOptionValue('socket', given));
+/**
+ * The CLI context for `npm start`. Setting `isInstalled` to false makes the printed join command
+ * use `npm start` rather than `weave`, even if the Weave Net package is also installed on this
+ * host.
+ */
+const context = { ...checkout, host: { ...checkout.host, isInstalled: false } };
+/**
+ * A context that discards stdout. This hides the peer name and PID that `weave launch` prints,
+ * because `npm start` prints a summary instead.
+ */
+const quiet = { ...context, stdout: () => {} };
+
+/**
+ * Creates an empty password file for a new network. The router then writes a random password to it.
+ * Returns a function that removes the file if it is still empty.
+ */
+function preparePasswordFile([peer]: readonly string[]): () => void {
+  const isGiven = args.some((arg) => /^--password(-file)?(=|$)/.test(arg));
+  if (isGiven || process.env['WEAVE_PASSWORD'] || existsSync(DEFAULT_PASSWORD_PATH))
+    return () => {};
+  // The user asked to connect to an existing network but gave no password. Fail here, because a
+  // newly generated password would not match that network's password.
+  if (peer !== undefined) {
+    throw new CliCommandError(
+      EXIT_CODES.failed,
+      `This host doesn't have the password of ${peer}'s network. On that host, run:\n\n` +
+        '    npm start -- join-token\n\nThen run the command that it prints on this host.\n' +
+        `If that network is not encrypted, run: npm start -- --password= ${peer}`,
+    );
+  }
+  const newDirectory = mkdirSync(dirname(DEFAULT_PASSWORD_PATH), { recursive: true, mode: 0o755 });
+  writeFileSync(DEFAULT_PASSWORD_PATH, '', { mode: 0o600, flag: 'wx' });
+  return () => {
+    if (statSync(DEFAULT_PASSWORD_PATH, { throwIfNoEntry: false })?.size !== 0) return;
+    rmSync(newDirectory ?? DEFAULT_PASSWORD_PATH, { recursive: true });
+  };
+}
+
+/**
+ * Returns the dashboard URL, which is derived from the router's arguments and configuration file.
+ */
+function dashboardUrl(routerArgs: readonly string[]): string | null {
+  const argv = ['status-addr', 'config'].flatMap((name) => {
+    const value = findOptionValue(name, routerArgs);
+    return value === null ? [] : `--${name}=${value}`;
+  });
+  const { version } = context.host;
+  const files = { readFile: readLocalFile, hasMembership: hasStoredMembership };
+  const input = { argv, env: process.env, ...files, hostName: hostname(), version };
+  const request = parseStartupAction(input);
+  const address = request.kind === 'run' ? request.loaded.config.status : null;
+  if (address?.kind !== 'tcp') return null;
+  const host = [null, '0.0.0.0', '::'].includes(address.host) ? '127.0.0.1' : `${address.host}`;
+  return `http://${host.includes(':') ? `[${host}]` : host}:${address.port}`;
+}
+
+async function joinInstructions(): Promise<string> {
+  try {
+    const line = formatJoinCommand(
+      await requestJoinInvitation({ seconds: 3600, uses: 1, isAdmin: true }, context),
+      context,
+    );
+    return (
+      'To add a second admin, run this as root in a checkout on that host (the token is secret, single-use and valid for an hour):' +
+      `\n\n    ${line}`
+    );
+  } catch (error) {
+    if (!(error instanceof ApiResponseError)) throw error;
+    return `Failed to create a join token: ${error.message}`;
+  }
+}
+
+/**
+ * Prints this host's address, the join command and the dashboard URL.
+ * @param routerArgs The arguments of the router that was just launched, or an empty list if it was
+ *   already running.
+ */
+async function printSummary(headline: string, routerArgs: readonly string[]): Promise<number> {
+  const address =
+    (await waitAndDescribeOverlayAddress(context)) ?? 'This host has no overlay address.';
+  const lines = [
+    `\n${headline} ${address}\n`,
+    `${await joinInstructions()}\n`,
+    `Dashboard:  ${dashboardUrl(routerArgs) ?? 'disabled by --status-addr'}`,
+    'Status:     ./weave status',
+    'Stop:       npm stop    (npm stop -- --purge also removes the bridge, state and password)',
+  ];
+  console.log(lines.join('\n'));
+  return EXIT_CODES.ok;
+}
+
+async function reportConnection(): Promise<void> {
+  const { Targets: targets } = (await context.router.report()).Router;
+  if (targets === null || targets.length === 0) return;
+  const problem = await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS);
+  if (problem !== null) context.note(`The router has not connected to any peer yet.\n${problem}`);
+}
+
+/**
+ * Rethrows a launch error. If the failed router left resources on this host, advice on removing
+ * them is added to the message.
+ */
+function addPurgeAdvice(error: unknown): never {
+  if (!(error instanceof CliCommandError) || context.host.findLeftovers().length === 0) throw error;
+  const advice = "Fix the cause and try again, or remove everything with 'npm stop -- --purge'.";
+  throw new CliCommandError(error.exitCode, `${error.message}\n${advice}`);
+}
+
+async function start(): Promise<number> {
+  const [command, ...commandArgs] = args;
+  if (command === 'join-token') return await dispatchCommand(COMMANDS, args, context);
+  if (command === 'join') {
+    const code = await dispatchCommand(COMMANDS, args, quiet);
+    return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', commandArgs) : code;
+  }
+  const { peers } = parseCommandLineSettings(args);
+  if (!args.includes('--take-over') && (await context.router.isRunning())) {
+    if (peers.length < args.length) {
+      const text = "Weave Net is already running. To change its options, run 'npm stop' first.";
+      throw new CliCommandError(EXIT_CODES.alreadyRunning, text);
+    }
+    if (peers.length > 0) await dispatchCommand(COMMANDS, ['connect', ...peers], context);
+    await reportConnection();
+    return await printSummary('Weave Net is already running.', []);
+  }
+  const removeUnusedFile = preparePasswordFile(peers);
+  const code = await launchRouter(args, quiet).catch(addPurgeAdvice).finally(removeUnusedFile);
+  if (code !== EXIT_CODES.ok || args.includes('--check-config')) return code;
+  await reportConnection();
+  return await printSummary('Weave Net is running.', args);
+}
+
+await runMain(start);

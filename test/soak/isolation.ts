@@ -1,0 +1,40 @@
+#!/usr/bin/env node
+/**
+ * Sends random frames to search for a network policy bypass. Requires root. The search is
+ * implemented in test/support/policies/kernel/frame-search.ts.
+ *
+ *    node dist/test/soak/isolation.js [--frames 100000] [--seed 1]
+ */
+import { parseProgramOptions } from '../../core/io/program-options.js';
+import { Lab } from '../support/lab/lab.js';
+import { fuzzPolicyBypass } from '../support/policies/kernel/frame-search.js';
+import { PolicyRouters } from '../support/policies/kernel/routers.js';
+
+const { values } = parseProgramOptions({
+  options: {
+    frames: { type: 'string', default: '100000' },
+    seed: { type: 'string', default: '1' },
+  },
+});
+const [frames, seed] = [Number(values.frames), Number(values.seed)];
+if (!(frames >= 1) || !Number.isInteger(seed)) {
+  console.error('usage: soak isolation [--frames N] [--seed N]');
+  process.exit(2);
+}
+
+const lab = new Lab();
+try {
+  const routers = await PolicyRouters.start(lab);
+  const result = await fuzzPolicyBypass(routers, { frames, seed }, (line) => console.log(line));
+  for (const fault of result.faults) console.log(`FAILED ${fault}`);
+  console.log(`${result.sent} frames sent, ${result.arrived} legitimate packets delivered`);
+  const passed = result.faults.length === 0 && result.arrived > 0;
+  console.log(
+    passed
+      ? 'VERDICT: passed, no network policy bypass was found'
+      : 'VERDICT: failed, a network policy was bypassed or no allowed packets were delivered',
+  );
+  process.exitCode = passed ? 0 : 1;
+} finally {
+  lab.close();
+}

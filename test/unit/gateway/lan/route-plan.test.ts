@@ -1,0 +1,186 @@
+/** Tests the pure plan of LAN routes, firewall settings and advertisements. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { formatCidr, parseCidr, parseIp } from '../../../../core/ip.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import type { SelectedServices } from '../../../../gateway/cluster-services/service-directory.js';
+import type { Gateway } from '../../../../gateway/lan/gateway-selector.js';
+import type { HostSnapshot } from '../../../../gateway/lan/host-snapshot.js';
+import type { LocalOffer } from '../../../../gateway/lan/offer-plan.js';
+import {
+  planRoutes,
+  type RoutePlan,
+  type RouteSnapshot,
+} from '../../../../gateway/lan/route-plan.js';
+import type { LinkState, RouteState } from '../../../../host/linux/link-state.js';
+
+const LAN = '192.168.1.0/24';
+const OWN_LAN = '192.168.2.0/24';
+
+const offerOf = (network: string, masquerade = true): LocalOffer['offer'] => ({
+  network,
+  masquerade,
+  rank: 1,
+  site: null,
+  sameLan: [],
+  probeTargets: [],
+  isCutOff: false,
+  isSilent: false,
+  neighbours: [],
+});
+const gatewayOf = (network: string, address = '10.32.0.2', masquerade = true): Gateway => ({
+  name: 2 as PeerName,
+  addresses: [parseIp(address)],
+  offer: { ...offerOf(network, masquerade), isActive: true, nic: null },
+  isAvailable: true,
+});
+const advertise = (network: string, available = [gatewayOf(network)]) => ({
+  networks: [network],
+  selections: new Map([[network, { available, unavailable: [], otherSites: [] }]]),
+});
+const offer = (isApproved = true, masquerade = true) => ({
+  localOffers: [{ offer: offerOf(OWN_LAN, masquerade), isApproved, hasOtherGateway: false }],
+});
+const route = (destination: string, device = 'eth0'): RouteState => ({
+  destination: parseCidr(destination),
+  device,
+  gateway: null,
+});
+const link = (name: string, address: string, carrier = true) =>
+  ({
+    name,
+    carrier,
+    mac: '02:00:00:00:00:01',
+    addresses: [parseCidr(address)],
+  }) as Partial<LinkState> as LinkState;
+const settings = { routeChoices: {}, isExitNode: false, hasEnabledForwarding: false };
+
+const plan = (changes: Partial<RouteSnapshot>, host: Partial<HostSnapshot> = {}): RoutePlan =>
+  planRoutes({
+    self: 1 as PeerName,
+    host: {
+      bridge: 'weave',
+      range: parseCidr('10.32.0.0/12'),
+      exposed: [parseCidr('10.32.0.1/16')],
+      links: [link('eth0', '192.168.2.1/24'), link('docker0', '172.17.0.1/16')],
+      routes: [route('0.0.0.0/0'), route(OWN_LAN)],
+      ...host,
+    },
+    dockerBridges: ['docker0'],
+    isForwarding: true,
+    settings,
+    localOffers: [],
+    isSynced: true,
+    networks: [],
+    selections: new Map(),
+    services: null,
+    nicknameOf: (peer) => `h${peer}`,
+    ...changes,
+  });
+
+const routesOf = ({ routing }: RoutePlan) =>
+  routing?.routes.map(
+    ({ destination, gateway, device }) =>
+      `${formatCidr(destination)} ${gateway ?? (device || 'unreachable')}`,
+  );
+const sourcesOf = ({ routing }: RoutePlan) => routing?.sources.map(formatCidr);
+
+test("routes a LAN through its gateway, except for the host's own more specific routes", () => {
+  const result = plan(advertise(LAN), {
+    routes: [route('0.0.0.0/0'), route('128.0.0.0/1', 'tun0'), route('192.168.1.128/25')],
+  });
+  assert.deepEqual(routesOf(result), [`${LAN} 10.32.0.2`, '192.168.1.128/25 eth0']);
+  assert.deepEqual(sourcesOf(result), ['10.32.0.0/16', '172.17.0.0/16']);
+  assert.deepEqual(result.firewall.reached, [parseCidr(LAN)]);
+  assert.deepEqual(result.summary, [`${LAN} is routed through h2`]);
+});
+
+test('blocks a LAN whose gateways are unavailable or in another overlay subnet', () => {
+  const blocked = plan(advertise(LAN, []));
+  assert.deepEqual(routesOf(blocked), [`${LAN} unreachable`]);
+  assert.deepEqual(blocked.firewall.reached, []);
+  assert.deepEqual(blocked.firewall.remote, [parseCidr(LAN)]);
+  const elsewhere = plan(advertise(LAN, [gatewayOf(LAN, '10.40.0.2')]));
+  assert.deepEqual(routesOf(elsewhere), [`${LAN} unreachable`]);
+  assert.deepEqual(elsewhere.record.unreachable, [LAN]);
+});
+
+test('installs no route to a local, declined or public network, and publishes the reason', () => {
+  const declined = { ...settings, routeChoices: { [LAN]: 'decline' as const } };
+  for (const [network, changes, reason] of [
+    [OWN_LAN, {}, 'locallyRouted'],
+    ['10.40.0.0/24', {}, 'locallyRouted'],
+    [LAN, { settings: declined }, 'notAccepted'],
+    ['203.0.113.0/24', {}, 'notAccepted'],
+  ] as const) {
+    const result = plan({ ...advertise(network), ...changes });
+    assert.deepEqual(routesOf(result), [], network);
+    assert.deepEqual(result.record[reason], [network]);
+  }
+  assert.deepEqual(routesOf(plan(advertise(LAN), { exposed: [] })), []);
+});
+
+test("only adds blocking routes to the previous router's until the advertisements have arrived", () => {
+  const result = plan({ ...advertise(LAN), isSynced: false }, { exposed: [] });
+  assert.deepEqual(routesOf(result), [`${LAN} unreachable`]);
+  assert.equal(result.routing?.keepsExisting, true);
+  assert.equal(result.serviceRules, null);
+  assert.equal(plan({ isSynced: false }).routing, null);
+  assert.equal(plan({}).routing?.keepsExisting, false);
+});
+
+test('advertises an unapproved offer, but forwards only for an approved one', () => {
+  const unapproved = plan(offer(false));
+  assert.equal(unapproved.record.offers[0]?.isActive, true);
+  assert.equal(unapproved.record.offers[0]?.nic?.address, '192.168.2.1');
+  assert.deepEqual(unapproved.firewall.offered, []);
+  assert.deepEqual(plan(offer()).firewall.offered, [parseCidr(OWN_LAN)]);
+});
+
+test('deactivates an offer without carrier, a specific route, an address or forwarding', () => {
+  for (const [result, message] of [
+    [plan(offer(), { links: [link('eth0', '192.168.2.1/24', false)] }), /has no route/],
+    [plan(offer(), { routes: [route('0.0.0.0/0')] }), /has no route/],
+    [plan(offer(), { exposed: [] }), /no overlay address/],
+    [plan({ ...offer(), isForwarding: false }), /IP forwarding is disabled/],
+  ] as const) {
+    assert.equal(result.record.offers[0]?.isActive, false);
+    assert.deepEqual(result.firewall.offered, []);
+    assert.match(result.warnings[0]?.message ?? '', message);
+  }
+});
+
+test('lets an approved LAN use the routes only if one of the two LANs keeps its sources', () => {
+  const keepsSources = advertise(LAN, [gatewayOf(LAN, '10.32.0.2', false)]);
+  const usesRoutes = (changes: Partial<RouteSnapshot>) =>
+    sourcesOf(plan(changes))?.includes(OWN_LAN);
+  assert.equal(usesRoutes({ ...advertise(LAN), ...offer() }), false);
+  assert.equal(usesRoutes({ ...advertise(LAN), ...offer(true, false) }), true);
+  assert.equal(usesRoutes({ ...keepsSources, ...offer() }), true);
+  assert.equal(usesRoutes({ ...keepsSources, ...offer(false) }), false);
+  assert.deepEqual(plan(keepsSources).workloadNetworks, [parseCidr(LAN)]);
+  assert.deepEqual(plan(advertise(LAN)).workloadNetworks, []);
+});
+
+test('routes a Service range to the bridge unless it overlaps a LAN', () => {
+  const services: SelectedServices = {
+    ranges: ['10.96.0.0/16'],
+    domain: 'cluster.local',
+    nameServers: [],
+    isStale: true,
+    ports: null,
+  };
+  const used = plan({ services });
+  assert.deepEqual(routesOf(used), ['10.96.0.0/16 weave']);
+  assert.deepEqual(used.serviceRules?.bridges, ['weave', 'docker0']);
+  assert.deepEqual(
+    used.warnings.map(({ code }) => code),
+    ['services-unknown'],
+  );
+  const overlapping = plan({ services, ...advertise('10.96.1.0/24') });
+  assert.deepEqual(overlapping.serviceRules?.ranges, []);
+  assert.deepEqual(
+    overlapping.warnings.map(({ code }) => code),
+    ['services-unreachable'],
+  );
+});

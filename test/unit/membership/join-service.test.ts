@@ -1,0 +1,329 @@
+/** Tests the service that admits hosts with a join token. */
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import {
+  JoinExchange,
+  type JoiningIdentity,
+  runJoinInitiator,
+} from '../../../api/join/exchange.js';
+import { type JoinToken, parseJoinToken } from '../../../api/join/token.js';
+import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
+import { systemClock } from '../../../core/clock.js';
+import { HostKey } from '../../../core/crypto/host-key.js';
+import {
+  formatNetworkPassword,
+  parseNetworkPassword,
+} from '../../../core/crypto/network-password.js';
+import { silentLogger } from '../../../core/log.js';
+import { type PeerName, peerNameFromNumber } from '../../../core/peer-name.js';
+import { JoinService } from '../../../membership/join-service.js';
+import type { JoinTokenLimits } from '../../../membership/join-tokens.js';
+import { NetworkMembership } from '../../../mesh/members/members.js';
+import { ACCEPT_INTERVAL_MS, ACCEPT_RATE_LIMIT_BURST } from '../../../mesh/peer/accept-gate.js';
+import { systemRandom } from '../../../sys/random.js';
+import { testEnv } from '../../support/env.js';
+
+const ISSUER = peerNameFromNumber(1);
+const newKey = (): HostKey => new HostKey(systemRandom.bytes(32));
+const NO_BYTES: Uint8Array = new Uint8Array(0);
+const PASSWORD = formatNetworkPassword(systemRandom.bytes(16), systemRandom.bytes(32));
+const ANY = { validMs: 60_000, uses: null };
+const ONE = { validMs: 60_000, uses: 1 };
+const ADMIN = { ...ONE, isAdmin: true };
+const HOST = peerNameFromNumber(2);
+
+function serve(t: TestContext) {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const time = { nowMs: 1000, wallMs: 1_700_000_000_000 };
+  const lines: string[] = [];
+  const identity = { name: ISSUER, hostKey: newKey() };
+  const membersOf = (password: string): NetworkMembership =>
+    new NetworkMembership(
+      { ...identity, password: parseNetworkPassword(encodeUtf8(password)) },
+      { random: systemRandom, wallMs: () => 0 },
+    );
+  const members = membersOf(PASSWORD);
+  const reachable = new Set<PeerName>();
+  const saved = { state: members.state() };
+  const start = (known = members): JoinService =>
+    new JoinService(
+      { dbPrefix: `${folder}/`, identity, networkOptions: {} },
+      {
+        env: testEnv({
+          clock: { ...systemClock, nowMs: () => time.nowMs, wallMs: () => time.wallMs },
+          log: { ...silentLogger, info: (text: string) => void lines.push(text) },
+        }),
+        members: known,
+        isNameWithheld: () => false,
+        saveMembers: () => {
+          saved.state = known.state();
+        },
+        isReachable: (name) => reachable.has(name),
+      },
+    );
+  return { folder, reachable, saved, time, lines, members, membersOf, start, service: start() };
+}
+
+const tokenOf = (service: JoinService, limits: JoinTokenLimits = ONE) =>
+  parseJoinToken(service.issue(limits).token) ?? assert.fail();
+
+let nextName = 100;
+
+/**
+ * Connects a joining host and sends its first message. The returned `proceed` function completes
+ * the exchange.
+ */
+function startJoin(
+  t: TestContext,
+  service: JoinService,
+  token: JoinToken,
+  remoteAddr = '192.0.2.9:1',
+  identity: JoiningIdentity = { name: peerNameFromNumber(nextName++), hostKey: newKey() },
+) {
+  const host = new JoinExchange(runJoinInitiator(token, identity, systemRandom));
+  const caller = { answer: NO_BYTES, isClosed: false };
+  const guest = service.protocol.open({
+    remoteAddr,
+    write: (bytes) => {
+      caller.answer = concatBytes(caller.answer, bytes);
+    },
+    close: () => {
+      caller.isClosed = true;
+    },
+  });
+  t.after(() => guest.handleClosed());
+  guest.handleBytes(host.handleBytes());
+  const proceed = () => {
+    while (host.result === null && caller.answer.length > 0) {
+      const { answer } = caller;
+      caller.answer = NO_BYTES;
+      guest.handleBytes(host.handleBytes(answer));
+    }
+    return host.result;
+  };
+  return { caller, proceed };
+}
+
+const joinAs = (
+  t: TestContext,
+  service: JoinService,
+  token: JoinToken,
+  identity: JoiningIdentity,
+) => startJoin(t, service, token, '192.0.2.9:1', identity).proceed()?.grant ?? assert.fail();
+
+test('only an admin token transfers the password, and the certificate is saved before the reply', (t) => {
+  const { service, members, saved } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  const { password, certificate } = joinAs(t, service, tokenOf(service), host);
+  assert.deepEqual([password, members.hasAdminCertificate(HOST)], [null, false]);
+  assert.ok(saved.state.records.includes(certificate));
+  assert.equal(joinAs(t, service, tokenOf(service, ADMIN), host).password, PASSWORD);
+  assert.equal(members.hasAdminCertificate(HOST), true);
+  assert.throws(() => service.issue({ ...ANY, isAdmin: true }), /only one host/);
+});
+
+test('a removal voids all tokens, and the removed key is refused without using up a new token', (t) => {
+  const { service, members } = serve(t);
+  const [host, old] = [{ name: HOST, hostKey: newKey() }, tokenOf(service, ANY)];
+  joinAs(t, service, old, host);
+  members.removeWorkers([HOST]);
+  assert.throws(() => startJoin(t, service, old).proceed(), /no longer valid/);
+  const token = tokenOf(service);
+  assert.throws(() => joinAs(t, service, token, host), { code: 'join-key-revoked' });
+  joinAs(t, service, token, { name: HOST, hostKey: newKey() });
+});
+
+test('an ordinary token does not replace a stopped member', (t) => {
+  const { service, members } = serve(t);
+  joinAs(t, service, tokenOf(service, ADMIN), { name: HOST, hostKey: newKey() });
+  const attacker = { name: HOST, hostKey: newKey() };
+  for (const limits of [ONE, ANY, ADMIN]) {
+    assert.throws(() => joinAs(t, service, tokenOf(service, limits), attacker), {
+      code: 'join-name-held',
+    });
+  }
+  assert.deepEqual(members.revocations(), []);
+});
+
+test('a token replaces only the member that it names, and only while that is unreachable', (t) => {
+  const { start, service, members, reachable } = serve(t);
+  const [holder, other] = [
+    { name: HOST, hostKey: newKey() },
+    { name: HOST, hostKey: newKey() },
+  ];
+  joinAs(t, service, tokenOf(service, ADMIN), holder);
+  assert.throws(() => tokenOf(service, { ...ANY, replaces: HOST }), /only one host/);
+  assert.throws(() => tokenOf(service, { ...ONE, replaces: ISSUER }), /another admin/);
+  const edited = {
+    ...tokenOf(service, { ...ONE, replaces: peerNameFromNumber(3) }),
+    replaces: HOST,
+  };
+  assert.throws(() => joinAs(t, service, edited, other), /token is unknown/);
+  const token = tokenOf(service, { ...ONE, replaces: HOST });
+  assert.equal(token.replaces, HOST);
+  reachable.add(HOST);
+  assert.throws(() => joinAs(t, service, token, other), /still connected/);
+  assert.deepEqual(members.keyOf(HOST), holder.hostKey.publicKey);
+  reachable.clear();
+  joinAs(t, start(), token, other);
+  assert.deepEqual(members.keyOf(HOST), other.hostKey.publicKey);
+});
+
+test('a worker takes the name of a stopped Weave Net 2 host only with a token that names it', (t) => {
+  const { service } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  service.isLegacyPeer = (name) => name === HOST;
+  assert.throws(() => joinAs(t, service, tokenOf(service), host), /--replace HOST/);
+  joinAs(t, service, tokenOf(service, { ...ONE, replaces: HOST }), host);
+});
+
+test('a worker takes the name of a downgraded host only with a token that names it', (t) => {
+  const { service, members } = serve(t);
+  joinAs(t, service, tokenOf(service), { name: HOST, hostKey: newKey() });
+  members.admitLegacyPeer(HOST);
+  const host = { name: HOST, hostKey: newKey() };
+  assert.throws(() => joinAs(t, service, tokenOf(service), host), /--replace HOST/);
+  joinAs(t, service, tokenOf(service, { ...ONE, replaces: HOST }), host);
+});
+
+test('a token does not take the name of a running host that has no certificate', (t) => {
+  const { service, members, reachable } = serve(t);
+  const [host, token] = [{ name: HOST, hostKey: newKey() }, tokenOf(service, ANY)];
+  reachable.add(HOST);
+  for (const identity of [host, { ...host, runningNetwork: members }]) {
+    assert.throws(() => joinAs(t, service, token, identity), { code: 'join-name-held' });
+  }
+  assert.equal(members.keyOf(HOST), null);
+});
+
+test("a reachable member's key is accepted only from that member's running router", (t) => {
+  const { service, members, reachable } = serve(t);
+  const host = { name: HOST, hostKey: newKey() };
+  joinAs(t, service, tokenOf(service), host);
+  reachable.add(HOST);
+  const token = tokenOf(service, ADMIN);
+  assert.throws(() => joinAs(t, service, token, host), { code: 'join-name-held' });
+  const elsewhere = { ...host, runningNetwork: { psk: systemRandom.bytes(16) } };
+  assert.throws(() => joinAs(t, service, token, elsewhere), /in another network/);
+  assert.equal(members.hasAdminCertificate(HOST), false);
+  joinAs(t, service, token, { ...host, runningNetwork: members });
+  assert.equal(members.hasAdminCertificate(HOST), true);
+});
+
+test('a worker token neither demotes an admin nor certifies its key under a second name', (t) => {
+  const { service, members } = serve(t);
+  const [host, token] = [{ name: HOST, hostKey: newKey() }, tokenOf(service, ANY)];
+  joinAs(t, service, tokenOf(service, ADMIN), host);
+  joinAs(t, service, token, host);
+  assert.equal(members.hasAdminCertificate(HOST), true);
+  const renamed = { ...host, name: peerNameFromNumber(3) };
+  assert.throws(() => joinAs(t, service, token, renamed), { code: 'join-key-revoked' });
+});
+
+test('reports that a password is guessable until it has been replaced by a generated one', (t) => {
+  const { start, membersOf } = serve(t);
+  const members = membersOf('sesame');
+  assert.equal(start(members).issue(ONE).isPasswordGuessable, true);
+  members.prepareRotation().apply();
+  assert.equal(start(members).issue(ONE).isPasswordGuessable, false);
+});
+
+test('a single-use token admits only one host, even with concurrent joins or after a restart', (t) => {
+  const { service, start, members } = serve(t);
+  const token = tokenOf(service);
+  const [first, second] = [startJoin(t, service, token), startJoin(t, service, token)];
+  assert.ok(first.proceed()?.grant);
+  assert.throws(() => second.proceed(), /already been used/);
+  assert.throws(() => startJoin(t, start(), token).proceed(), /already been used/);
+  assert.equal(members.list().length, 2);
+});
+
+test('rejects a token that has expired or was issued before a password rotation', (t) => {
+  const { service, time, members } = serve(t);
+  const [early, late] = [tokenOf(service), tokenOf(service)];
+  const waiting = startJoin(t, service, early);
+  members.prepareRotation().apply();
+  assert.throws(() => waiting.proceed(), /the token is no longer valid/);
+  assert.throws(() => startJoin(t, service, late).proceed(), /the token is no longer valid/);
+  const last = tokenOf(service);
+  time.wallMs += ONE.validMs;
+  assert.throws(() => startJoin(t, service, last).proceed(), /expired/);
+  assert.equal(members.list().length, 1);
+});
+
+test('a host rejects join tokens that it issued before moving to another network', (t) => {
+  const { service, start, membersOf } = serve(t);
+  const token = tokenOf(service);
+  const text = formatNetworkPassword(systemRandom.bytes(16), systemRandom.bytes(32));
+  const elsewhere = start(membersOf(text));
+  assert.throws(() => startJoin(t, elsewhere, token).proceed(), /the token is no longer valid/);
+});
+
+test("a clone that joins under the token issuer's peer name does not replace the issuer's key", (t) => {
+  const { service, members } = serve(t);
+  const clone = { name: ISSUER, hostKey: newKey() };
+  assert.throws(() => joinAs(t, service, tokenOf(service), clone), { code: 'join-name-held' });
+  assert.deepEqual(members.keyOf(ISSUER), members.hostKey.publicKey);
+});
+
+test('does not consume a token when the join fails because the disk is full', (t) => {
+  const { folder, service, members } = serve(t);
+  const token = tokenOf(service);
+  const obstacle = join(folder, 'join-tokens.json.new');
+  mkdirSync(obstacle);
+  assert.throws(() => startJoin(t, service, token).proceed(), /disk is full/);
+  assert.equal(members.list().length, 1);
+  rmSync(obstacle, { recursive: true });
+  assert.ok(startJoin(t, service, token).proceed()?.grant);
+});
+
+test('rejects a join without crashing if the token file is unreadable', (t) => {
+  const { folder, service } = serve(t);
+  mkdirSync(join(folder, 'join-tokens.json'));
+  const [id, secret, issuer] = [8, 16, 16].map((count) => systemRandom.bytes(count));
+  const token = { id, secret, issuer } as JoinToken;
+  assert.throws(() => startJoin(t, service, token).proceed(), { code: 'join-refused' });
+});
+
+test('the join service admits as many concurrent hosts as its burst limit allows', (t) => {
+  const { service } = serve(t);
+  const token = tokenOf(service, ANY);
+  const calls = Array.from({ length: ACCEPT_RATE_LIMIT_BURST }, (_, i) =>
+    startJoin(t, service, token, `192.0.2.${i}:1`),
+  );
+  for (const { caller, proceed } of calls) {
+    assert.equal(caller.isClosed, false, 'no connection is closed to make room for another');
+    assert.ok(proceed()?.grant);
+  }
+});
+
+test('rate-limits join attempts without starving other source addresses', (t) => {
+  const { service, time } = serve(t);
+  const token = tokenOf(service, ANY);
+  const flood = Array.from({ length: 2 * ACCEPT_RATE_LIMIT_BURST }, () =>
+    startJoin(t, service, token, '198.51.100.7:1'),
+  );
+  // Count only the attempts that received more than the greeting.
+  const answered = flood.filter(({ caller }) => caller.answer.length > 5);
+  assert.equal(answered.length, ACCEPT_RATE_LIMIT_BURST);
+  const other = startJoin(t, service, token);
+  assert.equal(other.caller.answer.length, 0);
+  time.nowMs += 2 * ACCEPT_INTERVAL_MS;
+  startJoin(t, service, token, '198.51.100.7:1');
+  assert.ok(other.proceed()?.grant);
+});
+
+test('limits log output for join attempts with an unknown token', (t) => {
+  const { service, time, lines } = serve(t);
+  const token = { ...tokenOf(service), id: systemRandom.bytes(8) };
+  for (let i = 0; i < 50; i++) {
+    time.nowMs += ACCEPT_INTERVAL_MS;
+    startJoin(t, service, token, `198.51.100.${i}:1`);
+  }
+  assert.equal(service.counters['join-attempts-refused'], 50);
+  assert.equal(lines.length, 10);
+});

@@ -1,0 +1,119 @@
+/** Tests how `weave status` and the dashboard show network membership. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseCidr } from '../../../core/ip.js';
+import { buildDashboardOverview } from '../../../health/build-overview.js';
+import { updateIpv6RangeWarning } from '../../../router/peers/warnings.js';
+import { buildReport } from '../../../router/report/report.js';
+import { renderStatus, statusViewRenderers } from '../../../router/report/status-views.js';
+import { newHealth } from '../../support/env.js';
+import { problemLines } from '../../support/problems.js';
+import { connection, mesh, sampleReportInput } from '../router/report/report-rig.js';
+import { identityOf, MemberRig, nameOf, replicate, START_MS } from './member-rig.js';
+
+/** Returns the lines of `weave status members` without peer names, fingerprints and times. */
+const memberLines = (rig: MemberRig): string[] =>
+  (statusViewRenderers.get('members')?.(rig.report()) ?? '')
+    .replace(/^[\d:]+\((.*?)\)/gm, '$1')
+    .replace(/(\w{5}-){3}\w{5}/g, 'KEY')
+    .replace(/\d{4}-\d\d-\d\d \d\d:\d\d/g, 'TIME')
+    .replace(/ +/g, ' ')
+    .trimEnd()
+    .split('\n');
+
+test('weave status members shows each key with its role and author, and the revoked keys', () => {
+  const rig = new MemberRig();
+  const admin = rig.addAdmin(2);
+  for (const host of [3, 4, 5]) rig.addWorker(host, null, admin);
+  rig.online.set(nameOf(6), 'old6');
+  rig.departed.add(nameOf(3));
+  assert.equal(
+    rig.report().WeaveNet?.Members?.Hosts[0]?.FirstSeen,
+    new Date(START_MS).toISOString(),
+  );
+  rig.online.delete(nameOf(4));
+  rig.members.removeWorkers([nameOf(4)]);
+  rig.members.admit(identityOf(5, 50), { isAdmin: false, tokenId: null });
+  assert.deepEqual(memberLines(rig), [
+    'host1 KEY admin this host, joined with the password, first seen TIME',
+    'host2 KEY admin joined with the password, first seen TIME',
+    'host3 KEY worker admitted by host2, first seen TIME, has left',
+    'host5 KEY worker admitted by host1, first seen TIME',
+    'old6 - admin Weave Net 2, no certificate',
+    'host4 KEY revoked removed by host1',
+    'host5 KEY revoked former key, replaced by host1',
+  ]);
+  assert.match(renderStatus(rig.report()), /^ +Role: admin\n +Fingerprint: \S{23}$/m);
+  assert.deepEqual(buildDashboardOverview(rig.report(), []).removed, ['host4 by host1']);
+  assert.equal(statusViewRenderers.get('members')?.(buildReport(sampleReportInput())), null);
+});
+
+test('weave status members shows shadowed and denied keys', () => {
+  const rig = new MemberRig();
+  rig.addWorker(3);
+  const admin = rig.addAdmin(2);
+  rig.addWorker(4);
+  admin.admit(identityOf(4, 40), { isAdmin: false, tokenId: null });
+  replicate(admin, rig.members);
+  const linesOf = (host: string): string[] =>
+    memberLines(rig).filter((one) => one.startsWith(host));
+  assert.equal(linesOf('host4').length, 2);
+  assert.match(
+    linesOf('host4')[1] ?? '',
+    /refused because its peer name is registered to a different host key$/,
+  );
+  rig.members.removeWorkers([nameOf(3)]);
+  rig.rotateOn(admin);
+  assert.match(linesOf('host3').join(), /worker .* refused by this host, which saw it removed$/);
+});
+
+test('weave status tells a former admin how to become one again, without a warning', () => {
+  const rig = new MemberRig();
+  rig.rotateOn(rig.addAdmin(2));
+  rig.monitor.poll();
+  const status = renderStatus(rig.report());
+  assert.match(
+    status,
+    /Role: worker since host2 changed the password; .*'weave join-token --admin'/,
+  );
+  assert.doesNotMatch(status, /Warning/);
+});
+
+test('a removed host shows one warning, even while it still has a connection', () => {
+  const rig = new MemberRig();
+  const admin = rig.addAdmin(2);
+  rig.rotateOn(admin);
+  admin.removeWorkers([nameOf(1)]);
+  replicate(admin, rig.members);
+  rig.monitor.poll();
+  const warnings = renderStatus(rig.report()).match(/Warning: .*/g) ?? [];
+  assert.equal(warnings.length, 1);
+  assert.match(
+    warnings.join(),
+    /^Warning: this host was removed from the network; run 'weave join/,
+  );
+});
+
+test("a peer's claim that this host was removed is shown only while there is no connection", () => {
+  const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
+  const statusOf = (...connections: ReturnType<typeof connection>[]): string =>
+    renderStatus(buildReport(sampleReportInput({ mesh: mesh({ connections }) })));
+  assert.match(statusOf(refused), /Warning: a peer says that this host was removed .*'weave join/);
+  assert.doesNotMatch(statusOf(refused, connection({})), /removed/);
+});
+
+test('warns about peers that use a different IPv6 range', () => {
+  const health = newHealth();
+  const range = parseCidr('fd00:1::/96');
+  const connections = ['fd00:1::/96', null, 'fd00:2::/96'].map((ipv6Range) =>
+    connection({ ipv6Range }),
+  );
+  updateIpv6RangeWarning(health, range, mesh({ connections }));
+  assert.match(
+    problemLines(health).join(),
+    /^IPv6 range mismatch: this host uses fd00:1::\/96, but host2 has fd00:2::\/96, /,
+  );
+  updateIpv6RangeWarning(health, null, mesh({ connections }));
+  assert.deepEqual(problemLines(health), []);
+});

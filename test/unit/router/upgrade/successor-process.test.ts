@@ -1,0 +1,92 @@
+/** Tests how a running router starts its successor during an upgrade. */
+import assert from 'node:assert/strict';
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import { ReplacementRouterProcess } from '../../../../router/upgrade/successor-process.js';
+import { waitFor } from '../../../support/wait.js';
+
+const DEADLINE_MS = 10_000;
+
+test('the router starts a newly installed version only once and passes it the same arguments', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'successor-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const [program, seen] = [join(folder, 'program.cjs'), join(folder, 'seen')];
+  writeFileSync(
+    program,
+    `const { writeFileSync } = require('node:fs');
+    const seen = [process.env.WEAVE_PASSWORD, ...process.argv.slice(2)];
+    writeFileSync(process.env.SEEN, JSON.stringify(seen));
+    setTimeout(() => process.exit(1), 300);`,
+  );
+  const errors: string[] = [];
+  const log = { ...silentLogger, error: (message: string) => void errors.push(message) };
+  const given = {
+    argv: ['--take-over', '--password', 'secret', '--port', '7000'],
+    env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen },
+  };
+  const make = (
+    installed: string,
+    env: Record<string, string> = given.env,
+  ): ReplacementRouterProcess =>
+    new ReplacementRouterProcess({
+      program,
+      given: { ...given, env },
+      running: '3.0.0',
+      log,
+      installed: () => installed,
+    });
+  assert.equal(make('3.0.0').upgrade(), false, 'the same version');
+  assert.equal(make('3.0.1', {}).upgrade(), false, 'no service manager');
+
+  const successor = make('3.0.1');
+  assert.equal(successor.upgrade(), true);
+  const { pid } = successor;
+  assert.ok(pid);
+  assert.equal(successor.start(), true, 'the successor is already starting');
+  assert.equal(successor.pid, pid);
+  await waitFor(
+    'the successor to start',
+    DEADLINE_MS,
+    () => existsSync(seen) && readFileSync(seen).length > 0,
+  );
+  // The password is passed in the environment, because any user can read the arguments.
+  const expected = ['secret', '--port', '7000', '--take-over'];
+  assert.deepEqual(JSON.parse(readFileSync(seen, 'utf8')), expected);
+  await waitFor('the successor to exit', DEADLINE_MS, () => successor.pid === null);
+  assert.match(errors.join(), /failed to start; the current process keeps running/);
+  assert.equal(errors.length, 2, 'a request during startup causes a second attempt');
+});
+
+test('the old router tells its replacement to reload if settings change while the replacement is starting', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'successor-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const [program, seen] = [join(folder, 'program.cjs'), join(folder, 'seen')];
+  writeFileSync(
+    program,
+    `const { writeFileSync } = require('node:fs');
+    process.on('SIGHUP', () => {
+      writeFileSync(process.env.SEEN, 'reloads');
+      process.exit();
+    });
+    writeFileSync(process.env.SEEN, 'starts');
+    setTimeout(() => {}, 30_000);`,
+  );
+  const given = { argv: [], env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen } };
+  const successor = new ReplacementRouterProcess({
+    program,
+    given,
+    running: '3.0.0',
+    log: silentLogger,
+    installed: () => '3.0.0',
+  });
+  const says = (text: string): Promise<unknown> =>
+    waitFor(text, DEADLINE_MS, () => existsSync(seen) && readFileSync(seen, 'utf8') === text);
+  assert.equal(successor.start(), true);
+  await says('starts');
+  assert.equal(successor.start(), true);
+  assert.equal(successor.takesOver(), successor.pid);
+  await says('reloads');
+});

@@ -1,0 +1,214 @@
+/** Tests the state lock and taking over from a running router. */
+import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { systemClock } from '../../../../core/clock.js';
+import { StateLock } from '../../../../host/state-lock.js';
+import type { HandshakeProbeResult } from '../../../../mesh/io/handshake-probe.js';
+import { RouterHandover } from '../../../../router/upgrade/take-over.js';
+import { testEnv } from '../../../support/env.js';
+
+const deps = {
+  env: testEnv(),
+  dryRun: async (): Promise<string | null> => null,
+  newPeers: () => [],
+  probe: async (): Promise<HandshakeProbeResult> => ({ type: 'silent' }),
+};
+
+interface RouterLocation {
+  readonly dbPrefix: string;
+  readonly socketPath: string;
+  readonly port: number;
+}
+
+function tempLocation(t: TestContext): RouterLocation {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-take-over-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  return { dbPrefix: join(folder, 'state/db'), socketPath: join(folder, 'socket'), port: 6783 };
+}
+
+interface Connection {
+  readonly Address: string;
+  readonly Outbound: boolean;
+}
+
+/**
+ * Simulates a running router that holds the lock and replies to a handover request with `status`.
+ */
+async function running(
+  t: TestContext,
+  where: RouterLocation,
+  status: number,
+  connections: readonly Connection[] = [],
+): Promise<string[]> {
+  const lock = new StateLock(where, deps.env);
+  assert.ok(lock.tryAcquire());
+  t.after(() => lock.release());
+  const calls: string[] = [];
+  const Connections = connections.map((one) => ({ ...one, State: 'established' }));
+  const server = createServer((request, response) => {
+    if (request.method === 'GET') {
+      const isStatus = request.url?.startsWith('/status') === true;
+      response.end(isStatus ? 'Service: router\n' : JSON.stringify({ Router: { Connections } }));
+      return;
+    }
+    calls.push(`${request.method} ${request.url}`);
+    response.writeHead(status).end();
+    response.once('close', () => {
+      if (status === 202) lock.release();
+    });
+  });
+  t.after(() => server.close());
+  await new Promise<void>((resolve) => server.listen(where.socketPath, resolve));
+  return calls;
+}
+
+test('a router acquires the exclusive state lock immediately when no other router is running', async (t) => {
+  const where = tempLocation(t);
+  const first = new RouterHandover({ ...where, takeOver: true }, deps);
+  await first.begin();
+  await first.finish();
+  const second = new RouterHandover({ ...where, takeOver: false }, deps);
+  await assert.rejects(second.begin(), { code: 'state-in-use' });
+  first.release();
+  await second.begin();
+  second.release();
+});
+
+test('a new router requests a handover from the running router only after it has finished loading', async (t) => {
+  const where = tempLocation(t);
+  const calls = await running(t, where, 202);
+  const next = new RouterHandover({ ...where, takeOver: true }, deps);
+  await next.begin();
+  assert.deepEqual(calls, []);
+  await next.finish();
+  assert.deepEqual(calls, ['POST /hand-over']);
+  assert.equal(new StateLock(where, deps.env).tryAcquire(), false);
+  next.release();
+});
+
+const OUTBOUND = { Address: '192.0.2.1:7783', Outbound: true };
+const INBOUND = { Address: '192.0.2.2:40000', Outbound: false };
+
+for (const [name, answers, isReplaced] of [
+  ['one peer accepts', { '192.0.2.1:7783': 'silent', '192.0.2.2:6783': 'accepted' }, true],
+  ['one peer refuses', { '192.0.2.1:7783': 'accepted', '192.0.2.2:6783': 'refused' }, false],
+  ['no peer responds', {}, false],
+] as const) {
+  test(`a new router process replaces the running one only if it can connect to the existing peers (${name})`, async (t) => {
+    const where = tempLocation(t);
+    const calls = await running(t, where, 202, [OUTBOUND, INBOUND]);
+    let nowMs = 0;
+    const next = new RouterHandover(
+      { ...where, takeOver: true },
+      {
+        ...deps,
+        // This clock step leaves time for two attempts.
+        env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
+        probe: async (address) => ({
+          type: (answers as Record<string, 'accepted' | 'refused'>)[address] ?? 'silent',
+          reason: 'another password',
+        }),
+      },
+    );
+    await next.begin();
+    if (isReplaced) await next.finish();
+    else
+      await assert.rejects(next.finish(), { code: 'trial-failed', message: /cannot connect to/ });
+    assert.deepEqual(calls, isReplaced ? ['POST /hand-over'] : []);
+    next.release();
+  });
+}
+
+test('a router handover is aborted if none of the newly configured peers responds', async (t) => {
+  const where = tempLocation(t);
+  const calls = await running(t, where, 202, [INBOUND]);
+  const dialled: string[] = [];
+  let nowMs = 0;
+  const next = new RouterHandover(
+    { ...where, takeOver: true },
+    {
+      ...deps,
+      env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
+      newPeers: () => ['203.0.113.9', 'a.name'],
+      probe: async (address) => {
+        dialled.push(address);
+        return { type: 'silent' };
+      },
+    },
+  );
+  await next.begin();
+  await assert.rejects(next.finish(), { message: /203\.0\.113\.9:6783: no response/ });
+  assert.ok(dialled.includes('203.0.113.9:6783'));
+  assert.deepEqual(calls, []);
+});
+
+test('a new router refuses to replace a running router that uses a different state directory', async (t) => {
+  const where = tempLocation(t);
+  await running(t, where, 202);
+  const next = new RouterHandover(
+    { ...where, dbPrefix: `${where.dbPrefix}2`, takeOver: true },
+    deps,
+  );
+  await assert.rejects(next.begin(), { code: 'state-elsewhere' });
+  next.release();
+});
+
+test('a router handover does not require dialling peers if the running router has only inbound connections', async (t) => {
+  const where = tempLocation(t);
+  const calls = await running(t, where, 202, [INBOUND]);
+  const next = new RouterHandover({ ...where, takeOver: true }, deps);
+  await next.begin();
+  await next.finish();
+  assert.deepEqual(calls, ['POST /hand-over']);
+  next.release();
+});
+
+test('a new router does not request a handover if its dry run fails', async (t) => {
+  const where = tempLocation(t);
+  const calls = await running(t, where, 202);
+  const next = new RouterHandover(
+    { ...where, takeOver: true },
+    { ...deps, dryRun: async () => 'no TAP device' },
+  );
+  await next.begin();
+  await assert.rejects(next.finish(), {
+    code: 'trial-failed',
+    message: /keeps running: no TAP device/,
+  });
+  assert.deepEqual(calls, []);
+});
+
+test('a new router gives up replacing a running router that does not support handover', async (t) => {
+  const where = tempLocation(t);
+  await running(t, where, 404);
+  const next = new RouterHandover({ ...where, takeOver: true }, deps);
+  await next.begin();
+  await assert.rejects(next.finish(), { code: 'hand-over-refused' });
+});
+
+test('the error for a state directory that cannot be created includes its path', async (t) => {
+  const { socketPath } = tempLocation(t);
+  const options = { dbPrefix: '/dev/null/db', socketPath, port: 6783, takeOver: false };
+  const next = new RouterHandover(options, deps);
+  await assert.rejects(next.begin(), { code: 'state-unwritable', message: /\/dev\/null\/dblock/ });
+});
+
+test('a trial ends after the checks without a handover, and fails if no router is running', async (t) => {
+  const endTrial = (hasPassed: boolean): never => {
+    throw new Error(hasPassed ? 'passed' : 'failed');
+  };
+  const runTrial = async (where: RouterLocation): Promise<void> => {
+    const trial = new RouterHandover({ ...where, takeOver: true }, { ...deps, endTrial });
+    await trial.begin();
+    await trial.finish().finally(() => trial.release());
+  };
+  const where = tempLocation(t);
+  await assert.rejects(runTrial(where), { message: 'failed' });
+  const calls = await running(t, where, 202);
+  await assert.rejects(runTrial(where), { message: 'passed' });
+  assert.deepEqual(calls, []);
+});

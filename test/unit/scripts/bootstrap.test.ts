@@ -1,0 +1,146 @@
+/** Tests the bootstrap script that `npm start` and `npm test` run before anything is compiled. */
+import assert from 'node:assert/strict';
+import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { pathToFileURL } from 'node:url';
+import { requireTool } from '../../support/requirements.js';
+import { type RunResult, run } from '../../support/shell.js';
+import { projectRoot } from '../../support/vectors.js';
+
+const scripts = join(projectRoot, 'scripts');
+
+function temporaryFolder(t: TestContext): string {
+  const folder = mkdtempSync(join(tmpdir(), 'bootstrap-'));
+  t.after(() => rmSync(folder, { recursive: true, force: true }));
+  return folder;
+}
+
+test('npm start and npm test print --help without installing or building anything', async (t) => {
+  const folder = temporaryFolder(t);
+  cpSync(scripts, join(folder, 'scripts'), { recursive: true });
+  for (const verb of ['start', 'test']) {
+    const argv = [process.execPath, join(folder, 'scripts/bootstrap.mjs'), verb, '--help'];
+    const { code, stdout, stderr } = await run(argv);
+    assert.deepEqual([code, stderr], [0, '']);
+    assert.match(stdout, new RegExp(`^npm ${verb} \\[-- `));
+  }
+  assert.ok(!existsSync(join(folder, 'node_modules')) && !existsSync(join(folder, 'dist')));
+});
+
+test('npm start reports an unsupported CPU architecture', async (t) => {
+  const folder = temporaryFolder(t);
+  cpSync(scripts, join(folder, 'scripts'), { recursive: true });
+  cpSync(join(projectRoot, 'package.json'), join(folder, 'package.json'));
+  const pretend = "data:text/javascript,Object.defineProperty(process,'arch',{value:'arm'})";
+  const argv = [process.execPath, '--import', pretend, join(folder, 'scripts/bootstrap.mjs')];
+  const { code, stderr } = await run([...argv, 'start']);
+  assert.equal(code, 1);
+  assert.match(stderr, /^This Node binary is for arm, .* only x64 and arm64\. .*64-bit/);
+});
+
+test('npm start downloads a newer Node if the installed one is too old', async (t) => {
+  const folder = temporaryFolder(t);
+  cpSync(scripts, join(folder, 'scripts'), { recursive: true });
+  cpSync(join(projectRoot, 'package.json'), join(folder, 'package.json'));
+  const start = (npm: string): Promise<RunResult> => {
+    mkdirSync(join(folder, 'bin'), { recursive: true });
+    writeFileSync(join(folder, 'bin/npm'), `#!/bin/sh\n${npm}\n`, { mode: 0o755 });
+    const versions = "{...process.versions,node:'18.20.4'}";
+    const pretend = `data:text/javascript,Object.defineProperty(process,'versions',{value:${versions}})`;
+    const argv = [process.execPath, '--import', pretend, join(folder, 'scripts/bootstrap.mjs')];
+    return run([...argv, 'start', '--demo'], { env: { PATH: `${folder}/bin:/usr/bin:/bin` } });
+  };
+  const refused = await start('exit 1');
+  assert.equal(refused.code, 1);
+  assert.match(refused.stderr, /^Node 18\.20\.4 is too old.*\n.*weave-net package.*nodejs\.org/);
+  const fetched = await start(`while [ "$1" != --prefix ]; do shift; done
+    folder=$2; for name; do :; done; folder=$folder/node_modules/\${name%@*}/bin
+    mkdir -p "$folder"; printf '#!/bin/sh\\necho "$*"\\n' > "$folder/node"; chmod +x "$folder/node"`);
+  assert.equal(fetched.stdout, `${join(folder, 'scripts/bootstrap.mjs')} start --demo\n`);
+});
+
+test('an unreachable npm registry produces a clear error message', async (t) => {
+  if (!requireTool(t, 'npm')) return;
+  const folder = temporaryFolder(t);
+  const dependencies = { 'weave-needs-this': '1.0.0' };
+  const packages = {
+    '': { dependencies },
+    'node_modules/weave-needs-this': { version: '1.0.0' },
+  };
+  writeFileSync(join(folder, 'package.json'), JSON.stringify({ dependencies }));
+  writeFileSync(
+    join(folder, 'package-lock.json'),
+    JSON.stringify({ lockfileVersion: 3, requires: true, packages }),
+  );
+  const module = pathToFileURL(join(scripts, 'npm-packages.mjs')).href;
+  const program = `
+    const { installPackages } = await import(${JSON.stringify(module)});
+    console.log(await installPackages(${JSON.stringify(folder)}, 0, 1000));
+    process.exit();`;
+  // Nothing listens on this port.
+  const env = {
+    npm_config_registry: 'http://127.0.0.1:9',
+    npm_config_cache: join(folder, 'cache'),
+  };
+  const argv = [process.execPath, '--input-type=module', '--eval', program];
+  const { stdout } = await run(argv, { env, timeoutMs: 300_000 });
+  assert.match(stdout, /the npm registry is not responding/);
+});
+
+test('build tools are installed even with NODE_ENV=production', async (t) => {
+  if (!requireTool(t, 'npm')) return;
+  const folder = temporaryFolder(t);
+  const write = (name: string, content: unknown): void =>
+    writeFileSync(join(folder, name), JSON.stringify(content));
+  const devDependencies = { tool: 'file:tool' };
+  const link = { resolved: 'tool', link: true };
+  const packages = { '': { devDependencies }, 'node_modules/tool': link, tool: { dev: true } };
+  mkdirSync(join(folder, 'tool'));
+  write('tool/package.json', { name: 'tool', version: '1.0.0' });
+  write('package.json', { devDependencies });
+  write('package-lock.json', { lockfileVersion: 3, requires: true, packages });
+  const module = pathToFileURL(join(scripts, 'npm-packages.mjs')).href;
+  const program = `
+    const { installPackages } = await import(${JSON.stringify(module)});
+    console.log(await installPackages(${JSON.stringify(folder)}));`;
+  const argv = [process.execPath, '--input-type=module', '--eval', program];
+  const env = { NODE_ENV: 'production', npm_config_cache: join(folder, 'cache') };
+  assert.equal((await run(argv, { env })).stdout, 'null\n');
+  assert.ok(existsSync(join(folder, 'node_modules/tool')));
+});
+
+test('a build removes compiled files whose sources were deleted', async (t) => {
+  const folder = temporaryFolder(t);
+  const { removeOrphans } = await import(pathToFileURL(join(scripts, 'build.mjs')).href);
+  mkdirSync(join(folder, 'core'));
+  const names = ['core/here.js', 'core/here.js.map', 'core/gone.js', 'core/gone.js.map', 'notes'];
+  for (const name of names) writeFileSync(join(folder, name), '');
+  removeOrphans(folder, ['core/here.ts']);
+  assert.deepEqual(
+    names.filter((name) => existsSync(join(folder, name))),
+    ['core/here.js', 'core/here.js.map', 'notes'],
+  );
+});
+
+test('large system packages are listed and installed only after the user confirms', async (t) => {
+  const folder = temporaryFolder(t);
+  writeFileSync(join(folder, 'apt-get'), '');
+  const module = pathToFileURL(join(scripts, 'debian-packages.mjs')).href;
+  const confirm = async (isTerminal: boolean, input: string): Promise<string> => {
+    const program = `
+      const { confirmInstall } = await import(${JSON.stringify(module)});
+      process.getuid = () => 0;
+      process.stdin.isTTY = ${isTerminal};
+      console.log(await confirmInstall({ 'absent-program': 'large-package', 'apt-get': 'apt' }));`;
+    const argv = [process.execPath, '--input-type=module', '--eval', program];
+    const { stdout, stderr } = await run(argv, { env: { PATH: folder }, input });
+    assert.match(stderr, /: large-package\n/);
+    return stdout.trim();
+  };
+  assert.equal(await confirm(true, 'y\n'), 'true');
+  assert.equal(await confirm(true, '\n'), 'false');
+  assert.equal(await confirm(true, ''), 'false');
+  assert.equal(await confirm(false, 'y\n'), 'false');
+});
