@@ -1,6 +1,6 @@
 /**
  * JSON endpoints for attaching workloads and for the host's own overlay addresses. Requests are
- * validated in workloads/routes.ts. Weave Net 2 has no such routes.
+ * validated in workloads/http-routes.ts. Weave Net 2 has no such routes.
  */
 
 import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';

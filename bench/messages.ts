@@ -11,7 +11,7 @@ import type { Ipv4 } from '../core/ipv4.js';
 import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { nameserverGossipCodec } from '../dns/legacy/gossip-codec.js';
-import { encodeDnsNameEntries } from '../dns/name-records.js';
+import { encodeDnsNameEntries } from '../dns/name-replicator.js';
 import { decodeIpamState, encodeIpamState, MAX_RING_ENTRIES } from '../ipam/peers/codec.js';
 import * as trust from '../mesh/members/trust-record.js';
 import * as hostRecords from '../mesh/records/record.js';

@@ -1,7 +1,7 @@
 /** Runs the CLI with the real process, host and HTTP transport. */
 import { createHttpTransport } from '../api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../api/router-address.js';
-import { createHostActions } from './io/host.js';
+import { createHostActions } from './io/create-host-actions.js';
 import { runCli } from './run.js';
 
 // Create files as world-readable, even if root has a stricter umask. Code that writes secrets sets

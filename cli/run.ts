@@ -6,6 +6,7 @@
 import { RouterClient } from '../api/router-client.js';
 import type { RouterApiTransport } from '../api/transport.js';
 import { escapeTerminalOutput } from '../core/text.js';
+import { assertLocalDockerHost } from './assert-local-docker-host.js';
 import type { CommandContext } from './command-interface.js';
 import { COMMANDS, findCommand, REMOVED_COMMANDS, UNSUPPORTED_COMMANDS } from './command-list.js';
 import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
@@ -13,10 +14,9 @@ import { describeCommand } from './describe-command.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from './exit.js';
 import { help, printHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
-import { SECRET } from './io/hide-arguments.js';
+import { SECRET } from './io/hide-secret-arguments.js';
 import { dispatchCommand, type GlobalArgs, parseGlobalOptions } from './parser.js';
 import { withProgramPath } from './program-path.js';
-import { assertLocalDockerHost } from './remote-docker-host.js';
 import { findOptionValue } from './router-arguments.js';
 
 const ALL_COMMANDS = [...COMMANDS, help, completion];

@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /** Entry point of the `weave` command. See README.md in this directory. */
-import { hideSecretsInProcessArguments } from './io/hide-arguments.js';
+import { hideSecretsInProcessArguments } from './io/hide-secret-arguments.js';
 
 hideSecretsInProcessArguments();
 // Load the rest of the CLI only after secrets have been removed from the process list. Loading can

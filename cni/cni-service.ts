@@ -9,17 +9,17 @@ import { type Cidr, type Family, formatCidr } from '../core/ip.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { AttachOperations } from '../workloads/attach-control.js';
-import type { PlannedRoute, WorkloadConnector } from '../workloads/registry/connect.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
+import type { PlannedRoute, WorkloadConnector } from '../workloads/registry/workload-connector.js';
 import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
 import type {
   WorkloadStore,
   WorkloadStoreSectionAccessor,
 } from '../workloads/registry/workload-store.js';
+import { CniCommandHandler } from './command-handler.js';
 import { type AttachedPodInterface, PodNetwork } from './pod-network.js';
 import { CniSpoolReplayer } from './spool-replayer.js';
 import { type CniState, cniStoreSection } from './state.js';
-import { CniCommandHandler } from './verbs.js';
 
 /** Maximum number of distinct ignored configuration fields to log. */
 const MAX_LOGGED_FIELDS = 100;

@@ -5,7 +5,7 @@
  */
 import type { RouterFeature } from '../api/feature.js';
 import { CniService, type CniServiceDeps, type CniServiceOptions } from './cni-service.js';
-import { createCniApiRoutes } from './routes.js';
+import { createCniApiRoutes } from './http-routes.js';
 
 /**
  * The router's CNI feature. Wait for `start` to complete before starting the router's API server.

@@ -19,7 +19,7 @@ import {
 } from '../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
-import type { PlannedRoute } from '../workloads/registry/connect.js';
+import type { PlannedRoute } from '../workloads/registry/workload-connector.js';
 import { type CniConfig, mergeDnsSettings, type PodRoute } from './network-config.js';
 import {
   type CniAttachmentResult,

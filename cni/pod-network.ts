@@ -14,7 +14,10 @@ import { formatMac } from '../core/mac.js';
 import type { BandwidthLimits, HostDeps, NetnsHandle } from '../host/linux/host-deps.js';
 import { deriveIfbName, derivePodVethName } from '../host/linux/interface-names.js';
 import type { LinkState } from '../host/linux/link-state.js';
-import type { WorkloadConnector, WorkloadInterfaceSpec } from '../workloads/registry/connect.js';
+import type {
+  WorkloadConnector,
+  WorkloadInterfaceSpec,
+} from '../workloads/registry/workload-connector.js';
 import type { CniResultInterface } from './result.js';
 
 export type PodInterfaceSpec = Pick<

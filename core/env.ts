@@ -3,7 +3,7 @@
  * logger. Tests replace them with fakes.
  */
 import type { Clock } from './clock.js';
-import type { HealthTracker } from './health.js';
+import type { HealthTracker } from './health-tracker.js';
 import type { Scheduler } from './io/scheduler.js';
 import type { Logger } from './log.js';
 import type { Random } from './random.js';

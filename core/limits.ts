@@ -7,7 +7,7 @@
  * Maximum number of data-plane threads in addition to the main data-plane thread. These extra
  * threads are called lanes; see fastdp/README.md.
  */
-export const MAX_EXTRA_DATA_PLANE_THREADS = 3;
+export const MAX_LANES = 3;
 export const DEFAULT_CONNECTION_LIMIT = 200;
 /**
  * The default network size, in hosts, up to which every host connects directly to every other host.

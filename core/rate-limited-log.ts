@@ -3,7 +3,7 @@
  * so that an attacker cannot fill the disk.
  */
 import type { LogFields, Logger } from './log.js';
-import { TokenBucket } from './rate-limit.js';
+import { TokenBucket } from './token-bucket.js';
 
 const BURST = 10;
 const REFILL_INTERVAL_MS = 10_000;

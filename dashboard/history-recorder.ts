@@ -14,7 +14,7 @@ import { buildNetworkSnapshot } from '../health/build-overview.js';
 import { LinkHistory } from '../health/link-history.js';
 import { NetworkEventLog } from '../health/network-event-log.js';
 import type { Mesh } from '../mesh/mesh.js';
-import type { RttMeasurementExchange } from './round-trips.js';
+import type { RttExchange } from './rtt-exchange.js';
 import type { DashboardState } from './state.js';
 
 const INTERVAL_MS = 10_000;
@@ -31,7 +31,7 @@ export interface HistoryRecorderDeps {
   readonly store: StoredState<DashboardState>;
   readonly env: Env;
   readonly mesh: Pick<Mesh, 'onPeerGone'>;
-  readonly roundTrips: RttMeasurementExchange;
+  readonly roundTrips: RttExchange;
   readonly report: () => Promise<RouterStatusReport>;
   /** Returns the changes of members, rules and routes since the last call, oldest first. */
   readonly takeEvents: () => readonly NetworkEvent[];

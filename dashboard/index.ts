@@ -6,10 +6,10 @@ import type { RouterFeature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
 import type { Mesh } from '../mesh/mesh.js';
 import { HistoryRecorder, type HistoryRecorderDeps } from './history-recorder.js';
-import { RttMeasurementExchange } from './round-trips.js';
-import { createDashboardRoutes, type DashboardDataSources } from './routes.js';
+import { createDashboardRoutes, type DashboardDataSources } from './http-routes.js';
+import { RttExchange } from './rtt-exchange.js';
 
-export type { RttMeasurementExchange };
+export type { RttExchange };
 
 export interface DashboardDeps extends HistoryRecorderDeps, DashboardDataSources {}
 
@@ -22,11 +22,8 @@ export interface Dashboard extends RouterFeature {
  * Subscribes to the round-trip times that other peers publish. Call this function before the router
  * connects to any peer, so that no measurement is missed. Pass the result to `createDashboard`.
  */
-export function subscribeToPeerRtts(
-  mesh: Pick<Mesh, 'records'>,
-  { clock }: Env,
-): RttMeasurementExchange {
-  return new RttMeasurementExchange(mesh.records, clock.nowMs());
+export function subscribeToPeerRtts(mesh: Pick<Mesh, 'records'>, { clock }: Env): RttExchange {
+  return new RttExchange(mesh.records, clock.nowMs());
 }
 
 export function createDashboard(deps: DashboardDeps): Dashboard {

@@ -9,6 +9,7 @@
  */
 import { type Answer, encode } from 'dns-packet';
 import { type Random, randomIntBelow } from '../core/random.js';
+import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './local-zone.js';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,
   DNS_HEADER_BYTES,
@@ -17,7 +18,6 @@ import {
   RCODES,
   type Rcode,
 } from './parse-query.js';
-import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './zone-answers.js';
 
 /** Maximum UDP message size, chosen to avoid IP fragmentation (RFC 9715). */
 const UDP_PAYLOAD_BYTES = 1232;
@@ -63,7 +63,7 @@ export const createDnsErrorResponse = (rcode: Rcode): DnsResponseContent => ({
  * Decides whether to answer, forward or drop a query.
  * @param bytes A complete DNS message from a client.
  * @param isProbe Returns whether a name belongs to one of this server's loop probes (see
- *   upstreams.ts).
+ *   upstream-resolvers.ts).
  */
 export function classifyDnsQuery(
   bytes: Buffer,

@@ -17,32 +17,32 @@ import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { AttachOperations } from '../workloads/attach-control.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
-import type { WorkloadConnector } from '../workloads/registry/connect.js';
 import type { ContainerEvent } from '../workloads/registry/engine-api.js';
 import type {
   WorkloadListener,
   WorkloadRegistryRunner,
 } from '../workloads/registry/registry-runner.js';
-import type { WorkloadInterfaceManager } from '../workloads/registry/weave-attach.js';
+import type { WorkloadConnector } from '../workloads/registry/workload-connector.js';
+import type { WorkloadInterfaceManager } from '../workloads/registry/workload-interface-manager.js';
 import type { WorkloadStore } from '../workloads/registry/workload-store.js';
-import { DockerEngineClient } from './docker-engines.js';
-import { KernelVethManager } from './endpoint-links.js';
+import { ContainerNetworkConfigurator } from './container-network-configurator.js';
+import { ContainerReconnector } from './container-reconnector.js';
 import { EndpointMonitor } from './endpoint-monitor.js';
-import { DockerNetworkManager } from './engine-networks.js';
+import { DockerEngineClient } from './engine-client.js';
 import { IpamDriver } from './ipam-driver.js';
-import { ContainerNetworkConfigurator } from './joined-containers.js';
 import { type DockerLease, DockerLeases } from './leases.js';
 import { getLegacyRouterWarning, LEGACY_ROUTER_ENTRY_POINT } from './legacy/router-container.js';
 import { NetworkDriver } from './network-driver.js';
+import { DockerNetworkManager } from './network-manager.js';
 import type { DockerConfig, ProxyConfig } from './options.js';
-import type { PluginCounters } from './plugin-app.js';
-import { PluginSocket } from './plugin-server.js';
+import type { PluginCounters } from './plugin-listener.js';
+import { PluginSocket } from './plugin-socket.js';
 import { ProxiedContainers } from './proxied-containers.js';
 import { WAIT_ENTRY_POINT } from './proxy-rules.js';
 import { DockerProxyService } from './proxy-service.js';
-import { ContainerReconnector } from './reconnections.js';
 import type { DockerStatus } from './report.js';
 import { dockerStateSection, type StoredLease } from './state.js';
+import { KernelVethManager } from './veth-manager.js';
 
 export interface DockerServiceOptions {
   readonly config: DockerConfig;

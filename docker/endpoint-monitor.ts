@@ -10,12 +10,8 @@ import { SHORT_CONTAINER_ID_LENGTH } from '../health/find-endpoint.js';
 import type { HostNetwork } from '../host/host-network.js';
 import { hasFlapped, readCarrierChanges } from '../host/linux/carrier-changes.js';
 import type { AttachedWorkload } from '../host/linux/link-state.js';
-import {
-  getEndpointHostVethName,
-  isEndpointPort,
-  type KernelVethManager,
-} from './endpoint-links.js';
 import type { DockerEndpoint, DockerLeases } from './leases.js';
+import { getEndpointHostVethName, isEndpointPort, type KernelVethManager } from './veth-manager.js';
 
 export interface EndpointMonitorDeps {
   readonly leases: Pick<DockerLeases, 'list'>;

@@ -9,10 +9,10 @@ import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/containers.js';
 import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 import type { DockerService, DockerServiceDeps } from './docker-service.js';
+import { createDockerRoutes } from './http-routes.js';
 import type { DockerConfig } from './options.js';
-import type { PluginSocket } from './plugin-server.js';
+import type { PluginSocket } from './plugin-socket.js';
 import { buildDockerReport } from './report.js';
-import { createDockerRoutes } from './routes.js';
 
 /** The part of the router's configuration that Docker support reads. */
 export interface DockerFeatureConfig {
@@ -45,7 +45,7 @@ export async function openManagedPluginSocket(
 ): Promise<ManagedPluginSocket | null> {
   const { managed, globalSocket } = config.docker;
   if (managed === null || globalSocket === null) return null;
-  const { PluginSocket } = await import('./plugin-server.js');
+  const { PluginSocket } = await import('./plugin-socket.js');
   const socket = await PluginSocket.listen(globalSocket);
   return { socket, stop: () => socket.close() };
 }

@@ -11,9 +11,9 @@ import { nextBackoffMs } from '../core/backoff.js';
 import { WeaveError } from '../core/errors.js';
 import { type Cidr, cidrContains, parseCidr } from '../core/ip.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
-import type { WorkloadInterfaceManager } from '../workloads/registry/weave-attach.js';
+import type { WorkloadInterfaceManager } from '../workloads/registry/workload-interface-manager.js';
 import { type AttachSpec, EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
-import type { DockerContainerConfig, DockerEngineClient } from './docker-engines.js';
+import type { DockerContainerConfig, DockerEngineClient } from './engine-client.js';
 import type { DockerConfig } from './options.js';
 import { parseWeaveCidrVariable, WAIT_ENTRY_POINT, WAIT_MOUNT_POINT } from './proxy-rules.js';
 

@@ -13,7 +13,7 @@ import type { AttachOperations } from '../workloads/attach-control.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 import { DockerApiProxy, type RequestInterceptor } from './api-proxy.js';
-import type { DockerEngineClient } from './docker-engines.js';
+import type { DockerEngineClient } from './engine-client.js';
 import { DEFAULT_PROXY_SOCKET, type DockerConfig, type ProxyConfig } from './options.js';
 import type { ProxiedContainers } from './proxied-containers.js';
 import {

@@ -16,47 +16,47 @@ import { type Logger, silentLogger } from '../core/log.js';
 import type { Mac } from '../core/mac.js';
 import type { MulticastMembershipQuery, MulticastSnoopingEvent } from '../core/multicast-group.js';
 import type { PeerName } from '../core/peer-name.js';
-import { TokenBucket } from '../core/rate-limit.js';
 import type { SocketAddress } from '../core/socket-address.js';
+import { TokenBucket } from '../core/token-bucket.js';
 import type {
-  EndToEndKey,
   ForwardingTables,
   LinkTraffic,
   OverlayConnectionParams,
   OverlayEvent,
+  PairKey,
 } from '../mesh/overlay.js';
-import { ActivePeerTracker } from './active-peers.js';
+import { ActivePeerTracker } from './active-peer-tracker.js';
 import { DataPlaneCounters } from './counters.js';
 import { DropReason, errnoToDropReason } from './drop-reason.js';
-import { ReceivedDatagram } from './inbound/datagram.js';
-import { InboundFrameDispatcher } from './inbound/dispatch.js';
-import { ForwardingLoopDetector } from './inbound/loop-guard.js';
+import { ForwardingTable } from './forwarding-table.js';
+import { InboundFrameDispatcher } from './inbound/frame-dispatcher.js';
+import { ForwardingLoopDetector } from './inbound/loop-detector.js';
 import { InboundPipeline } from './inbound/pipeline.js';
-import type { BpfMacTableMirror } from './kernel/kernel-macs.js';
+import { ReceivedDatagram } from './inbound/received-datagram.js';
+import type { BpfMacTableMirror } from './kernel/mac-table-mirror.js';
 import {
   getDestinationPeerIdFromVni,
   getSourcePeerIdFromVni,
   isRelayedVni,
 } from './kernel/map-layout.js';
 import { DecryptResult } from './keys/aead-keys.js';
-import type { ObservedMac } from './lane-macs.js';
-import type { Pong } from './link/round-trip-meter.js';
+import type { Pong } from './link/rtt-prober.js';
 import { TCP_SOURCE } from './link/tcp-fallback.js';
 import { LinkSupervisor } from './link-supervisor.js';
 import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
-import { ArpBroadcastToUnicastConverter } from './outbound/directed-arp.js';
-import { FrameForwarder } from './outbound/forward.js';
+import { OutboundDatagramBuilder } from './outbound/datagram-builder.js';
+import { DirectedArp } from './outbound/directed-arp.js';
+import { FrameForwarder } from './outbound/frame-forwarder.js';
 import { FrameSealer } from './outbound/frame-sealer.js';
-import { MulticastLinkSelector } from './outbound/multicast-links.js';
+import { MulticastLinkSelector } from './outbound/multicast-link-selector.js';
 import { OutboundPipeline } from './outbound/pipeline.js';
-import { OutboundDatagramBuilder } from './outbound/seal.js';
 import { Frame, parseFrame } from './packet/frame.js';
 import type { GsoFrame } from './packet/gso-frame.js';
 import type { IcmpErrorSink } from './packet/icmp.js';
 import { buildMembershipQuery } from './packet/igmp-mld.js';
 import type { DatagramPort, SendFailure, TapPort } from './port-interfaces.js';
-import { RelayedPeerKeyStore } from './relayed-pairs.js';
-import { ForwardingTable } from './routes.js';
+import { RelayedPeerKeyStore } from './relayed-peer-key-store.js';
+import type { ObservedMac } from './shared-mac-table-reader.js';
 import type { DataPlaneStatus } from './status.js';
 
 export interface DataPlaneOptions {
@@ -133,7 +133,7 @@ export class DataPlane {
   readonly #tooBigReports = new TokenBucket(TOO_BIG_REPORTS, 0);
   readonly #sealer: OutboundDatagramBuilder;
   readonly #forwarding: FrameForwarder;
-  readonly #arp: ArpBroadcastToUnicastConverter | null;
+  readonly #arp: DirectedArp | null;
   readonly #groups: MulticastLinkSelector;
   readonly #outbound: OutboundPipeline;
   readonly #inbound: InboundPipeline;
@@ -190,8 +190,7 @@ export class DataPlane {
       onLinksChange: () => this.#invalidateFlowCaches(),
     });
     const active = this.#active;
-    const arp =
-      options.floodsArp === true || lane > 0 ? null : new ArpBroadcastToUnicastConverter();
+    const arp = options.floodsArp === true || lane > 0 ? null : new DirectedArp();
     this.#arp = arp;
     const groups = new MulticastLinkSelector(options, { routes, active });
     this.#groups = groups;
@@ -245,7 +244,7 @@ export class DataPlane {
    * Installs the key for end-to-end encryption with a peer that is reachable only through a relay.
    * See `Overlay.setPairKey`.
    */
-  setPairKey(peer: PeerName, key: EndToEndKey, nowMs: number): void {
+  setPairKey(peer: PeerName, key: PairKey, nowMs: number): void {
     // Only the primary data plane thread uses end-to-end keys. Sharing a key between threads would
     // cause nonce reuse.
     if (this.#lane > 0) return;

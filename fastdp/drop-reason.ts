@@ -87,22 +87,22 @@ export const DropReason = {
   segmentsTooSmall: 35,
   /**
    * The sender exceeded the rate limit for GSO frames with very small segments. See
-   * outbound/segment-limit.ts.
+   * outbound/gso-segment-rate-limiter.ts.
    */
   segmentFlood: 36,
   /**
    * The sender exceeded the rate limit for frames to unknown MAC addresses, which have to be
-   * flooded. See outbound/flood-limit.ts.
+   * flooded. See outbound/flood-rate-limiter.ts.
    */
   unknownFlood: 37,
   /**
    * The frame appears to be in a forwarding loop, because an identical frame recently arrived on
-   * another link. See inbound/loop-guard.ts.
+   * another link. See inbound/loop-detector.ts.
    */
   looping: 38,
   /**
    * The frame needs end-to-end encryption, but the key exchange with the destination peer did not
-   * finish in time. See relayed-pairs.ts.
+   * finish in time. See relayed-peer-key-store.ts.
    */
   noPairKey: 39,
   /**

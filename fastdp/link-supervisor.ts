@@ -11,6 +11,7 @@ import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { SocketAddress } from '../core/socket-address.js';
 import type { LinkTraffic, OverlayConnectionParams, OverlayEvent } from '../mesh/overlay.js';
 import type { DataPlaneCounters } from './counters.js';
+import type { ForwardingTable } from './forwarding-table.js';
 import {
   LinkControlMessageType,
   PEER_LIVENESS_CHECK_INTERVAL_MS,
@@ -25,11 +26,10 @@ import {
   type Pong,
   PROBE_INTERVAL_MS,
   PROBE_INTERVAL_PER_LINK_MS,
-} from './link/round-trip-meter.js';
-import type { OutboundDatagramBuilder } from './outbound/seal.js';
+} from './link/rtt-prober.js';
+import type { OutboundDatagramBuilder } from './outbound/datagram-builder.js';
 import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.js';
 import type { DatagramPort } from './port-interfaces.js';
-import type { ForwardingTable } from './routes.js';
 import type { LinkStatus } from './status.js';
 
 const KEY_EXHAUSTED_REASON =

@@ -13,7 +13,7 @@
 import type { TimerDeadline } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
-import { TokenBucket } from '../core/rate-limit.js';
+import { TokenBucket } from '../core/token-bucket.js';
 import type { FlappingMac, MacTableEntryStatus } from './status.js';
 
 export interface MacTableOptions {
@@ -70,7 +70,7 @@ export interface MacTableObserver {
 }
 
 /**
- * The MAC table methods that the pipeline uses. Lanes use the implementation in lane-macs.ts.
+ * The MAC table methods that the pipeline uses. Lanes use the implementation in shared-mac-table-reader.ts.
  */
 export type MacLookup = Pick<MacTable, 'changes' | 'lookup' | 'learnLocal' | 'learnRemote'> &
   Partial<Pick<MacTable, 'moveHere' | 'takeSeen'>>;

@@ -32,7 +32,7 @@ export interface PeerTraffic {
   readonly datagramsReceived: number;
 }
 
-/** RTT and loss on a link, as measured by link/round-trip-meter.ts. */
+/** RTT and loss on a link, as measured by link/rtt-prober.ts. */
 export interface RoundTripStats {
   /** The median RTT, or null if all recent probes were lost. */
   readonly roundTripMs: number | null;

@@ -16,8 +16,7 @@ import type { MembershipReport, PeerStatusReport, RouterStatusReport } from '../
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/workloads.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/containers.js';
 import { areaOf, type Problem } from '../core/problem.js';
-import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-texts.js';
-import { summarizeHealth } from './headline.js';
+import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-descriptions.js';
 import {
   assessHostHealth,
   compareNames,
@@ -28,6 +27,7 @@ import {
 } from './host-health.js';
 import { problemsOf } from './problem-list.js';
 import { summarizeRoutes, summarizeRules } from './rules-and-routes.js';
+import { summarizeHealth } from './summarize-health.js';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;

@@ -6,12 +6,12 @@ import type { Cidr } from '../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { DEFAULT_MTU, IPV6_MIN_MTU } from '../core/limits.js';
 import { nftTool } from './firewall/nft-tool.js';
-import { kernelPacketTracer } from './firewall/packet-tool.js';
+import { kernelPacketTracer } from './firewall/packet-tracer.js';
 import type { HostDeps } from './linux/host-deps.js';
-import { createIpTool } from './linux/ip-tool.js';
+import { createIpConfigurator } from './linux/ip-configurator.js';
 import { readLink } from './linux/links.js';
-import { createNetnsTool } from './linux/netns-tool.js';
-import { createSysctlTool } from './linux/sysctl-tool.js';
+import { createNetnsManager } from './linux/netns-manager.js';
+import { createSysctlFiles } from './linux/sysctl-files.js';
 
 export interface HostDepsOptions {
   /** The procfs mount point (`--proc-path`). Defaults to `/proc`. */
@@ -37,10 +37,10 @@ const DISABLE_IPV6_SYSCTL = 'net/ipv6/conf/all/disable_ipv6';
 export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
   const procPath = options.procPath ?? '/proc';
   const { hostNetnsPath, ipv6Range = null, bridge = DEFAULT_BRIDGE_NAME } = options;
-  const netns = createNetnsTool(
+  const netns = createNetnsManager(
     hostNetnsPath === undefined ? { procPath } : { procPath, hostNetnsPath },
   );
-  const sysctl = createSysctlTool(procPath, env.health);
+  const sysctl = createSysctlFiles(procPath, env.health);
   const disableIpv6 = sysctl.read(netns.host, DISABLE_IPV6_SYSCTL);
   const mtu = options.mtu ?? readLink(netns.host, bridge)?.mtu ?? DEFAULT_MTU;
   const canUseIpv6 = disableIpv6 === '0' && mtu >= IPV6_MIN_MTU;
@@ -54,7 +54,7 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
   return {
     // Workloads must be able to hold their IPv6 addresses even if the bridge's MTU is lowered
     // later.
-    ip: createIpTool(netns.host, canUseIpv6 && ipv6Range !== null ? IPV6_MIN_MTU : 0),
+    ip: createIpConfigurator(netns.host, canUseIpv6 && ipv6Range !== null ? IPV6_MIN_MTU : 0),
     nft: nftTool,
     packets: kernelPacketTracer,
     netns,

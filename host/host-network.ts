@@ -15,24 +15,24 @@ import { formatMac, type Mac, parseMac } from '../core/mac.js';
 import { createWarning, fixByRunning } from '../core/problem.js';
 import { formatSetMtuCommand } from '../health/problem-list.js';
 import type { MulticastFloodReason } from '../multicast/flood-reasons.js';
+import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
 import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
-import { ExternalPortRestorer, type ExternalPortStore } from './bridge/external-ports.js';
-import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
+import { ExternalPortRestorer, type ExternalPortStore } from './bridge/external-port-restorer.js';
 import { MulticastSnooping } from './bridge/multicast-snooping.js';
-import { PortAliasRestorer } from './bridge/port-aliases.js';
+import { PortAliasRestorer } from './bridge/port-alias-restorer.js';
 import type { BridgeSnapshot } from './firewall/anti-spoofing-rules.js';
-import { probeFirewall } from './firewall/find-dropping-rule.js';
-import { NftTableManager } from './firewall/firewall-writer.js';
 import { HostFirewall } from './firewall/host-firewall.js';
 import type { DnsRedirect, RoutedLanSubnets } from './firewall/host-ruleset.js';
+import { NftTableManager } from './firewall/nft-table-manager.js';
 import { PortSecurity, type PortSecurityOptions } from './firewall/port-security.js';
+import { probeFirewall } from './firewall/probe-firewall.js';
 import { JobQueue } from './job-queue.js';
 import { listRemovableHostResources, removeLeftoverResources } from './leftovers.js';
-import { KernelTableMonitor } from './linux/full-kernel-tables.js';
 import type { HostDeps } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
+import { KernelTableMonitor } from './linux/kernel-table-monitor.js';
 import type { AttachedWorkload, LinkState } from './linux/link-state.js';
 import {
   ExposedAddressManager,
@@ -182,7 +182,7 @@ export class HostNetwork {
    * Creates the bridge, or adopts the existing bridge and its addresses. Call this before the data
    * plane opens the TAP device, because an open TAP device is taken as a sign that another router
    * is running.
-   * @param isTapHandedOver Whether an old router still has the TAP device open during a handover.
+   * @param isTapHandedOver Whether an old router still has the TAP device open during a take-over.
    * @returns Whether the previous router process left its firewall rules in place. If it did,
    *   forwarding can resume before `setUpRules` has finished.
    * @throws {WeaveError} `router-running`, `bridge-type-differs`, `bridge-name-taken`,

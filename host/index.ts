@@ -23,7 +23,7 @@ import type { StoredHostState } from './state.js';
 
 export { handleDeviceEvent } from './bridge/device-events.js';
 export { createHostDeps } from './create-host-deps.js';
-export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/traffic-limit.js';
+export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/traffic-limit-monitor.js';
 export type { HostNetwork } from './host-network.js';
 export {
   describeLeftoverResources,

@@ -42,7 +42,7 @@ import {
   resolveHostPath,
 } from '../core/io/netns-resolver.js';
 import type { NftChainInfo } from '../core/nftables.js';
-import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
+import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/foreign-chain-scripts.js';
 import { removeAcceptChain } from './firewall/foreign-chains.js';

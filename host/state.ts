@@ -18,7 +18,7 @@ export const hostStateSchema = z.object({
     )
     .nullable()
     .default(null),
-  /** The bridge ports that Weave Net did not create. See bridge/external-ports.ts. */
+  /** The bridge ports that Weave Net did not create. See bridge/external-port-restorer.ts. */
   externalPorts: z
     .array(
       z.object({

@@ -17,9 +17,11 @@ import { formatMac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Problem } from '../core/problem.js';
 import type { DigestSyncState, GossipData } from '../mesh/gossip-channel.js';
+import { IpamActionQueue } from './action-queue.js';
+import { AddressConflictCheck } from './address-conflict-check.js';
 import { AllocationState } from './allocation/allocation-state.js';
-import { PendingAddressRequests } from './allocation/requests.js';
-import { AddressConflictCheck } from './arrival-gate.js';
+import { PendingAddressRequests } from './allocation/pending-requests.js';
+import { AllocationPauseTracker } from './allocation-pause-tracker.js';
 import { explainIpamProblems } from './explain-problems.js';
 import {
   type AllocateAddressRequest,
@@ -42,19 +44,17 @@ import {
   type SnapshotRestoreOutcome,
   type UnmanagedAddressStatus,
 } from './interfaces.js';
-import { AllocationPauseTracker } from './may-allocate.js';
-import { IpamActionQueue } from './outbox.js';
 import { ClaimTable } from './peers/claim-table.js';
 import { MAX_RING_ENTRIES } from './peers/codec.js';
 import { RingConflictReporter } from './peers/conflict-reporter.js';
-import { InitialRingConsensus } from './peers/election.js';
+import { InitialRingConsensus } from './peers/initial-ring-consensus.js';
 import { LocalRanges } from './peers/local-ranges.js';
 import { IpamMessageSender } from './peers/message-sender.js';
-import { IpamPeerTable } from './peers/peers.js';
+import { IpamPeerTable } from './peers/peer-table.js';
 import { RangeHandshakeManager } from './peers/range-handshake.js';
 import { isRingAgreed } from './peers/ring-preference.js';
 import { IpamSignatures } from './peers/signatures.js';
-import { PeerDepartureHandler } from './removal/departures.js';
+import { PeerDepartureHandler } from './removal/departure-handler.js';
 import { IpamGossipUpdate, RingGossip } from './ring-gossip.js';
 import {
   type IpamSnapshotInputs,

@@ -229,7 +229,7 @@ export type IpamAction =
   | { readonly type: 'complete'; readonly id: IpamRequestId; readonly result: IpamResult }
   /**
    * Reports that this host has connected to other peers and has finished checking for address
-   * conflicts (see arrival-gate.ts). `strays` lists the addresses that this host uses but other
+   * conflicts (see address-conflict-check.ts). `strays` lists the addresses that this host uses but other
    * peers own. The caller must replace those addresses before it allows traffic.
    */
   | { readonly type: 'arrived'; readonly strays: readonly AddressInPeerRangeStatus[] }
@@ -426,7 +426,7 @@ export interface UnmanagedAddressStatus {
   readonly mac: Mac;
 }
 
-/** The reason why allocation is paused. See may-allocate.ts. */
+/** The reason why allocation is paused. See allocation-pause-tracker.ts. */
 export type AllocationPauseReason = 'starting' | 'checking' | 'isolated' | 'cloned';
 
 export interface IpamStatus {
@@ -479,7 +479,7 @@ export interface IpamStatus {
    * Summary of current conflicts (`addresses conflict with HOST: …`), or null if there are none.
    */
   readonly conflict: string | null;
-  /** The reason why allocation is paused, or null if it is not. See may-allocate.ts. */
+  /** The reason why allocation is paused, or null if it is not. See allocation-pause-tracker.ts. */
   readonly pauseReason: AllocationPauseReason | null;
 }
 

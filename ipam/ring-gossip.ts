@@ -5,10 +5,10 @@
 import { ProtocolError } from '../core/errors.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import type { GossipData } from '../mesh/gossip-channel.js';
+import type { IpamActionQueue } from './action-queue.js';
 import type { AllocationState } from './allocation/allocation-state.js';
-import type { PendingAddressRequests } from './allocation/requests.js';
-import type { AllocationPauseTracker } from './may-allocate.js';
-import type { IpamActionQueue } from './outbox.js';
+import type { PendingAddressRequests } from './allocation/pending-requests.js';
+import type { AllocationPauseTracker } from './allocation-pause-tracker.js';
 import {
   decodeIpamState,
   decodeIpamUnicast,
@@ -17,15 +17,15 @@ import {
   type ReceivedRing,
 } from './peers/codec.js';
 import type { RingConflictReporter } from './peers/conflict-reporter.js';
-import type { InitialRingConsensus } from './peers/election.js';
+import type { InitialRingConsensus } from './peers/initial-ring-consensus.js';
 import type { IpamMessageSender } from './peers/message-sender.js';
 import { isMisled } from './peers/ownership-votes.js';
-import type { IpamPeerTable } from './peers/peers.js';
+import type { IpamPeerTable } from './peers/peer-table.js';
 import { findNeighbourCorrection, planRingMerge } from './peers/plan-ring-merge.js';
 import type { RangeHandshakeManager } from './peers/range-handshake.js';
 import { preferredRing } from './peers/ring-preference.js';
 import type { IpamSignatures } from './peers/signatures.js';
-import type { PeerDepartureHandler } from './removal/departures.js';
+import type { PeerDepartureHandler } from './removal/departure-handler.js';
 import { validateIpamRing } from './ring/ring.js';
 import { checkRingsMergeable } from './ring/ring-merge.js';
 import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/range.js';

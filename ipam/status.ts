@@ -7,7 +7,8 @@ import { formatMac } from '../core/mac.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/text.js';
 import type { AllocationState } from './allocation/allocation-state.js';
-import type { PendingAddressRequests } from './allocation/requests.js';
+import type { PendingAddressRequests } from './allocation/pending-requests.js';
+import type { AllocationPauseTracker } from './allocation-pause-tracker.js';
 import {
   type AddressInPeerRangeStatus,
   type DuplicateAddressStatus,
@@ -19,9 +20,8 @@ import {
   type UnmanagedAddressStatus,
   VM_OWNER_ID_PREFIX,
 } from './interfaces.js';
-import type { AllocationPauseTracker } from './may-allocate.js';
-import type { InitialRingConsensus } from './peers/election.js';
-import type { IpamPeerTable } from './peers/peers.js';
+import type { InitialRingConsensus } from './peers/initial-ring-consensus.js';
+import type { IpamPeerTable } from './peers/peer-table.js';
 import type { RangeHandshakeManager } from './peers/range-handshake.js';
 import { cidrSize, rangeSize } from './space/range.js';
 import type { UnmanagedAddresses } from './space/unmanaged-addresses.js';

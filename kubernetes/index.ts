@@ -78,7 +78,7 @@ export async function uninstallNode(
   processEnv: Environment,
   log: Logger,
 ): Promise<void> {
-  const { createNodeFileManager } = await import('./node/host-files.js');
+  const { createNodeFileManager } = await import('./node/node-file-manager.js');
   const host = await createNodeFileManager(config, processEnv, log);
   for (const fault of await host.remove()) {
     log.warn("failed to remove a pod's firewall rules", { fault });

@@ -6,7 +6,7 @@ import { RequestError } from '../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';
 import { isHostAddressEntry } from '../dns/host-name-guard.js';
 import type { DnsNameTable } from '../dns/name-table.js';
-import type { NetworkMembership } from '../mesh/members/members.js';
+import type { NetworkMembership } from '../mesh/members/network-membership.js';
 
 /** The words that have a meaning of their own where commands expect a host. */
 const KEYWORDS: readonly string[] = ['any', 'nobody', 'none'];

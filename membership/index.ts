@@ -2,9 +2,9 @@
 export { HostNaming } from './host-naming.js';
 export { JoinService } from './join-service.js';
 export { readMemberDirectory } from './member-directory.js';
-export { MembershipMonitor } from './member-monitor.js';
 export { MemberService, type MemberServiceDeps } from './member-service.js';
 export { type ConfiguredPassword, MembersStore } from './members-store.js';
+export { MembershipMonitor } from './membership-monitor.js';
 export { createNodeMembership } from './node-membership.js';
 export { loadOrCreateHostKey } from './own-host-key.js';
 export { RejoinService } from './rejoin-service.js';

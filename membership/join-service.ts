@@ -25,11 +25,15 @@ import { DurableFile } from '../core/io/durable-file.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { RateLimitedLog } from '../core/rate-limited-log.js';
 import type { JoinClientConnection, JoinClientHandler, JoinProtocol } from '../mesh/io/runner.js';
-import type { NetworkMembership } from '../mesh/members/members.js';
 import type { JoinGrant } from '../mesh/members/membership-types.js';
+import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import { computeHostKeyId } from '../mesh/members/trust-record.js';
-import { AcceptRateLimiter } from '../mesh/peer/accept-gate.js';
-import { type IssuedJoinToken, type JoinTokenLimits, JoinTokenRegistry } from './join-tokens.js';
+import { AcceptRateLimiter } from '../mesh/peer/accept-rate-limiter.js';
+import {
+  type IssuedJoinToken,
+  type JoinTokenLimits,
+  JoinTokenRegistry,
+} from './join-token-registry.js';
 
 /**
  * The time limit for a client to complete the join protocol. Because new attempts are also

@@ -8,8 +8,8 @@ import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.
 import type { StoredState } from '../core/stored-state.js';
 import { toSafeWord } from '../core/untrusted-text.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
-import type { NetworkMembership } from '../mesh/members/members.js';
 import type { AuthenticatedHost, MemberSummary } from '../mesh/members/membership-types.js';
+import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { PolicyEntry } from '../mesh/members/trust-record.js';
 import type { RemovePeerDeps } from './remove-peer.js';
 import type { StoredMembershipState } from './state.js';

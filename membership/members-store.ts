@@ -23,17 +23,17 @@ import { HOST_KEY_SEED_BYTES, HostKey } from '../core/crypto/host-key.js';
 import { type NetworkPassword, parseNetworkPassword } from '../core/crypto/network-password.js';
 import type { Env } from '../core/env.js';
 import { DecodeError, errorText, RequestError, WeaveError } from '../core/errors.js';
-import { DebouncedSaver } from '../core/io/delayed-save.js';
+import { DebouncedSaver } from '../core/io/debounced-saver.js';
 import { DurableFile } from '../core/io/durable-file.js';
 import { replaceFileSync, syncDirectory } from '../core/io/replace-file.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import { createWarning } from '../core/problem.js';
-import { NetworkMembership } from '../mesh/members/members.js';
 import type {
   MembershipOptions,
   PreparedRotation,
   StoredMembershipState,
 } from '../mesh/members/membership-types.js';
+import { NetworkMembership } from '../mesh/members/network-membership.js';
 import { loadOrCreateHostKey } from './own-host-key.js';
 
 type MembersFileContent = StoredMembershipState & { readonly reusableToken: ReusableToken | null };

@@ -6,7 +6,7 @@ import { encodeUtf8, equalBytes } from '../core/bytes.js';
 import { parseNetworkPassword } from '../core/crypto/network-password.js';
 import { parsePeerName } from '../core/peer-name.js';
 import type { RouterMembershipOperations } from '../kubernetes/index.js';
-import type { NetworkMembership } from '../mesh/members/members.js';
+import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { ConnectionStatus } from '../mesh/status.js';
 
 /** Connection error codes that suggest that this host or its peer missed a password rotation. */

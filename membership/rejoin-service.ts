@@ -23,7 +23,7 @@ import {
   parseTargetAddress,
   replaceTargetPort,
 } from '../core/target-address.js';
-import type { NetworkMembership } from '../mesh/members/members.js';
+import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import { decodeTrustRecord } from '../mesh/members/trust-record.js';
 import type { MembersStore } from './members-store.js';
 

@@ -10,7 +10,7 @@ import {
   explainLocalMemberStatus,
   explainNetworkRejection,
 } from '../health/connection-problems.js';
-import type { NetworkMembership } from '../mesh/members/members.js';
+import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { MeshStatus } from '../mesh/status.js';
 import type { MemberDirectory } from './member-directory.js';
 

@@ -1,7 +1,7 @@
 /**
  * Decides whether a peer may join the mesh. A session waits here after its handshake until three
- * checks pass: the peer has a valid certificate (members/members-exchange.ts), no other running
- * host uses its name (peer/duplicate-peer-name.ts), and the admission rules accept it
+ * checks pass: the peer has a valid certificate (members/membership-exchange.ts), no other running
+ * host uses its name (peer/peer-name-conflict-resolver.ts), and the admission rules accept it
  * (peer/admission.ts). The order matters, because the name check sends messages to other hosts.
  * Source: docs/protocol.md 4.6, docs/reference/wire-protocol.md 3.10.
  *
@@ -14,8 +14,8 @@ import { DecodeError } from '../core/errors.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { truncateForErrorMessage } from '../core/text.js';
 import { CONTROL_TAG } from './control-message.js';
-import type { NetworkMembership } from './members/members.js';
-import { MembershipExchange, type MembershipRejection } from './members/members-exchange.js';
+import { MembershipExchange, type MembershipRejection } from './members/membership-exchange.js';
+import type { NetworkMembership } from './members/network-membership.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
 import {
@@ -31,14 +31,14 @@ import {
   createLocalCloseReason,
 } from './peer/close-reasons.js';
 import type { PeerHandshakeInfo } from './peer/connection.js';
+import { precomputeCpaceGenerator } from './peer/key-exchange-v3.js';
+import { closeReasonForRejection } from './peer/membership-close-reasons.js';
+import { hasInitiatorLostConnection } from './peer/open-connections.js';
 import {
   decodePeerNameMessage,
   encodePeerNameInUseMessage,
   type PeerNameConflictResolver,
-} from './peer/duplicate-peer-name.js';
-import { precomputeCpaceGenerator } from './peer/key-exchange-v3.js';
-import { closeReasonForRejection } from './peer/membership-close-reasons.js';
-import { hasInitiatorLostConnection } from './peer/open-connections.js';
+} from './peer/peer-name-conflict-resolver.js';
 import {
   type AdmittedSession,
   isAdmitted,
@@ -360,7 +360,7 @@ export class AdmissionControl {
 
   /**
    * Checks whether a connecting peer has the same name as another host that may still be running.
-   * If so, this method asks the other host whether it is alive (see duplicate-peer-name.ts).
+   * If so, this method asks the other host whether it is alive (see peer-name-conflict-resolver.ts).
    * Returns true if the connecting peer must wait for the reply.
    */
   #waitForNameCheck(newcomer: PeerHandshakeInfo, nowMs: number): boolean {

@@ -5,14 +5,13 @@ import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import type { Gossip } from './gossip/gossip.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
-import type { TransportSelector } from './overlay-switch.js';
-import type { DirectLinkStatus } from './pair/direct-links-through-nat.js';
-import type { Dialer, DialTargetStatus } from './peer/dial.js';
+import type { DirectLinkStatus } from './pair/hole-punch-manager.js';
+import type { Dialer, DialTargetStatus } from './peer/dialer.js';
 import { selectProtocolVersionRange } from './peer/handshake.js';
-import type { RefusedConnection } from './peer/recent-refusals.js';
+import type { RefusedConnection } from './peer/refused-connection-log.js';
 import type { AdmittedSession } from './peer/session-table.js';
 import type { PeerStateTracker } from './records/peer-state.js';
-import type { SessionManager } from './sessions.js';
+import type { SessionManager } from './session-manager.js';
 import type {
   ConnectionStatus,
   MeshStatus,
@@ -23,6 +22,7 @@ import type {
 import { formatLinkAddress } from './topology/link-address.js';
 import type { PeerEntry, PeerTable } from './topology/peer-table.js';
 import type { Topology } from './topology/topology.js';
+import type { TransportSelector } from './transport-selector.js';
 
 /**
  * The mesh components from which the status is built, and the current monotonic and wall-clock

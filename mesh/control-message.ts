@@ -21,11 +21,11 @@ export const CONTROL_TAG = {
   members: 8,
   /**
    * Tells a connecting peer that another host already uses its peer name (see
-   * peer/duplicate-peer-name.ts). Weave Net 2 peers do not use this tag.
+   * peer/peer-name-conflict-resolver.ts). Weave Net 2 peers do not use this tag.
    */
   nameTaken: 9,
   /**
-   * Carries the rekeying messages of an encrypted session (see peer/rekeying.ts). Only protocol 3
+   * Carries the rekeying messages of an encrypted session (see peer/session-rekeyer.ts). Only protocol 3
    * uses this tag.
    */
   rekey: 10,

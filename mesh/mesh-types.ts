@@ -9,14 +9,14 @@ import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
 import type { Gossip, GossipDeps } from './gossip/gossip.js';
 import type { MemberKeyring, SignatureVerifier } from './members/keyring.js';
-import type { NetworkMembership } from './members/members.js';
+import type { NetworkMembership } from './members/network-membership.js';
 import type { OverlayTransport } from './overlay.js';
 import type { ProtocolVersion } from './peer/connection.js';
-import type { DialAction } from './peer/dial.js';
-import type { PeerNameOwner } from './peer/duplicate-peer-name.js';
+import type { DialAction } from './peer/dialer.js';
 import type { LocalIdentityEvidence } from './peer/identity-decision.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
 import type { Cipher } from './peer/negotiate-cipher.js';
+import type { PeerNameOwner } from './peer/peer-name-conflict-resolver.js';
 
 export interface MeshOptions {
   readonly name: PeerName;

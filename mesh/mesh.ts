@@ -23,28 +23,26 @@ import { buildMeshStatus } from './build-mesh-status.js';
 import { CONTROL_TAG } from './control-message.js';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
-import { TrustRecordChannel } from './members/members-channel.js';
+import { TrustRecordChannel } from './members/trust-record-channel.js';
 import { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshDeps, MeshOptions, NewTcpConnection } from './mesh-types.js';
 import { NeighbourManager } from './neighbours.js';
 import type { DataCipher } from './overlay.js';
-import {
-  type OverlayPeerEvent,
-  TransportSelector,
-  type TransportSelectorAction,
-} from './overlay-switch.js';
 import { findPublicIpv4 } from './pair/candidates.js';
-import { RelayedPeerManager } from './pair/relayed-peers.js';
+import { RelayedPeerManager } from './pair/relayed-peer-manager.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
-import type { DialError } from './peer/dial-target-backoff.js';
-import { PeerNameConflictResolver, type PeerNameOwner } from './peer/duplicate-peer-name.js';
+import type { DialError } from './peer/dial-target.js';
 import {
   decideIdentityChange,
   type IdentityChallenge,
   type LocalIdentityEvidence,
 } from './peer/identity-decision.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
+import {
+  PeerNameConflictResolver,
+  type PeerNameOwner,
+} from './peer/peer-name-conflict-resolver.js';
 import {
   type AdmittedSession,
   isAdmitted,
@@ -56,20 +54,25 @@ import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/record.js';
 import { RecordStore } from './records/record-store.js';
 import { TCP_FALLBACK_FEATURE_KEY } from './session-datagrams.js';
 import { SessionGossipAdapter } from './session-gossip.js';
-import { SessionTransportManager } from './session-overlays.js';
-import { type SessionEvent, SessionManager } from './sessions.js';
+import { type SessionEvent, SessionManager } from './session-manager.js';
+import { SessionTransportManager } from './session-transport-manager.js';
 import type { MeshStatus } from './status.js';
+import { findPeerAddress } from './topology/link-address.js';
+import { LinkAvoidance } from './topology/link-avoidance.js';
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,
   LinkSelector,
   listPoorlyConnectedNeighbours,
-} from './topology/chosen-links.js';
-import { findPeerAddress } from './topology/link-address.js';
-import { LinkAvoidance } from './topology/link-avoidance.js';
+} from './topology/link-selector.js';
 import type { PeerTable } from './topology/peer-table.js';
 import type { Routes } from './topology/routes.js';
 import { Topology, type TopologyEvent } from './topology/topology.js';
 import { TopologyVersionLimits } from './topology/version-limits.js';
+import {
+  type OverlayPeerEvent,
+  TransportSelector,
+  type TransportSelectorAction,
+} from './transport-selector.js';
 
 /**
  * How long to wait before resynchronising with neighbours after a peer name has been reassigned to

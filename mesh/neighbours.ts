@@ -1,6 +1,6 @@
 /**
- * Manages this router's neighbours: which peers to dial (peer/dial.ts), which connections to close
- * as unnecessary (topology/chosen-links.ts), and which peers to remember across restarts.
+ * Manages this router's neighbours: which peers to dial (peer/dialer.ts), which connections to close
+ * as unnecessary (topology/link-selector.ts), and which peers to remember across restarts.
  */
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { formatEndpoint, parseEndpointIp } from '../core/ip.js';
@@ -11,11 +11,11 @@ import type { MeshAction, MeshOptions } from './mesh-types.js';
 import { listAlternativeEndpoints } from './pair/candidates.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
-import { Dialer } from './peer/dial.js';
+import { Dialer } from './peer/dialer.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
 import type { PeerDepartureKind, PeerStateTracker } from './records/peer-state.js';
-import type { SessionManager } from './sessions.js';
-import type { LinkSelector } from './topology/chosen-links.js';
+import type { SessionManager } from './session-manager.js';
+import type { LinkSelector } from './topology/link-selector.js';
 import type { PeerTable } from './topology/peer-table.js';
 
 const UNUSED = createLocalCloseReason(

@@ -122,7 +122,7 @@ export interface SealingPolicy {
 }
 
 /** The end-to-end key with which two hosts encrypt frames that other peers relay. */
-export interface EndToEndKey {
+export interface PairKey {
   readonly cipher: Exclude<DataCipher, 'none' | 'nacl'>;
   /** The secret 32-byte key. The overlay transport copies it. */
   readonly key: Uint8Array;
@@ -282,7 +282,7 @@ export interface OverlayTransport {
    */
   handleDatagram?(connId: number, datagram: Uint8Array): void;
   /**
-   * Installs a key that the neighbour will start encrypting with soon (peer/rekeying.ts). The
+   * Installs a key that the neighbour will start encrypting with soon (peer/session-rekeyer.ts). The
    * overlay transport must respond with `key-ready`. Transports without encryption omit this
    * method.
    * @param key The 32-byte key, which the transport must wipe after use.
@@ -307,7 +307,7 @@ export interface OverlayTransport {
   setPathMtu?(connId: number, pathMtu: number): void;
   setForwarding(tables: ForwardingTables): void;
   /** Installs the end-to-end key for relayed frames to and from the peer. */
-  setPairKey?(peer: PeerName, key: EndToEndKey): void;
+  setPairKey?(peer: PeerName, key: PairKey): void;
   /** Sets the MTU of the relayed path to the peer. It applies until the next key is installed. */
   setPairMtu?(peer: PeerName, mtu: number): void;
   /**

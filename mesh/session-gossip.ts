@@ -16,7 +16,7 @@ import type { GossipSender, PartialGossipChannel } from './gossip-channel.js';
 import type { MeshCounters } from './mesh-counters.js';
 import { closeReasonFromError } from './peer/close-reasons.js';
 import type { Session } from './peer/session-table.js';
-import type { SessionManager } from './sessions.js';
+import type { SessionManager } from './session-manager.js';
 import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
 
 /**

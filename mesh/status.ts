@@ -7,7 +7,7 @@
 import type { PeerName } from '../core/peer-name.js';
 import type { Problem } from '../core/problem.js';
 import type { OverlayAttributes } from './overlay.js';
-import type { HolePunchFailure } from './pair/direct-links-through-nat.js';
+import type { HolePunchFailure } from './pair/hole-punch-manager.js';
 
 export interface PeerConnectionStatus {
   readonly peer: PeerName;

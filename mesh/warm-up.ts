@@ -10,7 +10,7 @@ import { generateNetworkPassword, parseNetworkPassword } from '../core/crypto/ne
 import { silentLogger } from '../core/log.js';
 import { peerNameFromNumber } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
-import { NetworkMembership } from './members/members.js';
+import { NetworkMembership } from './members/network-membership.js';
 import { Mesh } from './mesh.js';
 import type { MeshOptions } from './mesh-types.js';
 import type { OverlayTransport } from './overlay.js';

@@ -19,7 +19,7 @@ import {
   type MulticastMembershipReport,
   type MulticastSnoopingEvent,
 } from '../core/multicast-group.js';
-import { TokenBucket } from '../core/rate-limit.js';
+import { TokenBucket } from '../core/token-bucket.js';
 import type { MulticastFloodReason } from './flood-reasons.js';
 
 export const MAX_MULTICAST_GROUPS = 1_024;

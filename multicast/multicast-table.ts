@@ -17,7 +17,7 @@ import {
   multicastGroupToMac,
 } from '../core/multicast-group.js';
 import type { PeerName } from '../core/peer-name.js';
-import { TokenBucket } from '../core/rate-limit.js';
+import { TokenBucket } from '../core/token-bucket.js';
 import { MULTICAST_FLOOD_REASONS, type MulticastFloodReason } from './flood-reasons.js';
 import {
   GroupSubscriptionTable,

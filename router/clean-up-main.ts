@@ -6,7 +6,7 @@
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
-import { HealthTracker } from '../core/health.js';
+import { HealthTracker } from '../core/health-tracker.js';
 import { findHostRootForNetns } from '../core/io/netns-resolver.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { silentLogger as log } from '../core/log.js';

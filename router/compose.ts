@@ -50,15 +50,15 @@ import {
   resolveAllocationRange,
   startWorkloads,
 } from '../workloads/index.js';
-import { createRouterHandover } from './create-take-over.js';
+import { createRouterTakeOver } from './create-take-over.js';
 import { loadDataPlane } from './data-plane/index.js';
 import { createRouterHttpApi } from './http/index.js';
 import { inspectHost } from './inspect-host.js';
-import { lockAndLoadState } from './open-state.js';
+import { lockAndLoadState } from './lock-and-load-state.js';
 import { createPeerApi, createPeerManagementFeature, startMembership } from './peers/index.js';
 import { startRejoining } from './peers/start-rejoining.js';
-import { createLifecycleRoutes } from './process/routes.js';
-import { SystemdNotifier } from './process/service-manager.js';
+import { createLifecycleRoutes } from './process/http-routes.js';
+import { SystemdNotifier } from './process/systemd-notifier.js';
 import { type StatusReportingFeature, startReporting } from './report/index.js';
 import type { RouterInstanceContext, RouterInstanceDeps } from './run-context.js';
 import type {
@@ -67,7 +67,7 @@ import type {
   HostNetworkingComponents,
   RunningComponents,
 } from './started-parts.js';
-import type { RouterHandover } from './upgrade/take-over.js';
+import type { RouterTakeOver } from './upgrade/take-over.js';
 
 export class RouterInstance {
   /**
@@ -98,7 +98,7 @@ export class RouterInstance {
   async start(): Promise<RunningComponents> {
     const pluginSocket = await openManagedPluginSocket(this.context.config);
     this.#use('Docker plugin socket', pluginSocket);
-    const takeOver = createRouterHandover(this, this.#deps.processEnv);
+    const takeOver = createRouterTakeOver(this, this.#deps.processEnv);
     await lockAndLoadState(this.context, takeOver, () => this.#isReset);
     if (!this.context.members.isEncrypted) assertNoSavedRules(this.context.store.state);
     const { ipam, previousRange } = resolveAllocationRange(this.context.config, this.context);
@@ -139,7 +139,7 @@ export class RouterInstance {
 
   async #startForwarding(
     found: HostFeature,
-    takeOver: RouterHandover,
+    takeOver: RouterTakeOver,
   ): Promise<HostNetworkingComponents> {
     const { config, env, store } = this.context;
     const { name, host, hostDeps } = found;

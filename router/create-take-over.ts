@@ -1,6 +1,6 @@
 /**
- * Creates the `RouterHandover` object that lets this process replace a running router. Before the
- * handover, the new settings are checked in two ways: by starting a temporary test router (a dry
+ * Creates the `RouterTakeOver` object that lets this process replace a running router. Before the
+ * take-over, the new settings are checked in two ways: by starting a temporary test router (a dry
  * run), and by making test connections to peers. This file provides both checks.
  */
 import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
@@ -10,9 +10,9 @@ import { type HandshakeProbeOptions, probeHandshake } from '../mesh/io/handshake
 import { warmUpMesh } from '../mesh/warm-up.js';
 import { shouldReuseStoredPeers } from './peers/choose-start-targets.js';
 import { chooseMinProtocolVersion } from './peers/min-protocol-version.js';
-import { buildHandshakeFeatures } from './peers/peering.js';
+import { buildHandshakeFeatures } from './peers/peer-connection-service.js';
 import type { RouterDeps, RouterInstanceContext } from './run-context.js';
-import { RouterHandover } from './upgrade/take-over.js';
+import { RouterTakeOver } from './upgrade/take-over.js';
 
 /**
  * The router instance that is starting up. Both fields are reassigned during startup, so read them
@@ -23,10 +23,10 @@ interface StartingRun {
   readonly host: Pick<HostFeature, 'hasBridge'> | null;
 }
 
-export function createRouterHandover(
+export function createRouterTakeOver(
   run: StartingRun,
   processEnv: RouterDeps['processEnv'],
-): RouterHandover {
+): RouterTakeOver {
   const { config, env } = run.context;
   let probeOptions: HandshakeProbeOptions | null = null;
   const endTrial = (hasPassed: boolean): never => {
@@ -36,7 +36,7 @@ export function createRouterHandover(
   };
   // The temporary router of a dry run inherits the variable, but runs without `--take-over`.
   const isTrial = config.takeOver && processEnv[TRIAL_VARIABLE] === '1';
-  return new RouterHandover(config, {
+  return new RouterTakeOver(config, {
     env,
     ...(isTrial ? { endTrial } : {}),
     dryRun: async () => {

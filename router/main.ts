@@ -11,7 +11,7 @@ import { hasStoredMembership, readPendingJoin } from '../api/join/io/pending-joi
 import type { RouterIdentityOutput } from '../api/join/token-request.js';
 import { systemClock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
-import { HealthTracker } from '../core/health.js';
+import { HealthTracker } from '../core/health-tracker.js';
 import { editFile } from '../core/io/edit-file.js';
 import { readPackageVersion } from '../core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../core/io/router-requirements.js';
@@ -29,20 +29,20 @@ import {
   type StartupAction,
 } from './options/router-config.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
-import { ensureNetworkPassword } from './peers/first-password.js';
+import { ensureNetworkPassword } from './peers/ensure-network-password.js';
 import { readSystemIds } from './peers/system-ids.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './process/conceal-secrets.js';
+import { ConfigReloader } from './process/config-reloader.js';
 import { createLogger } from './process/create-logger.js';
 import { ExitReasonRecorder } from './process/exit-reason.js';
 import { applyMemorySettings } from './process/memory-settings.js';
-import { ConfigReloader } from './process/reload.js';
 import { handleSignals } from './process/signals.js';
 import { writeToStandardError } from './process/standard-error.js';
 import { describeStartFailure } from './process/start-failure.js';
 import { raiseControlThreadPriority } from './process/thread-priority.js';
 import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';
-import { ReplacementRouterProcess } from './upgrade/successor-process.js';
+import { SuccessorProcess } from './upgrade/successor-process.js';
 
 /**
  * The exit code that is used when a new router process has taken over from this one. It tells
@@ -104,7 +104,7 @@ async function run(first: LoadedConfig): Promise<void> {
     for (const warning of loaded.warnings) log.warn(warning);
     // Import the router lazily, so that --help and --check-config stay fast.
     const { Router } = await import('./router.js');
-    const successor = new ReplacementRouterProcess({
+    const successor = new SuccessorProcess({
       program: process.argv[1] ?? '',
       given,
       running: version,
@@ -127,10 +127,10 @@ async function run(first: LoadedConfig): Promise<void> {
       };
       const timeout = setTimeout(exit, STOP_TIMEOUT_MS);
       const hasSuccessorDied = await started.handOver();
-      // In Kubernetes, the restarted container takes the node back (kubernetes/node/standby.ts).
+      // In Kubernetes, the restarted container takes the node back (kubernetes/node/standby-failover-monitor.ts).
       if (!hasSuccessorDied || node !== null) return exit();
       clearTimeout(timeout);
-      log.error('the new router process died during the handover; restarting the current router');
+      log.error('the new router process died during the take-over; restarting the current router');
       await started.resume();
       isHandingOver = false;
       log.info('ready');

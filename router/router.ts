@@ -25,14 +25,14 @@ export class Router {
   readonly #deps: RouterDeps;
   /**
    * The configuration and services that are kept when the router restarts within this process,
-   * which it does to change its identity or after a failed handover.
+   * which it does to change its identity or after a failed take-over.
    */
   #context: Omit<RouterInstanceContext, 'shutdown' | 'linger'>;
   #run: RouterInstance;
   #isStopping = false;
   /** The reason why this router must restart with another identity, or null if there is none. */
   #identityChange: IdentityChange | null = null;
-  /** The components that were running when the handover began, or null if none has begun. */
+  /** The components that were running when the take-over began, or null if none has begun. */
   #handedOver: RunningComponents | null = null;
   /** The started components, or null until the router is ready. */
   #running: RunningComponents | null = null;
@@ -101,7 +101,7 @@ export class Router {
   }
 
   /**
-   * Starts the router again from the stored state after a failed handover.
+   * Starts the router again from the stored state after a failed take-over.
    * @throws {WeaveError} If startup fails, for example because another router holds the state lock.
    */
   async resume(): Promise<void> {

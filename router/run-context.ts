@@ -3,7 +3,7 @@
  * features are created in compose.ts.
  */
 import type { Env } from '../core/env.js';
-import type { HealthTracker } from '../core/health.js';
+import type { HealthTracker } from '../core/health-tracker.js';
 import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { ShutdownCoordinator } from '../core/shutdown.js';
@@ -58,6 +58,6 @@ export interface RouterInstanceContext {
    * when it starts.
    */
   readonly shutdown: ShutdownCoordinator;
-  /** Keeps the data plane running during a handover, after everything else has stopped. */
+  /** Keeps the data plane running during a take-over, after everything else has stopped. */
   readonly linger: Linger;
 }

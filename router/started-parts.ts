@@ -1,7 +1,7 @@
 /** The results of the startup steps in compose.ts. Each step passes its result to the next. */
 
 import type { CniFeature } from '../cni/index.js';
-import type { Dashboard, RttMeasurementExchange } from '../dashboard/index.js';
+import type { Dashboard, RttExchange } from '../dashboard/index.js';
 import type { DockerFeature } from '../docker/index.js';
 import type { ExitNodeFeature } from '../gateway/exit-node/index.js';
 import type { LanGateway } from '../gateway/lan/index.js';
@@ -13,7 +13,7 @@ import type { WorkloadsFeature } from '../workloads/index.js';
 import type { DataPlaneFeature } from './data-plane/index.js';
 import type { RouterHttpApi } from './http/index.js';
 import type { MembershipFeature, PeerApi, PeerManagementFeature } from './peers/index.js';
-import type { SystemdNotifier } from './process/service-manager.js';
+import type { SystemdNotifier } from './process/systemd-notifier.js';
 import type { StatusReportingFeature } from './report/index.js';
 import type { LingeringRouter } from './upgrade/lingering.js';
 
@@ -52,7 +52,7 @@ export interface HostNetworkingComponents {
 export interface HostAndMeshComponents extends HostNetworkingComponents {
   readonly peers: PeerManagementFeature;
   readonly multicast: MulticastFeature;
-  readonly roundTrips: RttMeasurementExchange;
+  readonly roundTrips: RttExchange;
   readonly lans: LanGateway;
   readonly exitNode: ExitNodeFeature;
   readonly workloads: WorkloadsFeature;

@@ -141,7 +141,7 @@ async function runOnShippedNode(script, args) {
 const BENCHMARKS = {
   cni: ['bench/cni/attach.js', { '/usr/lib/cni/bridge': 'containernetworking-plugins' }],
   npc: ['bench/npc/enforcement.js', {}],
-  handover: ['bench/handover.js', {}],
+  'take-over': ['bench/take-over.js', {}],
   lanes: ['bench/lanes.js', {}],
   memory: ['bench/micro/memory.js', {}],
   mesh: ['bench/mesh.js', {}],

@@ -4,7 +4,7 @@ import { listCandidateApiAddresses } from '../api/router-address.js';
 import { RouterClient } from '../api/router-client.js';
 import type { CommandContext } from '../cli/command-interface.js';
 import { toCliCommandError } from '../cli/exit.js';
-import { createHostActions } from '../cli/io/host.js';
+import { createHostActions } from '../cli/io/create-host-actions.js';
 import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/program-path.js';
 
 /**

@@ -90,7 +90,7 @@ test('ARCHITECTURE.md mentions every gossip channel, worker thread and state fil
   const wanted = [...owners, ...Object.values(StateFileName)];
   // The surrogate only relays channels that this router does not implement.
   const missing = wanted.filter(
-    (name) => !text.includes(`\`${name}\``) && name !== 'mesh/gossip/surrogate-channel.ts',
+    (name) => !text.includes(`\`${name}\``) && name !== 'mesh/gossip/relay-only-channel.ts',
   );
   assert.deepEqual(missing, []);
   const paths = [...text.matchAll(/`(\w+\/[\w/-]+\.\w+)`/g)].map(([, path]) => path as string);

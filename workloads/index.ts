@@ -20,35 +20,38 @@ import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
-import type { NetworkMembership } from '../mesh/members/members.js';
+import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { Mesh } from '../mesh/mesh.js';
-import { ArpAddressProber } from './addresses/address-probes.js';
 import { AddressService, type AddressServiceDeps } from './addresses/address-service.js';
+import { ArpAddressProber } from './addresses/arp-address-prober.js';
 import { HostAddressAssigner } from './addresses/host-address.js';
 import { registerIpamMetrics } from './addresses/metrics.js';
 import type { IpamConfig } from './addresses/options.js';
 import { listActiveRemoteAddresses } from './addresses/remote-addresses.js';
-import { WorkloadRenumberer, type WorkloadRenumbererDeps } from './addresses/renumber.js';
 import { resolveEffectiveIpamConfig } from './addresses/stored-range.js';
 import { updateIpamWarnings } from './addresses/warnings.js';
+import {
+  WorkloadRenumberer,
+  type WorkloadRenumbererDeps,
+} from './addresses/workload-renumberer.js';
 import {
   AttachService,
   type AttachServiceConfig,
   type StoredHostOverlayAddresses,
-} from './attach.js';
+} from './attach-service.js';
+import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
+import { findEtcHostsRoot, isInHostNetns } from './names/hosts-file.js';
 import { registerDnsMetrics } from './names/metrics.js';
 import type { NameService, NameServiceDeps } from './names/name-service.js';
 import type { DnsConfig } from './names/options.js';
 import { updateDnsWarnings } from './names/warnings.js';
-import { findEtcHostsRoot, isInHostNetns } from './names/write-etc-hosts.js';
-import { WorkloadConnector } from './registry/connect.js';
 import { trackLostSettings } from './registry/lost-settings.js';
 import { WorkloadRegistryRunner } from './registry/registry-runner.js';
-import { WorkloadInterfaceManager } from './registry/weave-attach.js';
+import { WorkloadConnector } from './registry/workload-connector.js';
+import { WorkloadInterfaceManager } from './registry/workload-interface-manager.js';
 import { WorkloadStore, type WorkloadStoreSectionSpec } from './registry/workload-store.js';
 import { targetNetnsExists } from './registry/workload-target.js';
 import { buildWorkloadsReport, describeHostAddress } from './report.js';
-import { createVmCheckRoute, createWorkloadApiRoutes } from './routes.js';
 import type { StoredIpamRangeState } from './state.js';
 import { type BridgeLoopListener, watchForBridgeLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';

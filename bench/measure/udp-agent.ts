@@ -19,7 +19,7 @@ import { NativeMemory } from '../../sys/memory.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../sys/udp/send-batch.js';
-import { UdpSocketPair } from '../../sys/udp/udp-pair.js';
+import { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
 
 const BATCH = 64;
 /** The interval at which a rate-limited sender wakes up to send the datagrams that are due. */

@@ -1,6 +1,6 @@
 /** Benchmarks parsing a captured frame and learning its source MAC address. */
 
-import { parseCapturedFrame } from '../../fastdp/outbound/capture.js';
+import { parseCapturedFrame } from '../../fastdp/outbound/parse-captured-frame.js';
 import { Frame } from '../../fastdp/packet/frame.js';
 import { makeDataPathFixture, makeFrame } from './rig.js';
 import type { BenchmarkStage } from './timing.js';

@@ -3,8 +3,8 @@
  * local bridge or relayed to another neighbour.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import { ReceivedDatagram } from '../../fastdp/inbound/datagram.js';
-import { InboundFrameDispatcher } from '../../fastdp/inbound/dispatch.js';
+import { InboundFrameDispatcher } from '../../fastdp/inbound/frame-dispatcher.js';
+import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
 import type { Link } from '../../fastdp/link/link.js';
 import {
   ENCAPSULATION_HEADER_BYTES,

@@ -1,10 +1,10 @@
 /** Benchmarks splitting a GSO frame into TCP segments and coalescing the segments again. */
 
+import { GsoFrameSegmenter } from '../../fastdp/io/offload/gso-frame-segmenter.js';
 import {
   type CoalescedFrameSink,
   SegmentCoalescer,
-} from '../../fastdp/io/offload/join-segments.js';
-import { GsoFrameSegmenter } from '../../fastdp/io/offload/split-segments.js';
+} from '../../fastdp/io/offload/segment-coalescer.js';
 import {
   GSO_TCPV4,
   TCP_ACK,

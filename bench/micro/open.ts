@@ -2,9 +2,10 @@
  * Benchmarks the first steps of receiving a datagram: looking up the sender, checking for replay,
  * and decrypting.
  */
-import { ReceivedDatagram } from '../../fastdp/inbound/datagram.js';
-import { findSenderLink } from '../../fastdp/inbound/ingest.js';
+
+import { findSenderLink } from '../../fastdp/inbound/find-sender-link.js';
 import { openDatagram } from '../../fastdp/inbound/open.js';
+import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
 import type { DataCipher } from '../../mesh/overlay.js';
 import {
   BENCH_CIPHERS,

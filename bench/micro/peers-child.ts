@@ -9,7 +9,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { HostKey } from '../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { NetworkMembership } from '../../mesh/members/members.js';
+import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { systemRandom } from '../../sys/random.js';
 import { startBenchmarkPeer } from './start-peer.js';
 

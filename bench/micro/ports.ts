@@ -4,7 +4,7 @@
  */
 import type { Family } from '../../core/ip.js';
 import type { UnderlayPath } from '../../core/socket-address.js';
-import { DATAGRAM_BUILDER_POOL_BYTES } from '../../fastdp/outbound/seal.js';
+import { DATAGRAM_BUILDER_POOL_BYTES } from '../../fastdp/outbound/datagram-builder.js';
 import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/port-interfaces.js';
 import { NativeMemory } from '../../sys/memory.js';
 

@@ -5,19 +5,19 @@
 
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { ActivePeerTracker } from '../../fastdp/active-peers.js';
+import { ActivePeerTracker } from '../../fastdp/active-peer-tracker.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
-import { ForwardingLoopDetector } from '../../fastdp/inbound/loop-guard.js';
+import { ForwardingTable } from '../../fastdp/forwarding-table.js';
+import { ForwardingLoopDetector } from '../../fastdp/inbound/loop-detector.js';
 import { Link } from '../../fastdp/link/link.js';
 import { MacTable } from '../../fastdp/mac-table.js';
-import { ArpBroadcastToUnicastConverter } from '../../fastdp/outbound/directed-arp.js';
-import { FrameForwarder } from '../../fastdp/outbound/forward.js';
+import { OutboundDatagramBuilder } from '../../fastdp/outbound/datagram-builder.js';
+import { DirectedArp } from '../../fastdp/outbound/directed-arp.js';
+import { FrameForwarder } from '../../fastdp/outbound/frame-forwarder.js';
 import { FrameSealer } from '../../fastdp/outbound/frame-sealer.js';
-import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-links.js';
-import { OutboundDatagramBuilder } from '../../fastdp/outbound/seal.js';
+import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-link-selector.js';
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import { RelayedPeerKeyStore } from '../../fastdp/relayed-pairs.js';
-import { ForwardingTable } from '../../fastdp/routes.js';
+import { RelayedPeerKeyStore } from '../../fastdp/relayed-peer-key-store.js';
 import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay.js';
 import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
@@ -71,7 +71,7 @@ export interface DataPathFixture {
   readonly macs: MacTable;
   readonly forwarding: FrameForwarder;
   readonly active: ActivePeerTracker;
-  readonly arp: ArpBroadcastToUnicastConverter;
+  readonly arp: DirectedArp;
   readonly groups: MulticastLinkSelector;
   readonly loops: ForwardingLoopDetector;
   readonly pairs: RelayedPeerKeyStore;
@@ -100,7 +100,7 @@ export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPa
   const active = new ActivePeerTracker(() => {});
   const pairs = new RelayedPeerKeyStore({ localPeer }, { aead, counters, onWanted: () => {} });
   const frameSealer = new FrameSealer({ pairs, sealer, counters });
-  const arp = new ArpBroadcastToUnicastConverter();
+  const arp = new DirectedArp();
   const groups = new MulticastLinkSelector({ localPeer }, { routes, active });
   const deps = { routes, macs, sealer, counters, active, arp, frameSealer, groups };
   const forwarding = new FrameForwarder({ localPeer }, deps);

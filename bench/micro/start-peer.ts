@@ -5,7 +5,7 @@ import { silentLogger } from '../../core/log.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import { MeshRunner } from '../../mesh/io/runner.js';
 import { TcpTransport } from '../../mesh/io/tcp.js';
-import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { Mesh } from '../../mesh/mesh.js';
 import type { MeshDeps, MeshOptions } from '../../mesh/mesh-types.js';
 import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';

@@ -10,9 +10,12 @@
  */
 import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promises';
 import { parseIp } from '../../core/ip.js';
-import { ClusterState } from '../../policy/compiler/cluster.js';
+import { ClusterState } from '../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset, PolicyCompiler } from '../../policy/compiler/compiler.js';
-import { type ConnectionAttempt, isConnectionAllowed } from '../../policy/compiler/model.js';
+import {
+  type ConnectionAttempt,
+  isConnectionAllowed,
+} from '../../policy/compiler/evaluate-connection.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
 import type { Ruleset } from '../../policy/compiler/ruleset.js';
 import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.js';

@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { DnsNameRegistry } from '../../dns/names.js';
+import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { addNames, SimAllocator } from '../../test/sim/world/machines.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 import { SimNetwork } from '../../test/sim/world/sim-network.js';

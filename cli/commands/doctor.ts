@@ -7,7 +7,7 @@ import { formatProblemLines } from '../../health/problem-list.js';
 import { optional } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { runDoctorChecks } from '../doctor/checks.js';
-import { createDoctorDataSources } from '../doctor/sources.js';
+import { createDoctorDataSources } from '../doctor/data-sources.js';
 import { EXIT_CODES } from '../exit.js';
 
 const LABELS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;

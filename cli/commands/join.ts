@@ -26,7 +26,11 @@ import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from '../exit.js';
 import { waitForFirstPeerConnection } from '../first-connection.js';
 import type { AcceptedJoin } from '../host-actions.js';
-import { formatJoinCommand, type JoinInvitation, requestJoinInvitation } from '../issue-token.js';
+import {
+  formatJoinCommand,
+  type JoinInvitation,
+  requestJoinInvitation,
+} from '../request-invitation.js';
 import { findOptionValue, removeOptionFromArgs } from '../router-arguments.js';
 import { shellQuote } from '../shell-quote.js';
 import { warnIfUnjoinable } from '../warn-if-unjoinable.js';

@@ -13,7 +13,7 @@ import { isAwaitingFirstPeer } from '../doctor/firewall-checks.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
 import { waitForFirstPeerConnection } from '../first-connection.js';
 import type { LaunchRequest } from '../host-actions.js';
-import { formatJoinCommand, requestJoinInvitation } from '../issue-token.js';
+import { formatJoinCommand, requestJoinInvitation } from '../request-invitation.js';
 import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
 
 const START_TIMEOUT_MS = 30_000;

@@ -17,10 +17,10 @@ import {
 } from '../../health/find-endpoint.js';
 import { formatSetMtuCommand, suggestWorkloadMtu } from '../../health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
+import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-liveness.js';
 import { type CommandContext, defineCommand } from '../command-interface.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
-import { assertOnOverlay } from '../external-address.js';
 import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
 
 const DEFAULT_COUNT = 4;

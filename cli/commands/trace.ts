@@ -22,6 +22,7 @@ import {
   type ResolvedEndpoint,
 } from '../../health/find-endpoint.js';
 import { optional, required } from '../argument-types.js';
+import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-liveness.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import {
@@ -30,7 +31,6 @@ import {
   type TracedFlow,
 } from '../doctor/firewall-checks.js';
 import { EXIT_CODES } from '../exit.js';
-import { assertOnOverlay } from '../external-address.js';
 import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
 
 const DEFAULT_PORT = 443;

@@ -26,13 +26,13 @@ import { explainConnectionError } from '../../health/connection-problems.js';
 import { assessHostHealth, HOST_AREA } from '../../health/host-health.js';
 import { explainNotReady, isCutOff, problemsOf } from '../../health/problem-list.js';
 import { CliCommandError } from '../exit.js';
+import type { DoctorDataSources } from './data-sources.js';
 import {
   buildFirewallProbes,
   diagnoseFirewallDrops,
   formatForwardingCommand,
 } from './firewall-checks.js';
 import { checkRuleTargets, describeRules } from './rule-checks.js';
-import type { DoctorDataSources } from './sources.js';
 
 /** A `weave doctor` check that can only be performed while a router is running. */
 type Check = (

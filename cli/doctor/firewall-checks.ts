@@ -1,7 +1,7 @@
 /**
  * Defines the probe packets that a host's firewall must allow, and the problems that `weave doctor`
  * prints when they are dropped. The router sends the probes; see
- * host/firewall/find-dropping-rule.ts.
+ * host/firewall/probe-firewall.ts.
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
@@ -21,8 +21,8 @@ import {
   parseIp,
   stripPrefixLength,
 } from '../../core/ip.js';
-import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
-import { getExtraThreadUdpPort } from '../../core/ports.js';
+import { MAX_LANES } from '../../core/limits.js';
+import { getLaneUdpPort } from '../../core/ports.js';
 import { createFault, createWarning, fixByCommand, type Problem } from '../../core/problem.js';
 import {
   getPeerUdpPort,
@@ -233,11 +233,11 @@ function blockedLanes(
   const [, lane] = /^lane(\d)/.exec(`${Attrs?.['blocked']}`) ?? [];
   const from = parseEndpoint(Address)?.ip;
   if (State !== 'established' || lane === undefined || from === undefined) return [];
-  const toPort = getExtraThreadUdpPort(meshPort, Number(lane));
+  const toPort = getLaneUdpPort(meshPort, Number(lane));
   const packet = { protocol: 'udp', from, fromPort: toPort, to: null, toPort } as const;
   const probe = inboundProbe(packet, [
-    getExtraThreadUdpPort(meshPort, 1),
-    getExtraThreadUdpPort(meshPort, MAX_EXTRA_DATA_PLANE_THREADS),
+    getLaneUdpPort(meshPort, 1),
+    getLaneUdpPort(meshPort, MAX_LANES),
   ]);
   const what = `${probe.traffic.what}, which limits encrypted throughput`;
   return [{ ...probe, traffic: { ...probe.traffic, subject: 'lanes', what, mayBeIntended: true } }];

@@ -9,7 +9,7 @@ import {
   createSkippedCheck,
   type Problem,
 } from '../../core/problem.js';
-import type { DoctorDataSources } from './sources.js';
+import type { DoctorDataSources } from './data-sources.js';
 
 /** Maximum number of entries of one kind. `weave allow` prints the full lists. */
 const MAX_SHOWN = 5;

@@ -10,8 +10,8 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_CNI_SPOOL_DIR, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
-import { sendCniRequestToRouter } from './ask-router.js';
 import { pluginFromBinaryName, runCniPlugin } from './plugin.js';
+import { sendCniRequestToRouter } from './send-to-router.js';
 
 const { env } = process;
 const router = createHttpTransport([

@@ -12,7 +12,6 @@ import { createCipheriv, createDecipheriv, createHash, createHmac } from 'node:c
 import { concatBytes, encodeUtf8, wipeBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 import type { Random } from '../random.js';
-import { X25519KeyPair } from './agreement-key.js';
 import {
   generateKemKeyPair,
   KEM_CIPHERTEXT_BYTES,
@@ -21,6 +20,7 @@ import {
   kemDecapsulate,
   kemEncapsulate,
 } from './ml-kem.js';
+import { X25519KeyPair } from './x25519-key-pair.js';
 
 export interface NoisePattern {
   readonly name: string;

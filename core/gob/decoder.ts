@@ -6,7 +6,7 @@
  */
 import { decodeUtf8 } from '../bytes.js';
 import { DecodeError } from '../errors.js';
-import { BUILTIN_TYPE_IDS, createIntegerRangeError, GobReader } from './primitives.js';
+import { BUILTIN_TYPE_IDS, createIntegerRangeError, GobReader } from './reader.js';
 import {
   createZeroValueStruct,
   type IntegerNode,

@@ -13,7 +13,7 @@ import {
   writeSmallInt,
   writeUint,
   writeUintBig,
-} from './primitives.js';
+} from './reader.js';
 import type { IntegerNode, MapNode, Schema, SchemaNode, StructNode } from './schema.js';
 
 type DefinedNode = Exclude<SchemaNode, { kind: 'optional' } | IntegerNode | { kind: ScalarKind }>;

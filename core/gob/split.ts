@@ -4,7 +4,7 @@
  */
 import { ByteWriter, concatBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
-import { GobReader, writeSmallInt, writeUint } from './primitives.js';
+import { GobReader, writeSmallInt, writeUint } from './reader.js';
 import { WireTypeRegistry } from './wire-types.js';
 
 /**

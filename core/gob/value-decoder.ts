@@ -5,7 +5,7 @@
  */
 import { GobDecoder, GobMessageDecoder } from './decoder.js';
 import { GobEncoder } from './encoder.js';
-import { GobReader } from './primitives.js';
+import { GobReader } from './reader.js';
 import { createZeroValueStruct, type Schema, type StructNode } from './schema.js';
 
 /**

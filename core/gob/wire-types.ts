@@ -5,7 +5,7 @@
  */
 import { decodeUtf8 } from '../bytes.js';
 import { DecodeError } from '../errors.js';
-import { BUILTIN_TYPE_IDS, type GobReader, MIN_DEFINABLE_TYPE_ID } from './primitives.js';
+import { BUILTIN_TYPE_IDS, type GobReader, MIN_DEFINABLE_TYPE_ID } from './reader.js';
 
 interface WireField {
   readonly name: string;

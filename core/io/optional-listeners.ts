@@ -5,7 +5,7 @@
  */
 
 import { errorText } from '../errors.js';
-import type { HealthTracker } from '../health.js';
+import type { HealthTracker } from '../health-tracker.js';
 import { createWarning } from '../problem.js';
 import type { Scheduler } from './scheduler.js';
 

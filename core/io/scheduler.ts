@@ -1,9 +1,9 @@
 /** Runs the periodic checks of the daemon. All of them share one timer. */
 
 import { errorText } from '../errors.js';
-import type { HealthTracker } from '../health.js';
+import type { HealthTracker } from '../health-tracker.js';
 import { createWarning, type Problem } from '../problem.js';
-import { PeriodicTask } from './shared-ticks.js';
+import { PeriodicTask } from './periodic-task.js';
 
 export class Scheduler {
   readonly #health: HealthTracker;

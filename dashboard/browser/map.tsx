@@ -6,7 +6,7 @@ import { type HostStatusSummary, OverviewLinkState } from '../../api/overview.js
 import { formatLatency, HOST_STATE_LABELS } from '../../api/overview-format.js';
 import { StatusMarker, ToggleHost } from './controls.js';
 import { useWidth } from './hooks.js';
-import { computeMapLayout, LABEL_GAP_PX, type MapHostPosition } from './layout.js';
+import { computeMapLayout, LABEL_GAP_PX, type MapHostPosition } from './map-layout.js';
 import { hostId, type Network } from './network.js';
 import { measureText, truncateToWidth } from './text-width.js';
 

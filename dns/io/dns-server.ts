@@ -10,7 +10,7 @@ import { encode, RECURSION_DESIRED } from 'dns-packet';
 import type { Clock } from '../../core/clock.js';
 import { isWithinDomain } from '../../core/domain-name.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import { PeriodicTask } from '../../core/io/shared-ticks.js';
+import { PeriodicTask } from '../../core/io/periodic-task.js';
 import type { Cidr } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import type { Random } from '../../core/random.js';
@@ -22,17 +22,17 @@ import {
   encodeDnsResponse,
   getMaxDnsResponseBytes,
 } from '../encode-answer.js';
+import { LocalDnsZone } from '../local-zone.js';
 import type { DnsNameTable } from '../name-table.js';
 import { DEFAULT_DNS_UDP_PAYLOAD_BYTES, type DnsQuery, RCODES } from '../parse-query.js';
-import { DnsQueryLimiter } from '../query-limits.js';
+import { DnsQueryLimiter } from '../query-limiter.js';
 import { isNameServerAddress } from '../resolv-conf.js';
-import { UpstreamResolvers } from '../upstreams.js';
-import { LocalDnsZone } from '../zone-answers.js';
+import { UpstreamResolvers } from '../upstream-resolvers.js';
+import { DnsClientAllowlist } from './client-allowlist.js';
 import { DnsForwarder } from './forwarder.js';
 import { DnsListeners, type DnsListenOptions } from './listeners.js';
 import type { DnsTransport } from './query-upstream.js';
-import { ResolvConfWatcher } from './resolv-conf-file.js';
-import { DnsClientAllowlist } from './served-networks.js';
+import { ResolvConfWatcher } from './resolv-conf-watcher.js';
 
 export interface DnsServerOptions {
   /**

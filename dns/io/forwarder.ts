@@ -20,7 +20,7 @@ import {
   RCODES,
   type Rcode,
 } from '../parse-query.js';
-import type { UpstreamResolvers } from '../upstreams.js';
+import type { UpstreamResolvers } from '../upstream-resolvers.js';
 import { type DnsTransport, findDnsQuestionEnd, queryUpstream } from './query-upstream.js';
 
 /** Maximum number of forwarded queries in flight. Further queries are refused. */

@@ -14,7 +14,7 @@ import { errorCode } from '../../core/errors.js';
 import { ipBytes, parseIp } from '../../core/ip.js';
 import { describeBindError } from '../../core/listen-address.js';
 import type { Logger } from '../../core/log.js';
-import { type LocalAddress, listHostInterfaceAddresses } from './served-networks.js';
+import { type LocalAddress, listHostInterfaceAddresses } from './client-allowlist.js';
 import { type DnsTcpQueryHandler, listenForDnsOverTcp } from './tcp-listener.js';
 import {
   type DnsSocketListener,

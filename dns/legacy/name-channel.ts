@@ -1,6 +1,6 @@
 /**
  * Implements the Weave Net 2 `nameserver` gossip channel, which delivers every host's A records to
- * legacy peers. Some hosts publish their names as signed records (dns/name-records.ts). Gossiped
+ * legacy peers. Some hosts publish their names as signed records (dns/name-replicator.ts). Gossiped
  * entries for those hosts are relayed, but are not added to the local name table.
  * Source: docs/reference/weavedns.md 4.
  */
@@ -22,8 +22,8 @@ import {
   isLiveNameEntry,
   isNewerNameEntry,
 } from '../name-entry.js';
-import { DnsNameReplicator } from '../name-records.js';
-import type { DnsNameRegistry } from '../names.js';
+import type { DnsNameRegistry } from '../name-registry.js';
+import { DnsNameReplicator } from '../name-replicator.js';
 import { nameserverGossipCodec } from './gossip-codec.js';
 
 /**

@@ -1,6 +1,6 @@
 /** Detects the Weave Net 2 router container, which still exists after `weave stop`. */
 import { createWarning, fixByCommand, type Problem } from '../../core/problem.js';
-import type { DockerContainerConfig } from '../docker-engines.js';
+import type { DockerContainerConfig } from '../engine-client.js';
 
 export const LEGACY_ROUTER_ENTRY_POINT = '/home/weave/weaver';
 

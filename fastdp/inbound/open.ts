@@ -6,7 +6,7 @@
 
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { DropReason } from '../drop-reason.js';
-import type { SecretboxKeys } from '../keys/box-keys.js';
+import type { SecretboxKeys } from '../keys/secretbox-keys.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
 import {
   NACL_SECRETBOX_OFFSET,
@@ -14,7 +14,7 @@ import {
   readU32,
   writeU32,
 } from '../packet/datagram-layout.js';
-import type { ReceivedDatagram } from './datagram.js';
+import type { ReceivedDatagram } from './received-datagram.js';
 
 /**
  * Authenticates and decrypts a datagram in place. Returns `none`, `datagramTooShort`,

@@ -6,14 +6,14 @@
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
+import type { ForwardingTable } from '../forwarding-table.js';
 import type { Link } from '../link/link.js';
 import { TCP_SOURCE } from '../link/tcp-fallback.js';
 import { forEachEncapsulatedFrame } from '../packet/datagram-layout.js';
-import type { ForwardingTable } from '../routes.js';
-import type { ReceivedDatagram } from './datagram.js';
-import type { InboundFrameDispatcher } from './dispatch.js';
-import { findSenderLink } from './ingest.js';
+import { findSenderLink } from './find-sender-link.js';
+import type { InboundFrameDispatcher } from './frame-dispatcher.js';
 import { openDatagram } from './open.js';
+import type { ReceivedDatagram } from './received-datagram.js';
 
 export interface InboundPipelineDeps {
   readonly routes: ForwardingTable;

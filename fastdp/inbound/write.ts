@@ -5,22 +5,19 @@
  */
 import { BROADCAST_MAC, isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { ActivePeerTracker } from '../active-peers.js';
+import type { ActivePeerTracker } from '../active-peer-tracker.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
-import {
-  type ArpBroadcastToUnicastConverter,
-  MAX_ARP_FRAME_BYTES,
-} from '../outbound/directed-arp.js';
-import type { FrameForwarder } from '../outbound/forward.js';
-import type { MulticastLinkSelector } from '../outbound/multicast-links.js';
+import { type DirectedArp, MAX_ARP_FRAME_BYTES } from '../outbound/directed-arp.js';
+import type { FrameForwarder } from '../outbound/frame-forwarder.js';
+import type { MulticastLinkSelector } from '../outbound/multicast-link-selector.js';
 import { writeU48 } from '../packet/datagram-layout.js';
 import type { Frame } from '../packet/frame.js';
 import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
 import type { TapPort } from '../port-interfaces.js';
-import type { ForwardingLoopDetector } from './loop-guard.js';
+import type { ForwardingLoopDetector } from './loop-detector.js';
 
 export interface BridgeWriteDeps {
   readonly macs: MacLookup;
@@ -28,7 +25,7 @@ export interface BridgeWriteDeps {
   readonly forwarding: FrameForwarder;
   readonly counters: DataPlaneCounters;
   readonly active: ActivePeerTracker;
-  readonly arp: ArpBroadcastToUnicastConverter | null;
+  readonly arp: DirectedArp | null;
   readonly groups: MulticastLinkSelector;
   readonly loops: ForwardingLoopDetector;
 }

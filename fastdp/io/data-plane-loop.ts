@@ -10,21 +10,21 @@ import type { AeadCiphers, Secretbox } from '../../core/crypto/datagram-ciphers.
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/rate-limit.js';
 import type { SocketAddress } from '../../core/socket-address.js';
+import { TokenBucket } from '../../core/token-bucket.js';
 import type { EventFd } from '../../sys/eventfd.js';
 import { errnoName } from '../../sys/libc.js';
 import { PollSet } from '../../sys/poll.js';
 import { yieldCpu } from '../../sys/scheduling.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
-import type { UdpSocketPair } from '../../sys/udp/udp-pair.js';
+import type { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
 import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';
 import { BpfMacAddressMap } from '../kernel/io/mac-map.js';
-import { BpfMacTableMirror } from '../kernel/kernel-macs.js';
-import { type ObservedMac, SharedMacTableReader } from '../lane-macs.js';
+import { BpfMacTableMirror } from '../kernel/mac-table-mirror.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
-import { BusyPoller } from './busy-wait.js';
+import { type ObservedMac, SharedMacTableReader } from '../shared-mac-table-reader.js';
+import { BusyPoller } from './busy-poller.js';
 import type {
   DataPlaneCommand,
   DataPlaneDeviceEvent,
@@ -32,7 +32,7 @@ import type {
   DataPlaneThreadOptions,
   SleeveStatus,
 } from './messages.js';
-import type { OffloadStateTracker } from './offloads.js';
+import type { OffloadStateTracker } from './offload-state-tracker.js';
 import { SharedMacTable } from './steering.js';
 import { TapDevice } from './tap-device.js';
 import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from './udp-port.js';

@@ -18,7 +18,7 @@ import type {
   DataPlaneThreadOptions,
 } from './messages.js';
 import { TcpBacklog } from './tcp-backlog.js';
-import { ThreadStartBarrier } from './thread-gate.js';
+import { ThreadStartBarrier } from './thread-start-barrier.js';
 
 export interface DataPlaneThreadDeps {
   /** The eventfd that wakes the data plane thread. The caller retains ownership. */

@@ -14,7 +14,7 @@ import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { EventFd } from '../../sys/eventfd.js';
 import { enterNetns } from '../../sys/netns.js';
 import { requestShortTimeSlice, setThreadNice } from '../../sys/scheduling.js';
-import { ANY_ADDRESS, UdpSocketPair } from '../../sys/udp/udp-pair.js';
+import { ANY_ADDRESS, UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
 import { DataPlaneLoop, type DataPlaneLoopDeps } from './data-plane-loop.js';
 import { LoopLivenessTimestamp } from './loop-liveness.js';
 import type {
@@ -23,9 +23,9 @@ import type {
   DataPlaneThreadOptions,
 } from './messages.js';
 import { runOffloadSelfTest } from './offload-self-test.js';
-import { OffloadStateTracker } from './offloads.js';
+import { OffloadStateTracker } from './offload-state-tracker.js';
 import { TcpBacklog } from './tcp-backlog.js';
-import { ThreadStartBarrier } from './thread-gate.js';
+import { ThreadStartBarrier } from './thread-start-barrier.js';
 
 /** Startup data passed from the main thread. */
 export interface DataPlaneWorkerData {

@@ -13,15 +13,15 @@ import type {
 } from '../../core/multicast-group.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type {
-  EndToEndKey,
   ForwardingTables,
   LinkTraffic,
   OverlayConnectionParams,
   OverlayEvent,
+  PairKey,
 } from '../../mesh/overlay.js';
-import type { ObservedMac } from '../lane-macs.js';
+import type { ObservedMac } from '../shared-mac-table-reader.js';
 import type { DataPlaneStatus } from '../status.js';
-import type { DataPathFeature, OffloadState } from './offloads.js';
+import type { DataPathFeature, OffloadState } from './offload-state-tracker.js';
 import type { QueueSteeringHandles } from './steering.js';
 
 export interface DataPlaneThreadOptions {
@@ -82,7 +82,7 @@ export type DataPlaneCommand =
   | { readonly type: 'test-path'; readonly connId: number }
   | { readonly type: 'stop'; readonly connId: number }
   | { readonly type: 'forwarding'; readonly tables: ForwardingTables }
-  | { readonly type: 'pair-key'; readonly peer: PeerName; readonly key: EndToEndKey }
+  | { readonly type: 'pair-key'; readonly peer: PeerName; readonly key: PairKey }
   | { readonly type: 'workload-mtu'; readonly mtu: number }
   | { readonly type: 'pair-mtu'; readonly peer: PeerName; readonly mtu: number }
   | {

@@ -8,7 +8,7 @@
  *                                 └─ TAP device with offloads
  *
  * NICs are not tested here. sys/udp/send-batch.ts detects a NIC that rejects UDP GSO, and
- * link/udp-segment-test.ts detects a NIC that corrupts the datagrams.
+ * link/udp-gso-loss-detector.ts detects a NIC that corrupts the datagrams.
  */
 import { errorCode } from '../../core/errors.js';
 import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
@@ -19,15 +19,15 @@ import { withNewNetns } from '../../sys/netns.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../sys/udp/send-batch.js';
-import { UdpSocketPair } from '../../sys/udp/udp-pair.js';
+import { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
+import { OffloadStateTracker } from './offload-state-tracker.js';
 import {
   TEST_MAC,
   type TestPacket,
   verifyTapOffloads,
   verifyUdpOffloads,
 } from './offload-test-data.js';
-import { OffloadStateTracker } from './offloads.js';
 import { TapDevice } from './tap-device.js';
 
 const LOOPBACKS = ['127.0.0.1', '::1'].map(parseIp);

@@ -5,7 +5,7 @@
 import { checksumAdd, checksumFinish, foldChecksum } from '../packet/checksum.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
 import { TCP, type TransportProtocol, UDP } from '../packet/transport.js';
-import type { OffloadStateTracker } from './offloads.js';
+import type { OffloadStateTracker } from './offload-state-tracker.js';
 
 const TCP_ACK = 0x10;
 const TCP_PSH = 0x08;

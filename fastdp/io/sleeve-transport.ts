@@ -13,16 +13,16 @@ import type {
 } from '../../core/multicast-group.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type {
-  EndToEndKey,
   ForwardingTables,
   LinkTraffic,
   OverlayConnectionParams,
   OverlayEvent,
   OverlayTransport,
+  PairKey,
 } from '../../mesh/overlay.js';
 import { EventFd } from '../../sys/eventfd.js';
-import type { ObservedMac } from '../lane-macs.js';
-import { PROBE_REPLY_TIMEOUT_MS } from '../link/round-trip-meter.js';
+import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
+import type { ObservedMac } from '../shared-mac-table-reader.js';
 import { DataPlaneThread } from './data-plane-thread.js';
 import type {
   DataPlaneCommand,
@@ -31,7 +31,7 @@ import type {
   DataPlaneThreadOptions,
   SleeveStatus,
 } from './messages.js';
-import type { OffloadName } from './offloads.js';
+import type { OffloadName } from './offload-state-tracker.js';
 
 /** Timeout for a status request. A healthy loop responds within milliseconds. */
 const STATUS_TIMEOUT_MS = 3000;
@@ -221,7 +221,7 @@ export class SleeveTransport implements OverlayTransport {
     this.#send({ type: 'forwarding', tables });
   }
 
-  setPairKey(peer: PeerName, key: EndToEndKey): void {
+  setPairKey(peer: PeerName, key: PairKey): void {
     this.#send({ type: 'pair-key', peer, key });
   }
 

@@ -14,10 +14,10 @@
 import type { PeerName } from '../../core/peer-name.js';
 import { BpfMap, BpfProgram } from '../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../sys/bpf/bpf-assembler.js';
-import type { ReadonlyMacTable } from '../lane-macs.js';
 import type { MacTableObserver } from '../mac-table.js';
 import { readU48, writeU48 } from '../packet/datagram-layout.js';
 import { TCP, UDP } from '../packet/transport.js';
+import type { ReadonlyMacTable } from '../shared-mac-table-reader.js';
 
 /**
  * The type and size of the two eBPF maps that the steering program uses. Each map has as many

@@ -12,19 +12,23 @@ import { PartialChecksum } from '../packet/partial-checksum.js';
 import type { TapPort } from '../port-interfaces.js';
 import type { DataPlaneDeviceEvent } from './messages.js';
 import {
+  type FrameSink,
+  GsoFrameSegmenter,
+  type GsoFrameSink,
+} from './offload/gso-frame-segmenter.js';
+import { type PuntedFrameSink, stripPuntHeader } from './offload/punted-frame.js';
+import {
   type CoalescedFrame,
   type CoalescedFrameSink,
   MAX_COALESCED_SEGMENTS,
   SegmentCoalescer,
-} from './offload/join-segments.js';
-import { type PuntedFrameSink, stripPuntHeader } from './offload/punted-frame.js';
-import { type FrameSink, GsoFrameSegmenter, type GsoFrameSink } from './offload/split-segments.js';
+} from './offload/segment-coalescer.js';
 import {
   VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
 } from './offload/vnet-header.js';
-import type { OffloadStateTracker } from './offloads.js';
+import type { OffloadStateTracker } from './offload-state-tracker.js';
 
 /**
  * Capture buffer size: the vnet header, a 65,535-byte IP packet, an Ethernet header and two VLAN

@@ -5,8 +5,8 @@ import { Errno } from '../../sys/libc.js';
 import { NativeMemory } from '../../sys/memory.js';
 import { RECEIVE_SLOT_BYTES } from '../../sys/udp/receive-batch.js';
 import { SendBatch, type SendCounters } from '../../sys/udp/send-batch.js';
-import { getPathMtu, type UdpSocketPair } from '../../sys/udp/udp-pair.js';
-import { DATAGRAM_BUILDER_POOL_BYTES } from '../outbound/seal.js';
+import { getPathMtu, type UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
+import { DATAGRAM_BUILDER_POOL_BYTES } from '../outbound/datagram-builder.js';
 import type { DatagramPort, SendFailure } from '../port-interfaces.js';
 import { CAPTURE_BUFFER_BYTES } from './tap-device.js';
 

@@ -26,7 +26,7 @@ import {
   COUNTER_POLL_INTERVAL_MS,
   FastPathLivenessMonitor,
   MAX_ROUND_TRIP_MS,
-} from './reply-monitor.js';
+} from './liveness-monitor.js';
 import { VxlanMtuProber } from './vxlan-mtu-prober.js';
 
 const FIRST_WAITS_MS = [50, 100, 200];

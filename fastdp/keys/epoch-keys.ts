@@ -61,7 +61,7 @@ export interface EpochKeys {
 }
 
 /**
- * Derives the keys for one direction from the epoch's session key (mesh/peer/rekeying.ts). The
+ * Derives the keys for one direction from the epoch's session key (mesh/peer/session-rekeyer.ts). The
  * session key is not retained.
  */
 export function deriveEpochKeys(

@@ -1,6 +1,6 @@
 /**
  * The interface for monitoring whether a neighbour is reachable over UDP. `udp-path-selector.ts`
- * implements it for v3 peers, and `legacy/heartbeats.ts` for Weave Net 2 peers.
+ * implements it for v3 peers, and `legacy/heartbeat-monitor.ts` for Weave Net 2 peers.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import { type Endpoint, formatEndpoint } from '../../core/ip.js';

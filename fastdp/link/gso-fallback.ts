@@ -1,11 +1,11 @@
 /**
- * Decides on which links UDP GSO is used. A link that loses GSO batches (udp-segment-test.ts) is
+ * Decides on which links UDP GSO is used. A link that loses GSO batches (udp-gso-loss-detector.ts) is
  * reported to the caller, which may then disable GSO for that neighbour or for the whole host.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { DatagramPort } from '../port-interfaces.js';
 import type { Link } from './link.js';
-import { GSO_PROBE_BYTES } from './udp-segment-test.js';
+import { GSO_PROBE_BYTES } from './udp-gso-loss-detector.js';
 
 export class GsoFallback {
   readonly #datagrams: DatagramPort;

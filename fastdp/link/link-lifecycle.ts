@@ -18,8 +18,8 @@
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
 import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
-import { TokenBucket } from '../../core/rate-limit.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
+import { TokenBucket } from '../../core/token-bucket.js';
 import type { DataCipher, OverlayAttributes } from '../../mesh/overlay.js';
 import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.js';
 import {
@@ -28,8 +28,8 @@ import {
   type ReachabilityMonitor,
   type ReachabilityOptions,
 } from './contact-interface.js';
-import { LegacyHeartbeatMonitor } from './legacy/heartbeats.js';
-import { PathMtuDiscovery } from './pmtu.js';
+import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.js';
+import { PathMtuDiscovery } from './path-mtu-discovery.js';
 import { TCP_PATH, TcpFallback } from './tcp-fallback.js';
 import { UdpPathSelector } from './udp-path-selector.js';
 

@@ -14,12 +14,12 @@ import { SocketAddress } from '../../core/socket-address.js';
 import type { OverlayConnectionParams } from '../../mesh/overlay.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';
-import { SecretboxKeys } from '../keys/box-keys.js';
 import { deriveEpochKeys, getAeadFactory, type KeyDerivationContext } from '../keys/epoch-keys.js';
 import { NaclReplayWindow } from '../keys/replay-window-nacl.js';
+import { SecretboxKeys } from '../keys/secretbox-keys.js';
 import { DATAGRAM_LAYOUTS } from '../packet/datagram-layout.js';
 import { LinkLifecycle } from './link-lifecycle.js';
-import { RttProber } from './round-trip-meter.js';
+import { RttProber } from './rtt-prober.js';
 
 /**
  * Byte offset in the 24-byte NaCl nonce at which the datagram's 64-bit sequence number is stored.

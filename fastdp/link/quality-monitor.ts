@@ -23,7 +23,7 @@ import {
   QUALITY_TICK_MS,
   type QualityProbe,
 } from './link-quality.js';
-import type { Pong } from './round-trip-meter.js';
+import type { Pong } from './rtt-prober.js';
 
 /**
  * The frame size of a large probe, chosen so that it fits the minimum IPv6 MTU of 1,280 bytes after

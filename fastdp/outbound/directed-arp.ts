@@ -55,7 +55,7 @@ interface Waiting {
   readonly untilMs: number;
 }
 
-export class ArpBroadcastToUnicastConverter {
+export class DirectedArp {
   /**
    * The MAC address of each remote workload, keyed by IP address, oldest first. Holds at most
    * MAX_ADDRESSES entries.

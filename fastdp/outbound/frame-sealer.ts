@@ -13,10 +13,10 @@ import type { Frame, FrameBytes } from '../packet/frame.js';
 import { buildIcmpTooBig, type IcmpErrorSink, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import { SEALED_FRAME_HEADER_BYTES, SEALED_FRAME_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
-import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-pairs.js';
+import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-peer-key-store.js';
 import { clampMss } from './clamp-mss.js';
+import type { OutboundDatagramBuilder } from './datagram-builder.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
-import type { OutboundDatagramBuilder } from './seal.js';
 import type { SendTarget } from './send-target.js';
 
 const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };

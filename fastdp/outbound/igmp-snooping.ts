@@ -4,7 +4,7 @@
  */
 import type { Mac } from '../../core/mac.js';
 import type { MulticastSnoopingEvent } from '../../core/multicast-group.js';
-import { TokenBucket } from '../../core/rate-limit.js';
+import { TokenBucket } from '../../core/token-bucket.js';
 import type { Frame } from '../packet/frame.js';
 import { MulticastFrameKind, parseMembershipReports } from '../packet/igmp-mld.js';
 

@@ -6,14 +6,14 @@
 import type { PeerName } from '../../core/peer-name.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
-import type { ForwardingLoopDetector } from '../inbound/loop-guard.js';
+import type { ForwardingLoopDetector } from '../inbound/loop-detector.js';
 import type { MacLookup } from '../mac-table.js';
 import { Frame, parseFrame } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
-import { parseCapturedFrame } from './capture.js';
-import { OutboundFlowCache } from './captured-flow-run.js';
-import type { FrameForwarder } from './forward.js';
-import { GsoSegmentRateLimiter } from './segment-limit.js';
+import { OutboundFlowCache } from './flow-cache.js';
+import type { FrameForwarder } from './frame-forwarder.js';
+import { GsoSegmentRateLimiter } from './gso-segment-rate-limiter.js';
+import { parseCapturedFrame } from './parse-captured-frame.js';
 import { SendTarget } from './send-target.js';
 
 export interface OutboundPipelineDeps {

@@ -9,7 +9,7 @@ import { errorText } from '../../core/errors.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import { createWarning, fixByRunning, type Problem } from '../../core/problem.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
-import type { ManagedNftTables, NftTableManager } from '../../host/firewall/firewall-writer.js';
+import type { ManagedNftTables, NftTableManager } from '../../host/firewall/nft-table-manager.js';
 import {
   type NftTableSpec,
   renderDeleteTablesScript,

@@ -3,13 +3,13 @@
  * node, and restores them if another program changes them.
  */
 import type { Ip } from '../../core/ip.js';
-import type { ManagedNftTables, NftTableManager } from '../../host/firewall/firewall-writer.js';
+import type { ManagedNftTables, NftTableManager } from '../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/table-change.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { runInsideNetns } from '../../host/linux/inside-netns.js';
 import { removePolicyRouting } from '../../host/linux/policy-routing.js';
 import type { HostRouteManager } from '../../host/routes/host-routes.js';
-import { RouteChangeMonitor } from '../../sys/netlink/route-events.js';
+import { RouteChangeMonitor } from '../../sys/netlink/route-change-monitor.js';
 import { readExitPlan } from './exit-plan.js';
 import { syncExitRoutes } from './exit-routes.js';
 import { buildExitTables, EXIT_TABLES } from './exit-rules.js';

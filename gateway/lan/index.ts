@@ -7,10 +7,10 @@ import type { Cidr } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { type ClusterDns, ServiceDirectory } from '../cluster-services/service-directory.js';
+import { createLanGatewayApiRoutes } from './http-routes.js';
 import { OfferEventTracker } from './offer-events.js';
 import { RouteDirectory } from './route-directory.js';
 import { LanRouteService, type LanRouteServiceDeps } from './route-service.js';
-import { createLanGatewayApiRoutes } from './routes.js';
 
 export interface LanGatewayConfig {
   readonly bridge: string;

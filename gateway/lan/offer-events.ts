@@ -1,6 +1,6 @@
 /**
  * Generates an entry for `weave events` when a gateway starts or stops advertising a route. The
- * events for route approvals come from membership/member-monitor.ts.
+ * events for route approvals come from membership/membership-monitor.ts.
  */
 import { quoteNickname } from '../../api/host-labels.js';
 import type { NetworkEvent } from '../../api/overview.js';

@@ -85,7 +85,7 @@ export class Bridge {
 
   /**
    * Creates or adopts the bridge and brings it up.
-   * @param isTapHandedOver Whether an old router still has the TAP device open during a handover.
+   * @param isTapHandedOver Whether an old router still has the TAP device open during a take-over.
    * @returns Whether the bridge was last used by Weave Net 2.
    * @throws {WeaveError} See `planBridgeSetup`.
    */

@@ -51,7 +51,7 @@ import {
   BRIDGE_LOOP_MAX_FRAMES_PER_SECOND,
   BRIDGE_PORT_RATE_LIMITS,
   type BridgePortRateLimits,
-} from './traffic-limit.js';
+} from './traffic-limit-monitor.js';
 /**
  * The destination MAC address and interval of the probe frames that detect bridge loops (see
  * workloads/vms/bridge-loop-watch.ts). The destination is a locally administered multicast address.

@@ -42,7 +42,7 @@ import {
  */
 const MAX_CHAINS = 32;
 
-export class ThirdPartyFirewallManager {
+export class ForeignChainManager {
   readonly #bridge: string;
   readonly #dockerBridges: readonly string[];
   /** The port on which the DNS server listens, or null if DNS is disabled. */

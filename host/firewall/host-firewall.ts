@@ -13,8 +13,7 @@ import { createWarning } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
-import type { ManagedNftTables, NftTableManager } from './firewall-writer.js';
-import { ThirdPartyFirewallManager } from './foreign-chains.js';
+import { ForeignChainManager } from './foreign-chains.js';
 import {
   buildHostTables,
   type DnsRedirect,
@@ -28,6 +27,7 @@ import {
   listContainerBridges,
   listLanBridges,
 } from './isolation-rules.js';
+import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from './table-change.js';
 import { TransitFilter } from './transit-filter.js';
 
@@ -82,7 +82,7 @@ export class HostFirewall {
    * The address ranges that are exempt from masquerading, or null if all traffic is masqueraded.
    */
   #keepSourcesTo: readonly string[] | null = null;
-  readonly #foreign: ThirdPartyFirewallManager;
+  readonly #foreign: ForeignChainManager;
   readonly #transit: TransitFilter;
   /** The input from which the host's tables were last compiled. */
   #input: HostRulesetInput | null = null;
@@ -91,7 +91,7 @@ export class HostFirewall {
     const { filter, links, onRepaired } = deps;
     this.#options = options;
     this.#deps = deps;
-    this.#foreign = new ThirdPartyFirewallManager(options, deps);
+    this.#foreign = new ForeignChainManager(options, deps);
     this.#transit = new TransitFilter(filter, deps.env);
     const compile = (): NftTableSpec[] => {
       this.#input = this.#inputFor(links());

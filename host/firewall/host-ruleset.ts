@@ -10,11 +10,7 @@
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
-import {
-  countExtraThreadPorts,
-  DEFAULT_MESH_PORT,
-  getExtraThreadUdpPort,
-} from '../../core/ports.js';
+import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/ports.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-guards.js';
@@ -259,10 +255,10 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
  * list if there are none. Lanes never use the DNS port, which workloads must be able to reach.
  */
 function listLanePortRanges({ meshPort, dnsPort }: HostRulesetInput): string[] {
-  const count = countExtraThreadPorts(meshPort, dnsPort ?? null);
+  const count = countLanePorts(meshPort, dnsPort ?? null);
   if (count === 0) return [];
-  const first = getExtraThreadUdpPort(meshPort, 1);
-  return [count === 1 ? `${first}` : `${first}-${getExtraThreadUdpPort(meshPort, count)}`];
+  const first = getLaneUdpPort(meshPort, 1);
+  return [count === 1 ? `${first}` : `${first}-${getLaneUdpPort(meshPort, count)}`];
 }
 
 function isolationRules(family: Family, input: HostRulesetInput) {

@@ -18,8 +18,8 @@ import {
   matchProtocol,
   NftablesBatch,
 } from '../../sys/netlink/nftables-batch.js';
+import { NftablesChangeMonitor } from '../../sys/netlink/nftables-change-monitor.js';
 import { NftablesSetClient } from '../../sys/netlink/nftables-elements.js';
-import { NftablesChangeMonitor } from '../../sys/netlink/nftables-events.js';
 import {
   hashNftablesTable,
   listNftablesChains,

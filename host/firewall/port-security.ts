@@ -23,7 +23,7 @@ import {
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
 } from './anti-spoofing-rules.js';
-import type { ManagedNftTables, NftTableManager } from './firewall-writer.js';
+import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import {
   type DeviceSeenOnBridgePort,
   decodeDevicesSeenOnBridgePorts,
@@ -31,7 +31,7 @@ import {
   decodePodBridgePorts,
   type PodBridgePort,
 } from './port-elements.js';
-import { PortTrafficLimitMonitor } from './traffic-limit.js';
+import { PortTrafficLimitMonitor } from './traffic-limit-monitor.js';
 
 export interface PortSecurityOptions {
   /** Whether pods are restricted to their assigned source addresses (`--port-security`). */

@@ -29,7 +29,7 @@ const MAX_BUFFER_BYTES = 64 * 1024 * 1024;
 /** The size of an Ethernet header with a VLAN tag. */
 const FRAME_OVERHEAD_BYTES = 18;
 
-/** Implements `IpTool.limitBandwidth`. */
+/** Implements `IpConfigurator.limitBandwidth`. */
 export function limitBandwidth(
   host: NetnsHandle,
   portName: string,

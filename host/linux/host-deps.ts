@@ -18,8 +18,8 @@ import type {
   NftTraceEvent,
 } from '../../core/nftables.js';
 import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
-import type { KernelTableUsage } from './full-kernel-tables.js';
 import type { NetworkConfigChange } from './ip-change.js';
+import type { KernelTableUsage } from './kernel-table-monitor.js';
 import type { LinkState, RouteState } from './link-state.js';
 
 /**
@@ -94,7 +94,7 @@ export interface LanRoutingPlan {
 }
 
 /** Reads and changes interfaces, addresses and routes. */
-export interface IpTool {
+export interface IpConfigurator {
   /**
    * Returns all interfaces in the namespace.
    * @throws {SysError} If the netlink request fails.
@@ -282,7 +282,7 @@ export interface FirewallPacketTracer {
   ): Promise<readonly NftTraceEvent[]>;
 }
 
-export interface NetnsTool {
+export interface NetnsManager {
   /**
    * The host's network namespace, in which the router runs. Tests can substitute another namespace.
    */
@@ -369,7 +369,7 @@ export interface PortTrafficCounters {
   readonly ports: ReadonlyMap<string, { readonly frames: number; readonly bytes: number }>;
 }
 
-export interface SysctlTool {
+export interface SysctlFiles {
   /**
    * Returns the trimmed value of a sysctl, or null if it does not exist.
    * @param key The path relative to /proc/sys, such as `net/ipv4/ip_forward`.
@@ -384,11 +384,11 @@ export interface SysctlTool {
 
 /** The dependencies for accessing the host, as created by `createHostDeps`. */
 export interface HostDeps {
-  readonly ip: IpTool;
+  readonly ip: IpConfigurator;
   readonly nft: NftTool;
   readonly packets: FirewallPacketTracer;
-  readonly netns: NetnsTool;
-  readonly sysctl: SysctlTool;
+  readonly netns: NetnsManager;
+  readonly sysctl: SysctlFiles;
   /** Whether the kernel supports IPv6, even if the overlay does not use it. */
   readonly hasIpv6: boolean;
   /** Maps overlay IPv4 addresses to their derived IPv6 addresses. */

@@ -19,8 +19,8 @@ import {
   ipFamily,
   isLinkLocal,
 } from '../../core/ip.js';
-import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
-import { DEFAULT_MESH_PORT, getExtraThreadUdpPort } from '../../core/ports.js';
+import { MAX_LANES } from '../../core/limits.js';
+import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/ports.js';
 import {
   BUILTIN_ROUTING_TABLE_IDS,
   type KernelRouteEntry,
@@ -191,8 +191,8 @@ const listUnderlayAddresses = (
 export function listMeshSourcePorts(meshPort: number): readonly [PortRange, ...PortRange[]] {
   const ports: PortRange = { first: meshPort, last: meshPort + PORTS - 1 };
   const lanes = {
-    first: getExtraThreadUdpPort(meshPort, 1),
-    last: getExtraThreadUdpPort(meshPort, MAX_EXTRA_DATA_PLANE_THREADS),
+    first: getLaneUdpPort(meshPort, 1),
+    last: getLaneUdpPort(meshPort, MAX_LANES),
   };
   // Omit the UDP ports of the additional data plane threads if their range reaches 65535. The
   // kernel rejects a routing rule whose port range includes that port.

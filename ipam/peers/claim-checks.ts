@@ -1,8 +1,8 @@
 /** Decides whether to confirm a peer's range claim, and whether to believe a change of owner. */
 import type { PeerName } from '../../core/peer-name.js';
+import { subtractRanges } from '../space/local-address-space.js';
 import { isSameRange } from '../space/range.js';
 import { RangeSet } from '../space/range-set.js';
-import { subtractRanges } from '../space/space.js';
 import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './peer-handshake.js';
 import type { RangeEvidence } from './range-evidence.js';
 

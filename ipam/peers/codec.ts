@@ -122,7 +122,7 @@ const decodeWireHandshake = createGobValueDecoder(handshake);
 
 /**
  * The types of message that peers exchange to agree on taking over a dead peer's address ranges.
- * See take-over-ranges.ts.
+ * See range-takeover.ts.
  */
 const TAKEOVER_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
 type TakeoverStep = (typeof TAKEOVER_STEPS)[number];

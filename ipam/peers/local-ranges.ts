@@ -7,9 +7,9 @@ import type { PeerName } from '../../core/peer-name.js';
 import { EXPOSED_HOST_OWNER_ID, type IpamMeshView } from '../interfaces.js';
 import { RING_DISCARD_SCORE_WEIGHTS } from '../ring/choose-ring.js';
 import type { RingView } from '../ring/ring.js';
-import type { AllocationTable } from '../space/owned-addresses.js';
+import type { AllocationTable } from '../space/allocation-table.js';
+import { type LocalAddressSpace, subtractRanges } from '../space/local-address-space.js';
 import { type AddressRange, isSameRange } from '../space/range.js';
-import { type LocalAddressSpace, subtractRanges } from '../space/space.js';
 import type { RangeClaim } from './codec.js';
 import type { UnresolvedRingConflicts } from './unresolved-conflicts.js';
 

@@ -5,7 +5,7 @@
 import { ByteWriter } from '../../core/bytes.js';
 import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
-import type { IpamActionQueue } from '../outbox.js';
+import type { IpamActionQueue } from '../action-queue.js';
 import type { PaxosNodeEntry } from '../ring/paxos.js';
 import type { ClaimView } from './claim-table.js';
 import {
@@ -15,10 +15,10 @@ import {
   type RangeHandshakeMessage,
   type TakeoverMessage,
 } from './codec.js';
-import type { InitialRingConsensus } from './election.js';
 import { type HandshakePace, isLargeNetwork } from './handshake-queue.js';
+import type { InitialRingConsensus } from './initial-ring-consensus.js';
 import type { LocalRanges } from './local-ranges.js';
-import type { IpamPeerTable } from './peers.js';
+import type { IpamPeerTable } from './peer-table.js';
 import type { IpamSignatures } from './signatures.js';
 
 export interface IpamMessageSenderDeps {

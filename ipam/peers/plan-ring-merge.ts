@@ -12,7 +12,7 @@ import {
   type RingConflict,
   type RingConflictResolution,
 } from '../ring/ring-merge.js';
-import type { LocalAddressSpace } from '../space/space.js';
+import type { LocalAddressSpace } from '../space/local-address-space.js';
 import type { IpamTuning } from '../tuning.js';
 import { createTransferCheck, isClaimedBy, type ProposedTransfer } from './claim-checks.js';
 import { MAX_RING_ENTRIES } from './codec.js';

@@ -7,7 +7,7 @@ import type { IpamMeshView } from '../interfaces.js';
 import type { ClaimView } from './claim-table.js';
 import type { LocalRangesView } from './local-ranges.js';
 import type { PeerHandshakeView } from './peer-handshake.js';
-import type { IpamPeerTable } from './peers.js';
+import type { IpamPeerTable } from './peer-table.js';
 import type { IpamSignatures } from './signatures.js';
 import type { TransferLedger } from './transfer-ledger.js';
 
@@ -21,6 +21,6 @@ export interface RangeEvidence {
   readonly peers: Pick<IpamPeerTable, 'isV3Peer'>;
   /** A peer that has a host key is a member, which means that it has not been removed. */
   readonly signatures: Pick<IpamSignatures, 'hasKey'>;
-  /** The takeovers that this peer has started or agreed to. See removal/departures.ts. */
+  /** The takeovers that this peer has started or agreed to. See removal/departure-handler.ts. */
   readonly departures: { mayConfirm(peer: PeerName): boolean };
 }

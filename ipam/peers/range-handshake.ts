@@ -53,8 +53,11 @@ import {
 } from './peer-handshake.js';
 import type { RingMergePlan } from './plan-ring-merge.js';
 import type { RangeEvidence } from './range-evidence.js';
+import {
+  type AddressUsedByPeer,
+  RemoteAddressUsageTracker,
+} from './remote-address-usage-tracker.js';
 import { countsForRingChoice, needsRingOf, preferredRing } from './ring-preference.js';
-import { type AddressUsedByPeer, RemoteAddressUsageTracker } from './shared-addresses.js';
 import { type PeerRange, TransferLedger } from './transfer-ledger.js';
 
 /**

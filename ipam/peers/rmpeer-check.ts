@@ -4,7 +4,7 @@
  * again, because it may be run much later or on a different host.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import { type IpamPeerTable, MIN_AUTO_TAKEOVER_DELAY_MS } from './peers.js';
+import { type IpamPeerTable, MIN_AUTO_TAKEOVER_DELAY_MS } from './peer-table.js';
 
 /**
  * How long a peer must be unreachable before it can be removed. This allows time for a reboot or a

@@ -14,7 +14,7 @@
 import { ByteWriter } from '../../core/bytes.js';
 import { isSignedBy } from '../../core/crypto/host-key.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/rate-limit.js';
+import { TokenBucket } from '../../core/token-bucket.js';
 import type { IpamDeps } from '../interfaces.js';
 import { HANDSHAKE_SIGNATURE_OFFSETS, type RangeClaim, type SignedRangeClaim } from './codec.js';
 

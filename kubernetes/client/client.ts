@@ -7,7 +7,10 @@ import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } fro
 import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
 import * as z from 'zod';
 import { errorCode, WeaveError } from '../../core/errors.js';
-import { type ApiServerConnectionConfig, loadApiServerConnectionConfig } from './access.js';
+import {
+  type ApiServerConnectionConfig,
+  loadApiServerConnectionConfig,
+} from './connection-config.js';
 
 /** Maximum size of a list page or a watch event. etcd stores at most 1.5 MB per object. */
 export const MAX_KUBERNETES_RESPONSE_BYTES = 64 * 1024 * 1024;

@@ -7,7 +7,7 @@ import * as z from 'zod';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import type { PasswordSecret } from '../options.js';
-import type { StoredClusterRecord } from './address-reclaim.js';
+import type { StoredClusterRecord } from './address-range-reclaimer.js';
 import { type Annotations, peerNameSchema } from './cluster-record.js';
 import type { RotationNote, StoredPassword } from './network-password.js';
 

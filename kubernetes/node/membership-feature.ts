@@ -6,7 +6,7 @@
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { NodeComponents } from './node-components.js';
-import { PasswordSecretSync, rotationError } from './password-sync.js';
+import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
 import { cachePassword } from './provide-password.js';
 import type { NodeRouterServices } from './router-interface.js';
 

@@ -3,11 +3,11 @@
 import type { Env } from '../../core/env.js';
 import type { KubernetesClient } from '../client/client.js';
 import type { Environment, KubernetesConfig } from '../options.js';
-import type { SecondaryNetworkController } from '../second-network/second-network.js';
+import type { SecondNetworkController } from '../second-network/second-network.js';
 import type { ClusterApi } from './cluster-api.js';
-import type { ClusterMembershipController } from './cluster-member.js';
-import type { NodeFileManager } from './host-files.js';
-import type { ReadinessFile } from './ready-file.js';
+import type { ClusterMembershipController } from './membership-controller.js';
+import type { NodeFileManager } from './node-file-manager.js';
+import type { ReadinessFile } from './readiness-file.js';
 import type { NodeConfig } from './router-interface.js';
 
 export interface NodeDeps {
@@ -32,7 +32,7 @@ export interface NodeComponents extends NodeDeps {
    * The controller that attaches pods when Weave Net runs as a secondary pod network. Null if Weave
    * Net is the cluster's primary network.
    */
-  readonly second: SecondaryNetworkController | null;
+  readonly second: SecondNetworkController | null;
   /**
    * Additional environment variables for the router, with settings that were obtained from the
    * cluster: the network password, the peers and the initial IPAM peer count. Don't log this

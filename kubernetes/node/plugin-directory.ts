@@ -21,7 +21,7 @@ import { replaceFile } from '../../core/io/replace-file.js';
 import { createCniPluginRemover } from '../../host/leftovers.js';
 import { patchBinaryForBundledLibc } from './bundled-libc.js';
 import type { CniDirectories } from './cni-directories.js';
-import type { HostCommandRunner } from './host-commands.js';
+import type { HostCommandRunner } from './host-command-runner.js';
 
 const DIGEST_CHARS = 16;
 const NODE_SHEBANG = /^#!.*\bnode$/m;

@@ -17,20 +17,20 @@ import { KubernetesClient } from '../client/client.js';
 import { ResourceWatcher } from '../client/resource-watcher.js';
 import type { KubernetesConfig } from '../options.js';
 import { assertNoClusterOverlap } from '../second-network/cluster-ranges.js';
-import { SecondaryNetworkController } from '../second-network/second-network.js';
+import { SecondNetworkController } from '../second-network/second-network.js';
 import { ClusterApi } from './cluster-api.js';
-import { ClusterMembershipController } from './cluster-member.js';
-import { createNodeFileManager } from './host-files.js';
 import { KubernetesNode } from './kubernetes-node.js';
+import { ClusterMembershipController } from './membership-controller.js';
 import type { NodeComponents, NodeDeps } from './node-components.js';
+import { createNodeFileManager } from './node-file-manager.js';
 import { waitForNetworkPassword } from './provide-password.js';
 import { raisePodCpuWeight } from './raise-cpu-share.js';
-import { ReadinessFile, ROUTER_STARTING } from './ready-file.js';
+import { ReadinessFile, ROUTER_STARTING } from './readiness-file.js';
 import type { NodeConfig } from './router-interface.js';
 import { findServiceRangeOverlap } from './service-range-overlap.js';
 import { waitForCondition } from './set-up.js';
 import { StaleStateCheck } from './stale-state-check.js';
-import { type ReplacementRouterState, StandbyFailoverMonitor } from './standby.js';
+import { type ReplacementRouterState, StandbyFailoverMonitor } from './standby-failover-monitor.js';
 
 const STANDBY_POLL_MS = 1_000;
 /** How long to wait for the node list before starting the router without it. */
@@ -123,7 +123,7 @@ export async function prepareNode(
     assertNoClusterOverlap(config.ipam.universe, { ...member.ranges(), services });
   }
   const second = kubernetes.isSecond
-    ? new SecondaryNetworkController({ nodeName, procPath: config.procPath }, { client, env })
+    ? new SecondNetworkController({ nodeName, procPath: config.procPath }, { client, env })
     : null;
   second?.listen();
   const variables: Record<string, string> = { WEAVE_PASSWORD: password };

@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import * as z from 'zod';
 import { CNI_PLUGIN_NAMES } from '../../api/cni-conflist.js';
 import { errorText } from '../../core/errors.js';
-import type { HostCommandRunner } from './host-commands.js';
+import type { HostCommandRunner } from './host-command-runner.js';
 
 /**
  * The directory in which container runtimes cache the configuration and result of each CNI ADD

@@ -104,7 +104,7 @@ export async function setUpNode(
  * Performs node setup when Weave Net runs as a secondary pod network. In that mode, setup only
  * waits until the router can safely allocate pod addresses, and changes nothing on the node.
  */
-export async function setUpSecondaryNetwork(
+export async function setUpSecondNetwork(
   deps: Pick<NodeSetupDeps, 'log' | 'sleep'> & {
     readonly router: Pick<NodeSetupDeps['router'], 'notReadyReason'>;
     readonly cluster: Pick<NodeSetupDeps['cluster'], 'notListed' | 'clash'>;
@@ -128,7 +128,7 @@ export function explainMissingQuorum(ipam: IpamStatusReport | null): string | nu
 
 /** Waits until it is safe for the router to allocate addresses to pods. */
 async function waitUntilSafeToAllocate(
-  deps: Parameters<typeof setUpSecondaryNetwork>[0],
+  deps: Parameters<typeof setUpSecondNetwork>[0],
 ): Promise<void> {
   const { router, cluster } = deps;
   await waitForCondition('the router is ready', deps, () => router.notReadyReason());

@@ -9,12 +9,12 @@ import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { WeaveError } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { createWarning } from '../../core/problem.js';
-import type { PodCniOperations } from '../second-network/connect-pods.js';
-import type { SecondaryNetworkController } from '../second-network/second-network.js';
+import type { PodCniOperations } from '../second-network/pod-connector.js';
+import type { SecondNetworkController } from '../second-network/second-network.js';
 import { NodeMaintenance } from './maintenance.js';
 import type { NodeComponents } from './node-components.js';
 import type { NodeRouterServices } from './router-interface.js';
-import { explainMissingQuorum, setUpNode, setUpSecondaryNetwork } from './set-up.js';
+import { explainMissingQuorum, setUpNode, setUpSecondNetwork } from './set-up.js';
 
 const READY_INTERVAL_MS = 5_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;
@@ -76,13 +76,13 @@ export class SetupFeature {
 
   /** Sets up the node with Weave Net as a second network. */
   async #setUpSecondary(
-    second: SecondaryNetworkController,
+    second: SecondNetworkController,
     pods: PodCniOperations,
     scheduler: Scheduler,
   ): Promise<void> {
     const { member, env } = this.#components;
     const { health, log } = env;
-    await setUpSecondaryNetwork({ router: this, cluster: member, log, sleep: this.#sleep });
+    await setUpSecondNetwork({ router: this, cluster: member, log, sleep: this.#sleep });
     const host = await this.#components.host;
     this.#abort.signal.throwIfAborted();
     const install = async (): Promise<void> => {

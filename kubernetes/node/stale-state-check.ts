@@ -8,7 +8,7 @@ import type { Logger } from '../../core/log.js';
 import { KubernetesApiError } from '../client/client.js';
 import type { ClusterApi } from './cluster-api.js';
 import { decodeClusterRecord } from './cluster-record.js';
-import type { NodeFileManager } from './host-files.js';
+import type { NodeFileManager } from './node-file-manager.js';
 
 /**
  * How long to keep retrying API server requests while checking whether the state on disk is stale.

@@ -3,7 +3,7 @@
 import type { KubernetesClient } from '../client/client.js';
 import { createEvent } from '../client/events.js';
 import type { PodCondition } from '../client/second-network-annotation.js';
-import type { LocalPod } from './node-pods.js';
+import type { LocalPod } from './local-pod-cache.js';
 
 /**
  * Maximum number of concurrent requests to the API server. A node may start a hundred pods after a

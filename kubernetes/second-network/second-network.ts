@@ -27,16 +27,16 @@ import { CriClient } from '../runtime/cri-client.js';
 import { findContainerRuntime } from '../runtime/find-runtime.js';
 import { NriClient, type NriListener } from '../runtime/nri-client.js';
 import type { Sandbox } from '../runtime/sandbox.js';
-import { type PodCniOperations, PodConnector } from './connect-pods.js';
-import { runWithConcurrencyLimit } from './in-parallel.js';
-import { LeakedAttachmentTracker } from './lost-attachments.js';
-import { type LocalPod, LocalPodCache } from './node-pods.js';
+import { AnnotatedServiceCache, buildEndpointSlices } from './annotated-service-cache.js';
+import { runWithConcurrencyLimit } from './concurrency-limit.js';
+import { EndpointSliceWriter } from './endpoint-slice-writer.js';
+import { LeakedAttachmentTracker } from './leaked-attachment-tracker.js';
+import { type LocalPod, LocalPodCache } from './local-pod-cache.js';
 import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
 import { MAX_CONCURRENT_API_REQUESTS, PodApi } from './pod-api.js';
-import { PodDnsRegistrar } from './pod-names.js';
-import { type PodReconcilePlan, PodReconciler } from './pod-tasks.js';
-import { AnnotatedServiceCache, buildEndpointSlices } from './service-slices.js';
-import { EndpointSliceWriter } from './slice-writer.js';
+import { type PodCniOperations, PodConnector } from './pod-connector.js';
+import { PodDnsRegistrar } from './pod-dns-registrar.js';
+import { type PodReconcilePlan, PodReconciler } from './pod-reconciler.js';
 
 const RECONCILE_INTERVAL_MS = 500;
 /**
@@ -49,20 +49,20 @@ const NRI_SOCKET = '1/root/run/nri/nri.sock';
 /** The NRI plugin name that appears in the runtime's log. */
 const PLUGIN_NAME = 'weave-net';
 
-export interface SecondaryNetworkOptions {
+export interface SecondNetworkOptions {
   readonly nodeName: string;
   /** The mount point of the host's /proc. */
   readonly procPath: string;
 }
 
-export interface SecondaryNetworkDeps {
+export interface SecondNetworkDeps {
   readonly client: KubernetesClient;
   readonly env: Pick<Env, 'clock' | 'log' | 'health'>;
 }
 
-export class SecondaryNetworkController implements NriListener {
-  readonly #options: SecondaryNetworkOptions;
-  readonly #deps: SecondaryNetworkDeps;
+export class SecondNetworkController implements NriListener {
+  readonly #options: SecondNetworkOptions;
+  readonly #deps: SecondNetworkDeps;
   readonly #api: PodApi;
   readonly #nri: NriClient;
   readonly #reconciler = new PodReconciler();
@@ -90,7 +90,7 @@ export class SecondaryNetworkController implements NriListener {
   #reconcileAtMs = Number.NEGATIVE_INFINITY;
   #waitingPods = 0;
 
-  constructor(options: SecondaryNetworkOptions, deps: SecondaryNetworkDeps) {
+  constructor(options: SecondNetworkOptions, deps: SecondNetworkDeps) {
     const { nodeName, procPath } = options;
     this.#options = options;
     this.#deps = deps;

@@ -6,7 +6,7 @@
 import type { TimerDeadline } from '../../core/clock.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/rate-limit.js';
+import { TokenBucket } from '../../core/token-bucket.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import {
@@ -17,10 +17,10 @@ import {
   hasStateToCompare,
   respondToDigests,
 } from './digests.js';
-import { GossipSendQueue } from './gossip-slots.js';
 import { InitialSyncTracker } from './initial-sync.js';
-import { LARGE_GOSSIP_THRESHOLD_BYTES, LargeMessageQueue } from './large-messages.js';
-import { RELAY_DEDUP_WINDOW_MS, RelayOnlyGossipChannel } from './surrogate-channel.js';
+import { LARGE_GOSSIP_THRESHOLD_BYTES, LargeMessageQueue } from './large-message-queue.js';
+import { RELAY_DEDUP_WINDOW_MS, RelayOnlyGossipChannel } from './relay-only-channel.js';
+import { GossipSendQueue } from './send-queue.js';
 
 /**
  * Maximum number of gossip channels that this router relays for other peers without implementing

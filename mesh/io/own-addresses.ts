@@ -11,7 +11,7 @@ import {
   type LocalIpv6Address,
   parseStableIpv6Addresses,
 } from '../../core/stable-ipv6.js';
-import { selectSourceAddress } from '../../sys/udp/udp-pair.js';
+import { selectSourceAddress } from '../../sys/udp/udp-socket-pair.js';
 
 /**
  * One IPv4 and one IPv6 address from the ranges reserved for documentation (RFC 5737, RFC 3849).

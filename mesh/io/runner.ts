@@ -11,8 +11,8 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { Mesh } from '../mesh.js';
 import type { MeshAction } from '../mesh-types.js';
 import type { ResolvedTarget } from '../peer/configured-peers.js';
-import type { PeerNameOwner } from '../peer/duplicate-peer-name.js';
 import type { KnownPeer } from '../peer/known-neighbours.js';
+import type { PeerNameOwner } from '../peer/peer-name-conflict-resolver.js';
 import type { MeshStatus } from '../status.js';
 import type { TcpTransport } from './tcp.js';
 

@@ -17,8 +17,8 @@ import {
 } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../sys/socket.js';
-import { selectSourceAddress } from '../../sys/udp/udp-pair.js';
-import type { DialAction } from '../peer/dial.js';
+import { selectSourceAddress } from '../../sys/udp/udp-socket-pair.js';
+import type { DialAction } from '../peer/dialer.js';
 import { HappyEyeballs } from './happy-eyeballs.js';
 import { listAdvertisedAddresses } from './own-addresses.js';
 import { createListenError, describeDialFailure, type SocketFailure } from './socket-errors.js';

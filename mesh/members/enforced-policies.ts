@@ -24,7 +24,7 @@ import * as z from 'zod';
 import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { createWarning, type Problem } from '../../core/problem.js';
-import type { NetworkMembership } from './members.js';
+import type { NetworkMembership } from './network-membership.js';
 import type { PolicyEntry } from './trust-record.js';
 
 /** Maximum number of superseded policy entries (status `lost`) to remember for warnings. */

@@ -11,7 +11,7 @@
  * hosts that know each other's static keys. The data plane stores and expires the resulting key
  * (fastdp/keys/), and reports when it needs a new one. The candidates are addresses for NAT
  * traversal (candidates.ts). Each exchange triggers a hole punching attempt
- * (direct-links-through-nat.ts).
+ * (hole-punch-manager.ts).
  *
  * A retransmitted request gets the same response. A replayed request produces a key that the other
  * host does not have, so the data plane never encrypts with it. If both hosts send requests at the
@@ -28,14 +28,14 @@ import { KeyDerivationLabel, NOISE_KK_PATTERN, NoiseHandshake } from '../../core
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { TokenBucket } from '../../core/rate-limit.js';
+import { TokenBucket } from '../../core/token-bucket.js';
 import {
   type GossipSender,
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
 } from '../gossip-channel.js';
 import type { MemberKeyring } from '../members/keyring.js';
-import type { EndToEndKey } from '../overlay.js';
+import type { PairKey } from '../overlay.js';
 import type { Cipher } from '../peer/negotiate-cipher.js';
 import { encodeNatCandidates, type NatCandidate, readNatCandidates } from './candidates.js';
 
@@ -82,12 +82,12 @@ interface KeyRequest {
 }
 
 /** The result of a completed end-to-end key exchange with a peer. */
-export interface EndToEndKeyExchangeResult {
+export interface PairKeyExchangeResult {
   readonly peer: PeerName;
   /** The secret from which the keys for a hole-punched link to the peer are derived. */
   readonly linkKey: Uint8Array;
   readonly epoch: number;
-  readonly cipher: EndToEndKey['cipher'];
+  readonly cipher: PairKey['cipher'];
   /** The measured RTT, or null if the peer initiated the exchange. */
   readonly roundTripMs: number | null;
   /** The local and remote NAT traversal candidates that were exchanged. */
@@ -115,34 +115,34 @@ interface Exchange {
   readonly answers: TokenBucket;
 }
 
-export interface EndToEndKeyExchangeDeps {
+export interface PairKeyExchangeDeps {
   readonly keys: MemberKeyring;
   readonly random: Random;
   /** Passes a new key to the data plane, which copies it. */
-  readonly onKey: (peer: PeerName, key: EndToEndKey) => void;
+  readonly onKey: (peer: PeerName, key: PairKey) => void;
   /** Returns this host's NAT traversal candidates. */
   readonly candidates: () => readonly NatCandidate[];
-  readonly onPaired: (paired: EndToEndKeyExchangeResult, nowMs: number) => void;
+  readonly onPaired: (paired: PairKeyExchangeResult, nowMs: number) => void;
   /** Called when a relay reports the path MTU to a peer. */
   readonly onMtu: (peer: PeerName, mtu: number) => void;
   /** Increments the counter for an event. */
   readonly count: (name: string) => void;
 }
 
-export class EndToEndKeyExchange implements PartialGossipChannel {
+export class PairKeyExchange implements PartialGossipChannel {
   readonly name = PAIR_CHANNEL;
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NOOP_GOSSIP_SENDER;
   readonly #self: PeerName;
   readonly #hasAegis: boolean;
-  readonly #deps: EndToEndKeyExchangeDeps;
+  readonly #deps: PairKeyExchangeDeps;
   readonly #checks = new TokenBucket(HANDSHAKE_RATE, 0);
   /** Exchange state by peer. Only `#exchangeWith` marks an entry as recently used. */
   readonly #exchanges = new LRUCache<PeerName, Exchange>({ max: MAX_PEERS });
 
   constructor(
     options: { readonly name: PeerName; readonly ciphers: readonly Cipher[] },
-    deps: EndToEndKeyExchangeDeps,
+    deps: PairKeyExchangeDeps,
   ) {
     this.#self = options.name;
     this.#hasAegis = options.ciphers.includes('aegis-256');

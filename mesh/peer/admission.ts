@@ -24,7 +24,7 @@ export interface AdmissionRequest {
   readonly connectionUid: bigint;
   /**
    * The peer's priority in a peer name collision. The priority is based on uptime (see
-   * duplicate-peer-name.ts). It is null if the peer runs Weave Net 2.
+   * peer-name-conflict-resolver.ts). It is null if the peer runs Weave Net 2.
    */
   readonly namePriorityMs: number | null;
   /** The transports that the peer supports. */

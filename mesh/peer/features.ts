@@ -24,11 +24,7 @@ import { DIGEST_PROTOCOL_VERSION, DIGEST_SYNC_FEATURE_KEY } from '../gossip/dige
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,
   parseFullMeshLimitHandshakeField,
-} from '../topology/chosen-links.js';
-import {
-  NAME_PRIORITY_FEATURE_KEY,
-  parseNamePriorityHandshakeField,
-} from './duplicate-peer-name.js';
+} from '../topology/link-selector.js';
 import {
   CIPHERS_FEATURE_KEY,
   type Cipher,
@@ -38,6 +34,10 @@ import {
   OPEN_CONNECTIONS_FEATURE_KEY,
   parseOpenConnectionsHandshakeField,
 } from './open-connections.js';
+import {
+  NAME_PRIORITY_FEATURE_KEY,
+  parseNamePriorityHandshakeField,
+} from './peer-name-conflict-resolver.js';
 
 /** How this router identifies itself to all peers. */
 export interface LocalIdentity {
@@ -85,7 +85,7 @@ export interface ParsedHandshakeFeatures {
   readonly connections: ReadonlySet<string> | null;
   /**
    * The peer's priority in a peer name collision. The priority is based on uptime (see
-   * duplicate-peer-name.ts). It is null if the peer runs Weave Net 2.
+   * peer-name-conflict-resolver.ts). It is null if the peer runs Weave Net 2.
    */
   readonly namePriorityMs: number | null;
   /** The IPv4 and IPv6 endpoints that the peer advertises, if any. */

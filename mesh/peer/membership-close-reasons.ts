@@ -1,7 +1,7 @@
 /** Turns the result of a failed membership check into the close reason that the user sees. */
 import { formatPeerName } from '../../core/peer-name.js';
 import { truncateForErrorMessage } from '../../core/text.js';
-import type { MembershipRejection } from '../members/members-exchange.js';
+import type { MembershipRejection } from '../members/membership-exchange.js';
 import { type CloseReason, createLocalCloseReason } from './close-reasons.js';
 import type { PeerHandshakeInfo } from './connection.js';
 

@@ -60,7 +60,7 @@ export interface Session {
   heldBytes: number;
   /**
    * The priority that this router announced in the handshake for resolving duplicate peer names
-   * (see duplicate-peer-name.ts), or null if it announced none.
+   * (see peer-name-conflict-resolver.ts), or null if it announced none.
    */
   readonly ownNamePriorityMs: number | null;
 }

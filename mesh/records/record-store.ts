@@ -16,7 +16,7 @@ import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/rate-limit.js';
+import { TokenBucket } from '../../core/token-bucket.js';
 import {
   type DigestSyncState,
   type GossipChannel,

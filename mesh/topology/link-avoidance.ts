@@ -12,8 +12,8 @@
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/rate-limit.js';
 import type { RateLimitedLog } from '../../core/rate-limited-log.js';
+import { TokenBucket } from '../../core/token-bucket.js';
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay.js';
 import type { RecordPubSub } from '../records/record.js';
 import { describeLinkCost, LinkCostTable } from './link-costs.js';

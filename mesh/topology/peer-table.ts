@@ -26,7 +26,7 @@ import {
   TopologyEntryHistory,
 } from './entry-history.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
-import { ShortIdRegistry } from './short-ids.js';
+import { ShortIdRegistry } from './short-id-registry.js';
 import {
   type DecodedPeer,
   decodeTopology,

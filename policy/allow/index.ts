@@ -4,8 +4,8 @@ import { RequestError, WeaveError } from '../../core/errors.js';
 import type { Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import { createAllowRuleRoutes } from './http-routes.js';
 import type { KnownTargetsDeps } from './known-targets.js';
-import { createAllowRuleRoutes } from './routes.js';
 import { RuleCommands } from './rule-commands.js';
 import { RuleDiagnostics } from './rule-diagnostics.js';
 import {

@@ -20,7 +20,7 @@ import type { DnsNameTable } from '../../dns/name-table.js';
 import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 import { longSuffixOf } from '../../workloads/names/vm-names.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
-import type { WorkloadPort } from './bridge-ports.js';
+import type { WorkloadPort } from './bridge-port-tracker.js';
 import { MAX_NAME_HOLDER_CHARS, type RuleNameWarning } from './name-notices.js';
 import { isNamedEndpoint, stripDnsDomain } from './rule.js';
 import { isAddressRecord, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';

@@ -13,7 +13,7 @@ import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
-import type { ConnectionAttempt } from '../compiler/model.js';
+import type { ConnectionAttempt } from '../compiler/evaluate-connection.js';
 import {
   type AllowRule,
   ANY_SOURCE_KEYWORD,

@@ -13,7 +13,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { encodeUtf8 } from '../../core/bytes.js';
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
-import type { HealthTracker } from '../../core/health.js';
+import type { HealthTracker } from '../../core/health-tracker.js';
 import { type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -25,8 +25,8 @@ import {
 } from '../../core/problem.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
+import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { DnsNameTable } from '../../dns/name-table.js';
-import type { DnsEntryFilter } from '../../dns/names.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
 import { LocalNames, type LocalSubjects } from './local-names.js';

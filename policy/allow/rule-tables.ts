@@ -26,7 +26,10 @@ import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
 import { hashForNftName } from '../compiler/policy-rules.js';
 import { DROP_NFLOG_GROUP, renderChainRules } from '../compiler/render.js';
 import type { Rule } from '../compiler/ruleset.js';
-import { compileLanAntiSpoofingRules, type LanAntiSpoofingRules } from './routed-sources.js';
+import {
+  compileLanAntiSpoofingRules,
+  type LanAntiSpoofingRules,
+} from './lan-anti-spoofing-rules.js';
 import { type AllowRule, ANY_SOURCE_KEYWORD, isNamedEndpoint } from './rule.js';
 import {
   type AllowRuleIdentity,

@@ -5,7 +5,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { endianness } from 'node:os';
 import { type Ip, ipFromBytes } from '../../core/ip.js';
-import type { NetnsTool } from '../../host/linux/host-deps.js';
+import type { NetnsManager } from '../../host/linux/host-deps.js';
 import { runInsideNetns } from '../../host/linux/inside-netns.js';
 
 const FILES = ['tcp', 'tcp6'].map((name) => `/proc/thread-self/net/${name}`);
@@ -17,7 +17,7 @@ const [ESTABLISHED, LISTENING] = ['01', '0A'];
  */
 export function listIncomingTcpConnections(
   path: string | null,
-  netns: NetnsTool,
+  netns: NetnsManager,
 ): { from: Ip; to: Ip; port: number }[] {
   const rows = readTables(path, netns)
     .flatMap((text) => text.trim().split('\n').slice(1))
@@ -37,7 +37,7 @@ export function listIncomingTcpConnections(
     }));
 }
 
-function readTables(path: string | null, netns: NetnsTool): string[] {
+function readTables(path: string | null, netns: NetnsManager): string[] {
   const read = (): string[] => FILES.filter(existsSync).map((file) => readFileSync(file, 'latin1'));
   try {
     return runInsideNetns({ ...netns.host, path: path ?? netns.host.path }, read);

@@ -9,13 +9,13 @@
  * Source: networking.k8s.io/v1; docs/reference/network-policy.md 8.
  */
 import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../core/ip.js';
-import type { ClusterState, NamespacePodsAndPolicies } from './cluster.js';
 import {
   BROADCAST_SET,
   buildBroadcastSet,
   type PolicySelection,
   selectClusterPolicies,
 } from './cluster-policy-rules.js';
+import type { ClusterState, NamespacePodsAndPolicies } from './cluster-state.js';
 import {
   isolationAddresses,
   isSubjectToPolicies,

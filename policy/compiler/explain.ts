@@ -3,14 +3,14 @@
  * which rule, if any, decides.
  */
 import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
-import type { ClusterState } from './cluster.js';
+import type { ClusterState } from './cluster-state.js';
 import { compileNodeRuleset } from './compiler.js';
 import {
   type ConnectionAttempt,
   type Evaluation,
   type EvaluationStep,
   evaluateConnection,
-} from './model.js';
+} from './evaluate-connection.js';
 import { isSubjectToPolicies, namespacedName, type Pod, type RuleAction } from './objects.js';
 import { NODE_SET_NAME_PREFIX } from './policy-rules.js';
 import { type Direction, LINK_SCOPE_RANGES, type Rule } from './ruleset.js';

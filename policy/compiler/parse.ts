@@ -176,7 +176,7 @@ export const parsePod = (raw: unknown): ObjectParseResult<Pod> =>
  * Parses a Pod for use when Weave Net is a secondary pod network. The pod's addresses are read from
  * its `weave.works/network` status condition instead of from `status.podIPs`.
  */
-export const parseSecondaryNetworkPod = (raw: unknown): ObjectParseResult<Pod> =>
+export const parseSecondNetworkPod = (raw: unknown): ObjectParseResult<Pod> =>
   parsePodWith(raw, ({ status }) =>
     parsePodInterfaces(status?.conditions ?? []).flatMap(({ ips }) => ips),
   );
@@ -294,7 +294,7 @@ const policyNetworks = (raw: unknown): readonly string[] =>
  * the policy names no network at all. Such a policy is then reported as invalid by
  * `parseMultiNetworkPolicy` instead of being silently ignored.
  */
-export function isPolicyForSecondaryNetwork(raw: unknown): boolean {
+export function isPolicyForSecondNetwork(raw: unknown): boolean {
   const networks = policyNetworks(raw);
   return networks.length === 0 || networks.some((name) => name.split('/').at(-1) === NETWORK_NAME);
 }

@@ -5,15 +5,15 @@
  */
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';
-import type { ClusterObjectKind, ClusterObjectTypes } from '../compiler/cluster.js';
+import type { ClusterObjectKind, ClusterObjectTypes } from '../compiler/cluster-state.js';
 import {
-  isPolicyForSecondaryNetwork,
+  isPolicyForSecondNetwork,
   parseMultiNetworkPolicy,
   parseNamespace,
   parseNode,
   parsePod,
   parsePolicy,
-  parseSecondaryNetworkPod,
+  parseSecondNetworkPod,
   stripUnusedNodeFields,
   stripUnusedPodFields,
 } from '../compiler/parse.js';
@@ -68,14 +68,14 @@ export const PRIMARY_NETWORK_RESOURCES: WatchedClusterResources = {
 
 export const SECONDARY_NETWORK_RESOURCES: WatchedClusterResources = {
   ...PRIMARY_NETWORK_RESOURCES,
-  pods: { ...PRIMARY_NETWORK_RESOURCES.pods, parse: parseSecondaryNetworkPod },
+  pods: { ...PRIMARY_NETWORK_RESOURCES.pods, parse: parseSecondNetworkPod },
   // ClusterNetworkPolicy applies only to the primary network.
   clusternetworkpolicies: { path: null, parse: parseClusterPolicy },
   policies: {
     path: '/apis/k8s.cni.cncf.io/v1beta1/multi-networkpolicies',
     isOptional: true,
     parse: parseMultiNetworkPolicy,
-    concerns: isPolicyForSecondaryNetwork,
+    concerns: isPolicyForSecondNetwork,
     policyType: { apiVersion: 'k8s.cni.cncf.io/v1beta1', kind: 'MultiNetworkPolicy' },
   },
 };

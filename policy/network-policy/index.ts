@@ -8,8 +8,8 @@ import type { Env } from '../../core/env.js';
 import type { Cidr } from '../../core/ip.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { DELETE_POLICY_TABLES_SCRIPT } from '../compiler/render.js';
+import { createPolicyRoutes, type EndpointResolver } from './http-routes.js';
 import type { PolicyClusterWatch, PolicyHostServices, PolicyService } from './policy-service.js';
-import { createPolicyRoutes, type EndpointResolver } from './routes.js';
 
 /** How often to look for policy kinds that Weave Net does not enforce. */
 const SCAN_INTERVAL_MS = 15_000;

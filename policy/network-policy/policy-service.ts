@@ -19,13 +19,13 @@ import { type Cidr, type Ip, ipFromBytes } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { collectFrom } from '../../core/metrics.js';
 import { createWarning } from '../../core/problem.js';
-import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
+import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import { deriveLinkLocalAddress, type PodBridgePort } from '../../host/firewall/port-elements.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { KubernetesApiRequest, KubernetesClient } from '../../kubernetes/client/client.js';
 import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';
-import { type ClusterObjectKind, ClusterState } from '../compiler/cluster.js';
+import { type ClusterObjectKind, ClusterState } from '../compiler/cluster-state.js';
 import { PolicyCompiler } from '../compiler/compiler.js';
 import { DELETE_BRIDGE_TABLE_SCRIPT } from '../compiler/frame-rules.js';
 import type { PodPort as PolicyPort } from '../compiler/objects.js';
@@ -41,13 +41,13 @@ import {
   type LocalTrafficMatchMethod,
   type Ruleset,
 } from '../compiler/ruleset.js';
-import { DroppedPacketReader } from '../drop-watch.js';
-import { ConntrackFlusher } from '../flush-conntrack.js';
+import { ConntrackFlusher } from '../conntrack-flusher.js';
+import { DroppedPacketReader } from '../dropped-packet-reader.js';
 import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
+import { ClusterObjectLoader } from './cluster-object-loader.js';
 import { PRIMARY_NETWORK_RESOURCES, SECONDARY_NETWORK_RESOURCES } from './cluster-sources.js';
 import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
-import { ClusterObjectLoader } from './intake.js';
 import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
 import { type PolicyWarning, PolicyWarningReporter } from './policy-warnings.js';
 import {

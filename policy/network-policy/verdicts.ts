@@ -5,8 +5,8 @@
 import { invalidPortError, type PolicyExplanationReply, parsePort } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
-import type { ClusterState } from '../compiler/cluster.js';
 import { buildBroadcastSet, clusterPolicyId } from '../compiler/cluster-policy-rules.js';
+import type { ClusterState } from '../compiler/cluster-state.js';
 import { explainConnection, type PolicyExplanation } from '../compiler/explain.js';
 import {
   isSubjectToPolicies,

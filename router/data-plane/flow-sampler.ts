@@ -6,7 +6,10 @@
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { createWarning, type Problem } from '../../core/problem.js';
-import { FrameSamplingSocket, type FrameSamplingSocketOptions } from '../../sys/frame-samples.js';
+import {
+  FrameSamplingSocket,
+  type FrameSamplingSocketOptions,
+} from '../../sys/frame-sampling-socket.js';
 import { type Flow, FlowTable } from './flow-table.js';
 
 const READ_INTERVAL_MS = 100;

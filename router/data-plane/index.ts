@@ -27,7 +27,7 @@ import type { RouterConfig } from '../options/router-config.js';
 import type { Linger } from '../upgrade/lingering.js';
 import { FlowSampler } from './flow-sampler.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
-import { KernelSelfTestCache } from './kernel-tests.js';
+import { KernelSelfTestCache } from './kernel-self-test-cache.js';
 import { registerDataPlaneMetrics } from './metrics.js';
 import { probeTapDevice } from './probe-device.js';
 import {

@@ -6,8 +6,8 @@
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { removeVxlanDevice, VXLAN_MTU } from '../../fastdp/kernel/io/kernel-device.js';
 import { testKernelForwarding } from '../../fastdp/kernel/io/self-test.js';
+import { removeVxlanDevice, VXLAN_MTU } from '../../fastdp/kernel/io/vxlan-device.js';
 import { VxlanTransport } from '../../fastdp/kernel/io/vxlan-transport.js';
 
 export interface KernelForwardingOptions {

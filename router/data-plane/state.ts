@@ -2,7 +2,7 @@
 import * as z from 'zod';
 
 export const dataPlaneStateSchema = z.object({
-  /** The kernel self-tests that have passed and can be skipped. See kernel-tests.ts. */
+  /** The kernel self-tests that have passed and can be skipped. See kernel-self-test-cache.ts. */
   passedSelfTests: z.array(z.string()).default([]),
 });
 

@@ -1,10 +1,10 @@
 /** Derives health warnings from the status of the data plane. */
 
-import type { HealthTracker } from '../../core/health.js';
+import type { HealthTracker } from '../../core/health-tracker.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { createWarning } from '../../core/problem.js';
-import type { OffloadState } from '../../fastdp/io/offloads.js';
+import type { OffloadState } from '../../fastdp/io/offload-state-tracker.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { MeshStatus } from '../../mesh/status.js';
 

@@ -7,7 +7,7 @@ import type { Route } from '../../core/http/io/route-helpers.js';
 import { openOptionalListener } from '../../core/io/optional-listeners.js';
 import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { RouterConfig } from '../options/router-config.js';
-import { lookUpClientUid } from './caller-uid.js';
+import { lookUpClientUid } from './client-uid.js';
 import { ApiRejectionCounters } from './counters.js';
 import type { ApiServer } from './server.js';
 

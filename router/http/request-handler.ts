@@ -23,9 +23,9 @@ import {
   sendText,
 } from '../../core/http/io/route-helpers.js';
 import type { Logger } from '../../core/log.js';
+import { BlockingRequestLimiter } from './blocking-request-limiter.js';
 import type { ApiRejectionCounters } from './counters.js';
 import { checkCrossSiteRequest } from './cross-site-guard.js';
-import { BlockingRequestLimiter } from './pending-requests.js';
 import { isRequestAllowed, ROOT_REQUIRED_MESSAGE } from './root-only.js';
 
 const ROUTER_UID = process.getuid?.() ?? 0;

@@ -35,7 +35,7 @@ import {
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { dockerOptions } from '../../docker/options.js';
-import { DATA_PATH_FEATURES } from '../../fastdp/io/offloads.js';
+import { DATA_PATH_FEATURES } from '../../fastdp/io/offload-state-tracker.js';
 import { portSecurityOptions, procPathOptions } from '../../host/options.js';
 import { kubernetesOptions } from '../../kubernetes/options.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';

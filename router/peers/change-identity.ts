@@ -10,7 +10,7 @@ import { readPendingJoin, removePendingJoin } from '../../api/join/io/pending-jo
 import type { Env } from '../../core/env.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
-import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
+import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import { toLocallyAdministeredPeerName } from './derive-peer-name.js';
 import { describePeerNameOwner } from './name-taken.js';
 import type { PeersState } from './state.js';

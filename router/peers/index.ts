@@ -22,8 +22,9 @@ import {
   MembershipMonitor,
   readMemberDirectory,
 } from '../../membership/index.js';
-import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { MeshStatus } from '../../mesh/status.js';
+import { createMemberApiRoutes, createPeerApiRoutes } from './http-routes.js';
 import { LivenessChecker } from './liveness.js';
 import { registerPeerMetrics } from './metrics.js';
 import { findPeerNameChangeWarning } from './name-taken.js';
@@ -33,9 +34,8 @@ import {
   PeerConnectionService,
   type PeerConnectionServiceDeps,
   type PeerManagementContext,
-} from './peering.js';
+} from './peer-connection-service.js';
 import { RouterInfoExchange } from './router-info.js';
-import { createMemberApiRoutes, createPeerApiRoutes } from './routes.js';
 import {
   findUnderlayOverlapWarning,
   updateForwardingLoopWarning,

@@ -14,7 +14,7 @@ import type { Clock } from '../../core/clock.js';
 import { singleFlight } from '../../core/io/single-flight.js';
 import { waitAtMost } from '../../core/io/wait-at-most.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/rate-limit.js';
+import { TokenBucket } from '../../core/token-bucket.js';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type { Mesh } from '../../mesh/mesh.js';

@@ -1,6 +1,6 @@
 /**
  * Builds the errors and warnings for a host that had to give up its peer name because another host
- * has the same name. The conflict is detected in mesh/peer/duplicate-peer-name.ts.
+ * has the same name. The conflict is detected in mesh/peer/peer-name-conflict-resolver.ts.
  */
 
 import { WeaveError } from '../../core/errors.js';
@@ -8,7 +8,7 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import { parseTargetHost } from '../../core/target-address.js';
 import { truncateForErrorMessage } from '../../core/text.js';
-import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
+import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import type { PeersState } from './state.js';
 
 /** How long `weave status` shows the warning about a changed peer name. */

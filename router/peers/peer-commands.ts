@@ -16,8 +16,8 @@ import { type PeerRemovalResult, removePeer } from '../../membership/index.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { AddressService, ArpAddressProber } from '../../workloads/index.js';
+import type { PeerHostnameResolver } from './peer-hostname-resolver.js';
 import type { PeersState } from './state.js';
-import type { PeerHostnameResolver } from './unresolved-targets.js';
 
 export interface PeerCommandsDeps {
   readonly mesh: MeshRunner;

@@ -8,7 +8,10 @@ import { JOIN_ENDPOINT } from '../../api/join/token-request.js';
 import { createPostRoute } from '../../core/http/io/route-helpers.js';
 import { RejoinService } from '../../membership/index.js';
 import type { PeerApi, PeerManagementFeature } from './index.js';
-import type { PeerConnectionServiceDeps, PeerManagementContext } from './peering.js';
+import type {
+  PeerConnectionServiceDeps,
+  PeerManagementContext,
+} from './peer-connection-service.js';
 
 const CLONE_CHECK_INTERVAL_MS = 1_000;
 

@@ -2,7 +2,7 @@
  * Derives health warnings from the status of the mesh. Each warning gives the cause and the fix.
  */
 
-import type { HealthTracker } from '../../core/health.js';
+import type { HealthTracker } from '../../core/health-tracker.js';
 import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { createWarning, type Problem } from '../../core/problem.js';

@@ -23,7 +23,7 @@ export async function startReporting(
   // Load the status renderers and the template engine lazily, so that they don't delay
   // connecting to peers.
   const { createEndpointResolver, createEndpointLookupRoute, createReportRoutes } = await import(
-    './routes.js'
+    './http-routes.js'
   );
   const findEndpoint = createEndpointResolver({
     report: reporter.report,

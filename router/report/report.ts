@@ -24,7 +24,7 @@ import { escapeUnprintable } from '../../core/text.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import { explainUnmatchedRules } from '../../health/absent-hosts.js';
 import { assembleProblems, explainNotReady } from '../../health/problem-list.js';
-import type { HolePunchFailure } from '../../mesh/pair/direct-links-through-nat.js';
+import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
 import {
   buildDataPlaneReport,

@@ -38,7 +38,7 @@ const STOP_LIMIT_MS = 15_000;
 
 const getLingerSocketPath = (controlSocketPath: string): string => `${controlSocketPath}.old`;
 
-/** Runs in the old router during a handover, and keeps it forwarding until the new one is ready. */
+/** Runs in the old router during a take-over, and keeps it forwarding until the new one is ready. */
 export class Linger {
   readonly #log: Logger;
   /** The shutdown steps that have been postponed. There is at most one for each component. */
@@ -93,7 +93,7 @@ export class Linger {
       this.#log.info('released the state lock; forwarding until the new router is ready');
       this.#isAbandoned = await new Promise<boolean>((resolve, reject) => {
         // If the new router is still connected when the timer fires, it is slow rather than dead,
-        // so the handover does not count as abandoned.
+        // so the take-over does not count as abandoned.
         timer = setTimeout(() => resolve(successors.length === 0), limitMs);
         server.on('error', reject).on('connection', (socket) => {
           successors.push(socket);
@@ -102,7 +102,7 @@ export class Linger {
         });
       });
     } catch (error) {
-      this.#log.warn('cannot keep forwarding during the handover', { error: errorText(error) });
+      this.#log.warn('cannot keep forwarding during the take-over', { error: errorText(error) });
     }
     clearTimeout(timer);
     await Promise.allSettled(this.#postponed.map(async (stop) => await stop()));
@@ -112,7 +112,7 @@ export class Linger {
   }
 }
 
-/** The new router's connection to the old router, which keeps forwarding during a handover. */
+/** The new router's connection to the old router, which keeps forwarding during a take-over. */
 export class LingeringRouter {
   readonly #socket: Socket;
   readonly #closed: Promise<void>;

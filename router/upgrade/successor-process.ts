@@ -14,7 +14,7 @@ import {
   type UnredactedArgsAndEnv,
 } from '../process/conceal-secrets.js';
 
-export interface ReplacementRouterProcessDeps {
+export interface SuccessorProcessDeps {
   /**
    * The path of the script that this process is running. The replacement process runs the same
    * path, with the arguments and environment in `given`.
@@ -27,8 +27,8 @@ export interface ReplacementRouterProcessDeps {
   readonly log: Logger;
 }
 
-export class ReplacementRouterProcess {
-  readonly #deps: ReplacementRouterProcessDeps;
+export class SuccessorProcess {
+  readonly #deps: SuccessorProcessDeps;
   #process: ChildProcess | null = null;
   /**
    * Whether another reload was requested after the replacement process was started. If so, that
@@ -36,7 +36,7 @@ export class ReplacementRouterProcess {
    */
   #isOutdated = false;
 
-  constructor(deps: ReplacementRouterProcessDeps) {
+  constructor(deps: SuccessorProcessDeps) {
     this.#deps = deps;
   }
 

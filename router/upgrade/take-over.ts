@@ -30,21 +30,21 @@ const ORDINARY_WAIT_MS = 2_000;
 const TAKE_OVER_WAIT_MS = 15_000;
 /**
  * How long the new router keeps retrying when a peer rejects its test connection. After this time,
- * it aborts the handover. The limit allows for a cluster-wide password change, during which some
+ * it aborts the take-over. The limit allows for a cluster-wide password change, during which some
  * peers keep using the old password for 20 s.
  */
 const REFUSED_LIMIT_MS = 25_000;
 /**
  * How long the new router keeps retrying when a peer does not respond to its test connection. The
  * limit is over a minute, because the old router takes up to a minute to disconnect from a dead
- * peer. Once disconnected, that peer no longer blocks the handover.
+ * peer. Once disconnected, that peer no longer blocks the take-over.
  */
 const SILENT_LIMIT_MS = 75_000;
 const PROBE_INTERVAL_MS = 2_000;
 /** Maximum number of the old router's peers to which the new router makes test connections. */
 const MAX_PROBED = 16;
 
-export interface RouterHandoverOptions {
+export interface RouterTakeOverOptions {
   /** Whether `--take-over` is set. */
   readonly takeOver: boolean;
   /** The running router's control socket, or null if the socket is disabled. */
@@ -62,7 +62,7 @@ const addressesOf = (given: readonly string[], localPort: number): readonly Neig
     return [{ address: formatEndpoint({ ip, port: Number(port ?? localPort) }), isDialable: true }];
   });
 
-export interface RouterHandoverDeps {
+export interface RouterTakeOverDeps {
   readonly env: Env;
   /**
    * Tests the new settings by starting a temporary router in a private network namespace. Returns
@@ -78,7 +78,7 @@ export interface RouterHandoverDeps {
   readonly probe: (address: string) => Promise<HandshakeProbeResult>;
   /**
    * If set, this process only checks that it could take over. The function is called in place of
-   * the handover, and exits the process.
+   * the take-over, and exits the process.
    */
   readonly endTrial?: (hasPassed: boolean) => never;
 }
@@ -94,14 +94,14 @@ interface Neighbour {
   readonly isDialable: boolean;
 }
 
-export class RouterHandover {
-  readonly #options: RouterHandoverOptions;
-  readonly #deps: RouterHandoverDeps;
+export class RouterTakeOver {
+  readonly #options: RouterTakeOverOptions;
+  readonly #deps: RouterTakeOverDeps;
   readonly #lock: StateLock;
   /** The API client for the running router, or null if the control socket is disabled. */
   readonly #running: RouterClient | null;
 
-  constructor(options: RouterHandoverOptions, deps: RouterHandoverDeps) {
+  constructor(options: RouterTakeOverOptions, deps: RouterTakeOverDeps) {
     const { socketPath: path } = options;
     this.#running =
       path === null ? null : new RouterClient(createHttpTransport([{ kind: 'unix', path }]));
@@ -165,7 +165,7 @@ export class RouterHandover {
     if (fault !== null) {
       throw new WeaveError(
         'trial-failed',
-        `handover aborted, and the current router keeps running: ${fault}`,
+        `take-over aborted, and the current router keeps running: ${fault}`,
       );
     }
     await this.#awaitAcceptance(running);
@@ -212,11 +212,11 @@ export class RouterHandover {
         const advice = 'to change this setting on all hosts, stop the current router first';
         throw new WeaveError(
           'trial-failed',
-          `handover aborted, and the current router keeps running: ${reason}; ${advice}`,
+          `take-over aborted, and the current router keeps running: ${reason}; ${advice}`,
         );
       }
       if (reason !== last)
-        log.warn('handover to the new router process is delayed; retrying', { reason });
+        log.warn('take-over to the new router process is delayed; retrying', { reason });
       last = reason;
     }
   }
@@ -249,7 +249,7 @@ export class RouterHandover {
 interface Blocker {
   /** The reason why the new router cannot replace the running one. */
   readonly reason: string;
-  /** How long to keep retrying before the handover is aborted. */
+  /** How long to keep retrying before the take-over is aborted. */
   readonly limitMs: number;
 }
 
@@ -262,7 +262,7 @@ interface Blocker {
 async function probeNeighbours(
   neighbours: readonly Neighbour[],
   accepted: Set<string>,
-  probe: RouterHandoverDeps['probe'],
+  probe: RouterTakeOverDeps['probe'],
 ): Promise<Blocker | null> {
   const open = neighbours.filter(({ address }) => !accepted.has(address));
   let refusal: Blocker | null = null;
@@ -294,7 +294,7 @@ async function requestHandOver(running: RouterClient, linger: boolean): Promise<
     return true;
   } catch (error) {
     if (error instanceof RouterUnreachableError && error.reason === 'refused') return false;
-    const text = `the running router refused or failed the handover: ${errorText(error)}; stop that router, then start the new one`;
+    const text = `the running router refused or failed the take-over: ${errorText(error)}; stop that router, then start the new one`;
     throw new WeaveError('hand-over-refused', text);
   }
 }

@@ -24,7 +24,7 @@ import {
   TAG_BYTES,
   writePlaintextLengthToAad,
 } from './aead.js';
-import { findNativeFunctionAddress, NativeCallBatch } from './call-list.js';
+import { findNativeFunctionAddress, NativeCallBatch } from './native-call-batch.js';
 
 const NONCE_BYTES = 32;
 /** Number of bytes reserved for one copy of the AEAD associated data. */

@@ -20,7 +20,7 @@ import {
   createAeadFactory,
   writePlaintextLengthToAad,
 } from './aead.js';
-import { findNativeFunctionAddress, NativeCallBatch } from './call-list.js';
+import { findNativeFunctionAddress, NativeCallBatch } from './native-call-batch.js';
 
 const EVP_CTRL_GCM_SET_IV_FIXED = 0x12;
 const WHOLE_IV = -1;

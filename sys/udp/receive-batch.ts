@@ -12,7 +12,7 @@ import type { SocketAddress } from '../../core/socket-address.js';
 import { Errno, errno, libc } from '../libc.js';
 import { NativeMemory, SOCKADDR_BYTES } from '../memory.js';
 import { MSG_DONTWAIT } from '../socket.js';
-import { SenderAddressCache } from './senders.js';
+import { SenderAddressCache } from './sender-address-cache.js';
 
 const HEADER_BYTES = 64;
 /** Field offsets in a slot's metadata block. */

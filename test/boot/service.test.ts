@@ -43,7 +43,7 @@ test('the router starts, reloads and stops under systemd, and the watchdog resta
     `printf 'log-level: debug\\nport: 7000\\n' >> ${CONFIG}; systemctl reload weave`,
   );
   await waitJournal(/configuration reloaded/);
-  // Changing the port requires a handover to a new router process.
+  // Changing the port requires a take-over to a new router process.
   await waitJournal(/starting a new process to apply.*port/);
   await waitFor('the new port', DEADLINE_MS, async () => {
     return (await machine.sh('ss -Htln sport = :7000')).stdout.includes(':7000');

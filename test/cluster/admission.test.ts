@@ -18,13 +18,13 @@ import {
 } from '../../kubernetes/client/second-network-annotation.js';
 import { ClusterApi } from '../../kubernetes/node/cluster-api.js';
 import { parseRolloutPod, podsPath, RolloutApi } from '../../kubernetes/node/rollout-api.js';
-import { LocalPodCache } from '../../kubernetes/second-network/node-pods.js';
-import { PodApi } from '../../kubernetes/second-network/pod-api.js';
 import {
   buildEndpointSlices,
   type ServiceEndpointSlice,
-} from '../../kubernetes/second-network/service-slices.js';
-import { EndpointSliceWriter } from '../../kubernetes/second-network/slice-writer.js';
+} from '../../kubernetes/second-network/annotated-service-cache.js';
+import { EndpointSliceWriter } from '../../kubernetes/second-network/endpoint-slice-writer.js';
+import { LocalPodCache } from '../../kubernetes/second-network/local-pod-cache.js';
+import { PodApi } from '../../kubernetes/second-network/pod-api.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { requirePrograms } from '../support/cluster/programs.js';
 import { Lab } from '../support/lab/lab.js';

@@ -12,11 +12,11 @@ import type { UnderlayPath } from '../../core/socket-address.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
-import { ReceivedDatagram } from '../../fastdp/inbound/datagram.js';
 import { openDatagram } from '../../fastdp/inbound/open.js';
-import { SegmentCoalescer } from '../../fastdp/io/offload/join-segments.js';
-import { GsoFrameSegmenter } from '../../fastdp/io/offload/split-segments.js';
-import { EndToEndKeyring } from '../../fastdp/keys/pair-keys.js';
+import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
+import { GsoFrameSegmenter } from '../../fastdp/io/offload/gso-frame-segmenter.js';
+import { SegmentCoalescer } from '../../fastdp/io/offload/segment-coalescer.js';
+import { PairKeyring } from '../../fastdp/keys/pair-keyring.js';
 import { LinkControlMessageType } from '../../fastdp/link/contact-interface.js';
 import { Link, NONCE_SEQUENCE_OFFSET } from '../../fastdp/link/link.js';
 import {
@@ -77,7 +77,7 @@ export class DataPlaneRig {
   readonly #buffer = new GuardedBuffer();
   readonly #segmenter = new GsoFrameSegmenter();
   readonly #tap = this.#createTap();
-  readonly #pairKeys: EndToEndKeyring;
+  readonly #pairKeys: PairKeyring;
   #remote: Neighbour;
   #far: Neighbour;
   #nowMs = 0;
@@ -102,7 +102,7 @@ export class DataPlaneRig {
         [FAR, [REMOTE]],
       ]),
     });
-    this.#pairKeys = new EndToEndKeyring({ localPeer: BEHIND, remotePeer: LOCAL }, ciphers);
+    this.#pairKeys = new PairKeyring({ localPeer: BEHIND, remotePeer: LOCAL }, ciphers);
     this.#remote = this.#connect(REMOTE, new GuardedPort());
     this.#far = this.#connect(FAR, new GuardedPort());
     this.#introduceWorkloads();

@@ -14,7 +14,7 @@ import { NativeMemory } from '../../sys/memory.js';
 import { PollSet } from '../../sys/poll.js';
 import { MSG_DONTWAIT } from '../../sys/socket.js';
 import { RECEIVE_SLOT_BYTES, ReceiveBatch } from '../../sys/udp/receive-batch.js';
-import { UdpSocketPair } from '../../sys/udp/udp-pair.js';
+import { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
 
 export const MAX_UDP_PAYLOAD_BYTES = 65_507;
 /** The emulated path MTU. With loopback's own MTU, frames would never be fragmented. */

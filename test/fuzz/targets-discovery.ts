@@ -2,7 +2,7 @@
 import { concatBytes } from '../../core/bytes.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { AddressRangeReclaimer } from '../../kubernetes/node/address-reclaim.js';
+import { AddressRangeReclaimer } from '../../kubernetes/node/address-range-reclaimer.js';
 import { encodeClusterRecord } from '../../kubernetes/node/cluster-record.js';
 import {
   deriveLanAnnouncementKey,

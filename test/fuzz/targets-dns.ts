@@ -12,10 +12,10 @@ import {
 } from '../../dns/encode-answer.js';
 import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
 import { DnsGossipUpdate } from '../../dns/legacy/name-channel.js';
-import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-records.js';
-import { DnsNameRegistry } from '../../dns/names.js';
+import { LocalDnsZone } from '../../dns/local-zone.js';
+import { DnsNameRegistry } from '../../dns/name-registry.js';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { isNameServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
-import { LocalDnsZone } from '../../dns/zone-answers.js';
 import { decodeRouteRecord } from '../../gateway/lan/route-record.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';

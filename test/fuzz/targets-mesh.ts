@@ -1,7 +1,7 @@
 /** Fuzzes gob decoding, control messages, handshakes and the session state machine. */
 import { ByteReader, concatBytes, encodeUtf8, fromHex } from '../../core/bytes.js';
-import type { X25519KeyPair } from '../../core/crypto/agreement-key.js';
 import { NOISE_KK_PATTERN, NOISE_XX_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
+import type { X25519KeyPair } from '../../core/crypto/x25519-key-pair.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { GobDecoder, gob, type Schema } from '../../core/gob/index.js';
 import { parseIp } from '../../core/ip.js';
@@ -13,11 +13,11 @@ import {
   type NatCandidate,
   readNatCandidates,
 } from '../../mesh/pair/candidates.js';
+import { decodeFeatures, parseFeatures } from '../../mesh/peer/features.js';
 import {
   decodePeerNameMessage,
   encodePeerNameMessage,
-} from '../../mesh/peer/duplicate-peer-name.js';
-import { decodeFeatures, parseFeatures } from '../../mesh/peer/features.js';
+} from '../../mesh/peer/peer-name-conflict-resolver.js';
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';

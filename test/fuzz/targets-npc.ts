@@ -1,6 +1,6 @@
 /** Fuzzes the parsing, compilation and rendering of Kubernetes objects, and the nflog parser. */
 import { DecodeError } from '../../core/errors.js';
-import { ClusterState } from '../../policy/compiler/cluster.js';
+import { ClusterState } from '../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../policy/compiler/compiler.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
 import { parseClusterPolicy } from '../../policy/compiler/parse-cluster-policy.js';
@@ -8,7 +8,7 @@ import { renderRuleset, renderRulesetChange } from '../../policy/compiler/render
 import { buildStartupRuleset } from '../../policy/compiler/ruleset.js';
 import { parseFlow } from '../../policy/parse-flow.js';
 import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';
-import { parseLoggedPackets } from '../../sys/netlink/packet-log.js';
+import { parseLoggedPackets } from '../../sys/netlink/nflog-reader.js';
 import type { FuzzTarget } from './target.js';
 
 const START = buildStartupRuleset({ bridge: 'weave', allowMulticast: true });

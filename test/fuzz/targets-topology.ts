@@ -2,7 +2,7 @@
 import { ByteReader } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { Dialer } from '../../mesh/peer/dial.js';
+import { Dialer } from '../../mesh/peer/dialer.js';
 import { encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
 import { PeerTable } from '../../mesh/topology/peer-table.js';
 import { computeRoutes } from '../../mesh/topology/routes.js';

@@ -84,7 +84,7 @@ e2e(
         return shares.length === 2 && shares.every(({ unreachable }) => !unreachable);
       });
       // A router that restores its ranges from disk pauses allocation for a few seconds. See
-      // ipam/may-allocate.ts.
+      // ipam/allocation-pause-tracker.ts.
       given.push(await startAllocation(host, 'late'));
       given.push(...(await allocateMany(host, 10, 2, `after-${host.label}`)));
     }

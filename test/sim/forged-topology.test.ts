@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipChannel } from '../../mesh/gossip-channel.js';
-import { NetworkMembership } from '../../mesh/members/members.js';
+import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { encodeTopology } from '../../mesh/topology/topology-codec.js';
 import { hostKeyOf, membersOf, networkPassword, removeHosts } from '../support/members.js';
 import { entry } from '../support/topology.js';

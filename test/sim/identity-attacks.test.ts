@@ -8,7 +8,7 @@ import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-mess
 import {
   encodePeerNameInUseMessage,
   encodePeerNameMessage,
-} from '../../mesh/peer/duplicate-peer-name.js';
+} from '../../mesh/peer/peer-name-conflict-resolver.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
 import { RawPeer } from './world/raw-peer.js';
 import { forSeeds } from './world/seeded-random.js';

@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { formatProblem } from '../../core/problem.js';
-import { NetworkMembership } from '../../mesh/members/members.js';
+import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { converge, isConverged, isFullMesh } from './world/expect.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';

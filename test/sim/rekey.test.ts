@@ -4,7 +4,7 @@ import { type TestContext, test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import type { OverlayConnectionParams } from '../../mesh/overlay.js';
-import { REKEY_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
+import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.js';
 import { DataPath } from './world/data-path.js';
 import {
   aead,

@@ -10,7 +10,7 @@ import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
 import { silentLogger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { RuleDiagnostics } from '../../policy/allow/rule-diagnostics.js';
 import {
   createRuleSource,

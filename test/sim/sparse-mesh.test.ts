@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
-import { HashRings, LINK_IDLE_TIMEOUT_MS } from '../../mesh/topology/chosen-links.js';
+import { HashRings, LINK_IDLE_TIMEOUT_MS } from '../../mesh/topology/link-selector.js';
 import { assertBroadcastsArriveOnce, isConverged, isFullMesh } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';

@@ -8,13 +8,13 @@ import { encodeUtf8, fromHex } from '../../core/bytes.js';
 import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../core/crypto/host-key.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../../mesh/gossip-channel.js';
-import { NetworkMembership } from '../../mesh/members/members.js';
+import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import {
   decodeTrustRecord,
   encodeTrustRecordList,
   signTrustRecord,
 } from '../../mesh/members/trust-record.js';
-import { encodePeerNameMessage } from '../../mesh/peer/duplicate-peer-name.js';
+import { encodePeerNameMessage } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import { encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';

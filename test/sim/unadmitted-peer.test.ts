@@ -23,7 +23,7 @@ import {
 import {
   encodePeerNameInUseMessage,
   encodePeerNameMessage,
-} from '../../mesh/peer/duplicate-peer-name.js';
+} from '../../mesh/peer/peer-name-conflict-resolver.js';
 import { claimCaKey, networkPassword, removeHosts } from '../support/members.js';
 import { formatTopologyView } from './world/expect.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';

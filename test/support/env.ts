@@ -1,7 +1,7 @@
 /** Builds the `Env` of a service under test. */
 import { systemClock } from '../../core/clock.js';
 import type { Env } from '../../core/env.js';
-import { HealthTracker } from '../../core/health.js';
+import { HealthTracker } from '../../core/health-tracker.js';
 import { Scheduler } from '../../core/io/scheduler.js';
 import { type Logger, silentLogger } from '../../core/log.js';
 import { systemRandom } from '../../sys/random.js';

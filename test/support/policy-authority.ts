@@ -3,7 +3,7 @@ import { encodeUtf8 } from '../../core/bytes.js';
 import { RequestError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { membersOf } from './members.js';
 
 export const POLICY_PASSWORD = encodeUtf8('the password of the policy tests');

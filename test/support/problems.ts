@@ -1,7 +1,7 @@
 /** Helpers for tests of the list of problems. */
 
 import type { RouterStatusReport } from '../../api/report.js';
-import type { HealthTracker } from '../../core/health.js';
+import type { HealthTracker } from '../../core/health-tracker.js';
 import { formatProblem, type Problem } from '../../core/problem.js';
 import { assembleProblems } from '../../health/problem-list.js';
 

@@ -25,24 +25,24 @@ import { parseEndpoint } from '../../core/ip.js';
 import { readMulticastGroup } from '../../core/multicast-group.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-records.js';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
 import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.js';
 import { deriveEpochKeys, getAeadFactory } from '../../fastdp/keys/epoch-keys.js';
-import { EndToEndKeyring } from '../../fastdp/keys/pair-keys.js';
+import { PairKeyring } from '../../fastdp/keys/pair-keyring.js';
 import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
 import { createDigestSyncRequest, respondToDigests } from '../../mesh/gossip/digests.js';
 import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import * as lan from '../../mesh/lan/lan-announcement.js';
 import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
-import { NetworkMembership } from '../../mesh/members/members.js';
-import { TrustRecordChannel } from '../../mesh/members/members-channel.js';
 import { decodeMembershipMessage, encodeMembershipMessage } from '../../mesh/members/messages.js';
+import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import * as trust from '../../mesh/members/trust-record.js';
-import { EndToEndKeyExchange } from '../../mesh/pair/pair-key-exchange.js';
-import * as claims from '../../mesh/peer/duplicate-peer-name.js';
-import { REKEY_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
+import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.js';
+import { PairKeyExchange } from '../../mesh/pair/pair-key-exchange.js';
+import * as claims from '../../mesh/peer/peer-name-conflict-resolver.js';
+import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.js';
 import { PeerStateTracker } from '../../mesh/records/peer-state.js';
 import * as records from '../../mesh/records/record.js';
 import * as changes from '../../mesh/topology/changes-codec.js';
@@ -313,7 +313,7 @@ function pair({ initiator, responder }: Input): object {
   ].map(([own, other]) => {
     const name = parsePeerName(own.name);
     const endpoint = parseEndpoint(own.address) ?? assert.fail('no address');
-    const pairing = new EndToEndKeyExchange(
+    const pairing = new PairKeyExchange(
       { name, ciphers: ['aegis-256'] },
       {
         keys: { hostKey: keyOf(own), keyOf: () => keyOf(other).publicKey },
@@ -336,9 +336,9 @@ function pair({ initiator, responder }: Input): object {
 }
 
 function sealedFrame({ cipher, epoch, pair_key, source, destination, frame }: Input): object {
-  const end = (local: string, remote: string): EndToEndKeyring => {
+  const end = (local: string, remote: string): PairKeyring => {
     const names = { localPeer: parsePeerName(local), remotePeer: parsePeerName(remote) };
-    const keys = new EndToEndKeyring(names, ciphers);
+    const keys = new PairKeyring(names, ciphers);
     keys.install({ cipher, epoch, key: fromHex(pair_key), isReady: true }, 0);
     return keys;
   };

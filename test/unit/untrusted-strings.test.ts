@@ -16,7 +16,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
 import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
 import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
-import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-records.js';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { parseWeaveCidrVariable } from '../../docker/proxy-rules.js';
 import { decodeServiceRecord } from '../../gateway/cluster-services/service-record.js';
 import { decodeRouteRecord } from '../../gateway/lan/route-record.js';
@@ -28,11 +28,11 @@ import {
 } from '../../ipam/peers/codec.js';
 import { parseNetworkAnnotation } from '../../kubernetes/second-network/parse-annotation.js';
 import { formatPolicyText } from '../../membership/member-directory.js';
+import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/features.js';
 import {
   decodePeerNameMessage,
   encodePeerNameMessage,
-} from '../../mesh/peer/duplicate-peer-name.js';
-import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/features.js';
+} from '../../mesh/peer/peer-name-conflict-resolver.js';
 import type { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import { decodeCompactTopology, encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
@@ -84,7 +84,7 @@ function peerEntry(s: Field, address = s('[fe80::1%eth0]:6783')) {
 /** The type checker requires an entry for every record type. */
 const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
   names: [
-    'dns/name-records.ts',
+    'dns/name-replicator.ts',
     (s) => {
       const entry = { ...dnsEntry(s), type: s('CNAME'), data: s('db.weave.local.') };
       return decodeDnsNameEntries(encodeDnsNameEntries([entry]), PEER);
@@ -185,7 +185,7 @@ const DECODERS: readonly Decoder[] = [
     },
   ],
   [
-    'mesh/peer/duplicate-peer-name.ts',
+    'mesh/peer/peer-name-conflict-resolver.ts',
     (s) => {
       const claim = {
         name: PEER,
@@ -258,7 +258,7 @@ const EXEMPT = {
   'channel names are only lookup keys': ['mesh/control-message.ts', 'mesh/gossip/digests.ts'],
   'the password is never printed': [
     'core/crypto/network-password.ts',
-    'mesh/members/members.ts',
+    'mesh/members/network-membership.ts',
     'membership/members-store.ts',
   ],
   'the text comes from root on this host': [

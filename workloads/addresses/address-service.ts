@@ -29,19 +29,19 @@ import type { Mesh } from '../../mesh/mesh.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
 import type { StoredIpamRangeState } from '../state.js';
-import type { ArpAddressProber } from './address-probes.js';
 import {
   findAddressesNoLongerConfigured,
   findConfiguredAddresses,
   findExistingAllocations,
   getStoredAddressOwners,
 } from './addresses-in-use.js';
+import type { ArpAddressProber } from './arp-address-prober.js';
 import type { IpamOperations } from './ipam-control.js';
 import { IpamFileStore } from './ipam-store.js';
 import type { IpamConfig } from './options.js';
-import { formatRenumberedWorkload, type WorkloadRenumberer } from './renumber.js';
 import type { IpamReportInput } from './report.js';
 import { toStoredAllocationRange } from './stored-range.js';
+import { formatRenumberedWorkload, type WorkloadRenumberer } from './workload-renumberer.js';
 
 /**
  * How often to check whether unmanaged addresses are still in use. An unmanaged address is one that

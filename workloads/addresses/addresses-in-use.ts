@@ -11,7 +11,7 @@ import {
   type ExistingAllocation,
   type IpamSnapshot,
 } from '../../ipam/interfaces.js';
-import { MAX_WORKLOAD_ADDRESSES } from '../registry/connect.js';
+import { MAX_WORKLOAD_ADDRESSES } from '../registry/workload-connector.js';
 
 export type HostAddressInspector = Pick<HostNetwork, 'bridgeState' | 'attachments'> & {
   readonly portSecurity: Pick<PortSecurity, 'addressesByPort'>;

@@ -17,7 +17,7 @@ export interface IpamReportInput {
   readonly problems: readonly Problem[];
   readonly store: IpamStoreStatus;
   readonly counters: Readonly<Record<string, number>>;
-  /** Recent renumberings in the form `NAME: OLD -> NEW`. See renumber.ts. */
+  /** Recent renumberings in the form `NAME: OLD -> NEW`. See workload-renumberer.ts. */
   readonly renumbered: readonly string[];
   /** The prefix of the workloads' IPv6 addresses, or null if IPv6 is disabled. */
   readonly ipv6Range: string | null;

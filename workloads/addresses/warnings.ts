@@ -1,6 +1,6 @@
 /** Passes the allocator's lasting problems to the health tracker, which logs them. */
 
-import type { HealthTracker } from '../../core/health.js';
+import type { HealthTracker } from '../../core/health-tracker.js';
 import { createWarning } from '../../core/problem.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { IpamReportInput } from './report.js';

@@ -17,7 +17,7 @@ import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { isHostAddressEntry } from '../../dns/host-name-guard.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
-import type { DnsNameRegistry } from '../../dns/names.js';
+import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import type { HostDnsNameEntry } from './report.js';
 

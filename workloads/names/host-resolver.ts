@@ -9,11 +9,11 @@ import { cidrContains, formatCidr, networkOf, parseCidr, parseIp } from '../../c
 import type { PeerName } from '../../core/peer-name.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDnsNameRegistrar } from './host-names.js';
+import { HostsFile } from './hosts-file.js';
 import type { NameServer, NameServerDeps } from './name-server.js';
 import type { DnsConfig } from './options.js';
 import type { HostDnsNameEntry } from './report.js';
 import { SplitDns, type SystemResolver } from './split-dns.js';
-import { HostsFile } from './write-etc-hosts.js';
 
 export interface HostResolverOptions {
   readonly config: Pick<DnsConfig, 'domain'>;

@@ -25,12 +25,12 @@ import {
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { HostNameGuard } from '../../dns/host-name-guard.js';
 import { registerDnsReplication } from '../../dns/legacy/name-channel.js';
+import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
-import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/names.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
-import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { inspectContainer } from '../registry/container-inspector.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';

@@ -1,6 +1,6 @@
 /** The interface through which the API and other features use the name service. */
 import type { DnsNameEntry } from '../../dns/name-entry.js';
-import type { DnsEntryFilter } from '../../dns/names.js';
+import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import type { DnsRecordData } from '../../dns/record-data.js';
 
 export interface AddDnsNameOptions {

@@ -2,7 +2,7 @@
 import { canonicalizeDomainName, nameSuffixOf, toDnsLabel } from '../../core/domain-name.js';
 import type { Ip } from '../../core/ip.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
-import type { DnsNameRegistry } from '../../dns/names.js';
+import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 import { chooseUniqueDnsName, isReservedForHost } from './host-names.js';

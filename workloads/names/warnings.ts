@@ -2,7 +2,7 @@
 
 import { joinLabels } from '../../api/host-labels.js';
 import { canonicalizeDomainName, isWithinDomain } from '../../core/domain-name.js';
-import type { HealthTracker } from '../../core/health.js';
+import type { HealthTracker } from '../../core/health-tracker.js';
 import { formatPeerName } from '../../core/peer-name.js';
 import { createWarning } from '../../core/problem.js';
 import { isLiveNameEntry } from '../../dns/name-entry.js';

@@ -10,7 +10,7 @@ import { errorText } from '../../core/errors.js';
 import { stripPrefixLength } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Logger } from '../../core/log.js';
-import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/names.js';
+import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 import { deriveContainerFqdn, usesQualifiedHostname } from './container-name.js';

@@ -27,7 +27,6 @@ import { hasFlapped, readCarrierChanges } from '../../host/linux/carrier-changes
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import { MULTICAST_ROUTE, type WorkloadConnector } from './connect.js';
 import {
   computeDesiredNetworkConfig,
   DEFAULT_ROUTES,
@@ -35,6 +34,7 @@ import {
   type WorkloadNetworkConfig,
 } from './desired-config.js';
 import type { WorkloadRegistryRunner } from './registry-runner.js';
+import { MULTICAST_ROUTE, type WorkloadConnector } from './workload-connector.js';
 import type { StoredWorkload } from './workload-registry.js';
 import { openTargetNetns } from './workload-target.js';
 

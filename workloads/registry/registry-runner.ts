@@ -12,13 +12,13 @@ import type { ContainerState } from '../../core/containers.js';
 import { isContainerId } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
-import type { DnsNameRegistry } from '../../dns/names.js';
+import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { IpamClient } from '../../ipam/io/client.js';
 import { listBridgePortNames } from './bridge-ports.js';
-import { ContainerEngineWatcher } from './container-watch.js';
+import { ContainerEngineWatcher } from './container-engine-watcher.js';
 import type { ContainerEvent } from './engine-api.js';
-import type { WorkloadIdentity, WorkloadInterfaceManager } from './weave-attach.js';
+import type { WorkloadIdentity, WorkloadInterfaceManager } from './workload-interface-manager.js';
 import {
   type AttachSpec,
   type GatewayRoute,

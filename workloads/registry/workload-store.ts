@@ -7,7 +7,7 @@
 import * as z from 'zod';
 import { StateFileName } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
-import { DebouncedSaver } from '../../core/io/delayed-save.js';
+import { DebouncedSaver } from '../../core/io/debounced-saver.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { createBackupHardLink } from '../../core/io/move-aside.js';
 import type { PeerName } from '../../core/peer-name.js';

@@ -8,14 +8,14 @@
 import type { ContainerEngines } from '../../core/containers.js';
 import { isResourceExhaustion, RequestError } from '../../core/errors.js';
 import { assertCanEnterNamespaces } from '../../core/io/router-requirements.js';
-import type { NetnsHandle, NetnsTool } from '../../host/linux/host-deps.js';
+import type { NetnsHandle, NetnsManager } from '../../host/linux/host-deps.js';
 
 const MAX_TARGET_LENGTH = 4096;
 /** The number of digits in the largest PID (PID_MAX_LIMIT is 2^22). */
 const MAX_PID_DIGITS = 7;
 
 export interface WorkloadTargetDeps {
-  readonly netns: NetnsTool;
+  readonly netns: NetnsManager;
   readonly engines: ContainerEngines;
 }
 
@@ -60,7 +60,7 @@ export async function identifyTargetWorkload(
  */
 function identOfNetns(
   { path, inode }: { readonly path: string; readonly inode: number },
-  netns: NetnsTool,
+  netns: NetnsManager,
 ): string | null {
   const pid = /\/(\d+)\/ns\/net$/.exec(path)?.[1];
   const container = pid === undefined ? null : netns.containerOf(Number(pid));
@@ -68,7 +68,7 @@ function identOfNetns(
 }
 
 /** Returns whether a name in /run/netns, a path or a PID refers to an existing namespace. */
-export function targetNetnsExists(target: string, netns: NetnsTool): boolean {
+export function targetNetnsExists(target: string, netns: NetnsManager): boolean {
   if (!target.startsWith('/')) {
     const isPid = /^\d+$/.test(target) && target.length <= MAX_PID_DIGITS;
     return (

@@ -4,7 +4,7 @@
  * report the port, so nftables rules in anti-spoofing-rules.ts pass the frames on through NFLOG.
  */
 import { errorText } from '../../core/errors.js';
-import { NflogReader } from '../../sys/netlink/packet-log.js';
+import { NflogReader } from '../../sys/netlink/nflog-reader.js';
 
 export interface PortFrame {
   /** The interface index of the ingress port, which may belong to any bridge on this host. */

@@ -16,7 +16,7 @@ import {
 } from '../../core/problem.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import type { ArpAddressProber } from '../addresses/address-probes.js';
+import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
 import type { DhcpService } from './dhcp-service.js';
 import type { VmService } from './vm-service.js';
 

@@ -17,7 +17,7 @@ import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
 import type { IpamClient } from '../../ipam/io/client.js';
-import type { ArpAddressProber } from '../addresses/address-probes.js';
+import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
 import type { VmDnsNameRegistrar } from '../names/vm-names.js';
 import { listBridgePortNames } from '../registry/bridge-ports.js';
 import type { WorkloadStore } from '../registry/workload-store.js';

@@ -4,7 +4,7 @@
  */
 
 import type { PeerName } from '../../../core/peer-name.js';
-import { getExtraThreadUdpPort } from '../../../core/ports.js';
+import { getLaneUdpPort } from '../../../core/ports.js';
 import type {
   ForwardingTables,
   OverlayConnectionParams,
@@ -67,7 +67,7 @@ export class LaneTransport implements OverlayTransport {
 
   prepare(peering: OverlayConnectionParams): void {
     const { connId, remotePeer: peer, remotePort, alternativeEndpoints: others = [] } = peering;
-    const port = remotePort === null ? null : getExtraThreadUdpPort(remotePort, this.#number);
+    const port = remotePort === null ? null : getLaneUdpPort(remotePort, this.#number);
     const failureReason =
       (port ?? 0) > MAX_PORT
         ? "the peer's UDP port for this data plane thread would exceed 65535"
@@ -80,7 +80,7 @@ export class LaneTransport implements OverlayTransport {
     this.#links.set(connId, { peer, isUpLocally: false, isUpRemotely: false, hasMtu: false });
     const moved = others.map(({ ip, port }) => ({
       ip,
-      port: getExtraThreadUdpPort(port, this.#number),
+      port: getLaneUdpPort(port, this.#number),
     }));
     const usable = moved.filter(({ port }) => port <= MAX_PORT);
     this.#plane.prepare({ ...peering, remotePort: port, alternativeEndpoints: usable });

@@ -5,9 +5,9 @@
  */
 import { availableParallelism } from 'node:os';
 import { errorText } from '../../../core/errors.js';
-import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../../core/limits.js';
+import { MAX_LANES } from '../../../core/limits.js';
 import type { Logger } from '../../../core/log.js';
-import { getExtraThreadUdpPort } from '../../../core/ports.js';
+import { getLaneUdpPort } from '../../../core/ports.js';
 import type { DataPlaneThreadOptions } from '../messages.js';
 import { SleeveTransport } from '../sleeve-transport.js';
 import type { TapQueueSteering } from '../steering.js';
@@ -19,7 +19,7 @@ import { LaneTransport } from './lane-transport.js';
  */
 export function getDefaultLaneCount(): number {
   const cores = availableParallelism();
-  return cores >= 16 ? MAX_EXTRA_DATA_PLANE_THREADS : cores >= 8 ? 1 : 0;
+  return cores >= 16 ? MAX_LANES : cores >= 8 ? 1 : 0;
 }
 
 export interface StartLanesDeps {
@@ -52,7 +52,7 @@ export function startLanes(
 ): Lanes {
   const planes = Array.from({ length: count }, (_, index) => {
     const lane = index + 1;
-    const port = getExtraThreadUdpPort(options.port, lane);
+    const port = getLaneUdpPort(options.port, lane);
     return new SleeveTransport({ ...options, lane, port, offloadsTested: true }, log);
   });
   primary.lanes = planes;

@@ -15,7 +15,7 @@
 import { BpfAssembler, type Register } from '../../../sys/bpf/bpf-assembler.js';
 import { Errno } from '../../../sys/libc.js';
 import { TcVerdict } from '../../../sys/netlink/traffic-control.js';
-import { MIN_TCP_SEGMENT_PAYLOAD_BYTES } from '../../outbound/segment-limit.js';
+import { MIN_TCP_SEGMENT_PAYLOAD_BYTES } from '../../outbound/gso-segment-rate-limiter.js';
 import {
   ALLOWED_SENDERS_MAP_LAYOUT,
   ANY_VNI,

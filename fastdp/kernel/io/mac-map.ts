@@ -1,7 +1,7 @@
 /** Access to the eBPF map of MAC addresses. See ../map-layout.ts for its layout. */
 import { BpfMap } from '../../../sys/bpf/bpf.js';
 import { writeU48 } from '../../packet/datagram-layout.js';
-import type { BpfMacMapOperations } from '../kernel-macs.js';
+import type { BpfMacMapOperations } from '../mac-table-mirror.js';
 import { MAC_ADDRESS_MAP_LAYOUT } from '../map-layout.js';
 
 /**

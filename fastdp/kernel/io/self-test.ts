@@ -13,9 +13,9 @@ import { RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../map-layout.js';
-import { VxlanFastPathDevice } from './kernel-device.js';
-import { FastPathMapAccessor } from './kernel-tables.js';
+import { BpfMaps } from './bpf-maps.js';
 import { BpfMacAddressMap } from './mac-map.js';
+import { VxlanDevice } from './vxlan-device.js';
 
 const LOOPBACK = parseIp('127.0.0.1');
 const PORT = 6784;
@@ -49,10 +49,10 @@ function test(): string | null {
       netlink.close();
     }
     const options = { name: VXLAN, port: PORT, tapName: TAP, mayAdopt: false };
-    const device = VxlanFastPathDevice.open(options, silentLogger);
+    const device = VxlanDevice.open(options, silentLogger);
     try {
       new BpfMacAddressMap(device.maps.addresses).setAddress(MAC, SHORT_ID);
-      return sendAround(tap, new FastPathMapAccessor(device.maps));
+      return sendAround(tap, new BpfMaps(device.maps));
     } finally {
       device.close();
     }
@@ -61,7 +61,7 @@ function test(): string | null {
   }
 }
 
-function sendAround(tap: Tap, tables: FastPathMapAccessor): string | null {
+function sendAround(tap: Tap, tables: BpfMaps): string | null {
   const vni = makeVni(SHORT_ID, SHORT_ID);
   tables.setRoute(SHORT_ID, {
     remoteIp: LOOPBACK,

@@ -17,9 +17,9 @@ import {
   setIntSocketOption,
 } from '../../../sys/socket.js';
 import { SendBatch } from '../../../sys/udp/send-batch.js';
-import { ANY_ADDRESS } from '../../../sys/udp/udp-pair.js';
+import { ANY_ADDRESS } from '../../../sys/udp/udp-socket-pair.js';
 import { encodeHeartbeat } from '../heartbeat-frame.js';
-import type { VxlanSender } from '../kernel-paths.js';
+import type { VxlanSender } from '../tunnel-manager.js';
 
 const SO_NO_CHECK = 11;
 const IPPROTO_IP = 0;

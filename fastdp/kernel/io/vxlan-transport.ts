@@ -15,16 +15,12 @@ import {
   type OverlayTransport,
   PEER_ACTIVITY_REPORT_INTERVAL_MS,
 } from '../../../mesh/overlay.js';
-import { getPathMtu } from '../../../sys/udp/udp-pair.js';
+import { getPathMtu } from '../../../sys/udp/udp-socket-pair.js';
 import type { PeerTraffic } from '../../status.js';
-import { type VxlanPeerRoute, VxlanTunnelManager } from '../kernel-paths.js';
 import { getSourcePeerIdFromVni, type KernelDropReason } from '../map-layout.js';
-import {
-  removeVxlanDevice,
-  supportsTunnelSourceAddress,
-  VxlanFastPathDevice,
-} from './kernel-device.js';
-import { FastPathMapAccessor, type KernelTrafficCounters } from './kernel-tables.js';
+import { type VxlanPeerRoute, VxlanTunnelManager } from '../tunnel-manager.js';
+import { BpfMaps, type KernelTrafficCounters } from './bpf-maps.js';
+import { removeVxlanDevice, supportsTunnelSourceAddress, VxlanDevice } from './vxlan-device.js';
 import { VxlanSocket } from './vxlan-socket.js';
 
 /** The standard Ethernet MTU, assumed if the kernel cannot report a path MTU. */
@@ -70,8 +66,8 @@ export class VxlanTransport implements OverlayTransport {
    */
   readonly inheritedShortId: number | null;
   readonly #options: VxlanTransportOptions;
-  readonly #device: VxlanFastPathDevice;
-  readonly #tables: FastPathMapAccessor;
+  readonly #device: VxlanDevice;
+  readonly #tables: BpfMaps;
   readonly #socket: VxlanSocket;
   readonly #paths: VxlanTunnelManager;
   readonly #log: Logger;
@@ -93,7 +89,7 @@ export class VxlanTransport implements OverlayTransport {
 
   private constructor(
     options: VxlanTransportOptions,
-    device: VxlanFastPathDevice,
+    device: VxlanDevice,
     socket: VxlanSocket,
     log: Logger,
   ) {
@@ -101,7 +97,7 @@ export class VxlanTransport implements OverlayTransport {
     this.#log = log;
     this.#device = device;
     this.#socket = socket;
-    this.#tables = new FastPathMapAccessor(device.maps);
+    this.#tables = new BpfMaps(device.maps);
     const choosesSource = supportsTunnelSourceAddress();
     this.#paths = new VxlanTunnelManager(options, {
       tables: this.#tables,
@@ -132,7 +128,7 @@ export class VxlanTransport implements OverlayTransport {
     const { port, deviceName: name, tapName, mayInherit: mayAdopt } = options;
     const socket = new VxlanSocket(port + 1, log);
     try {
-      const device = VxlanFastPathDevice.open({ name, port: port + 1, tapName, mayAdopt }, log);
+      const device = VxlanDevice.open({ name, port: port + 1, tapName, mayAdopt }, log);
       return new VxlanTransport(options, device, socket, log);
     } catch (error) {
       socket.close();

@@ -40,7 +40,7 @@ import {
   MAX_FEATURE_MAP_BYTES,
   parseEncryptionFlag,
 } from '../key-exchange.js';
-import { LegacyMessageCipher } from './session-crypto.js';
+import { LegacyMessageCipher } from './message-cipher.js';
 
 /**
  * Maximum size of the first encrypted message from a peer that is not authenticated yet. The limit

@@ -7,7 +7,10 @@ import { test } from 'node:test';
 import { systemClock } from '../../../core/clock.js';
 import { createHostDeps } from '../../../host/create-host-deps.js';
 import type { NftRuleObserver } from '../../../host/firewall/enforcer.js';
-import { type ManagedNftTables, NftTableManager } from '../../../host/firewall/firewall-writer.js';
+import {
+  type ManagedNftTables,
+  NftTableManager,
+} from '../../../host/firewall/nft-table-manager.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { testEnv } from '../../support/env.js';
 import { Lab } from '../../support/lab/lab.js';

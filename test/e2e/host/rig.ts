@@ -15,9 +15,9 @@ import { HostNetwork, type HostNetworkOptions } from '../../../host/host-network
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { DEFAULT_TAP_NAME } from '../../../host/linux/interface-names.js';
 import type { ExposedAddressRecord, ExposedAddressStore } from '../../../host/routes/exposures.js';
-import { WorkloadConnector } from '../../../workloads/registry/connect.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
-import { WorkloadInterfaceManager } from '../../../workloads/registry/weave-attach.js';
+import { WorkloadConnector } from '../../../workloads/registry/workload-connector.js';
+import { WorkloadInterfaceManager } from '../../../workloads/registry/workload-interface-manager.js';
 import { newHealth, testEnv } from '../../support/env.js';
 import { generousTimeoutMs } from '../../support/wait.js';
 

@@ -1,5 +1,5 @@
 /**
- * Tests the container entrypoint on a Kubernetes node: initial setup, and handover between pods.
+ * Tests the container entrypoint on a Kubernetes node: initial setup, and take-over between pods.
  *
  *   API server, [h1 node-a] 198.51.100.1 ── switch
  */
@@ -170,7 +170,7 @@ e2e(
     assert.equal(await wrong.ended, 1);
     assert.match(
       logOf(wrong),
-      /handover aborted, and the current router keeps running: cannot connect to/,
+      /take-over aborted, and the current router keeps running: cannot connect to/,
     );
     assert.equal(node.readiness('wrong'), 'the router is starting');
     assert.ok(old.running());

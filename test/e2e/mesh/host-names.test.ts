@@ -10,7 +10,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../core/containers.js';
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
-import { encodeDnsNameEntries } from '../../../dns/name-records.js';
+import { encodeDnsNameEntries } from '../../../dns/name-replicator.js';
 import { parseAddressRecord } from '../../../dns/record-data.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE, signRecord } from '../../../mesh/records/record.js';
 import { encodeTopology } from '../../../mesh/topology/topology-codec.js';

@@ -110,7 +110,7 @@ e2e(
     await h2.weaveOk(...launch, ...options(h2), '--password=', '--min-protocol-version=3');
     await waitConnections(h2, 1);
     await h2.weaveOk(...launch, ...withPasswordFile(h2), '--take-over');
-    await waitFor('a reply after the handover', DEADLINE_MS, () => w2.reaches(w1.address));
+    await waitFor('a reply after the take-over', DEADLINE_MS, () => w2.reaches(w1.address));
     assert.equal(passwordOf(h2), '');
 
     const key = hostKeyOf(h2);

@@ -16,7 +16,7 @@ import {
   parseNetworkPassword,
 } from '../../../core/crypto/network-password.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer-name.js';
-import { encodeDnsNameEntries } from '../../../dns/name-records.js';
+import { encodeDnsNameEntries } from '../../../dns/name-replicator.js';
 import {
   computeHostKeyId,
   type KeyRevocation,

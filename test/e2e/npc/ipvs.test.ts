@@ -9,7 +9,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterState } from '../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { parsePod, parsePolicy } from '../../../policy/compiler/parse.js';
 import {

@@ -13,8 +13,8 @@ import {
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
 } from '../../../host/firewall/anti-spoofing-rules.js';
-import type { BridgePortRateLimits } from '../../../host/firewall/traffic-limit.js';
-import { ClusterState } from '../../../policy/compiler/cluster.js';
+import type { BridgePortRateLimits } from '../../../host/firewall/traffic-limit-monitor.js';
+import { ClusterState } from '../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { parsePod, parsePolicy } from '../../../policy/compiler/parse.js';
 import { renderRuleset } from '../../../policy/compiler/render.js';

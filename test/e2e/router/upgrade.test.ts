@@ -114,13 +114,13 @@ e2e(
     stalled.kill('SIGKILL');
     h1.router = old;
     await waitFor('the old router to be ready again', RESUME_LIMIT_MS, () =>
-      /died during the handover.*\bready\b/s.test(readFileSync(old.logPath, 'utf8')),
+      /died during the take-over.*\bready\b/s.test(readFileSync(old.logPath, 'utf8')),
     );
     await waitFor('a reply after the restart', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
 
     h1.spawnRouter(options);
-    assert.equal(await old.ended, 4, 'a later handover succeeds');
-    await waitFor('a reply after the handover', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
+    assert.equal(await old.ended, 4, 'a later take-over succeeds');
+    await waitFor('a reply after the take-over', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
   },
 );
 
@@ -154,7 +154,7 @@ e2e('--take-over is aborted if the new router has the wrong password or port', [
     const log = readFileSync(wrong.logPath, 'utf8');
     assert.match(
       log,
-      /code=trial-failed error="handover aborted, and the current router keeps running: /,
+      /code=trial-failed error="take-over aborted, and the current router keeps running: /,
     );
     assert.match(log, reason);
     assert.ok(right?.running());

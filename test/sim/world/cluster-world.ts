@@ -10,7 +10,7 @@ import {
   AddressRangeReclaimer,
   type AddressReclaimAction,
   type StoredClusterRecord,
-} from '../../../kubernetes/node/address-reclaim.js';
+} from '../../../kubernetes/node/address-range-reclaimer.js';
 import { decodeClusterRecord } from '../../../kubernetes/node/cluster-record.js';
 import type { IpamHost } from './ipam-host.js';
 import type { IpamWorld } from './ipam-world.js';

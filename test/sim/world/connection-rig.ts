@@ -9,7 +9,7 @@ import {
   type LocalIdentity,
   type PeerHandshakeInfo,
 } from '../../../mesh/peer/connection.js';
-import type { RekeyAction } from '../../../mesh/peer/rekeying.js';
+import type { RekeyAction } from '../../../mesh/peer/session-rekeyer.js';
 import { ScriptedRandom } from '../../support/fakes/scripted-random.js';
 import { membersOf } from '../../support/members.js';
 

@@ -6,11 +6,11 @@
 import type { PeerName } from '../../../core/peer-name.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
 import type {
-  EndToEndKey,
   ForwardingTables,
   OverlayConnectionParams,
   OverlayEvent,
   OverlayTransport,
+  PairKey,
 } from '../../../mesh/overlay.js';
 import { aead, FakeDatagrams, plainSecretbox } from './data-planes.js';
 import { Driver } from './driver.js';
@@ -93,7 +93,7 @@ export class DataPath implements OverlayTransport {
     this.#driver.input(() => this.plane.setForwarding(tables));
   }
 
-  setPairKey(peer: PeerName, key: EndToEndKey): void {
+  setPairKey(peer: PeerName, key: PairKey): void {
     this.#driver.input((nowMs) => this.plane.setPairKey(peer, key, nowMs));
   }
 

@@ -75,7 +75,7 @@ export class IpamHost {
   onDrained: () => void = () => {};
   /**
    * Called after joining a network, with the local addresses that other hosts own. See
-   * arrival-gate.ts.
+   * address-conflict-check.ts.
    */
   onArrived: (strays: readonly AddressInPeerRangeStatus[]) => void = () => {};
   readonly #options: IpamHostOptions;

@@ -13,7 +13,7 @@ import {
   type VxlanPeerRoute,
   type VxlanSender,
   VxlanTunnelManager,
-} from '../../../fastdp/kernel/kernel-paths.js';
+} from '../../../fastdp/kernel/tunnel-manager.js';
 import type {
   ForwardingTables,
   OverlayConnectionParams,

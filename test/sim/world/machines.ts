@@ -5,7 +5,7 @@
 import type { Ipv4, NumericIpv4Cidr } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { registerDnsReplication } from '../../../dns/legacy/name-channel.js';
-import { DnsNameRegistry } from '../../../dns/names.js';
+import { DnsNameRegistry } from '../../../dns/name-registry.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type { IpamMeshView } from '../../../ipam/interfaces.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';

@@ -1,8 +1,8 @@
 /** Loads the membership code for the checker, either unchanged or with a planted bug. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { NetworkMembership } from '../../../mesh/members/members.js';
-import { MembershipExchange } from '../../../mesh/members/members-exchange.js';
+import { MembershipExchange } from '../../../mesh/members/membership-exchange.js';
+import { NetworkMembership } from '../../../mesh/members/network-membership.js';
 
 export interface MembershipCode {
   readonly NetworkMembership: typeof NetworkMembership;

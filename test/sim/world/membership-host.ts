@@ -6,13 +6,13 @@ import { encodeUtf8 } from '../../../core/bytes.js';
 import type { HostKey } from '../../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../../core/crypto/network-password.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import type { NetworkMembership } from '../../../mesh/members/members.js';
-import type { MembershipExchange } from '../../../mesh/members/members-exchange.js';
+import type { MembershipExchange } from '../../../mesh/members/membership-exchange.js';
 import type {
   AuthenticatedHost,
   MembershipDeps,
   MembershipOptions,
 } from '../../../mesh/members/membership-types.js';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { computeHostKeyId } from '../../../mesh/members/trust-record.js';
 import type { MembershipCode } from './membership-code.js';
 

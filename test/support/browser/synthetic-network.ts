@@ -9,7 +9,7 @@ import {
 import type { RouterStatusReport } from '../../../api/report.js';
 import { ByteWriter } from '../../../core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
-import type { DashboardHistorySource } from '../../../dashboard/routes.js';
+import type { DashboardHistorySource } from '../../../dashboard/http-routes.js';
 import { emptyReport } from '../fakes/reporter.js';
 import { withProblems } from '../problems.js';
 

@@ -15,7 +15,7 @@ const LIMIT_MS = 180_000;
 const HOLD_MS = 45_000;
 /** Log polling interval. Each poll costs about 0.5 s of CPU time. */
 const POLL_MS = 2_000;
-const FAULT = /^ERRO|waiting until=|handover to the new router process is delayed/;
+const FAULT = /^ERRO|waiting until=|take-over to the new router process is delayed/;
 /** Maximum traffic interruption while a node's router is being replaced. */
 const PAUSE_MS = 3_000;
 /** Maximum traffic interruption between two nodes that the rollout has not reached. */

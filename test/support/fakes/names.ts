@@ -4,7 +4,7 @@
 
 import type { DnsStatusReport } from '../../../api/report.js';
 import { parsePeerName } from '../../../core/peer-name.js';
-import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/names.js';
+import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/name-registry.js';
 import type { DnsRecordData } from '../../../dns/record-data.js';
 import type {
   AddDnsNameOptions,

@@ -8,7 +8,7 @@ import { errorText } from '../../../core/errors.js';
 import { parseTargetAddress } from '../../../core/target-address.js';
 import type { PeerRemovalOptions } from '../../../ipam/interfaces.js';
 import type { PeerRemovalResult } from '../../../membership/remove-peer.js';
-import type { PeerCommandHandlers } from '../../../router/peers/routes.js';
+import type { PeerCommandHandlers } from '../../../router/peers/http-routes.js';
 import type { FakeIpam } from './ipam.js';
 
 /** Returns the error message for an invalid target, or null if it is valid. */

@@ -1,7 +1,7 @@
 /** Fake reporter that serves a fixed report to the real status routes. */
 import type { RouterStatusReport } from '../../../api/report.js';
+import type { ReportProvider } from '../../../router/report/http-routes.js';
 import type { HealthProbeResult } from '../../../router/report/readiness.js';
-import type { ReportProvider } from '../../../router/report/routes.js';
 
 export function emptyReport(): RouterStatusReport {
   return {

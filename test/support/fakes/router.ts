@@ -1,28 +1,31 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
 import { EXIT_ROUTE } from '../../../api/rules.js';
-import { createCniApiRoutes } from '../../../cni/routes.js';
+import { createCniApiRoutes } from '../../../cni/http-routes.js';
 import type { Route } from '../../../core/http/io/route-helpers.js';
-import { createDashboardRoutes, type DashboardHistorySource } from '../../../dashboard/routes.js';
+import {
+  createDashboardRoutes,
+  type DashboardHistorySource,
+} from '../../../dashboard/http-routes.js';
+import { createLanGatewayApiRoutes } from '../../../gateway/lan/http-routes.js';
 import { parseRoutedNetwork } from '../../../gateway/lan/parse-network.js';
-import { createLanGatewayApiRoutes } from '../../../gateway/lan/routes.js';
 import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
-import { createAllowRuleRoutes } from '../../../policy/allow/routes.js';
+import { createAllowRuleRoutes } from '../../../policy/allow/http-routes.js';
 import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
 import { formatRuleFileLine, parseRuleFile } from '../../../policy/allow/rule-file.js';
 import {
   createPolicyRoutes,
   type NetworkPolicyOperations,
-} from '../../../policy/network-policy/routes.js';
-import { createMemberApiRoutes, createPeerApiRoutes } from '../../../router/peers/routes.js';
-import { createLifecycleRoutes } from '../../../router/process/routes.js';
+} from '../../../policy/network-policy/http-routes.js';
+import { createMemberApiRoutes, createPeerApiRoutes } from '../../../router/peers/http-routes.js';
+import { createLifecycleRoutes } from '../../../router/process/http-routes.js';
 import {
   createEndpointLookupRoute,
   createEndpointResolver,
   createReportRoutes,
   type EndpointLookupSources,
-} from '../../../router/report/routes.js';
+} from '../../../router/report/http-routes.js';
+import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
 import type { DnsNameOperations } from '../../../workloads/names/names-control.js';
-import { createWorkloadApiRoutes } from '../../../workloads/routes.js';
 import { FakeAttachments } from './attachments.js';
 import type { FakeIpam } from './ipam.js';
 import { FakeMembers, FakePeers } from './peers.js';

@@ -10,7 +10,7 @@ import { fileURLToPath } from 'node:url';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../../api/report.js';
 import { listCandidateApiAddresses } from '../../../api/router-address.js';
-import { createHostActions } from '../../../cli/io/host.js';
+import { createHostActions } from '../../../cli/io/create-host-actions.js';
 import { runCli } from '../../../cli/run.js';
 import { formatEndpoint, parseIp } from '../../../core/ip.js';
 import type { RunResult } from '../shell.js';

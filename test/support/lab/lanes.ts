@@ -4,15 +4,15 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { DEFAULT_MTU, MAX_EXTRA_DATA_PLANE_THREADS } from '../../../core/limits.js';
-import { DEFAULT_MESH_PORT, getExtraThreadUdpPort } from '../../../core/ports.js';
+import { DEFAULT_MTU, MAX_LANES } from '../../../core/limits.js';
+import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../../core/ports.js';
 import { runSync } from '../shell.js';
 import { waitFor } from '../wait.js';
 import { ESTABLISH_DEADLINE_MS, type Host } from './host.js';
 import { Workload } from './workload.js';
 
-const PORTS = Array.from({ length: MAX_EXTRA_DATA_PLANE_THREADS + 1 }, (_, lane) =>
-  lane === 0 ? DEFAULT_MESH_PORT : getExtraThreadUdpPort(DEFAULT_MESH_PORT, lane),
+const PORTS = Array.from({ length: MAX_LANES + 1 }, (_, lane) =>
+  lane === 0 ? DEFAULT_MESH_PORT : getLaneUdpPort(DEFAULT_MESH_PORT, lane),
 );
 
 /** Waits until both hosts report `count` lanes to each other. */

@@ -1,7 +1,7 @@
 /**
  * Helpers for testing TCP transfers over the overlay with each cipher and offload configuration.
  */
-import { OFFLOAD_NAMES } from '../../../fastdp/io/offloads.js';
+import { OFFLOAD_NAMES } from '../../../fastdp/io/offload-state-tracker.js';
 import type { Host } from '../lab/host.js';
 import type { Workload } from '../lab/workload.js';
 

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../api/report.js';
 import { runDoctorChecks } from '../../../cli/doctor/checks.js';
-import type { DoctorDataSources } from '../../../cli/doctor/sources.js';
+import type { DoctorDataSources } from '../../../cli/doctor/data-sources.js';
 import { CliCommandError } from '../../../cli/exit.js';
 import { createFault, identifyProblem, type Problem } from '../../../core/problem.js';
 import { CONNECTION_ERRORS, type ConnectionError } from '../../../health/connection-problems.js';

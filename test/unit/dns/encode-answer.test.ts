@@ -7,8 +7,8 @@ import {
   encodeDnsResponse,
   getMaxDnsResponseBytes,
 } from '../../../dns/encode-answer.js';
+import { LocalDnsZone } from '../../../dns/local-zone.js';
 import { DnsNameTable } from '../../../dns/name-table.js';
-import { LocalDnsZone } from '../../../dns/zone-answers.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { entry } from './entries.js';
 

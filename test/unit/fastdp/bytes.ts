@@ -1,7 +1,7 @@
 /** Types and decoding helpers for the sleeve test vectors in test/vectors/sleeve.json. */
 import { fromHex } from '../../../core/bytes.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { ReceivedDatagram } from '../../../fastdp/inbound/datagram.js';
+import { ReceivedDatagram } from '../../../fastdp/inbound/received-datagram.js';
 import { loadVectors } from '../../support/vectors.js';
 
 export interface VectorFrame {

@@ -6,10 +6,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toHex } from '../../../core/bytes.js';
 import type { AeadFactory } from '../../../core/crypto/datagram-ciphers.js';
-import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../../core/limits.js';
+import { MAX_LANES } from '../../../core/limits.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { type ObservedMac, SharedMacTableReader } from '../../../fastdp/lane-macs.js';
 import { MacTable } from '../../../fastdp/mac-table.js';
+import { type ObservedMac, SharedMacTableReader } from '../../../fastdp/shared-mac-table-reader.js';
 import { aead, DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
 import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.js';
 import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
@@ -26,7 +26,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
         return aead.makeSealer(key, salt, context);
       },
     };
-    for (let lane = 0; lane <= MAX_EXTRA_DATA_PLANE_THREADS; lane++) {
+    for (let lane = 0; lane <= MAX_LANES; lane++) {
       // Only the lane number varies. Peer names, connection UID and session keys are identical.
       const network = new DataPlaneNetwork();
       const a = network.addNode(A, { lane }, { aead: watched, aegis: watched });
@@ -48,7 +48,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
     }
     // Each lane has keys for three epochs in two directions. Lane 0 also has a pair key for the
     // relayed peer.
-    assert.equal(keys.length, (MAX_EXTRA_DATA_PLANE_THREADS + 1) * 3 * 2 + 1);
+    assert.equal(keys.length, (MAX_LANES + 1) * 3 * 2 + 1);
     assert.equal(new Set(keys).size, keys.length);
   });
 }

@@ -10,9 +10,9 @@ import {
   type Problem,
 } from '../../../core/problem.js';
 import { buildDashboardOverview } from '../../../health/build-overview.js';
-import { summarizeHealth } from '../../../health/headline.js';
 import type { HostHealth } from '../../../health/host-health.js';
 import { explainNotReady } from '../../../health/problem-list.js';
+import { summarizeHealth } from '../../../health/summarize-health.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { withProblems } from '../../support/problems.js';
 

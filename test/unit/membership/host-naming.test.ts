@@ -4,7 +4,7 @@ import { type TestContext, test } from 'node:test';
 import { encodeUtf8 } from '../../../core/bytes.js';
 import { HostNaming } from '../../../membership/host-naming.js';
 import { type PeerManagementFeature, startMembership } from '../../../router/peers/index.js';
-import type { PeerManagementContext } from '../../../router/peers/peering.js';
+import type { PeerManagementContext } from '../../../router/peers/peer-connection-service.js';
 import { networkPassword } from '../../support/members.js';
 import { MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
 
@@ -39,7 +39,9 @@ test('a renamed host that missed a rotation keeps its name when it starts alone'
   other.rename(nameOf(1), 'db');
   other.prepareRotation().apply();
   rig.online.delete(nameOf(2));
-  Object.assign(rig.deps.store.state, { neighbours: [{ name: peerOf(2), address: '192.0.2.2:6783' }] });
+  Object.assign(rig.deps.store.state, {
+    neighbours: [{ name: peerOf(2), address: '192.0.2.2:6783' }],
+  });
   rig.wallMs += 1_000;
   rig.members.setPassword(networkPassword(encodeUtf8(other.password() ?? '')));
   await start(t, rig).poll();

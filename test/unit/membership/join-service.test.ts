@@ -20,9 +20,12 @@ import {
 import { silentLogger } from '../../../core/log.js';
 import { type PeerName, peerNameFromNumber } from '../../../core/peer-name.js';
 import { JoinService } from '../../../membership/join-service.js';
-import type { JoinTokenLimits } from '../../../membership/join-tokens.js';
-import { NetworkMembership } from '../../../mesh/members/members.js';
-import { ACCEPT_INTERVAL_MS, ACCEPT_RATE_LIMIT_BURST } from '../../../mesh/peer/accept-gate.js';
+import type { JoinTokenLimits } from '../../../membership/join-token-registry.js';
+import { NetworkMembership } from '../../../mesh/members/network-membership.js';
+import {
+  ACCEPT_INTERVAL_MS,
+  ACCEPT_RATE_LIMIT_BURST,
+} from '../../../mesh/peer/accept-rate-limiter.js';
 import { systemRandom } from '../../../sys/random.js';
 import { testEnv } from '../../support/env.js';
 

@@ -7,14 +7,14 @@ import { encodeUtf8 } from '../../../core/bytes.js';
 import { formatNetworkPassword } from '../../../core/crypto/network-password.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { IpamStatus } from '../../../ipam/interfaces.js';
-import { MembershipMonitor } from '../../../membership/member-monitor.js';
 import { MemberService, type MemberServiceDeps } from '../../../membership/member-service.js';
+import { MembershipMonitor } from '../../../membership/membership-monitor.js';
 import { buildMembersReport } from '../../../membership/report-members.js';
-import { NetworkMembership } from '../../../mesh/members/members.js';
 import type {
   MembershipOptions,
   StoredMembershipState,
 } from '../../../mesh/members/membership-types.js';
+import { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { peersStateSchema } from '../../../router/peers/state.js';
 import { buildReport } from '../../../router/report/report.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';

@@ -24,7 +24,7 @@ import { HostKey } from '../../../core/crypto/host-key.js';
 import { generateNetworkPassword } from '../../../core/crypto/network-password.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import { MembersStore } from '../../../membership/members-store.js';
-import type { NetworkMembership } from '../../../mesh/members/members.js';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { discardHostKey } from '../../../router/peers/change-identity.js';
 import { systemRandom } from '../../../sys/random.js';
 import { newHealth, testEnv } from '../../support/env.js';

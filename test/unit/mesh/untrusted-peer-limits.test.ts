@@ -16,12 +16,12 @@ import {
   AcceptRateLimiter,
   MAX_QUEUED_CONNECTION_BUFFER_BYTES,
   MAX_QUEUED_CONNECTIONS,
-} from '../../../mesh/peer/accept-gate.js';
+} from '../../../mesh/peer/accept-rate-limiter.js';
 import {
   MAX_REMEMBERED_REFUSALS,
   REFUSAL_RETENTION_MS,
   RefusedConnectionLog,
-} from '../../../mesh/peer/recent-refusals.js';
+} from '../../../mesh/peer/refused-connection-log.js';
 import { MAX_INBOUND_HANDSHAKES } from '../../../mesh/peer/session-table.js';
 import { newMesh } from '../../sim/world/new-mesh.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';

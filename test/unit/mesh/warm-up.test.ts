@@ -1,4 +1,4 @@
-/** Tests that the warm-up before a handover exercises a complete connection. */
+/** Tests that the warm-up before a take-over exercises a complete connection. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../core/clock.js';

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../core/log.js';
-import { SystemdNotifier } from '../../../router/process/service-manager.js';
+import { SystemdNotifier } from '../../../router/process/systemd-notifier.js';
 import { libc } from '../../../sys/libc.js';
 import { NativeMemory } from '../../../sys/memory.js';
 import { sdNotify } from '../../../sys/sd-notify.js';
@@ -32,7 +32,7 @@ test('sdNotify sends to an abstract socket and fails if nothing is listening', (
   assert.throws(() => sdNotify(`/${'x'.repeat(200)}`, 'READY=1'), RangeError);
 });
 
-test('the router pings the systemd watchdog on handover, on restart and when it becomes ready', (t) => {
+test('the router pings the systemd watchdog on take-over, on restart and when it becomes ready', (t) => {
   const options = { socketPath: `@weave-watchdog-${process.pid}`, watchdogMicros: '30000000' };
   const next = listen(t, options.socketPath);
   const steps: ((manager: SystemdNotifier) => void)[] = [

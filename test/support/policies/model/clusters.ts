@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import fc from 'fast-check';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
-import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import type { Pod, Protocol } from '../../../../policy/compiler/objects.js';
 import {
   parseNamespace,

@@ -14,7 +14,6 @@ import {
 } from '../../../../api/join/exchange.js';
 import { formatJoinToken, type JoinToken, parseJoinToken } from '../../../../api/join/token.js';
 import { concatBytes, encodeUtf8 } from '../../../../core/bytes.js';
-import type { X25519KeyPair } from '../../../../core/crypto/agreement-key.js';
 import { deriveKey } from '../../../../core/crypto/cpace.js';
 import { computeHostId, HostKey } from '../../../../core/crypto/host-key.js';
 import { KEM_PUBLIC_KEY_BYTES } from '../../../../core/crypto/ml-kem.js';
@@ -23,6 +22,7 @@ import {
   NOISE_XX_PATTERN,
   NoiseHandshake,
 } from '../../../../core/crypto/noise.js';
+import type { X25519KeyPair } from '../../../../core/crypto/x25519-key-pair.js';
 import { ProtocolError } from '../../../../core/errors.js';
 import { peerNameFromNumber } from '../../../../core/peer-name.js';
 import { systemRandom } from '../../../../sys/random.js';

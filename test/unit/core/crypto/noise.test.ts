@@ -6,7 +6,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
-import { X25519KeyPair } from '../../../../core/crypto/agreement-key.js';
 import {
   KeyDerivationLabel,
   type MessageCipher,
@@ -16,6 +15,7 @@ import {
   type NoiseOptions,
   type NoisePattern,
 } from '../../../../core/crypto/noise.js';
+import { X25519KeyPair } from '../../../../core/crypto/x25519-key-pair.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { loadVectors } from '../../../support/vectors.js';

@@ -7,7 +7,7 @@ import fc from 'fast-check';
 import { ByteWriter, concatBytes, fromHex } from '../../../../core/bytes.js';
 import { GobMessageDecoder } from '../../../../core/gob/decoder.js';
 import { GobDecoder, GobEncoder, gob, type ValueOf } from '../../../../core/gob/index.js';
-import { FIRST_USER_TYPE_ID, writeSmallInt, writeUint } from '../../../../core/gob/primitives.js';
+import { FIRST_USER_TYPE_ID, writeSmallInt, writeUint } from '../../../../core/gob/reader.js';
 
 const point = gob.struct('Point', { X: gob.int64, Y: gob.int32 });
 const everything = gob.struct('Everything', {

@@ -14,7 +14,7 @@ import {
   DnsServer,
   type DnsServerOptions,
 } from '../../../../dns/io/dns-server.js';
-import { DnsNameRegistry } from '../../../../dns/names.js';
+import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { LOCAL_PEER } from '../entries.js';
 

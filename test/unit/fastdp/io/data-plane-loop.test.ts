@@ -11,7 +11,7 @@ import type {
   DataPlaneThreadMessage,
   SleeveStatus,
 } from '../../../../fastdp/io/messages.js';
-import { OffloadStateTracker } from '../../../../fastdp/io/offloads.js';
+import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
 import { MAC_ADDRESS_MAP_SPEC } from '../../../../fastdp/kernel/io/mac-map.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfMap } from '../../../../sys/bpf/bpf.js';
@@ -20,7 +20,7 @@ import { loadSecretbox } from '../../../../sys/crypto/secretbox.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { EventFd } from '../../../../sys/eventfd.js';
 import { withNetns } from '../../../../sys/netns.js';
-import { UdpSocketPair } from '../../../../sys/udp/udp-pair.js';
+import { UdpSocketPair } from '../../../../sys/udp/udp-socket-pair.js';
 import { ethernet } from '../../../sim/world/frames.js';
 import { AGENT } from '../../../support/lab/workload.js';
 import { requireBpf, requireNetns, requireTun } from '../../../support/requirements.js';

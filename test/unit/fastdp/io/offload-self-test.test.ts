@@ -8,6 +8,11 @@ import { readdirSync, readlinkSync } from 'node:fs';
 import { test } from 'node:test';
 import { runOffloadSelfTest } from '../../../../fastdp/io/offload-self-test.js';
 import {
+  OFFLOAD_NAMES,
+  type OffloadName,
+  OffloadStateTracker,
+} from '../../../../fastdp/io/offload-state-tracker.js';
+import {
   findPacketMismatch,
   makeTestFrame,
   makeTestSegments,
@@ -15,11 +20,6 @@ import {
   verifyTapOffloads,
   verifyUdpOffloads,
 } from '../../../../fastdp/io/offload-test-data.js';
-import {
-  OFFLOAD_NAMES,
-  type OffloadName,
-  OffloadStateTracker,
-} from '../../../../fastdp/io/offloads.js';
 import { PartialChecksum } from '../../../../fastdp/packet/partial-checksum.js';
 import { TCP, UDP } from '../../../../fastdp/packet/transport.js';
 import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.js';
@@ -156,7 +156,7 @@ test('the offload self-test passes on the running kernel and leaks no file descr
 
 /** A script that prints the status of each offload on the kernel that runs it. */
 const PROGRAM = `
-import { OffloadStateTracker } from '${new URL('../../../../fastdp/io/offloads.js', import.meta.url)}';
+import { OffloadStateTracker } from '${new URL('../../../../fastdp/io/offload-state-tracker.js', import.meta.url)}';
 import { runOffloadSelfTest } from '${new URL('../../../../fastdp/io/offload-self-test.js', import.meta.url)}';
 import { TapDevice } from '${new URL('../../../../fastdp/io/tap-device.js', import.meta.url)}';
 const offloads = new OffloadStateTracker();

@@ -10,7 +10,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import type { Family } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { DataPathFeature } from '../../../../fastdp/io/offloads.js';
+import type { DataPathFeature } from '../../../../fastdp/io/offload-state-tracker.js';
 import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
 import type { DataCipher, OverlayEvent } from '../../../../mesh/overlay.js';
 import { generousTimeoutMs } from '../../../support/wait.js';

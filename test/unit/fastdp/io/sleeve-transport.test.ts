@@ -13,11 +13,11 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { DataPlaneDeviceEvent } from '../../../../fastdp/io/messages.js';
-import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offloads.js';
+import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offload-state-tracker.js';
 import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { withNetns } from '../../../../sys/netns.js';
-import { UdpSocketPair } from '../../../../sys/udp/udp-pair.js';
+import { UdpSocketPair } from '../../../../sys/udp/udp-socket-pair.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
 import { AGENT } from '../../../support/lab/workload.js';
 import {

@@ -9,7 +9,7 @@ import { Errno } from '../../../../sys/libc.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
 import { ReceiveBatch } from '../../../../sys/udp/receive-batch.js';
-import { ANY_ADDRESS, UdpSocketPair } from '../../../../sys/udp/udp-pair.js';
+import { ANY_ADDRESS, UdpSocketPair } from '../../../../sys/udp/udp-socket-pair.js';
 import { requireIpv6, requireNetns } from '../../../support/requirements.js';
 import { addNetns, addVethPair } from '../../sys/netns-lab.js';
 

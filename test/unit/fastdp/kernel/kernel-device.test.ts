@@ -20,15 +20,12 @@ import {
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
 } from '../../../../fastdp/io/offload/vnet-header.js';
-import {
-  removeVxlanDevice,
-  VxlanFastPathDevice,
-} from '../../../../fastdp/kernel/io/kernel-device.js';
-import { FastPathMapAccessor } from '../../../../fastdp/kernel/io/kernel-tables.js';
+import { BpfMaps } from '../../../../fastdp/kernel/io/bpf-maps.js';
 import { BpfMacAddressMap } from '../../../../fastdp/kernel/io/mac-map.js';
 import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
-import type { VxlanPeerRoute } from '../../../../fastdp/kernel/kernel-paths.js';
+import { removeVxlanDevice, VxlanDevice } from '../../../../fastdp/kernel/io/vxlan-device.js';
 import { ANY_VNI, makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
+import type { VxlanPeerRoute } from '../../../../fastdp/kernel/tunnel-manager.js';
 import { hasTxChecksumOffload } from '../../../../sys/ethernet/ethtool.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { Tap } from '../../../../sys/ethernet/tap.js';
@@ -61,8 +58,8 @@ interface Side {
   readonly host: TestNetns;
   readonly pod: TestNetns;
   readonly tap: Tap;
-  readonly device: VxlanFastPathDevice;
-  readonly tables: FastPathMapAccessor;
+  readonly device: VxlanDevice;
+  readonly tables: BpfMaps;
   readonly addresses: BpfMacAddressMap;
   readonly mac: number;
   readonly ip: Ip;
@@ -82,7 +79,7 @@ function addSide(t: TestContext, role: string, number: number, family: Family = 
     const made = Tap.open({ name: 'vethwe-tap' });
     host.ip('link', 'set', 'vethwe-tap', 'mtu', '65521', 'up');
     const options = { name: 'vethwe-vxlan', port: PORT, tapName: 'vethwe-tap', mayAdopt: true };
-    return { tap: made, device: VxlanFastPathDevice.open(options, silentLogger) };
+    return { tap: made, device: VxlanDevice.open(options, silentLogger) };
   });
   for (const port of ['pod', 'vethwe-vxlan']) host.ip('link', 'set', port, 'master', 'weave');
   host.ip('link', 'set', 'weave', 'up');
@@ -90,7 +87,7 @@ function addSide(t: TestContext, role: string, number: number, family: Family = 
     tap.close();
     device.close();
   });
-  const tables = new FastPathMapAccessor(device.maps);
+  const tables = new BpfMaps(device.maps);
   const addresses = BpfMacAddressMap.fromFd(device.maps.addresses.fd);
   const macNumber = Number.parseInt(mac.replaceAll(':', ''), 16);
   const ip = parseIp(`${UNDERLAYS[family]}${number}`);
@@ -440,13 +437,13 @@ test('the VXLAN device, eBPF programs and eBPF maps stay in the kernel across a 
   withNetns(a.host.path, () => {
     const tap = Tap.open({ name: 'vethwe-tap' });
     t.after(() => tap.close());
-    const next = VxlanFastPathDevice.open(options, silentLogger);
+    const next = VxlanDevice.open(options, silentLogger);
     t.after(() => next.close());
     assert.ok(next.adopted);
     assert.equal(next.index, a.device.index);
-    assert.equal(new FastPathMapAccessor(next.maps).route(SHORT_B)?.remoteIp, b.ip);
+    assert.equal(new BpfMaps(next.maps).route(SHORT_B)?.remoteIp, b.ip);
     assert.equal(pings(a, 2), 3);
-    const fresh = VxlanFastPathDevice.open({ ...options, mayAdopt: false }, silentLogger);
+    const fresh = VxlanDevice.open({ ...options, mayAdopt: false }, silentLogger);
     t.after(() => fresh.close());
     assert.ok(!fresh.adopted);
     assert.equal(pings(a, 2), 0);
@@ -511,10 +508,10 @@ test('an existing VXLAN device on the same UDP port is replaced only if Weave Ne
     host.ip('link', 'add', name, ...type);
     host.ip('link', 'set', name, 'up');
   };
-  const open = (): VxlanFastPathDevice =>
+  const open = (): VxlanDevice =>
     withNetns(host.path, () => {
       const options = { name: 'vethwe-vxlan', port: PORT, tapName: 'vethwe-tap', mayAdopt: true };
-      return VxlanFastPathDevice.open(options, silentLogger);
+      return VxlanDevice.open(options, silentLogger);
     });
   const tap = withNetns(host.path, () => Tap.open({ name: 'vethwe-tap' }));
   t.after(() => tap.close());

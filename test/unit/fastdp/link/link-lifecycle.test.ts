@@ -8,7 +8,7 @@ import { parseIp } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
 import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
 import { ReachabilityFrame } from '../../../../fastdp/link/contact-interface.js';
-import { SLOW_HEARTBEAT_INTERVAL_MS } from '../../../../fastdp/link/legacy/heartbeats.js';
+import { SLOW_HEARTBEAT_INTERVAL_MS } from '../../../../fastdp/link/legacy/heartbeat-monitor.js';
 import {
   LINK_DOWN_REPORT_DELAY_MS,
   type LinkAction,

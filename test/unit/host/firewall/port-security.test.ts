@@ -11,7 +11,7 @@ import { parseIp } from '../../../../core/ip.js';
 import { parseMac } from '../../../../core/mac.js';
 import { createHostDeps } from '../../../../host/create-host-deps.js';
 import { EMPTY_BRIDGE_SNAPSHOT } from '../../../../host/firewall/anti-spoofing-rules.js';
-import { NftTableManager } from '../../../../host/firewall/firewall-writer.js';
+import { NftTableManager } from '../../../../host/firewall/nft-table-manager.js';
 import { nftTool } from '../../../../host/firewall/nft-tool.js';
 import { PortSecurity } from '../../../../host/firewall/port-security.js';
 import type { NftTool } from '../../../../host/linux/host-deps.js';

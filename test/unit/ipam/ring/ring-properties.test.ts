@@ -11,9 +11,9 @@ import {
   mergeRings,
   resolveRingConflictBetweenV3Peers,
 } from '../../../../ipam/ring/ring-merge.js';
+import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
 import { RangeSet } from '../../../../ipam/space/range-set.js';
-import { LocalAddressSpace } from '../../../../ipam/space/space.js';
 import { formatRingEntries } from './ring-vectors.js';
 
 const RANGE: AddressRange = { start: 64, end: 128 };

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../../core/ipv4.js';
+import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
 import {
   type AddressRange,
   cidrToHostRange,
@@ -15,7 +16,6 @@ import {
   rangeContains,
   rangesOverlap,
 } from '../../../../ipam/space/range.js';
-import { LocalAddressSpace } from '../../../../ipam/space/space.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { type RangeVector, rangeFromVector } from '../ring/ring-vectors.js';
 

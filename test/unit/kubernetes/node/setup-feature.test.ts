@@ -7,7 +7,7 @@ import type { Scheduler } from '../../../../core/io/scheduler.js';
 import type { NodeComponents } from '../../../../kubernetes/node/node-components.js';
 import type { NodeRouterServices } from '../../../../kubernetes/node/router-interface.js';
 import { SetupFeature } from '../../../../kubernetes/node/setup-feature.js';
-import type { PodCniOperations } from '../../../../kubernetes/second-network/connect-pods.js';
+import type { PodCniOperations } from '../../../../kubernetes/second-network/pod-connector.js';
 import { testEnv } from '../../../support/env.js';
 
 /** Runs a setup that waits for the container runtime, and lists what it starts after that wait. */

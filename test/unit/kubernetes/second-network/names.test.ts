@@ -3,13 +3,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PodDnsRegistrar as Names } from '../../../../kubernetes/second-network/pod-names.js';
-import { PodDnsRegistrar } from '../../../../kubernetes/second-network/pod-names.js';
-import type { LocalPodWithInterfaces } from '../../../../kubernetes/second-network/pod-tasks.js';
 import {
   AnnotatedServiceCache,
   buildEndpointSlices,
-} from '../../../../kubernetes/second-network/service-slices.js';
+} from '../../../../kubernetes/second-network/annotated-service-cache.js';
+import type { PodDnsRegistrar as Names } from '../../../../kubernetes/second-network/pod-dns-registrar.js';
+import { PodDnsRegistrar } from '../../../../kubernetes/second-network/pod-dns-registrar.js';
+import type { LocalPodWithInterfaces } from '../../../../kubernetes/second-network/pod-reconciler.js';
 
 const NODE = { name: 'node-1', uid: 'n1' };
 

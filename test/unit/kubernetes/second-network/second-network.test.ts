@@ -13,8 +13,8 @@ import { systemClock } from '../../../../core/clock.js';
 import { Scheduler } from '../../../../core/io/scheduler.js';
 import { silentLogger } from '../../../../core/log.js';
 import { KubernetesClient } from '../../../../kubernetes/client/client.js';
-import type { PodCniOperations } from '../../../../kubernetes/second-network/connect-pods.js';
-import { SecondaryNetworkController } from '../../../../kubernetes/second-network/second-network.js';
+import type { PodCniOperations } from '../../../../kubernetes/second-network/pod-connector.js';
+import { SecondNetworkController } from '../../../../kubernetes/second-network/second-network.js';
 import { newHealth } from '../../../support/env.js';
 import { ContainerRuntime } from '../../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../../support/fakes/kubernetes-api.js';
@@ -56,7 +56,7 @@ async function start(t: TestContext, names: readonly string[]) {
   t.after(() => api.down());
   api.put('nodes', { metadata: { name: NODE } });
   const health = newHealth();
-  const network = new SecondaryNetworkController(
+  const network = new SecondNetworkController(
     { nodeName: NODE, procPath: folder },
     {
       client: new KubernetesClient({ KUBE_API: api.url }),

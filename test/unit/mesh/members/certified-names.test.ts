@@ -7,7 +7,7 @@ import { HostNameGuard } from '../../../../dns/host-name-guard.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { parseDnsRecordData } from '../../../../dns/record-data.js';
 import { HostNaming } from '../../../../membership/host-naming.js';
-import { NetworkMembership } from '../../../../mesh/members/members.js';
+import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { hostKeyOf, networkPassword } from '../../../support/members.js';
 

@@ -8,11 +8,11 @@ import { toHex } from '../../../../core/bytes.js';
 import { HOST_KEY_BYTES, HostKey } from '../../../../core/crypto/host-key.js';
 import { NoiseHandshake } from '../../../../core/crypto/noise.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { EndToEndKey } from '../../../../mesh/overlay.js';
+import type { PairKey } from '../../../../mesh/overlay.js';
 import type { NatCandidate } from '../../../../mesh/pair/candidates.js';
 import {
-  EndToEndKeyExchange,
-  type EndToEndKeyExchangeResult,
+  PairKeyExchange,
+  type PairKeyExchangeResult,
 } from '../../../../mesh/pair/pair-key-exchange.js';
 import { CIPHERS, type Cipher } from '../../../../mesh/peer/negotiate-cipher.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
@@ -31,12 +31,12 @@ interface Message {
 
 class Host {
   readonly name: PeerName;
-  readonly keys: EndToEndKey[] = [];
+  readonly keys: PairKey[] = [];
   readonly mtus: number[] = [];
   readonly counts = new Map<string, number>();
-  readonly pairing: EndToEndKeyExchange;
+  readonly pairing: PairKeyExchange;
   candidates: readonly NatCandidate[] = [];
-  readonly paired: EndToEndKeyExchangeResult[] = [];
+  readonly paired: PairKeyExchangeResult[] = [];
   /** The other host's key, or null if it is unknown. */
   theirKey: HostKey | null;
 
@@ -44,7 +44,7 @@ class Host {
     this.name = name;
     const other = name === A ? B : A;
     this.theirKey = KEYS.get(other) as HostKey;
-    this.pairing = new EndToEndKeyExchange(
+    this.pairing = new PairKeyExchange(
       { name, ciphers },
       {
         keys: { hostKey: KEYS.get(name) as HostKey, keyOf: () => this.theirKey?.publicKey ?? null },
@@ -87,7 +87,7 @@ class Fixture {
 }
 
 const last = (host: Host): string => {
-  const key = host.keys.at(-1) as EndToEndKey;
+  const key = host.keys.at(-1) as PairKey;
   return `${toHex(key.key)} ${key.epoch}`;
 };
 

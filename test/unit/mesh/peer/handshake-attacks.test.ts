@@ -12,7 +12,7 @@ import {
   secretboxOpen,
 } from '../../../../core/crypto/nacl.js';
 import { encodeFeatures } from '../../../../mesh/peer/features.js';
-import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/session-crypto.js';
+import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
 import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.js';
 
 const password = encodeUtf8('open sesame');

@@ -9,7 +9,7 @@ import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../core/bytes.
 import { secretboxOpen, secretboxSeal } from '../../../../core/crypto/nacl.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { decodeFeatures } from '../../../../mesh/peer/features.js';
-import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/session-crypto.js';
+import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { loadVectors } from '../../../support/vectors.js';
 

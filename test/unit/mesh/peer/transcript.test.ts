@@ -16,7 +16,7 @@ import {
 import { decodeFeatures } from '../../../../mesh/peer/features.js';
 import { FrameCodec } from '../../../../mesh/peer/framing.js';
 import { InputBuffer } from '../../../../mesh/peer/input-buffer.js';
-import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/session-crypto.js';
+import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { loadVectors } from '../../../support/vectors.js';
 

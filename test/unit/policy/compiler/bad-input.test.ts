@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { parseCidr } from '../../../../core/ip.js';
-import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
 

@@ -5,9 +5,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
-import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../../policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
+import { isConnectionAllowed } from '../../../../policy/compiler/evaluate-connection.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import {
   buildStaticChains,

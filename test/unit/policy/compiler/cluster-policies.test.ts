@@ -5,9 +5,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
-import type { ClusterState } from '../../../../policy/compiler/cluster.js';
+import type { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset, PolicyCompiler } from '../../../../policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
+import { isConnectionAllowed } from '../../../../policy/compiler/evaluate-connection.js';
 import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
 import { renderRuleset, renderRulesetChange } from '../../../../policy/compiler/render.js';
 import {

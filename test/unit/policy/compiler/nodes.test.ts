@@ -7,9 +7,9 @@ import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../kubernetes/client/bridge-address.js';
-import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
+import { isConnectionAllowed } from '../../../../policy/compiler/evaluate-connection.js';
 import { parseNode, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import { renderRulesetChange } from '../../../../policy/compiler/render.js';
 import {

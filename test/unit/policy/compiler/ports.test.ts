@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
-import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
 import type { PodPort } from '../../../../policy/compiler/objects.js';
 import { parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';

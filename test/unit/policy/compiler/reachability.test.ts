@@ -6,10 +6,13 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { parseIp } from '../../../../core/ip.js';
-import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset, PolicyCompiler } from '../../../../policy/compiler/compiler.js';
+import {
+  type ConnectionAttempt,
+  isConnectionAllowed,
+} from '../../../../policy/compiler/evaluate-connection.js';
 import { explainConnection } from '../../../../policy/compiler/explain.js';
-import { type ConnectionAttempt, isConnectionAllowed } from '../../../../policy/compiler/model.js';
 import { parsePod } from '../../../../policy/compiler/parse.js';
 import {
   type AddressPlan,

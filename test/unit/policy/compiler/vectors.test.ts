@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { compileNodeRuleset } from '../../../../policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
+import { isConnectionAllowed } from '../../../../policy/compiler/evaluate-connection.js';
 import type { Pod } from '../../../../policy/compiler/objects.js';
 import { placements, policyCases, statesOf } from '../../../support/policies/model/clusters.js';
 

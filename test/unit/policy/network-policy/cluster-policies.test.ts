@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
-import type { ManagedNftTablesSpec } from '../../../../host/firewall/firewall-writer.js';
+import type { ManagedNftTablesSpec } from '../../../../host/firewall/nft-table-manager.js';
 import { KubernetesClient } from '../../../../kubernetes/client/client.js';
 import { ResourceWatcher } from '../../../../kubernetes/client/resource-watcher.js';
 import type { Ruleset } from '../../../../policy/compiler/ruleset.js';

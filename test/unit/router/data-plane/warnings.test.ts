@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { OffloadStateTracker } from '../../../../fastdp/io/offloads.js';
+import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
 import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
 import { newHealth } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';

@@ -15,7 +15,7 @@ import { HostKey } from '../../../../core/crypto/host-key.js';
 import { silentLogger as log } from '../../../../core/log.js';
 import { peerNameFromNumber } from '../../../../core/peer-name.js';
 import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
-import { NodeFileManager } from '../../../../kubernetes/node/host-files.js';
+import { NodeFileManager } from '../../../../kubernetes/node/node-file-manager.js';
 import { JoinService } from '../../../../membership/join-service.js';
 import { MembersStore } from '../../../../membership/members-store.js';
 import {

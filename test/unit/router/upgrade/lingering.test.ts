@@ -13,7 +13,7 @@ import { Linger, LingeringRouter } from '../../../../router/upgrade/lingering.js
 const LONG_LIMIT_MS = 60_000;
 const SHORT_LIMIT_MS = 300;
 
-/** Starts an old router's side of a handover, and waits until it has released the state lock. */
+/** Starts an old router's side of a take-over, and waits until it has released the state lock. */
 async function startLingering(t: TestContext, limitMs: number) {
   const folder = mkdtempSync(join(tmpdir(), 'linger-'));
   t.after(() => rmSync(folder, { recursive: true }));
@@ -35,7 +35,7 @@ async function startLingering(t: TestContext, limitMs: number) {
   return { path, steps, linger, ended };
 }
 
-test('during a handover, the old router keeps forwarding until the new router has loaded the state', async (t) => {
+test('during a take-over, the old router keeps forwarding until the new router has loaded the state', async (t) => {
   const { path, steps, linger, ended } = await startLingering(t, LONG_LIMIT_MS);
   const old = await LingeringRouter.find(path);
   assert.ok(old !== null);
@@ -50,7 +50,7 @@ test('during a handover, the old router keeps forwarding until the new router ha
   assert.equal(await LingeringRouter.find(path), null);
 });
 
-test('a handover is aborted as soon as the new router process dies', async (t) => {
+test('a take-over is aborted as soon as the new router process dies', async (t) => {
   const { path, linger, ended } = await startLingering(t, LONG_LIMIT_MS);
   const socket = connect(`${path}.old`);
   await once(socket, 'connect');
@@ -59,13 +59,13 @@ test('a handover is aborted as soon as the new router process dies', async (t) =
   assert.equal(linger.isAbandoned, true);
 });
 
-test('a handover is aborted if the new router does not connect before the timeout', async (t) => {
+test('a take-over is aborted if the new router does not connect before the timeout', async (t) => {
   const { linger, ended } = await startLingering(t, SHORT_LIMIT_MS);
   await ended;
   assert.equal(linger.isAbandoned, true);
 });
 
-test('a new router that has connected can still complete the handover after the timeout', async (t) => {
+test('a new router that has connected can still complete the take-over after the timeout', async (t) => {
   const { path, steps, linger, ended } = await startLingering(t, SHORT_LIMIT_MS);
   const old = await LingeringRouter.find(path);
   assert.ok(old !== null);

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { ReplacementRouterProcess } from '../../../../router/upgrade/successor-process.js';
+import { SuccessorProcess } from '../../../../router/upgrade/successor-process.js';
 import { waitFor } from '../../../support/wait.js';
 
 const DEADLINE_MS = 10_000;
@@ -27,11 +27,8 @@ test('the router starts a newly installed version only once and passes it the sa
     argv: ['--take-over', '--password', 'secret', '--port', '7000'],
     env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen },
   };
-  const make = (
-    installed: string,
-    env: Record<string, string> = given.env,
-  ): ReplacementRouterProcess =>
-    new ReplacementRouterProcess({
+  const make = (installed: string, env: Record<string, string> = given.env): SuccessorProcess =>
+    new SuccessorProcess({
       program,
       given: { ...given, env },
       running: '3.0.0',
@@ -75,7 +72,7 @@ test('the old router tells its replacement to reload if settings change while th
     setTimeout(() => {}, 30_000);`,
   );
   const given = { argv: [], env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen } };
-  const successor = new ReplacementRouterProcess({
+  const successor = new SuccessorProcess({
     program,
     given,
     running: '3.0.0',

@@ -8,7 +8,7 @@ import { type TestContext, test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import { StateLock } from '../../../../host/state-lock.js';
 import type { HandshakeProbeResult } from '../../../../mesh/io/handshake-probe.js';
-import { RouterHandover } from '../../../../router/upgrade/take-over.js';
+import { RouterTakeOver } from '../../../../router/upgrade/take-over.js';
 import { testEnv } from '../../../support/env.js';
 
 const deps = {
@@ -36,7 +36,7 @@ interface Connection {
 }
 
 /**
- * Simulates a running router that holds the lock and replies to a handover request with `status`.
+ * Simulates a running router that holds the lock and replies to a take-over request with `status`.
  */
 async function running(
   t: TestContext,
@@ -68,20 +68,20 @@ async function running(
 
 test('a router acquires the exclusive state lock immediately when no other router is running', async (t) => {
   const where = tempLocation(t);
-  const first = new RouterHandover({ ...where, takeOver: true }, deps);
+  const first = new RouterTakeOver({ ...where, takeOver: true }, deps);
   await first.begin();
   await first.finish();
-  const second = new RouterHandover({ ...where, takeOver: false }, deps);
+  const second = new RouterTakeOver({ ...where, takeOver: false }, deps);
   await assert.rejects(second.begin(), { code: 'state-in-use' });
   first.release();
   await second.begin();
   second.release();
 });
 
-test('a new router requests a handover from the running router only after it has finished loading', async (t) => {
+test('a new router requests a take-over from the running router only after it has finished loading', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202);
-  const next = new RouterHandover({ ...where, takeOver: true }, deps);
+  const next = new RouterTakeOver({ ...where, takeOver: true }, deps);
   await next.begin();
   assert.deepEqual(calls, []);
   await next.finish();
@@ -102,7 +102,7 @@ for (const [name, answers, isReplaced] of [
     const where = tempLocation(t);
     const calls = await running(t, where, 202, [OUTBOUND, INBOUND]);
     let nowMs = 0;
-    const next = new RouterHandover(
+    const next = new RouterTakeOver(
       { ...where, takeOver: true },
       {
         ...deps,
@@ -123,12 +123,12 @@ for (const [name, answers, isReplaced] of [
   });
 }
 
-test('a router handover is aborted if none of the newly configured peers responds', async (t) => {
+test('a router take-over is aborted if none of the newly configured peers responds', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202, [INBOUND]);
   const dialled: string[] = [];
   let nowMs = 0;
-  const next = new RouterHandover(
+  const next = new RouterTakeOver(
     { ...where, takeOver: true },
     {
       ...deps,
@@ -149,7 +149,7 @@ test('a router handover is aborted if none of the newly configured peers respond
 test('a new router refuses to replace a running router that uses a different state directory', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 202);
-  const next = new RouterHandover(
+  const next = new RouterTakeOver(
     { ...where, dbPrefix: `${where.dbPrefix}2`, takeOver: true },
     deps,
   );
@@ -157,20 +157,20 @@ test('a new router refuses to replace a running router that uses a different sta
   next.release();
 });
 
-test('a router handover does not require dialling peers if the running router has only inbound connections', async (t) => {
+test('a router take-over does not require dialling peers if the running router has only inbound connections', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202, [INBOUND]);
-  const next = new RouterHandover({ ...where, takeOver: true }, deps);
+  const next = new RouterTakeOver({ ...where, takeOver: true }, deps);
   await next.begin();
   await next.finish();
   assert.deepEqual(calls, ['POST /hand-over']);
   next.release();
 });
 
-test('a new router does not request a handover if its dry run fails', async (t) => {
+test('a new router does not request a take-over if its dry run fails', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202);
-  const next = new RouterHandover(
+  const next = new RouterTakeOver(
     { ...where, takeOver: true },
     { ...deps, dryRun: async () => 'no TAP device' },
   );
@@ -182,10 +182,10 @@ test('a new router does not request a handover if its dry run fails', async (t) 
   assert.deepEqual(calls, []);
 });
 
-test('a new router gives up replacing a running router that does not support handover', async (t) => {
+test('a new router gives up replacing a running router that does not support take-over', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 404);
-  const next = new RouterHandover({ ...where, takeOver: true }, deps);
+  const next = new RouterTakeOver({ ...where, takeOver: true }, deps);
   await next.begin();
   await assert.rejects(next.finish(), { code: 'hand-over-refused' });
 });
@@ -193,16 +193,16 @@ test('a new router gives up replacing a running router that does not support han
 test('the error for a state directory that cannot be created includes its path', async (t) => {
   const { socketPath } = tempLocation(t);
   const options = { dbPrefix: '/dev/null/db', socketPath, port: 6783, takeOver: false };
-  const next = new RouterHandover(options, deps);
+  const next = new RouterTakeOver(options, deps);
   await assert.rejects(next.begin(), { code: 'state-unwritable', message: /\/dev\/null\/dblock/ });
 });
 
-test('a trial ends after the checks without a handover, and fails if no router is running', async (t) => {
+test('a trial ends after the checks without a take-over, and fails if no router is running', async (t) => {
   const endTrial = (hasPassed: boolean): never => {
     throw new Error(hasPassed ? 'passed' : 'failed');
   };
   const runTrial = async (where: RouterLocation): Promise<void> => {
-    const trial = new RouterHandover({ ...where, takeOver: true }, { ...deps, endTrial });
+    const trial = new RouterTakeOver({ ...where, takeOver: true }, { ...deps, endTrial });
     await trial.begin();
     await trial.finish().finally(() => trial.release());
   };

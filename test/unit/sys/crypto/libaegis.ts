@@ -1,6 +1,9 @@
 /** Calls libaegis directly, as a reference for the cipher tests. */
 import { resolvePackageFile } from '../../../../core/io/package-file.js';
-import { findNativeFunctionAddress, NativeCallBatch } from '../../../../sys/crypto/call-list.js';
+import {
+  findNativeFunctionAddress,
+  NativeCallBatch,
+} from '../../../../sys/crypto/native-call-batch.js';
 import { NativeMemory } from '../../../../sys/memory.js';
 
 const TAG_BYTES = 16;

@@ -9,9 +9,9 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
 import { loadAegisBackend } from '../../../../sys/crypto/aegis.js';
-import { NativeCallBatch } from '../../../../sys/crypto/call-list.js';
 import { loadOpensslGcmBackend } from '../../../../sys/crypto/libcrypto.js';
 import { loadAesGcmBackend } from '../../../../sys/crypto/load-aead.js';
+import { NativeCallBatch } from '../../../../sys/crypto/native-call-batch.js';
 import { createNodeCryptoGcmBackend } from '../../../../sys/crypto/node-crypto.js';
 import { openAegis } from './libaegis.js';
 

@@ -9,7 +9,7 @@ import {
   AddressService,
   type AddressServiceDeps,
 } from '../../../../workloads/addresses/address-service.js';
-import type { WorkloadRenumberer } from '../../../../workloads/addresses/renumber.js';
+import type { WorkloadRenumberer } from '../../../../workloads/addresses/workload-renumberer.js';
 import { testEnv } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 

@@ -7,7 +7,7 @@ import { toDnsLabel } from '../../../../core/domain-name.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { HostNameGuard } from '../../../../dns/host-name-guard.js';
-import { DnsNameRegistry } from '../../../../dns/names.js';
+import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { parseAddressRecord } from '../../../../dns/record-data.js';
 import { HostDnsNameRegistrar } from '../../../../workloads/names/host-names.js';
 

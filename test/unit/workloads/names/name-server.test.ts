@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DnsServer } from '../../../../dns/io/dns-server.js';
-import type { DnsNameRegistry } from '../../../../dns/names.js';
+import type { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import {
   NameServer,
   type NameServerDeps,

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
-import { HealthTracker } from '../../../../core/health.js';
+import { HealthTracker } from '../../../../core/health-tracker.js';
 import { silentLogger as log } from '../../../../core/log.js';
 import { SplitDns } from '../../../../workloads/names/split-dns.js';
 import { problemLines } from '../../../support/problems.js';

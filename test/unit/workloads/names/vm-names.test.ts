@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { DnsNameRegistry } from '../../../../dns/names.js';
+import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { VmDnsNameRegistrar } from '../../../../workloads/names/vm-names.js';
 
 const [DB, OTHER] = ['mac:52:54:00:00:00:50', 'mac:52:54:00:00:00:01'];

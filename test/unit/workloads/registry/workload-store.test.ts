@@ -86,7 +86,7 @@ test('many workload changes are saved in one write that preserves the rest of th
   assert.deepEqual([names, workloads], [[], [ENTRY]]);
 });
 
-test('after a router handover, the old router cannot overwrite the workload state saved by the new router', async (t) => {
+test('after a router take-over, the old router cannot overwrite the workload state saved by the new router', async (t) => {
   const { open, write } = rig(t);
   const former = open();
   await write(former);

@@ -1,7 +1,7 @@
 /** Tests how an attach target is resolved, and that namespace handles are closed after errors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetnsHandle, NetnsTool } from '../../../../host/linux/host-deps.js';
+import type { NetnsHandle, NetnsManager } from '../../../../host/linux/host-deps.js';
 import {
   identifyTargetWorkload,
   openTargetNetns,
@@ -12,7 +12,7 @@ const HOST_INODE = 1;
 const CONTAINER = 'ab'.repeat(32);
 
 function deps(open: string[]): WorkloadTargetDeps {
-  const netns: NetnsTool = {
+  const netns: NetnsManager = {
     host: { path: null, inode: HOST_INODE, close: () => {} },
     open: (path): NetnsHandle => {
       open.push(path);

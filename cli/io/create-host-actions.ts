@@ -1,0 +1,233 @@
+/** Implements `HostActions` for the real host. */
+
+import { spawnSync } from 'node:child_process';
+import { lookup, Resolver } from 'node:dns/promises';
+import { createReadStream, existsSync, readFileSync, statSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { createInterface } from 'node:readline/promises';
+import { text as readStream } from 'node:stream/consumers';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../api/defaults.js';
+import { createHttpTransport } from '../../api/io/http-transport.js';
+import { removeStateFiles } from '../../api/io/stored-files.js';
+import type { RouterIdentityOutput } from '../../api/join/token-request.js';
+import { ApiErrorStatus } from '../../api/transport.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../core/containers.js';
+import { findContainerHostsFile } from '../../core/etc-hosts/io/edit-container-hosts.js';
+import { readPackageVersion, resolvePackageFile } from '../../core/io/package-file.js';
+import { findUnmetRouterRequirement } from '../../core/io/router-requirements.js';
+import { makePathOptionsAbsolute } from '../absolute-path-options.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
+import type { HostActions, LaunchRequest } from '../host-actions.js';
+import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './cni-plugin.js';
+import { collectHostDiagnostics, saveBugReportFile } from './collect-bugreport.js';
+import { buildDaemonEnvironment } from './daemon-environment.js';
+import { hostInspector, probePeer } from './doctor-probes.js';
+import { askToJoin, readToken } from './join.js';
+import { removeLaunchSettings, saveSettingsAndStartRouter, usesHostConfigFile } from './launch.js';
+import { detectUnderlayAddress } from './own-address.js';
+import { cleanUpHost, findLeftoverResources } from './run-clean-up.js';
+
+const DNS_TIMEOUT_MS = 2000;
+const DNS_TRIES = 2;
+/** Resolver errors that mean that the name does not exist or has no address. */
+const DNS_NO_RESULT: ReadonlySet<string> = new Set(['ENOTFOUND', 'ENODATA']);
+
+/** Path of the router's entry point, dist/router/main.js. */
+const WEAVER = resolvePackageFile(import.meta.url, 'dist/router/main.js');
+
+export function createHostActions(): HostActions {
+  return {
+    isRoot: process.getuid?.() === 0,
+    isTerminal: process.stderr.isTTY === true,
+    isInstalled: (process.env['PATH'] ?? '')
+      .split(':')
+      .some((dir) => !dir.includes('node_modules') && existsSync(join(dir, 'weave'))),
+    version: readPackageVersion(import.meta.url),
+    installCniPlugin: (dir, options) =>
+      installCniPlugin(
+        { ...CNI_INSTALL_DIRECTORIES, ...(dir === null ? {} : { plugins: dir }) },
+        options,
+      ),
+    findLeftovers: findLeftoverResources,
+    unmetRequirement: findUnmetRouterRequirement,
+    checkOptions,
+    launch: (given) =>
+      saveSettingsAndStartRouter(
+        { ...given, options: makePathOptionsAbsolute(given.options, process.cwd()) },
+        WEAVER,
+      ),
+    removeLaunchSettings,
+    isAlive,
+    isRouter,
+    kill: (pid) => {
+      process.kill(pid, 'SIGKILL');
+    },
+    cleanUp: cleanUpHost,
+    removeFiles: removeStateFiles,
+    lookUp,
+    resolve: (name) =>
+      lookup(name, { family: 4 }).then(
+        ({ address }) => address,
+        () => null,
+      ),
+    addressOn,
+    ownAddress: detectUnderlayAddress,
+    readToken,
+    readText: (file) => readStream(file === null ? process.stdin : createReadStream(file)),
+    askToJoin: (peer, token, given) => {
+      const options = makePathOptionsAbsolute(given.options, process.cwd());
+      return askToJoin(peer, token, findLocalIdentity({ ...given, options }));
+    },
+    confirm,
+    inspector: { ...hostInspector, configErrors },
+    probePeer,
+    containerHosts: (container, dockerHost = '') => {
+      // Use DOCKER_HOST only if it names a Unix socket. A TCP address may belong to a remote Docker
+      // engine, whose containers are not on this host.
+      const [, given] = /^unix:\/\/(.+)$/.exec(dockerHost) ?? [];
+      const sockets = [
+        ...(given === undefined ? [] : [given]),
+        ...DEFAULT_CONTAINER_ENGINE_SOCKETS,
+      ];
+      return findContainerHostsFile(container, new Set(sockets), (socket, path) =>
+        // A stopped container engine may leave its socket file behind, so treat a connection error
+        // as "engine unavailable".
+        createHttpTransport([{ kind: 'unix', path: socket }])
+          .send({ method: 'GET', path })
+          .catch(() => ({ status: ApiErrorStatus.unavailable, body: '' })),
+      );
+    },
+    collect: collectHostDiagnostics,
+    saveReport: saveBugReportFile,
+    terminalRows: () => (process.stdout.isTTY ? process.stdout.rows : null),
+    sleep: (ms) => sleep(ms),
+    after: (ms, work) => {
+      const timer = setTimeout(work, ms);
+      return () => clearTimeout(timer);
+    },
+    nowMs: () => performance.now(),
+  };
+}
+
+function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOptions']> {
+  // Pass --save-config if the options will be saved to the config file. Otherwise the check would
+  // wrongly warn that the options override the config file.
+  return runWeaver(
+    usesHostConfigFile(request) ? ['--check-config', '--save-config'] : ['--check-config'],
+    request,
+  );
+}
+
+function configErrors(): string | null {
+  if (!existsSync(DEFAULT_CONFIG_PATH)) return null;
+  // The check also reads the password file.
+  if (process.getuid?.() !== 0) throw new Error('reading the configuration requires root');
+  // The variables of this shell do not apply at boot, and could hide or cause errors.
+  const { status, stderr } = spawnSync(process.execPath, [WEAVER, '--check-config'], {
+    encoding: 'utf8',
+    env: {},
+  });
+  if (status === 0) return null;
+  if (status !== EXIT_CODES.badInput) throw new Error("'weaver --check-config' failed to run");
+  return stderr
+    .trim()
+    .split(/\s*\n\s*/)
+    .join('; ');
+}
+
+/**
+ * Returns the peer name and the state location that the router will use with these options.
+ * @throws {CliCommandError} If an option is invalid.
+ */
+function findLocalIdentity(request: LaunchRequest): RouterIdentityOutput {
+  const { exitCode, stdout, stderr } = runWeaver(['--print-identity'], request);
+  if (exitCode !== 0) throw new CliCommandError(exitCode, stderr.trimEnd());
+  return JSON.parse(stdout) as RouterIdentityOutput;
+}
+
+/**
+ * Runs the router executable (`weaver`) synchronously and captures its output.
+ * @param modeOptions Options that make `weaver` print a result and exit, such as `--check-config`.
+ */
+function runWeaver(
+  modeOptions: readonly string[],
+  request: LaunchRequest,
+): ReturnType<HostActions['checkOptions']> {
+  const result = spawnSync(process.execPath, [WEAVER, ...modeOptions, ...request.options], {
+    encoding: 'utf8',
+    env: buildDaemonEnvironment(request),
+  });
+  if (result.error !== undefined) return { exitCode: 1, stdout: '', stderr: result.error.message };
+  return { exitCode: result.status ?? 1, stdout: result.stdout, stderr: result.stderr };
+}
+
+/**
+ * Returns an interface's IPv4 address, or null if it has none. This runs `ip`, because Node.js does
+ * not list interfaces without carrier, such as an idle `docker0`.
+ */
+function addressOn(name: string): string | null {
+  const args = ['-4', '-o', 'address', 'show', 'dev', name];
+  const { stdout } = spawnSync('ip', args, { encoding: 'utf8' });
+  return / inet ([\d.]+)\//.exec(stdout ?? '')?.[1] ?? null;
+}
+
+/** Reports whether a process is running. Zombies count as exited. */
+function isAlive(pid: number): boolean {
+  try {
+    const stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
+    return !/^\d+ \(.*\) [ZX]/s.test(stat);
+  } catch {
+    return false;
+  }
+}
+
+/**
+ * Reports whether a process is a router owned by the current user, or by the owner of the state
+ * directory, as an unprivileged relay is. Routers are recognised by the process title that
+ * router/process/conceal-secrets.ts sets.
+ */
+function isRouter(pid: number): boolean {
+  try {
+    const title = readFileSync(`/proc/${pid}/cmdline`, 'latin1').split('\0')[0];
+    const serviceUid = statSync(dirname(DEFAULT_DB_PREFIX), { throwIfNoEntry: false })?.uid;
+    const owners = [process.getuid?.(), serviceUid];
+    return title === 'weaver' && owners.includes(statSync(`/proc/${pid}`).uid);
+  } catch {
+    return false;
+  }
+}
+
+/** Asks a yes/no question that defaults to no. Returns null if stdin is not a terminal. */
+async function confirm(question: string): Promise<boolean | null> {
+  if (process.stdin.isTTY !== true) return null;
+  const terminal = createInterface({ input: process.stdin, output: process.stderr });
+  try {
+    return /^y(es)?$/i.test((await terminal.question(`${question} [y/N] `)).trim());
+  } finally {
+    terminal.close();
+  }
+}
+
+/** Resolves a name at the given DNS server, for `weave dns-lookup`. */
+async function lookUp(name: string, server: string): Promise<readonly string[]> {
+  const resolver = new Resolver({ timeout: DNS_TIMEOUT_MS, tries: DNS_TRIES });
+  resolver.setServers([server]);
+  const ask = async (kind: 'resolve4' | 'resolve6'): Promise<readonly string[]> => {
+    try {
+      return await resolver[kind](name);
+    } catch (error) {
+      const { code = '', message } = error as Error & { code?: string };
+      if (DNS_NO_RESULT.has(code)) return [];
+      const isSilent = code === 'ETIMEOUT' || code === 'ECONNREFUSED';
+      throw new CliCommandError(
+        isSilent ? EXIT_CODES.refused : EXIT_CODES.failed,
+        `the query to the DNS server at ${server} failed: ${message}`,
+      );
+    }
+  };
+  const [v4, v6] = await Promise.all([ask('resolve4'), ask('resolve6')]);
+  // Return the IPv6 addresses only if there are no IPv4 addresses, because scripts expect one
+  // address per workload.
+  return v4.length > 0 ? v4 : v6;
+}

@@ -1,0 +1,158 @@
+/**
+ * Saves state asynchronously shortly after it changes, coalescing many changes into one write. A
+ * slow disk never blocks the program. The latest changes can be lost in a power failure, so use
+ * this only where that is acceptable.
+ */
+
+import { errorText } from '../errors.js';
+import type { HealthTracker } from '../health-tracker.js';
+import { createWarning } from '../problem.js';
+
+/**
+ * Minimum delay before a change is written to disk. The actual delay is SAVE_DELAY_FACTOR times the
+ * duration of the previous write, clamped between MIN_SAVE_DELAY_MS and MAX_SAVE_DELAY_MS. As a
+ * result, the saver spends at most 10% of the time on writes that no caller is waiting for.
+ */
+const MIN_SAVE_DELAY_MS = 5;
+const SAVE_DELAY_FACTOR = 9;
+/** Upper limit on the save delay, which bounds the changes that a power failure can lose. */
+const MAX_SAVE_DELAY_MS = 1_000;
+/** Delay before retrying a failed write. */
+const RETRY_MS = 10_000;
+
+export interface DebouncedSaverDeps {
+  /**
+   * Writes the current state. Calls never overlap. If the promise rejects, the write is retried.
+   */
+  readonly save: () => Promise<void>;
+  readonly health: HealthTracker;
+}
+
+export class DebouncedSaver {
+  readonly #what: string;
+  readonly #deps: DebouncedSaverDeps;
+  /** Whether the state has changed since the last write started. */
+  #isChanged = false;
+  /** Timer for the next write. */
+  #timer: NodeJS.Timeout | null = null;
+  #retryTimer: NodeJS.Timeout | null = null;
+  #writing: Promise<void> | null = null;
+  #fault: string | null = null;
+  /**
+   * Callers waiting for the next write to finish. The size of the list is limited by the number of
+   * concurrent API requests.
+   */
+  readonly #waiting: ((fault: string | null) => void)[] = [];
+  #lastSaveMs = 0;
+  #isEnded = false;
+
+  /**
+   * Creates a saver.
+   * @param what A plural noun that describes the state in warnings, such as `names`.
+   */
+  constructor(what: string, deps: DebouncedSaverDeps) {
+    this.#what = what;
+    this.#deps = deps;
+  }
+
+  /** The error from the last write, or null if it succeeded. */
+  get saveError(): string | null {
+    return this.#fault;
+  }
+
+  /**
+   * Writes all changes made so far without the usual delay. Concurrent callers share one write.
+   * Returns null if the write succeeded, or otherwise its error message.
+   */
+  async saved(): Promise<string | null> {
+    if (!this.#isChanged) {
+      await this.#writing;
+      return this.#fault;
+    }
+    return await new Promise((resolve) => {
+      this.#waiting.push(resolve);
+      this.#write();
+    });
+  }
+
+  /** Marks the state as changed and schedules a write. */
+  markChanged(): void {
+    if (this.#isEnded) return;
+    this.#isChanged = true;
+    // If a write is already in progress, the next write is scheduled when it finishes.
+    if (this.#writing === null) this.#schedule();
+  }
+
+  /**
+   * Writes unsaved changes immediately. If the write fails, a warning is raised and the write is
+   * retried later.
+   */
+  async flush(): Promise<void> {
+    await this.#writing;
+    if (this.#isChanged || this.#fault !== null) this.#write();
+    await this.#writing;
+  }
+
+  /**
+   * Stops saving and discards pending changes. Resolves when any write in progress has finished.
+   */
+  async end(): Promise<void> {
+    this.#isEnded = true;
+    this.#isChanged = false;
+    this.#stopTimers();
+    await this.#writing;
+    this.#resolveWaiters(this.#waiting.splice(0));
+  }
+
+  /** Allows saving again after `end`. */
+  resume(): void {
+    this.#isEnded = false;
+  }
+
+  #schedule(): void {
+    const delayMs = Math.max(MIN_SAVE_DELAY_MS, SAVE_DELAY_FACTOR * this.#lastSaveMs);
+    this.#timer ??= setTimeout(() => this.#write(), Math.min(delayMs, MAX_SAVE_DELAY_MS));
+  }
+
+  #write(): void {
+    if (!this.#isEnded) this.#writing ??= this.#save();
+  }
+
+  async #save(): Promise<void> {
+    this.#stopTimers();
+    this.#isChanged = false;
+    const waiting = this.#waiting.splice(0);
+    const startedMs = performance.now();
+    try {
+      await this.#deps.save();
+      this.#recordResult(null);
+    } catch (error) {
+      this.#recordResult(errorText(error));
+      if (!this.#isEnded) this.#retryTimer = setTimeout(() => this.#write(), RETRY_MS).unref();
+    }
+    this.#lastSaveMs = performance.now() - startedMs;
+    this.#writing = null;
+    this.#resolveWaiters(waiting);
+    if (this.#waiting.length > 0) this.#write();
+    else if (this.#isChanged) this.#schedule();
+  }
+
+  #recordResult(fault: string | null): void {
+    const text = `${this.#what} cannot be saved and will be lost on restart: ${fault}`;
+    this.#deps.health.set(
+      this.#what,
+      fault === null ? null : createWarning('save-failed', `storage/${this.#what}`, text),
+    );
+    this.#fault = fault;
+  }
+
+  #stopTimers(): void {
+    for (const timer of [this.#timer, this.#retryTimer]) if (timer !== null) clearTimeout(timer);
+    this.#timer = null;
+    this.#retryTimer = null;
+  }
+
+  #resolveWaiters(waiting: readonly ((fault: string | null) => void)[]): void {
+    for (const resolve of waiting) resolve(this.#fault);
+  }
+}

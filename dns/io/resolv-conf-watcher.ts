@@ -1,0 +1,74 @@
+/**
+ * Reads the host's resolv.conf and detects changes by polling its modification time and inode.
+ * Unlike inotify, polling still works if the file is replaced, is a symbolic link or does not exist
+ * yet.
+ */
+import { statSync } from 'node:fs';
+import { errorCode, errorText } from '../../core/errors.js';
+import { readRegularFileOrNull } from '../../core/io/edit-file.js';
+import { PeriodicTask } from '../../core/io/periodic-task.js';
+import type { Logger } from '../../core/log.js';
+import { parseNameServers } from '../resolv-conf.js';
+
+/** Interval for polling the file for changes. */
+const CHECK_INTERVAL_MS = 2000;
+const MAX_FILE_BYTES = 64 * 1024;
+
+export class ResolvConfWatcher {
+  readonly #path: string;
+  readonly #log: Logger;
+  readonly #onServers: (servers: readonly string[]) => void;
+  #fileStamp = '';
+  #lastError = '';
+  #timer: PeriodicTask | null = null;
+
+  /**
+   * Creates the watcher. `onServers` receives the listed name servers on start and after every
+   * change.
+   */
+  constructor(
+    options: { readonly path: string },
+    deps: { readonly log: Logger; readonly onServers: (servers: readonly string[]) => void },
+  ) {
+    this.#path = options.path;
+    this.#log = deps.log;
+    this.#onServers = deps.onServers;
+  }
+
+  start(intervalMs = CHECK_INTERVAL_MS): void {
+    this.check();
+    this.#timer = new PeriodicTask(intervalMs, () => this.check());
+  }
+
+  stop(): void {
+    this.#timer?.stop();
+    this.#timer = null;
+  }
+
+  /**
+   * Rereads the file if it has changed. If the file cannot be read, the previous list of name
+   * servers is kept and the error is logged once.
+   */
+  check(): void {
+    try {
+      const { mtimeMs, ino, size } = statSync(this.#path);
+      const fileStamp = `${mtimeMs} ${ino} ${size}`;
+      if (fileStamp === this.#fileStamp) return;
+      const text = readRegularFileOrNull(this.#path, MAX_FILE_BYTES);
+      if (text === null)
+        throw new Error(
+          `${this.#path} is not a regular file or is larger than ${MAX_FILE_BYTES} bytes`,
+        );
+      const servers = parseNameServers(text);
+      this.#fileStamp = fileStamp;
+      this.#lastError = '';
+      this.#onServers(servers);
+    } catch (error) {
+      const text = errorText(error);
+      if (text === this.#lastError) return;
+      this.#lastError = text;
+      const fields = { code: errorCode(error), file: this.#path, error: text };
+      this.#log.warn('unable to read upstream config', fields);
+    }
+  }
+}

@@ -1,0 +1,172 @@
+/**
+ * Finishes setting up containers that have joined one of the plugin's networks. This covers the
+ * steps that Docker does not perform: setting interface sysctls, sending a gratuitous ARP and
+ * registering DNS names.
+ */
+
+import { isContainerId } from '../core/containers.js';
+import { parseHostName } from '../core/domain-name.js';
+import { formatCidr } from '../core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
+import { SerialQueue } from '../core/serial-queue.js';
+import { SHORT_CONTAINER_ID_LENGTH } from '../health/find-endpoint.js';
+import type { HostNetwork } from '../host/host-network.js';
+import type { AttachedWorkload } from '../host/linux/link-state.js';
+import type { NameService } from '../workloads/names/name-service.js';
+import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
+import type { DockerEngineClient } from './engine-client.js';
+import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js';
+import { getEndpointHostVethName, type KernelVethManager } from './veth-manager.js';
+
+export interface ContainerNetworkConfiguratorDeps {
+  readonly engines: Pick<DockerEngineClient, 'responsiveSockets' | 'network' | 'aliases'>;
+  readonly leases: DockerLeases;
+  readonly links: Pick<KernelVethManager, 'complete'>;
+  readonly host: Pick<HostNetwork, 'attachments'>;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
+  readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'containerState'> & {
+    readonly registry: Pick<WorkloadRegistryRunner['registry'], 'ports' | 'isAttached' | 'getSpec'>;
+  };
+  /** The name service, or null if DNS is disabled. */
+  readonly names: Pick<NameService, 'workloadAttached'> | null;
+}
+
+export class ContainerNetworkConfigurator {
+  readonly #deps: ContainerNetworkConfiguratorDeps;
+  /**
+   * The IDs of endpoints whose container has been set up. The size is limited by the number of
+   * endpoints.
+   */
+  #configured = new Set<string>();
+  /** Serialises updates, so that a stale container name cannot overwrite a newer one. */
+  readonly #queue = new SerialQueue();
+
+  constructor(deps: ContainerNetworkConfiguratorDeps) {
+    this.#deps = deps;
+  }
+
+  /**
+   * Sets up the containers that have joined a network since the last call.
+   * @param renamed The ID of a container that has been renamed, or null. That container is set up
+   *   again even if it was set up before.
+   */
+  async setUpPending(renamed: string | null = null): Promise<void> {
+    await this.#queue.run('', async () => {
+      const { engines, host } = this.#deps;
+      const pending = this.#pendingLeases(renamed);
+      const networks = new Set(pending.flatMap(({ endpoint }) => endpoint?.network ?? []));
+      if (networks.size === 0) return;
+      for (const socket of await engines.responsiveSockets()) {
+        for (const network of networks) {
+          const found = await engines.network(socket, network);
+          const attachments = await host.attachments();
+          for (const [id, { Name, EndpointID }] of Object.entries(found?.Containers ?? {})) {
+            const lease = pending.find(({ endpoint }) => endpoint?.id === EndpointID);
+            // While a container is still being connected to the network, the engine lists a
+            // placeholder instead of the container ID.
+            if (lease === undefined || !isContainerId(id)) continue;
+            await this.#setUp(lease, { id, name: Name, engine: socket }, attachments);
+          }
+        }
+      }
+    });
+  }
+
+  /** Returns the leases whose container has joined the network but has not been set up yet. */
+  #pendingLeases(renamed: string | null): DockerLease[] {
+    const used = this.#deps.leases.list().filter(({ endpoint }) => endpoint !== null);
+    const before = this.#configured;
+    this.#configured = new Set(
+      used.flatMap(({ container, endpoint }) => {
+        const isSettled = endpoint !== null && before.has(endpoint.id) && container?.id !== renamed;
+        return isSettled ? endpoint.id : [];
+      }),
+    );
+    return used.filter(({ endpoint }) => {
+      return endpoint !== null && endpoint.sandbox !== '' && !this.#configured.has(endpoint.id);
+    });
+  }
+
+  async #setUp(
+    lease: DockerLease,
+    container: LeaseOwnerContainer,
+    attachments: readonly AttachedWorkload[],
+  ): Promise<void> {
+    const { engines, leases, links, names } = this.#deps;
+    const { cidr, endpoint, container: before } = lease;
+    if (endpoint === null) return;
+    // The container can leave the network during any await, and its address can then be reused.
+    const hasLeft = (): boolean => leases.at(cidr.address)?.endpoint?.id !== endpoint.id;
+    if (hasLeft()) return;
+    const port = getEndpointHostVethName(endpoint.id);
+    const attachment = attachments.find(({ portName }) => portName === port);
+    // Skip the container for now if Docker has not yet moved its interface into place and brought
+    // it up. A later call to `setUpPending` tries again.
+    if (attachment === undefined || !attachment.isUp) return;
+    const isKnown = before?.id === container.id;
+    if (!isKnown) leases.update(cidr.address, { container });
+    this.#registerPort(container.id, port, attachments);
+    await links.complete(attachment, container.id);
+    const aliases =
+      (await engines.aliases(container.engine, container.id)).get(endpoint.network) ?? [];
+    if (hasLeft()) return;
+    this.#configured.add(endpoint.id);
+    // Docker adds the container's short ID to the aliases.
+    const shortId = container.id.slice(0, SHORT_CONTAINER_ID_LENGTH);
+    const chosen = aliases.filter((alias) => alias !== shortId);
+    const valid = [container.name, ...chosen].flatMap(validName);
+    // If the container was renamed, remove its old name from DNS, because another container may now
+    // use that name.
+    const isRenamed = isKnown && before.name !== container.name;
+    const former = isRenamed ? { container: before.name, given: validName(before.name) } : null;
+    const cidrs = this.#configuredCidrs(attachment, [formatCidr(cidr)]);
+    await names?.workloadAttached(container.id, cidrs, valid, former);
+    if (isRenamed) leases.update(cidr.address, { container });
+  }
+
+  /**
+   * Returns the addresses to register in DNS for a container's interface. These are the given IPv4
+   * addresses and their derived IPv6 addresses, excluding any that are not configured on the
+   * interface. For example, a container that started before IPv6 was enabled has no IPv6 address.
+   */
+  #configuredCidrs({ cidrs }: AttachedWorkload, given: readonly string[]): readonly string[] {
+    return this.#deps.ipv6Mapping.withDerivedStrings(given).filter((cidr) => cidrs.includes(cidr));
+  }
+
+  /**
+   * Tells the workload registry which bridge port belongs to a container. The port is different
+   * each time the container starts. If the container already has a port from `weave attach`, the
+   * registry keeps that port.
+   */
+  #registerPort(id: string, port: string, attachments: readonly AttachedWorkload[]): void {
+    const { workloads } = this.#deps;
+    const owners = workloads.registry.ports();
+    const hasPort = attachments.some(({ portName }) => owners.get(portName) === id);
+    if (!hasPort || !workloads.registry.isAttached(id)) workloads.expect(id, port);
+  }
+
+  /** Updates the DNS names of a renamed container that was attached with `weave attach`. */
+  async rename(id: string, formerName: string): Promise<void> {
+    const { names, workloads, host } = this.#deps;
+    await this.#queue.run('', async () => {
+      const spec = workloads.registry.getSpec(id);
+      if (spec === null || workloads.containerState(id) !== 'running') return;
+      const ports = workloads.registry.ports();
+      const attachment = (await host.attachments()).find(
+        ({ portName }) => ports.get(portName) === id,
+      );
+      if (attachment === undefined) return;
+      const former = { container: formerName, given: [] };
+      const cidrs = this.#configuredCidrs(attachment, spec.cidrs);
+      await names?.workloadAttached(id, cidrs, spec.names, former);
+    });
+  }
+}
+
+function validName(text: string): string[] {
+  try {
+    return [parseHostName(text)];
+  } catch {
+    return [];
+  }
+}

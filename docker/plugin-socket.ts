@@ -1,0 +1,51 @@
+/**
+ * Listens on the Unix sockets through which Docker reaches the plugin. plugin-listener.ts handles the
+ * requests.
+ */
+import { EventEmitter, once } from 'node:events';
+import type { RequestListener } from 'node:http';
+import { type HttpListener, listen } from '../core/io/listen.js';
+import {
+  createPluginListener,
+  type PluginCounters,
+  type PluginServerDeps,
+  type PluginServerOptions,
+} from './plugin-listener.js';
+
+/**
+ * The Unix socket on which Docker calls the plugin. It can be opened before the plugin is ready, in
+ * which case requests wait until `serve` is called. This helps at startup, because Docker waits for
+ * a slow response but fails if the socket is missing.
+ */
+export class PluginSocket {
+  readonly #requests = new EventEmitter();
+  #handle: RequestListener | null = null;
+  #listening: HttpListener | null = null;
+  #counters: PluginCounters | null = null;
+
+  /**
+   * Opens the socket.
+   * @throws {WeaveError} `listen-failed`
+   */
+  static async listen(path: string): Promise<PluginSocket> {
+    const socket = new PluginSocket();
+    const handle: RequestListener = async (request, response) => {
+      if (socket.#handle === null) await once(socket.#requests, 'ready');
+      socket.#handle?.(request, response);
+    };
+    socket.#listening = await listen({ kind: 'unix', path }, handle, () => {
+      if (socket.#counters !== null) socket.#counters['docker-request-failures'] += 1;
+    });
+    return socket;
+  }
+
+  serve(options: PluginServerOptions, deps: PluginServerDeps): void {
+    this.#counters = deps.counters;
+    this.#handle = createPluginListener(options, deps);
+    this.#requests.emit('ready');
+  }
+
+  async close(): Promise<void> {
+    await this.#listening?.close();
+  }
+}

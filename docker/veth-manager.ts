@@ -1,0 +1,115 @@
+/**
+ * Creates and removes the veth pairs for Docker endpoints. The engine moves one end of each pair
+ * into the container.
+ */
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../api/host-resources.js';
+import { parseCidr } from '../core/ip.js';
+import { parseMac } from '../core/mac.js';
+import { buildNeighbourSysctls } from '../host/bridge/sysctls.js';
+import type { HostDeps } from '../host/linux/host-deps.js';
+import { DOCKER_VETH_NAME_PREFIXES } from '../host/linux/interface-names.js';
+import type { AttachedWorkload } from '../host/linux/link-state.js';
+import {
+  MULTICAST_ROUTE,
+  type WorkloadConnector,
+} from '../workloads/registry/workload-connector.js';
+import type { EndpointVethManager } from './network-driver.js';
+
+/** The number of characters of an endpoint ID that are used in an interface name. */
+const ID_CHARS = 8;
+/**
+ * The name prefixes of the host-side veth interfaces for Docker endpoints. A current name is
+ * PORT_PREFIX followed by eight characters of the endpoint ID. Weave Net 2 used LEGACY_PORT_PREFIX
+ * followed by nine characters.
+ */
+const [PORT_PREFIX, LEGACY_PORT_PREFIX] = DOCKER_VETH_NAME_PREFIXES;
+const LEGACY_ID_CHARS = 9;
+
+type EndpointLinksDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl'> & {
+  readonly connector: WorkloadConnector;
+};
+
+export class KernelVethManager implements EndpointVethManager {
+  readonly #bridge: string;
+  readonly #deps: EndpointLinksDeps;
+
+  constructor(bridge: string, deps: EndpointLinksDeps) {
+    this.#bridge = bridge;
+    this.#deps = deps;
+  }
+
+  async create(endpoint: string, mac: string | null, mtu: number | null): Promise<string> {
+    const { ip, netns, connector } = this.#deps;
+    // Ignore an MTU above the bridge's, because the bridge would drop the larger frames.
+    const isBelowBridgeMtu = mtu !== null && mtu < (ip.link(netns.host, this.#bridge)?.mtu ?? 0);
+    const { link } = await connector.attach({
+      netns: netns.host,
+      interfaceName: this.containerVethName(endpoint),
+      portName: getEndpointHostVethName(endpoint),
+      alias: '',
+      addresses: [],
+      routes: [],
+      hairpin: false,
+      pod: null,
+      guardsMulticast: false,
+      mac: mac === null ? null : parseMac(mac),
+      mtu: isBelowBridgeMtu ? mtu : null,
+    });
+    return link.mac;
+  }
+
+  containerVethName(endpoint: string): string {
+    return `${WEAVE_INTERFACE_NAME_PREFIX}g${endpoint.slice(0, ID_CHARS)}`;
+  }
+
+  async remove(endpoint: string): Promise<void> {
+    const { ip, netns, connector } = this.#deps;
+    const legacyName = LEGACY_PORT_PREFIX + endpoint.slice(0, LEGACY_ID_CHARS);
+    for (const name of [getEndpointHostVethName(endpoint), legacyName]) {
+      const port = ip.link(netns.host, name);
+      if (port !== null) await connector.detach(port);
+    }
+  }
+
+  exists(endpoint: string): boolean {
+    const { ip, netns } = this.#deps;
+    return ip.link(netns.host, getEndpointHostVethName(endpoint)) !== null;
+  }
+
+  /**
+   * Finishes configuring an interface after Docker has moved it into the container. It sets the
+   * alias of the bridge port, which `weave ps` reads. It then tunes the container's neighbour
+   * cache, and announces the container's addresses to the network.
+   */
+  async complete(
+    { portName, netnsPath, interfaceName, cidrs }: AttachedWorkload,
+    alias: string,
+  ): Promise<void> {
+    const { ip, netns, sysctl } = this.#deps;
+    ip.change(netns.host, [{ setLink: portName, alias }]);
+    const inside = netns.open(netnsPath);
+    try {
+      sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, cidrs.map(parseCidr)));
+      await netns.announce(inside, interfaceName);
+    } finally {
+      inside.close();
+    }
+  }
+
+  addMulticastRoute({ netnsPath, interfaceName }: AttachedWorkload): void {
+    const { netns, connector } = this.#deps;
+    const inside = netns.open(netnsPath);
+    try {
+      connector.addRoutes(inside, interfaceName, [MULTICAST_ROUTE]);
+    } finally {
+      inside.close();
+    }
+  }
+}
+
+/** Returns whether this version of the plugin, rather than Weave Net 2, created a bridge port. */
+export const isEndpointPort = (name: string): boolean => name.startsWith(PORT_PREFIX);
+
+/** Returns the name of the bridge-side end of an endpoint's veth pair. */
+export const getEndpointHostVethName = (endpoint: string): string =>
+  `${PORT_PREFIX}${endpoint.slice(0, ID_CHARS)}`;

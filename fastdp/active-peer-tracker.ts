@@ -1,0 +1,44 @@
+/**
+ * Tracks the peers that local workloads exchange frames with, so that the mesh can connect to those
+ * peers directly. Multicast traffic marks a peer as active only if it is a steady stream
+ * (outbound/multicast-link-selector.ts). Broadcasts never mark a peer as active.
+ */
+import type { PeerName } from '../core/peer-name.js';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay.js';
+
+export class ActivePeerTracker {
+  readonly #onActive: (peer: PeerName) => void;
+  /** The time at which each peer was last reported as active. */
+  readonly #reportedMs = new Map<PeerName, number>();
+  /**
+   * The peer of the previous frame. It is cached to skip the map lookup, because consecutive frames
+   * usually involve the same peer.
+   */
+  #lastPeer = -1;
+  #lastUntilMs = 0;
+
+  /**
+   * Creates a tracker that calls `onActive` when a peer has traffic. For each peer, the callback
+   * runs at most once per PEER_ACTIVITY_REPORT_INTERVAL_MS.
+   */
+  constructor(onActive: (peer: PeerName) => void) {
+    this.#onActive = onActive;
+  }
+
+  note(peer: PeerName, nowMs: number): void {
+    if (peer === this.#lastPeer && nowMs < this.#lastUntilMs) return;
+    let reportedMs = this.#reportedMs.get(peer);
+    if (reportedMs === undefined || nowMs - reportedMs >= PEER_ACTIVITY_REPORT_INTERVAL_MS) {
+      reportedMs = nowMs;
+      this.#reportedMs.set(peer, nowMs);
+      this.#onActive(peer);
+    }
+    this.#lastPeer = peer;
+    this.#lastUntilMs = reportedMs + PEER_ACTIVITY_REPORT_INTERVAL_MS;
+  }
+
+  forget(peer: PeerName): void {
+    this.#reportedMs.delete(peer);
+    this.#lastPeer = -1;
+  }
+}

@@ -1,0 +1,22 @@
+/**
+ * First inbound stage: reads the sender's peer name from the datagram header, and looks up the link
+ * to that peer.
+ * Source: docs/reference/wire-protocol.md 10.3 step 1.
+ */
+
+import type { ForwardingTable } from '../forwarding-table.js';
+import type { Link } from '../link/link.js';
+import { WIRE_PEER_NAME_BYTES } from '../packet/datagram-layout.js';
+import type { ReceivedDatagram } from './received-datagram.js';
+
+/**
+ * Returns the link to the datagram's sender. Returns null if the datagram is too short, or
+ * undefined if there is no confirmed connection to the sender.
+ */
+export function findSenderLink(
+  routes: ForwardingTable,
+  { buffer, offset, bytes }: ReceivedDatagram,
+): Link | undefined | null {
+  if (bytes < WIRE_PEER_NAME_BYTES) return null;
+  return routes.senderLink(buffer, offset);
+}

@@ -1,0 +1,325 @@
+/**
+ * Third stage of the inbound pipeline: dispatches each frame in a decrypted datagram. Control
+ * frames go to the link's state machine. Frames for other peers are relayed. All other frames are
+ * written to the local bridge.
+ * Source: docs/reference/wire-protocol.md 10.3 steps 3 to 6, 10.11, 12.2.
+ */
+import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { DropReason } from '../drop-reason.js';
+import type { ForwardingTable } from '../forwarding-table.js';
+import { isReachabilityFrame } from '../link/contact-interface.js';
+import type { Link } from '../link/link.js';
+import { TCP_SOURCE } from '../link/tcp-fallback.js';
+import { isResendRequest } from '../outbound/flooded-frames.js';
+import {
+  type EncapsulatedFrameSink,
+  FRAGMENTATION_PROBE_MARKER,
+  FRAGMENTATION_TEST_FRAME_BYTES,
+  readFrameDestinationPeer,
+  readFrameSourcePeer,
+  readU32,
+} from '../packet/datagram-layout.js';
+import { Frame, parseFrame } from '../packet/frame.js';
+import {
+  isSealedFrame,
+  SEALED_FRAME_HEADER_BYTES,
+  SEALED_FRAME_OVERHEAD_BYTES,
+} from '../packet/sealed-frame.js';
+import type { RelayedPeerKeyStore } from '../relayed-peer-key-store.js';
+import { InboundFlowCache } from './flow-cache.js';
+import { ForwardingLoopDetector } from './loop-detector.js';
+import { ReceivedDatagram } from './received-datagram.js';
+import {
+  type BridgeWriteDeps,
+  deliverInboundFrame,
+  NO_CONNECTION_ID,
+  writeToBridge,
+} from './write.js';
+
+export interface FrameDispatcherOptions {
+  readonly localPeer: PeerName;
+  /** Whether to accept unencrypted frames only from the neighbour's IP address. */
+  readonly strictSource: boolean;
+  /**
+   * Whether this dispatcher runs on a lane. Lanes accept only unicast frames that come directly
+   * from a neighbour.
+   */
+  readonly isLane?: boolean;
+}
+
+export interface FrameDispatcherDeps extends BridgeWriteDeps {
+  readonly routes: ForwardingTable;
+  readonly pairs: RelayedPeerKeyStore;
+  /** High-resolution clock for RTT measurements, in milliseconds. */
+  readonly preciseMs: () => number;
+}
+
+export class InboundFrameDispatcher implements EncapsulatedFrameSink {
+  readonly #options: FrameDispatcherOptions;
+  readonly #deps: FrameDispatcherDeps;
+  readonly #frame = new Frame();
+  /** The datagram being dispatched. */
+  #datagram = new ReceivedDatagram();
+  readonly #flowCache = new InboundFlowCache();
+  /**
+   * Detects forwarding loops among relayed frames. Broadcasts have a separate detector. Otherwise
+   * an ARP request that is sent as unicast and then retried as a broadcast could look like a loop.
+   */
+  readonly #relayed = new ForwardingLoopDetector();
+  /**
+   * Whether the current datagram was passed to its link's state machine. If so, the caller must
+   * check the link for queued actions.
+   */
+  #linkTouched = false;
+
+  constructor(options: FrameDispatcherOptions, deps: FrameDispatcherDeps) {
+    this.#options = options;
+    this.#deps = deps;
+  }
+
+  /**
+   * Prepares to dispatch the frames of a new datagram. Call this before `handleRecord`, with
+   * `datagram.link` already set.
+   */
+  begin(datagram: ReceivedDatagram): void {
+    this.#datagram = datagram;
+    this.#linkTouched = false;
+  }
+
+  get linkTouched(): boolean {
+    return this.#linkTouched;
+  }
+
+  /** Invalidates the flow cache. Call this before peers or addresses change. */
+  endRun(): void {
+    this.#flowCache.end();
+  }
+
+  handleRecord(buffer: Uint8Array, offset: number, frameBytes: number): void {
+    const { counters, macs } = this.#deps;
+    const run = this.#flowCache;
+    if (run.continues(buffer, offset, frameBytes, this.#datagram, macs.changes)) {
+      const link = this.#datagram.link as Link;
+      link.traffic.framesReceived += 1;
+      link.traffic.bytesReceived += frameBytes;
+      writeToBridge(this.#deps, buffer, offset, frameBytes, link.partialChecksums);
+      return;
+    }
+    run.end();
+    counters.drop(this.#handle(buffer, offset, frameBytes));
+  }
+
+  /** Delivers a locally generated ICMP error as if it had been received from `source`. */
+  handleIcmpError(
+    buffer: Uint8Array,
+    frameBytes: number,
+    source: PeerName,
+    destination: PeerName,
+    nowMs: number,
+  ): void {
+    const frame = parseFrame(new Frame(), buffer, 0, frameBytes);
+    const { localPeer } = this.#options;
+    if (destination === localPeer) {
+      deliverInboundFrame(this.#deps, frame, source, null, nowMs);
+    } else {
+      // Sending this ICMP error cannot trigger a second "packet too big" error. The ICMP packet is
+      // either a small IPv4 packet without the DF bit, or an IPv6 packet of at most 1,280 bytes.
+      this.#deps.forwarding.unicast(frame, source, destination, null);
+    }
+  }
+
+  /** Handles a VXLAN frame that the kernel fast path could not forward. */
+  handleForwarded(
+    buffer: Uint8Array,
+    offset: number,
+    frameBytes: number,
+    source: PeerName,
+    destination: PeerName,
+    isRelayed: boolean,
+    nowMs: number,
+  ): DropReason {
+    if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
+    const { localPeer } = this.#options;
+    if (source === localPeer) return DropReason.sourceIsSelf;
+    const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
+    if (frame.special) return DropReason.specialMisdirected;
+    // Frames from the kernel may have partial checksums.
+    frame.mayBePartial = true;
+    if (destination !== localPeer) return this.#relay(frame, source, destination, null, nowMs);
+    if (isSealedFrame(buffer, offset, frameBytes)) return this.#openFrame(source, null, nowMs);
+    if (isRelayed && this.#needsSeal(source)) return this.#refuseUnsealed(source, null, nowMs);
+    deliverInboundFrame(this.#deps, frame, source, null, nowMs);
+    return DropReason.none;
+  }
+
+  #handle(buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
+    if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
+    const source = readFrameSourcePeer(buffer, offset);
+    const destination = readFrameDestinationPeer(buffer, offset);
+    const datagram = this.#datagram;
+    const link = datagram.link as Link;
+    const { localPeer, strictSource, isLane } = this.#options;
+    const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
+    frame.mayBePartial = link.partialChecksums;
+    if (frame.special) {
+      if (source !== link.remotePeer || destination !== localPeer) {
+        return DropReason.specialMisdirected;
+      }
+      if (isReachabilityFrame(frameBytes))
+        return this.#handleHeartbeat(link, buffer, offset, frameBytes);
+    }
+    const { from } = datagram;
+    const remote = from === TCP_SOURCE ? from : link.path.udpPath?.remote;
+    if (strictSource && !link.encrypted && remote?.hasSameIp(from) !== true) {
+      return DropReason.foreignSource;
+    }
+    if (from.port !== remote?.port) {
+      link.path.handleOtherPort(from, datagram.nowMs);
+      this.#linkTouched = true;
+    }
+    if (frame.special) {
+      if (isResendRequest(frame)) return this.#handleResendRequest(source, datagram.nowMs);
+      return this.#handleProbe(link, buffer, offset, frameBytes);
+    }
+    const { routes } = this.#deps;
+    if (!routes.isKnown(source) || !routes.isKnown(destination)) return DropReason.unknownPeer;
+    if (source === localPeer) return DropReason.sourceIsSelf;
+    if (isLane === true) {
+      const isDirect = source === link.remotePeer && destination === localPeer;
+      if (!isDirect || isMulticastOrBroadcastMac(frame.destinationMac as Mac))
+        return DropReason.notForLane;
+    }
+    link.traffic.framesReceived += 1;
+    link.traffic.bytesReceived += frameBytes;
+    const { nowMs } = datagram;
+    if (destination !== localPeer) return this.#relay(frame, source, destination, link, nowMs);
+    if (isSealedFrame(buffer, offset, frameBytes)) {
+      return isLane === true ? DropReason.notForLane : this.#openFrame(source, link, nowMs);
+    }
+    if (source !== link.remotePeer && this.#needsSeal(source)) {
+      return this.#refuseUnsealed(source, link, nowMs);
+    }
+    const deps = this.#deps;
+    if (deliverInboundFrame(deps, frame, source, link, nowMs)) {
+      this.#flowCache.begin(buffer, offset, datagram, deps.macs.changes);
+    }
+    return DropReason.none;
+  }
+
+  /**
+   * Returns whether the current frame, which came through a relay, must be sealed.
+   * Nothing else proves its source, because a relay can write any peer name into a frame record.
+   * Source: docs/protocol.md 10.2.
+   */
+  #needsSeal(source: PeerName): boolean {
+    const { routes, macs } = this.#deps;
+    const policy = routes.sealingPolicy;
+    const mac = this.#frame.destinationMac as Mac;
+    if (policy === undefined || isMulticastOrBroadcastMac(mac)) return false;
+    if (policy.legacyPeers.has(source)) return false;
+    return !policy.exemptsUnknownMacs || macs.lookup(mac) !== -1;
+  }
+
+  /**
+   * Keeps the current frame away from the bridge and the MAC table. Its source may have flooded it,
+   * so the flood continues, and this host requests an authenticated copy if it may need one.
+   */
+  #refuseUnsealed(source: PeerName, from: Link | null, nowMs: number): DropReason {
+    const { macs, forwarding } = this.#deps;
+    const frame = this.#frame;
+    const owner = macs.lookup(frame.destinationMac);
+    const isLocal = owner === this.#options.localPeer;
+    if (this.#relayed.isLooping(frame, source, from?.connId ?? NO_CONNECTION_ID, nowMs)) {
+      return DropReason.looping;
+    }
+    if (!isLocal) forwarding.broadcast(frame, source, from, nowMs);
+    if (!isLocal && owner !== -1) return DropReason.none;
+    forwarding.requestResend(frame, source, nowMs);
+    return DropReason.unsealed;
+  }
+
+  #handleResendRequest(source: PeerName, nowMs: number): DropReason {
+    this.#deps.forwarding.handleResendRequest(this.#frame, source, nowMs);
+    return DropReason.none;
+  }
+
+  /**
+   * Decrypts and delivers the current frame, which is sealed. `from` is null if the frame arrived
+   * over VXLAN.
+   */
+  #openFrame(source: PeerName, from: Link | null, nowMs: number): DropReason {
+    const { pairs } = this.#deps;
+    const { buffer, offset, bytes } = this.#frame;
+    const reason = pairs.open(source, buffer, offset, bytes, nowMs);
+    const frameBytes = bytes - SEALED_FRAME_OVERHEAD_BYTES;
+    // A peer sends an empty encrypted frame to confirm that it has the key. There is nothing to
+    // deliver in that case.
+    if (reason !== DropReason.none || frameBytes === 0) return reason;
+    if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
+    const frame = parseFrame(this.#frame, buffer, offset + SEALED_FRAME_HEADER_BYTES, frameBytes);
+    if (frame.special) {
+      if (isResendRequest(frame)) return this.#handleResendRequest(source, nowMs);
+      return DropReason.specialMisdirected;
+    }
+    frame.mayBePartial = true;
+    deliverInboundFrame(this.#deps, frame, source, from, nowMs, true);
+    return DropReason.none;
+  }
+
+  /**
+   * Relays a frame towards its destination peer. `from` is the link that received the frame, or
+   * null if the frame arrived over VXLAN.
+   */
+  #relay(
+    frame: Frame,
+    source: PeerName,
+    destination: PeerName,
+    from: Link | null,
+    nowMs: number,
+  ): DropReason {
+    const { counters, forwarding } = this.#deps;
+    if (this.#relayed.isLooping(frame, source, from?.connId ?? NO_CONNECTION_ID, nowMs)) {
+      return DropReason.looping;
+    }
+    if (from !== null) counters.framesRelayed += 1;
+    // `unicast` updates the drop counters itself, so return `none` to avoid counting a drop twice.
+    forwarding.unicast(frame, source, destination, from);
+    return DropReason.none;
+  }
+
+  #handleHeartbeat(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
+    this.#linkTouched = true;
+    const { from, nowMs } = this.#datagram;
+    if (from === TCP_SOURCE) return DropReason.specialMisdirected;
+    const [uidHigh, uidLow] = [readU32(buffer, offset + 14), readU32(buffer, offset + 18)];
+    const isAccepted = link.path.handleContact(frameBytes, uidHigh, uidLow, from, nowMs);
+    return isAccepted ? DropReason.none : DropReason.heartbeatMismatch;
+  }
+
+  #handleProbe(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
+    this.#linkTouched = true;
+    const { path, meter } = link;
+    const { nowMs } = this.#datagram;
+    const taken = meter.handleFrame(buffer, offset, frameBytes, this.#deps.preciseMs());
+    if (taken === 'taken') return DropReason.none;
+    if (taken === 'flood') return DropReason.testFlood;
+    if (
+      link.partialChecksums &&
+      readU32(buffer, offset + ETHERNET_HEADER_BYTES) === FRAGMENTATION_PROBE_MARKER
+    ) {
+      return path.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
+    }
+    if (frameBytes !== FRAGMENTATION_TEST_FRAME_BYTES) {
+      const mtu = frameBytes - ETHERNET_HEADER_BYTES;
+      return path.handleMtuTest(mtu, nowMs) ? DropReason.none : DropReason.testFlood;
+    }
+    // A valid fragmentation probe contains only zeros. Ignore a corrupted probe: do not acknowledge
+    // it, and do not fail the connection.
+    for (let i = offset; i < offset + frameBytes; i++) {
+      if (buffer[i] !== 0) return DropReason.none;
+    }
+    return path.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
+  }
+}

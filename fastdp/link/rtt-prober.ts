@@ -1,0 +1,349 @@
+/**
+ * Measures RTT and packet loss to a neighbour with small probe datagrams. A Weave Net 3 peer
+ * replies over UDP. Probes and replies have the same length and layout:
+ *
+ *   offset  bytes  field
+ *   0       14     all-zero Ethernet header
+ *   14      4      PROBE_MARKER, REPLY_MARKER or LOADED_REPLY_MARKER
+ *   18      4      probe number
+ *   22      rest   zero padding
+ *
+ * Weave Net 2 does not support these probes, so this host sends MTU probes instead, and the peer
+ * acknowledges them over TCP. For such a peer, loss is measured in one direction only, and the RTT
+ * includes the delay of the TCP connection.
+ */
+
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
+import { TokenBucket } from '../../core/token-bucket.js';
+import { readU32 } from '../packet/datagram-layout.js';
+import type { RoundTripStats } from '../status.js';
+import {
+  FIRST_GSO_PROBE_NUMBER,
+  GSO_PROBE_BYTES,
+  GSO_PROBE_COUNT,
+  UdpGsoLossDetector,
+} from './udp-gso-loss-detector.js';
+
+/**
+ * Markers that identify RTT probes and replies. Each consists of the ASCII letters `WNR` and a type
+ * byte. MTU probes have zeros in the same position.
+ */
+const PROBE_MARKER = 0x574e_5201;
+const REPLY_MARKER = 0x574e_5202;
+const LOADED_REPLY_MARKER = 0x574e_5203;
+const MARK_AT = 14;
+const NUMBER_AT = 18;
+/**
+ * Minimum size of an RTT probe, which is the minimum Ethernet frame size. Heartbeats are shorter,
+ * so the receiver can tell the two apart by length.
+ */
+const MIN_PROBE_BYTES = 60;
+/** Delays before the first probes, kept short so that an RTT is available soon after connecting. */
+const FIRST_WAITS_MS = [100, 400];
+/**
+ * Time after which an unanswered probe counts as lost. If a reply arrives later, the result is
+ * corrected.
+ */
+const LOST_MS = 1_500;
+/** How long a late reply is still accepted. Queues on slow links can delay packets by seconds. */
+export const PROBE_REPLY_TIMEOUT_MS = 5_000;
+/**
+ * Number of probes in the statistics window. This covers five minutes at the fastest probe rate.
+ */
+const WINDOW = 150;
+/**
+ * On an idle link, probe results older than this are discarded. Idle links are probed rarely, so an
+ * old loss would otherwise stay in the statistics for hours.
+ */
+const MAX_AGE_MS = 11 * 60_000;
+/**
+ * A link counts as idle if the interval between its RTT probes is longer than this. On an idle
+ * link, probe results expire after MAX_AGE_MS.
+ */
+const IDLE_GAP_MS = 60_000;
+/** Number of recent samples used for the reported RTT. The median is taken to filter out spikes. */
+const RECENT = 9;
+/** Rate limit for replying to one neighbour's probes. */
+const ANSWER_BURST = 256;
+const REPLY_REFILL_MS = 5;
+/** Maximum number of outstanding probes. */
+const MAX_PENDING = 256;
+/**
+ * Weave Net 2 identifies a probe only by its size, so each outstanding probe needs a different
+ * size. TEST_MTU is the smallest size in bytes, and TEST_MTUS is the number of sizes used.
+ */
+const TEST_MTU = 100;
+const TEST_MTUS = 64;
+
+/**
+ * Minimum interval between RTT probes to a neighbour. The actual interval is the number of links
+ * times PROBE_INTERVAL_PER_LINK_MS, clamped between this value and MAX_PROBE_INTERVAL_MS.
+ */
+export const PROBE_INTERVAL_MS = 2_000;
+export const PROBE_INTERVAL_PER_LINK_MS = 400;
+export const MAX_PROBE_INTERVAL_MS = 30_000;
+/** Probe interval for an idle link. */
+export const IDLE_PROBE_INTERVAL_MS = 5 * 60_000;
+
+/** A probe or reply that the data plane should send to the neighbour immediately. */
+export interface LatencyProbeFrame {
+  readonly frameBytes: number;
+  /** The marker and probe number, which occupy bytes 14 to 21 of the frame. */
+  readonly mark: number;
+  readonly number: number;
+  /** Number of frames to send as one UDP GSO batch, with consecutive probe numbers. */
+  readonly count: number;
+}
+
+/** The reply to an on-demand ping. */
+export interface Pong {
+  readonly token: number;
+  readonly roundTripMs: number;
+}
+
+interface Result {
+  readonly sentMs: number;
+  /** The measured RTT, or null if the probe was lost. */
+  roundTripMs: number | null;
+}
+
+interface Pending {
+  readonly sentMs: number;
+  /** The caller's token for an on-demand ping, or null for a periodic probe. */
+  readonly token: number | null;
+  /**
+   * The statistics entry that marked this probe as lost, or null if the probe has not timed out. A
+   * late reply updates this entry.
+   */
+  result: Result | null;
+}
+
+export class RttProber {
+  /**
+   * Whether this host's total overlay traffic is high enough to cause queueing delay. Probe replies
+   * pass this flag to the neighbour.
+   */
+  isHostLoaded = false;
+  /** The neighbour's `isHostLoaded` flag, from its latest reply. */
+  isPeerLoaded = false;
+  readonly #isV3Peer: boolean;
+  readonly #gsoTest = new UdpGsoLossDetector();
+  /**
+   * Probes that are waiting for a reply. The key is the probe number, or the probe size for a Weave
+   * Net 2 peer. Holds at most MAX_PENDING entries.
+   */
+  readonly #pending = new Map<number, Pending>();
+  /** Recent probe results, oldest first. Holds at most WINDOW entries. */
+  readonly #window: Result[] = [];
+  /**
+   * RTT probes and replies that are waiting to be sent. The caller empties the queue after every
+   * event.
+   */
+  readonly #frames: LatencyProbeFrame[] = [];
+  readonly #pongs: Pong[] = [];
+  readonly #replyLimit = new TokenBucket({ capacity: ANSWER_BURST, refillMs: REPLY_REFILL_MS }, 0);
+  #probeAtMs: number | null = null;
+  #started = 0;
+  #newSampleMs: number | null = null;
+  #nextNumber = 1;
+  #totalProbes = 0;
+  #totalLost = 0;
+
+  constructor(isV3Peer: boolean) {
+    this.#isV3Peer = isV3Peer;
+  }
+
+  /**
+   * Records that a large datagram was sent, which makes the link eligible for the UDP GSO test.
+   * This only sets a flag, so it can be called for every datagram.
+   */
+  noteLargeTraffic(): void {
+    this.#gsoTest.noteLargeTraffic();
+  }
+
+  /** Whether UDP GSO batches are being lost while individual datagrams arrive. */
+  get losesGsoBatches(): boolean {
+    return this.#gsoTest.isBroken;
+  }
+
+  /** Starts periodic probing, unless it is already running. */
+  start(nowMs: number): void {
+    this.#probeAtMs ??= nowMs + (FIRST_WAITS_MS[0] as number);
+  }
+
+  /**
+   * Reschedules the next periodic probe to `atMs` if it is currently scheduled for a later time.
+   */
+  hasten(atMs: number): void {
+    if (this.#probeAtMs !== null) this.#probeAtMs = Math.min(this.#probeAtMs, atMs);
+  }
+
+  /**
+   * Sends an on-demand ping. All `preciseMs` arguments must come from the same high-resolution
+   * clock.
+   */
+  ping(token: number, frameBytes: number, preciseMs: number): void {
+    this.#send(Math.max(frameBytes, MIN_PROBE_BYTES), token, preciseMs);
+  }
+
+  /**
+   * Handles a control frame other than a heartbeat. Returns `taken` for a latency probe or reply,
+   * `flood` if the rate limit is exceeded, or `other` for any other frame.
+   */
+  handleFrame(
+    buffer: Uint8Array,
+    offset: number,
+    frameBytes: number,
+    preciseMs: number,
+  ): 'taken' | 'other' | 'flood' {
+    if (!this.#isV3Peer || frameBytes < MIN_PROBE_BYTES) return 'other';
+    const mark = readU32(buffer, offset + MARK_AT);
+    const number = readU32(buffer, offset + NUMBER_AT);
+    const replyMark = this.isHostLoaded ? LOADED_REPLY_MARKER : REPLY_MARKER;
+    if (mark === REPLY_MARKER || mark === LOADED_REPLY_MARKER) {
+      this.isPeerLoaded = mark === LOADED_REPLY_MARKER;
+      this.#handleReply(number, preciseMs);
+    } else if (mark !== PROBE_MARKER) return 'other';
+    else if (!this.#replyLimit.tryTake(preciseMs)) return 'flood';
+    else this.#frames.push({ frameBytes, mark: replyMark, number, count: 1 });
+    return 'taken';
+  }
+
+  /**
+   * Handles a probe acknowledgement from a Weave Net 2 peer, which identifies the probe by its size
+   * (`mtu`).
+   */
+  handleVerified(mtu: number, preciseMs: number): void {
+    if (!this.#isV3Peer) this.#handleReply(mtu, preciseMs);
+  }
+
+  nextTimeout(): TimerDeadline | null {
+    const [probeAtMs, groupAtMs] = [this.#probeAtMs, this.#gsoTest.nextTimeoutMs()];
+    const probe = probeAtMs === null ? null : { atMs: probeAtMs, reason: 'round-trip' };
+    return earliestTimeout(
+      probe,
+      groupAtMs === null ? null : { atMs: groupAtMs, reason: 'group-test' },
+    );
+  }
+
+  /** Returns true if a periodic probe is due by `untilMs`. */
+  isDue(untilMs: number): boolean {
+    return this.#probeAtMs !== null && this.#probeAtMs <= untilMs;
+  }
+
+  /**
+   * Sends the periodic RTT probe if it is due, and schedules the next probe `intervalMs` later.
+   * @param untilMs A probe that is due by this time is sent now, so that probes on different links
+   *   go out together. The first few probes of a new link are never sent early.
+   */
+  handleTimeout(nowMs: number, intervalMs: number, preciseMs: number, untilMs = nowMs): void {
+    if (this.#isV3Peer && this.#probeAtMs !== null) this.#runGsoTest(nowMs);
+    if (!this.isDue(this.#started < FIRST_WAITS_MS.length ? nowMs : untilMs)) return;
+    this.#probeAtMs = nowMs + (FIRST_WAITS_MS[this.#started + 1] ?? intervalMs);
+    this.probe(preciseMs);
+  }
+
+  /** Sends a probe immediately and includes its result in the statistics. */
+  probe(preciseMs: number): void {
+    this.#expireProbes(preciseMs);
+    const testBytes = TEST_MTU + (this.#started % TEST_MTUS) + MARK_AT;
+    this.#started += 1;
+    this.#send(this.#isV3Peer ? MIN_PROBE_BYTES : testBytes, null, preciseMs);
+  }
+
+  pollFrame(): LatencyProbeFrame | null {
+    return this.#frames.shift() ?? null;
+  }
+
+  /** Returns the latest RTT in milliseconds, or null if there is no new sample. */
+  takeSample(): number | null {
+    const sampleMs = this.#newSampleMs;
+    this.#newSampleMs = null;
+    return sampleMs;
+  }
+
+  pollPong(): Pong | null {
+    return this.#pongs.shift() ?? null;
+  }
+
+  /** Returns the RTT and loss statistics, or null if there are no results yet. */
+  status(): RoundTripStats | null {
+    if (this.#window.length === 0) return null;
+    const recent = this.#window
+      .slice(-RECENT)
+      .map(({ roundTripMs }) => roundTripMs)
+      .filter((ms) => ms !== null)
+      .sort((a, b) => a - b);
+    return {
+      roundTripMs: recent[recent.length >> 1] ?? null,
+      probes: this.#window.length,
+      lost: this.#window.filter(({ roundTripMs }) => roundTripMs === null).length,
+      totalProbes: this.#totalProbes,
+      totalLost: this.#totalLost,
+      answersByDatagram: this.#isV3Peer,
+    };
+  }
+
+  #send(frameBytes: number, token: number | null, sentMs: number): void {
+    if (this.#pending.size >= MAX_PENDING) this.#expireProbes(sentMs);
+    if (this.#pending.size >= MAX_PENDING) return;
+    if (this.#isV3Peer) {
+      const number = this.#nextNumber;
+      this.#nextNumber = (number + 1) >>> 0;
+      this.#pending.set(number, { sentMs, token, result: null });
+      this.#frames.push({ frameBytes, mark: PROBE_MARKER, number, count: 1 });
+      return;
+    }
+    this.#pending.set(frameBytes - MARK_AT, { sentMs, token, result: null });
+    this.#frames.push({ frameBytes, mark: 0, number: 0, count: 1 });
+  }
+
+  #runGsoTest(nowMs: number): void {
+    const probes = this.#gsoTest.handleTimeout(nowMs);
+    if (probes === null) return;
+    const { firstNumber, isGrouped } = probes;
+    const count = isGrouped ? GSO_PROBE_COUNT : 1;
+    for (let i = 0; i < GSO_PROBE_COUNT; i += count) {
+      const number = firstNumber + i;
+      this.#frames.push({ frameBytes: GSO_PROBE_BYTES, mark: PROBE_MARKER, number, count });
+    }
+  }
+
+  #handleReply(key: number, preciseMs: number): void {
+    if (key >= FIRST_GSO_PROBE_NUMBER) this.#gsoTest.handleAnswer(key);
+    const probe = this.#pending.get(key);
+    if (probe === undefined) return;
+    this.#pending.delete(key);
+    const roundTripMs = preciseMs - probe.sentMs;
+    this.#newSampleMs = roundTripMs;
+    if (probe.token !== null) {
+      this.#pongs.push({ token: probe.token, roundTripMs });
+      return;
+    }
+    this.#totalProbes += 1;
+    if (probe.result === null) this.#recordResult(probe, roundTripMs);
+    else probe.result.roundTripMs = roundTripMs;
+  }
+
+  #expireProbes(preciseMs: number): void {
+    for (const [key, probe] of this.#pending) {
+      const ageMs = preciseMs - probe.sentMs;
+      if (ageMs > LOST_MS && probe.token === null) probe.result ??= this.#recordResult(probe, null);
+      if (ageMs <= PROBE_REPLY_TIMEOUT_MS) continue;
+      this.#pending.delete(key);
+      if (probe.token !== null) continue;
+      this.#totalProbes += 1;
+      this.#totalLost += 1;
+    }
+  }
+
+  #recordResult({ sentMs }: Pending, roundTripMs: number | null): Result {
+    const result = { sentMs, roundTripMs };
+    const isIdle = sentMs - (this.#window.at(-1)?.sentMs ?? sentMs) > IDLE_GAP_MS;
+    this.#window.push(result);
+    if (this.#window.length > WINDOW) this.#window.shift();
+    const oldestMs = isIdle ? sentMs - MAX_AGE_MS : Number.NEGATIVE_INFINITY;
+    while ((this.#window[0] as Result).sentMs < oldestMs) this.#window.shift();
+    return result;
+  }
+}

@@ -1,0 +1,387 @@
+/**
+ * Fourth outbound stage: packs frames with the same next hop and DF flag into datagrams, and
+ * encrypts them.
+ * Source: docs/reference/wire-protocol.md 10.2, 10.4, 10.8.
+ *
+ * Frames are buffered at most until the end of the current batch. A frame that nearly fills a
+ * datagram is written directly to the UDP port's send buffer (the arena). Smaller frames are
+ * collected in a fixed pool of datagram builders. Each builder serves one next hop and DF flag.
+ */
+
+import { MAX_BATCH_DATAGRAMS, type Secretbox } from '../../core/crypto/datagram-ciphers.js';
+import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { UnderlayPath } from '../../core/socket-address.js';
+import type { DataPlaneCounters } from '../counters.js';
+import { DropReason } from '../drop-reason.js';
+import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
+import { TCP_PATH } from '../link/tcp-fallback.js';
+import { BufferCopier } from '../packet/buffer-copier.js';
+import {
+  ENCAPSULATION_HEADER_BYTES,
+  NACL_SECRETBOX_OFFSET,
+  NACL_SEQUENCE_NUMBER_OFFSET,
+  writeEncapsulationHeader,
+  writeU32,
+} from '../packet/datagram-layout.js';
+import type { FrameBytes } from '../packet/frame.js';
+import type { GsoFrame } from '../packet/gso-frame.js';
+import type { DatagramPort } from '../port-interfaces.js';
+import type { SendTarget } from './send-target.js';
+import { transmit } from './transmit.js';
+
+const BUILDER_COUNT = 16;
+/** Total memory required by all datagram builders. */
+export const DATAGRAM_BUILDER_POOL_BYTES = BUILDER_COUNT * MAX_DATAGRAM_BYTES;
+/**
+ * Space needed for the smallest common frame, which is a 42-byte ARP message plus its encapsulation
+ * header. A datagram with less free space than this is considered full.
+ */
+const LEAST_RECORD_BYTES = ENCAPSULATION_HEADER_BYTES + 42;
+/**
+ * Until the path MTU is known, a datagram that holds several frames is limited to this UDP payload
+ * size. This size fits within the MTU of any common network.
+ */
+const CAUTIOUS_PAYLOAD_BYTES = 1200;
+/**
+ * Sending more than this many bytes in one datagram triggers a path MTU check, because such a
+ * datagram could be lost to an MTU problem.
+ */
+const LARGE_RECORD_BYTES = 512;
+const DF_BIT = 0x8000_0000;
+
+/** Collects the encapsulated frames (records) that will be sent together in one UDP datagram. */
+interface Builder {
+  readonly records: Uint8Array;
+  recordBytes: number;
+  link: Link | null;
+  df: boolean;
+}
+
+export interface OutboundDatagramBuilderDeps {
+  readonly datagrams: DatagramPort;
+  readonly secretbox: Secretbox;
+  readonly counters: DataPlaneCounters;
+}
+
+export class OutboundDatagramBuilder {
+  /** Receives a copy of each datagram that must be sent over the connection's TCP session. */
+  onTcpDatagram: (connId: number, datagram: Uint8Array) => void = () => {};
+  readonly #localPeer: PeerName;
+  readonly #datagrams: DatagramPort;
+  readonly #secretbox: Secretbox;
+  readonly #counters: DataPlaneCounters;
+  readonly #arenaView: DataView;
+  /** The local peer name that starts every datagram, split into its high 16 and low 32 bits. */
+  readonly #localHigh: number;
+  readonly #localLow: number;
+  /** The encapsulation header that is copied in front of each segment of the current GSO frame. */
+  readonly #recordHeader = new Uint8Array(16);
+  readonly #recordHeaderWords = new Int32Array(this.#recordHeader.buffer);
+  readonly #copier: BufferCopier;
+  /**
+   * The pool of buffers in which outgoing datagrams are assembled. The first `#openCount` entries
+   * are in use, ordered from oldest to newest.
+   */
+  readonly #builders: Builder[] = [];
+  #openCount = 0;
+
+  constructor(options: { readonly localPeer: PeerName }, deps: OutboundDatagramBuilderDeps) {
+    this.#localPeer = options.localPeer;
+    this.#localHigh = Math.floor(options.localPeer / 0x1_0000_0000);
+    this.#localLow = options.localPeer | 0;
+    this.#datagrams = deps.datagrams;
+    this.#secretbox = deps.secretbox;
+    this.#counters = deps.counters;
+    const { arena } = deps.datagrams;
+    this.#arenaView = new DataView(arena.buffer, arena.byteOffset, arena.byteLength);
+    this.#copier = new BufferCopier(arena);
+    const room = deps.datagrams.scratch ?? new Uint8Array(DATAGRAM_BUILDER_POOL_BYTES);
+    for (let i = 0; i < BUILDER_COUNT; i++) {
+      const start = i * MAX_DATAGRAM_BYTES;
+      const records = room.subarray(start, start + MAX_DATAGRAM_BYTES);
+      this.#builders.push({ records, recordBytes: 0, link: null, df: false });
+    }
+  }
+
+  /**
+   * Adds a frame to a datagram. The datagram is queued no later than the next `sealAll`. Frames
+   * with the same next hop and DF flag stay in order. Returns `none` or `exceedsDatagram`.
+   * @param target The source, destination and link. The link's address must be known.
+   */
+  append(target: SendTarget, df: boolean, frame: FrameBytes): DropReason {
+    const { buffer, offset, bytes: frameBytes } = frame;
+    const link = target.link as Link;
+    const source = target.source as PeerName;
+    const destination = target.destination as PeerName;
+    const recordBytes = ENCAPSULATION_HEADER_BYTES + frameBytes;
+    const maxPayload = link.path.maxPayloadBytes;
+    const hardLimit = (df ? maxPayload : MAX_DATAGRAM_BYTES) - link.overheadBytes;
+    if (recordBytes > hardLimit) return DropReason.exceedsDatagram;
+    const gatherLimit =
+      (link.path.mtuKnown ? maxPayload : CAUTIOUS_PAYLOAD_BYTES) - link.overheadBytes;
+    let builder = this.#findOpen(link, df);
+    if (builder !== null && builder.recordBytes + recordBytes > gatherLimit) {
+      this.#seal(builder);
+      builder = null;
+    }
+    link.traffic.framesSent += 1;
+    link.traffic.bytesSent += frameBytes;
+    if (builder === null) {
+      if (recordBytes + LEAST_RECORD_BYTES > gatherLimit) {
+        const at = this.#reserve(link, recordBytes);
+        const frameAt = writeEncapsulationHeader(
+          this.#datagrams.arena,
+          at + link.headerBytes,
+          source,
+          destination,
+          frameBytes,
+        );
+        this.#copier.copy(buffer, offset, this.#datagrams.arena, frameAt, frameBytes);
+        this.#finish(link, df, at, recordBytes);
+        noteSize(link, recordBytes);
+        return DropReason.none;
+      }
+      builder = this.#open(link, df);
+    }
+    const records = builder.records;
+    const at = writeEncapsulationHeader(
+      records,
+      builder.recordBytes,
+      source,
+      destination,
+      frameBytes,
+    );
+    this.#copier.copy(buffer, offset, records, at, frameBytes);
+    builder.recordBytes += recordBytes;
+    return DropReason.none;
+  }
+
+  /**
+   * Sends each segment of a GSO frame in its own datagram. Returns false without sending anything
+   * if the segments are too large for a datagram, or so small that they should share datagrams.
+   */
+  appendLarge(target: SendTarget, df: boolean, frame: GsoFrame): boolean {
+    const link = target.link as Link;
+    if (link.path.isOverTcp) return false;
+    const { headerBytes, segmentBytes, count } = frame;
+    const fullBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + segmentBytes;
+    const maxPayload = link.path.maxPayloadBytes;
+    const hardLimit = (df ? maxPayload : MAX_DATAGRAM_BYTES) - link.overheadBytes;
+    if (fullBytes > hardLimit || 2 * fullBytes <= maxPayload - link.overheadBytes) return false;
+    const waiting = this.#findOpen(link, df);
+    if (waiting !== null) this.#seal(waiting);
+    const datagramBytes = link.overheadBytes + fullBytes;
+    const perGroup = Math.min(MAX_BATCH_DATAGRAMS, Math.floor(MAX_DATAGRAM_BYTES / datagramBytes));
+    const { source, destination } = target;
+    writeEncapsulationHeader(this.#recordHeader, 0, source as PeerName, destination as PeerName, 0);
+    for (let first = 0; first < count; first += perGroup) {
+      const group = Math.min(perGroup, count - first);
+      const start = this.#datagrams.reserve(group * datagramBytes);
+      const end = this.#buildSegments(link, df, frame, first, first + group, start);
+      transmit(this.#datagrams, link, end - start, datagramBytes, df);
+    }
+    link.traffic.framesSent += count;
+    link.traffic.bytesSent += count * headerBytes + frame.payloadBytes;
+    noteSize(link, fullBytes);
+    return true;
+  }
+
+  /**
+   * Builds one datagram for each GSO segment from index `first` up to, but excluding, `last`. The
+   * datagrams are written to the send buffer at offset `start`, and the end offset is returned. The
+   * caller must fill in `#recordHeader` first.
+   */
+  #buildSegments(
+    link: Link,
+    df: boolean,
+    frame: GsoFrame,
+    first: number,
+    last: number,
+    start: number,
+  ): number {
+    const { arena } = this.#datagrams;
+    const view = this.#arenaView;
+    const names = this.#recordHeaderWords;
+    const { headerBytes } = frame;
+    const keys = link.sendKeys;
+    let recordBytes = 0;
+    let at = start;
+    for (let index = first; index < last; index++) {
+      const payload = frame.payloadBytesOf(index);
+      const record = at + link.headerBytes;
+      view.setInt32(record, names[0] as number, true);
+      view.setInt32(record + 4, names[1] as number, true);
+      view.setInt32(record + 8, names[2] as number, true);
+      view.setUint16(record + 12, headerBytes + payload);
+      const frameAt = record + ENCAPSULATION_HEADER_BYTES;
+      frame.writeHeader(view, frameAt, index, payload);
+      const from = frame.payloadOffsetOf(index);
+      this.#copier.copy(frame.buffer, from, arena, frameAt + headerBytes, payload);
+      if (!link.partialChecksums) frame.complete(view, frameAt, payload);
+      recordBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + payload;
+      if (keys === null) this.#sealInPlace(link, df, at, recordBytes);
+      else this.#writeSender(at);
+      at += link.overheadBytes + recordBytes;
+    }
+    if (keys === null) return at;
+    const count = last - first;
+    const fullBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + frame.segmentBytes;
+    const stride = link.overheadBytes + fullBytes;
+    keys.sealGroup(arena, start, count, stride, count > 1 ? fullBytes : recordBytes, recordBytes);
+    this.#counters.datagramsSealed += count;
+    return at;
+  }
+
+  /**
+   * Sends a control frame, such as a heartbeat or probe, to the neighbour in its own datagram.
+   * @param uidHigh The value for bytes 14 to 17 of the frame. `uidLow` fills bytes 18 to 21, and
+   *   all other bytes are zero.
+   * @param count Number of frames to send as one UDP GSO batch. `uidLow` is incremented for each
+   *   frame.
+   */
+  sendSpecial(
+    link: Link,
+    df: boolean,
+    frameBytes: number,
+    uidHigh: number,
+    uidLow: number,
+    count = 1,
+    way = link.path.way as UnderlayPath,
+  ): void {
+    const recordBytes = ENCAPSULATION_HEADER_BYTES + frameBytes;
+    const arena = this.#datagrams.arena;
+    // Flush first so that the probe is not merged into a UDP GSO batch with other datagrams.
+    // Virtual interfaces forward such a batch without checking the MTU, which would make an
+    // oversized probe appear to fit.
+    this.#datagrams.flush();
+    const bytes = link.overheadBytes + recordBytes;
+    const start = this.#datagrams.reserve(count * bytes);
+    for (let i = 0; i < count; i++) {
+      const at = start + i * bytes;
+      const records = at + link.headerBytes;
+      const to = link.remotePeer;
+      const frameAt = writeEncapsulationHeader(arena, records, this.#localPeer, to, frameBytes);
+      arena.fill(0, frameAt, frameAt + frameBytes);
+      if (frameBytes >= 22) {
+        writeU32(arena, frameAt + 14, uidHigh);
+        writeU32(arena, frameAt + 18, uidLow + i);
+      }
+      this.#sealInPlace(link, df, at, recordBytes);
+      if (way === TCP_PATH) this.#sendOverTcp(link, at, bytes);
+    }
+    if (way === TCP_PATH) return;
+    transmit(this.#datagrams, link, count * bytes, bytes, df, way);
+    this.#datagrams.flush();
+  }
+
+  /** Encrypts and queues all pending datagrams. Call this at the end of a batch. */
+  sealAll(): void {
+    while (this.#openCount > 0) this.#seal(this.#builders[0] as Builder);
+  }
+
+  /** Discards the buffered frames of a closed connection. */
+  discard(link: Link): void {
+    for (let i = this.#openCount - 1; i >= 0; i--) {
+      const builder = this.#builders[i] as Builder;
+      if (builder.link === link) this.#release(i, builder);
+    }
+  }
+
+  #findOpen(link: Link, df: boolean): Builder | null {
+    for (let i = 0; i < this.#openCount; i++) {
+      const builder = this.#builders[i] as Builder;
+      if (builder.link === link && builder.df === df) return builder;
+    }
+    return null;
+  }
+
+  #open(link: Link, df: boolean): Builder {
+    if (this.#openCount === BUILDER_COUNT) this.#seal(this.#builders[0] as Builder);
+    const builder = this.#builders[this.#openCount] as Builder;
+    this.#openCount += 1;
+    builder.link = link;
+    builder.df = df;
+    return builder;
+  }
+
+  #seal(builder: Builder): void {
+    const { df, recordBytes, records } = builder;
+    const link = builder.link as Link;
+    // Release the builder before sending, so that its frames are dropped if sending throws.
+    // Otherwise they would be retried forever.
+    this.#release(this.#builders.indexOf(builder), builder);
+    const at = this.#reserve(link, recordBytes);
+    this.#copier.copy(records, 0, this.#datagrams.arena, at + link.headerBytes, recordBytes);
+    this.#finish(link, df, at, recordBytes);
+    noteSize(link, recordBytes);
+  }
+
+  #release(index: number, builder: Builder): void {
+    builder.link = null;
+    builder.recordBytes = 0;
+    this.#openCount -= 1;
+    // Make the released builder the first free entry in the pool, so that it is reused while its
+    // memory is still in the CPU cache. A loop is used because `splice` would allocate an array.
+    const builders = this.#builders;
+    for (let i = index; i < this.#openCount; i++) builders[i] = builders[i + 1] as Builder;
+    builders[this.#openCount] = builder;
+  }
+
+  #reserve(link: Link, recordBytes: number): number {
+    return this.#datagrams.reserve(link.overheadBytes + recordBytes);
+  }
+
+  /**
+   * Encrypts the datagram at offset `at` in the send buffer and queues it for sending. The caller
+   * must already have written its frames.
+   */
+  #finish(link: Link, df: boolean, at: number, recordBytes: number): void {
+    this.#sealInPlace(link, df, at, recordBytes);
+    const datagramBytes = link.overheadBytes + recordBytes;
+    if (link.path.isOverTcp) this.#sendOverTcp(link, at, datagramBytes);
+    else transmit(this.#datagrams, link, datagramBytes, datagramBytes, df);
+  }
+
+  #sendOverTcp(link: Link, at: number, bytes: number): void {
+    this.onTcpDatagram(link.connId, new Uint8Array(this.#datagrams.arena.subarray(at, at + bytes)));
+  }
+
+  #sealInPlace(link: Link, df: boolean, at: number, recordBytes: number): void {
+    const arena = this.#datagrams.arena;
+    this.#writeSender(at);
+    if (link.sendKeys !== null) link.sendKeys.seal(arena, at, recordBytes);
+    else if (link.boxKeys !== null) {
+      this.#sealBox(link, link.boxKeys.sealing, df, at, recordBytes);
+    }
+    if (link.encrypted) this.#counters.datagramsSealed += 1;
+  }
+
+  #writeSender(at: number): void {
+    this.#arenaView.setUint16(at, this.#localHigh);
+    this.#arenaView.setInt32(at + 2, this.#localLow);
+  }
+
+  #sealBox(link: Link, key: Uint8Array, df: boolean, at: number, recordBytes: number): void {
+    const arena = this.#datagrams.arena;
+    // Consume the sequence number even if the send fails, so that a nonce is never reused.
+    const sequence = df ? link.nextDf++ : link.nextNonDf++;
+    const high = Math.floor(sequence / 0x1_0000_0000) | (df ? DF_BIT : 0);
+    const nonce = link.sendNonce;
+    writeU32(arena, at + NACL_SEQUENCE_NUMBER_OFFSET, high);
+    writeU32(arena, at + NACL_SEQUENCE_NUMBER_OFFSET + 4, sequence >>> 0);
+    writeU32(nonce, NONCE_SEQUENCE_OFFSET, high);
+    writeU32(nonce, NONCE_SEQUENCE_OFFSET + 4, sequence >>> 0);
+    this.#secretbox.seal(arena, at + NACL_SECRETBOX_OFFSET, recordBytes, nonce, key);
+  }
+}
+
+/**
+ * Triggers path MTU verification if a large datagram was sent. Call this only for workload traffic,
+ * because otherwise each MTU probe would trigger another probe.
+ */
+function noteSize(link: Link, recordBytes: number): void {
+  if (recordBytes <= LARGE_RECORD_BYTES || link.path.isOverTcp) return;
+  link.path.noteLargeTraffic();
+  link.meter.noteLargeTraffic();
+}

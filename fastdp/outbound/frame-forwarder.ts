@@ -1,0 +1,352 @@
+/**
+ * Second outbound stage, also used for relaying: selects the neighbours that receive a frame, and
+ * passes the frame to the fragmentation and encryption stages.
+ *
+ *   destination          captured frame              frame received for this host
+ *   local address        dropped, already delivered  delivered to the bridge only
+ *   remote address       sent to its peer            delivered, and flooded down the source's tree
+ *   unknown, broadcast   flooded                     as above
+ *   multicast group      sent to hosts that need it  as above, pruned to hosts that need it
+ *   ARP or NDP request   unicast to a known owner    flooded like any broadcast
+ *
+ * A frame is never sent back on the link that received it (split horizon), which prevents most
+ * loops while routers disagree about the topology.
+ * Source: docs/reference/wire-protocol.md 12.1 to 12.4, note C15.
+ */
+import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { ActivePeerTracker } from '../active-peer-tracker.js';
+import type { DataPlaneCounters } from '../counters.js';
+import { DropReason } from '../drop-reason.js';
+import type { ForwardingTable } from '../forwarding-table.js';
+import type { Link } from '../link/link.js';
+import type { MacLookup } from '../mac-table.js';
+import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
+import type { Frame, FrameBytes } from '../packet/frame.js';
+import type { GsoFrame } from '../packet/gso-frame.js';
+import { buildIcmpTooBig, type IcmpErrorSink, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp.js';
+import { PartialChecksum } from '../packet/partial-checksum.js';
+import { isSealedFrame, SEALED_FRAME_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
+import { clampMss } from './clamp-mss.js';
+import type { OutboundDatagramBuilder } from './datagram-builder.js';
+import { type DirectedArp, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
+import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-rate-limiter.js';
+import { FloodedFrames, isRequestFromMacOwner } from './flooded-frames.js';
+import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
+import type { FrameSealer } from './frame-sealer.js';
+import type { MulticastLinkSelector } from './multicast-link-selector.js';
+import { SendTarget } from './send-target.js';
+
+/** The result of a MAC table lookup for an unknown address. */
+const UNKNOWN_PEER = -1;
+
+export interface FrameForwarderDeps {
+  readonly routes: ForwardingTable;
+  readonly macs: MacLookup;
+  readonly sealer: OutboundDatagramBuilder;
+  readonly counters: DataPlaneCounters;
+  readonly active: ActivePeerTracker;
+  readonly frameSealer: FrameSealer;
+  /** Converts ARP and NDP requests to unicast. If this is null, all requests are flooded. */
+  readonly arp: DirectedArp | null;
+  readonly groups: MulticastLinkSelector;
+}
+
+export class FrameForwarder implements FragmentSink {
+  readonly #localPeer: PeerName;
+  readonly #routes: ForwardingTable;
+  readonly #macs: MacLookup;
+  readonly #sealer: OutboundDatagramBuilder;
+  readonly #counters: DataPlaneCounters;
+  readonly #active: ActivePeerTracker;
+  readonly #frameSealer: FrameSealer;
+  readonly #arp: DirectedArp | null;
+  readonly #groups: MulticastLinkSelector;
+  readonly #partialChecksum = new PartialChecksum();
+  readonly #floods = new FloodRateLimiter(MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND);
+  readonly #flooded = new FloodedFrames();
+  /** Reusable destination for `sendToPeer`. */
+  readonly #peerTarget = new SendTarget();
+  readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
+  /**
+   * Scratch buffer for building IP fragments. Each fragment is copied out before the next is built.
+   */
+  readonly #fragment = { buffer: new Uint8Array(MAX_FRAME_BYTES + 14), offset: 0, bytes: 0 };
+  /** Reusable destination for relayed frames and broadcast copies. */
+  readonly #target = new SendTarget();
+  /** Destination of the frame that is being fragmented. */
+  #fragmentTarget = this.#target;
+  #fragmentResult: DropReason = DropReason.none;
+  /**
+   * The highest MTU that ICMP errors advertise. A path can carry more than the receiving bridge
+   * delivers, and the bridge drops the excess silently.
+   */
+  #workloadMtu = Number.POSITIVE_INFINITY;
+  /** Receives locally generated ICMP errors. Must be set before the first frame. */
+  onIcmpError: IcmpErrorSink = () => {};
+  /**
+   * Called when a relayed sealed frame exceeds the next hop's MTU. Must be set before the first
+   * frame.
+   */
+  onSealedTooBig: (source: PeerName, destination: PeerName, mtu: number) => void = () => {};
+
+  constructor(options: { readonly localPeer: PeerName }, deps: FrameForwarderDeps) {
+    this.#localPeer = options.localPeer;
+    this.#routes = deps.routes;
+    this.#macs = deps.macs;
+    this.#sealer = deps.sealer;
+    this.#counters = deps.counters;
+    this.#active = deps.active;
+    this.#frameSealer = deps.frameSealer;
+    this.#arp = deps.arp;
+    this.#groups = deps.groups;
+  }
+
+  setWorkloadMtu(mtu: number): void {
+    this.#workloadMtu = mtu;
+    this.#frameSealer.workloadMtu = mtu;
+  }
+
+  /**
+   * Forwards a frame from the local bridge according to its destination MAC address.
+   * @param target An output parameter. Its `link` is set to the link that later frames of the same
+   *   flow can use, or to null if each frame must be routed again.
+   */
+  forward(target: SendTarget, frame: Frame, nowMs: number): DropReason {
+    const peer = this.#macs.lookup(frame.destinationMac);
+    target.link = null;
+    if (peer === this.#localPeer) return this.#counters.drop(DropReason.localDestination);
+    if (peer === UNKNOWN_PEER) {
+      // Only unknown unicast is rate-limited here. Broadcast and multicast are limited at the
+      // workload's bridge port.
+      const isGroup = isMulticastOrBroadcastMac(frame.destinationMac as Mac);
+      if (isGroup && frame.bytes <= MAX_ARP_FRAME_BYTES && this.#unicastArp(target, frame, nowMs)) {
+        return DropReason.none;
+      }
+      if (!isGroup && !this.#floods.allows(frame.sourceMac, nowMs)) {
+        return this.#counters.drop(DropReason.unknownFlood);
+      }
+      if (!isGroup && this.#routes.sealingPolicy !== undefined) this.#flooded.add(frame, nowMs);
+      const sent = this.broadcast(frame, this.#localPeer, null, nowMs);
+      // `broadcast` counts a drop for each neighbour that it fails to send to. If there are no
+      // neighbours, it counts nothing, so count the drop here.
+      return sent === DropReason.noRoute ? this.#counters.drop(sent) : sent;
+    }
+    target.destination = peer as PeerName;
+    this.#active.note(target.destination, nowMs);
+    target.link = this.#routes.plainLink(target.destination);
+    if (target.link === null) return this.#seal(target, frame, nowMs);
+    return this.sendTo(target, frame);
+  }
+
+  /**
+   * Sends a frame from this host to a peer, whatever its destination MAC address. The frame is
+   * sealed unless the peer is the next hop.
+   */
+  sendToPeer(frame: Frame, peer: PeerName, nowMs: number): void {
+    const target = this.#peerTarget;
+    target.source = this.#localPeer;
+    target.destination = peer;
+    target.link = this.#routes.plainLink(peer);
+    if (target.link?.remotePeer === peer) this.sendTo(target, frame);
+    else this.#seal(target, frame, nowMs);
+  }
+
+  /** Asks the claimed source of an unauthenticated frame to send the frame again. */
+  requestResend(frame: Frame, source: PeerName, nowMs: number): void {
+    const isLocal = this.isLocalDestination(frame.destinationMac);
+    this.sendToPeer(this.#flooded.buildRequest(frame, isLocal), source, nowMs);
+  }
+
+  /** Answers an authenticated resend request, if this host flooded the requested frame. */
+  handleResendRequest(request: Frame, peer: PeerName, nowMs: number): void {
+    const frame = this.#flooded.take(request, peer, nowMs);
+    if (frame === null) return;
+    if (
+      isRequestFromMacOwner(request) &&
+      this.#macs.lookup(frame.destinationMac) === UNKNOWN_PEER
+    ) {
+      this.#macs.learnRemote(frame.destinationMac, peer, nowMs);
+    }
+    this.sendToPeer(frame, peer, nowMs);
+  }
+
+  /** Sends an empty encrypted frame to a relayed peer to confirm the end-to-end key. */
+  confirmPairKey(peer: PeerName, nowMs: number): void {
+    const link = this.#routes.nextLink(peer);
+    if (link === null) return;
+    const target = this.#target;
+    target.link = link;
+    target.source = this.#localPeer;
+    target.destination = peer;
+    this.#frameSealer.confirmKey(target, nowMs);
+  }
+
+  /** Tries to send an ARP or NDP request as unicast. Returns false if the frame must be flooded. */
+  #unicastArp(target: SendTarget, frame: Frame, nowMs: number): boolean {
+    const mac = this.#arp?.ownerFor(frame, nowMs) ?? null;
+    if (mac === null) return false;
+    const peer = this.#macs.lookup(mac);
+    const isRemote = peer !== this.#localPeer && peer !== UNKNOWN_PEER;
+    if (!isRemote || this.#routes.nextLink(peer as PeerName) === null) return false;
+    // Clear the kernel fast path's `seen` flag for the target's MAC address. If the flag is set
+    // again before the timeout, the target is assumed to have replied to this request.
+    this.#macs.takeSeen?.(mac, nowMs);
+    this.#arp?.direct(frame, mac);
+    this.forward(target, frame, nowMs);
+    target.link = null;
+    return true;
+  }
+
+  /**
+   * Fills in `target` for a destination MAC address. Returns false if the address is local, unknown
+   * or unreachable, or needs end-to-end encryption.
+   */
+  findLink(target: SendTarget, destinationMac: number, nowMs: number): boolean {
+    const peer = this.#macs.lookup(destinationMac);
+    if (peer === this.#localPeer || peer === UNKNOWN_PEER) return false;
+    target.destination = peer as PeerName;
+    this.#active.note(target.destination, nowMs);
+    target.link = this.#routes.plainLink(target.destination);
+    return target.link !== null;
+  }
+
+  /** Returns true if the destination MAC address is on the local bridge. */
+  isLocalDestination(destinationMac: number): boolean {
+    return this.#macs.lookup(destinationMac) === this.#localPeer;
+  }
+
+  /** Sends a frame to a target whose link has already been resolved. */
+  sendTo(target: SendTarget, frame: Frame): DropReason {
+    return this.#counters.drop(this.#send(target, frame, false));
+  }
+
+  /**
+   * Sends a frame to the next hop towards the `destination` peer. For a relayed frame, pass the
+   * incoming link as `from`, so that the frame is not sent back on that link.
+   */
+  unicast(frame: Frame, source: PeerName, destination: PeerName, from: Link | null): DropReason {
+    const link = this.#routes.nextLink(destination);
+    if (link === null) return this.#dropUnroutable(destination);
+    if (link === from) return this.#counters.drop(DropReason.returnsToSender);
+    const target = this.#target;
+    target.link = link;
+    target.source = source;
+    target.destination = destination;
+    if (frame.bytes > link.path.mtu + ETHERNET_HEADER_BYTES) this.#reportSealed(target, frame);
+    return this.sendTo(target, frame);
+  }
+
+  /**
+   * Notifies the source peer that its sealed frame exceeds the MTU. This host cannot build an ICMP
+   * error itself, because it cannot decrypt the frame.
+   */
+  #reportSealed({ link, source, destination }: SendTarget, frame: Frame): void {
+    if (!isSealedFrame(frame.buffer, frame.offset, frame.bytes)) return;
+    const mtu = (link as Link).path.mtu - SEALED_FRAME_OVERHEAD_BYTES;
+    this.onSealedTooBig(source as PeerName, destination as PeerName, mtu);
+  }
+
+  /**
+   * Sends a GSO frame to a target whose link has already been resolved. Returns false without
+   * sending anything if the segments must be sent individually.
+   * @param segment The parsed headers of a full-size segment.
+   */
+  sendLargeTo(target: SendTarget, segment: Frame, frame: GsoFrame): boolean {
+    const { path } = target.link as Link;
+    if (path.way === null) return false;
+    const fit = chooseMtuAction(segment, path.mtu, path, false);
+    if (fit !== MtuAction.df && fit !== MtuAction.nonDf) return false;
+    return this.#sealer.appendLarge(target, fit === MtuAction.df, frame);
+  }
+
+  /**
+   * Floods a frame to the neighbours in the source peer's broadcast or multicast tree. Returns
+   * `DropReason.none` if at least one copy was sent, or if no neighbour needs this multicast group.
+   * Otherwise returns the reason for the drop.
+   */
+  broadcast(frame: Frame, source: PeerName, from: Link | null, nowMs: number): DropReason {
+    const isGroup = isMulticastOrBroadcastMac(frame.destinationMac as Mac);
+    const way = isGroup ? this.#groups.selectLinks(frame, source, nowMs) : null;
+    const links = way ?? this.#routes.broadcastLinks(source);
+    const target = this.#target;
+    let result: DropReason = way === null ? DropReason.noRoute : DropReason.none;
+    for (let i = 0; i < links.length; i++) {
+      const link = links[i] as Link;
+      let reason: DropReason = DropReason.returnsToSender;
+      if (link !== from) {
+        target.link = link;
+        target.source = source;
+        target.destination = link.remotePeer;
+        reason = this.#send(target, frame, true);
+        this.#counters.broadcastCopies += 1;
+      }
+      this.#counters.drop(reason);
+      if (result !== DropReason.none) result = reason;
+    }
+    return result;
+  }
+
+  /** Completes the frame's checksum in place if it is partial. */
+  completeChecksum(frame: Frame): void {
+    this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);
+  }
+
+  handleFragment(fragment: FrameBytes): boolean {
+    this.#fragmentResult = this.#sealer.append(this.#fragmentTarget, true, fragment);
+    return this.#fragmentResult === DropReason.none;
+  }
+
+  /** Sends a frame with end-to-end encryption, or drops it if there is no route. */
+  #seal(target: SendTarget, frame: Frame, nowMs: number): DropReason {
+    const destination = target.destination as PeerName;
+    target.link = this.#routes.nextLink(destination);
+    if (target.link === null) return this.#dropUnroutable(destination);
+    const reason = this.#frameSealer.send(target, frame, nowMs);
+    // Clear `target.link` so that the caller does not cache it. Frames sent through the cache would
+    // skip end-to-end encryption.
+    target.link = null;
+    return this.#counters.drop(reason);
+  }
+
+  #dropUnroutable(destination: PeerName): DropReason {
+    const isKnown = this.#routes.hasRoute(destination);
+    return this.#counters.drop(isKnown ? DropReason.noConnection : DropReason.noRoute);
+  }
+
+  /**
+   * Sends a frame on a link, applying MSS clamping and MTU handling. The caller counts any drop.
+   */
+  #send(target: SendTarget, frame: Frame, isBroadcast: boolean): DropReason {
+    const link = target.link as Link;
+    const { path } = link;
+    if (path.way === null) return DropReason.noAddress;
+    const mtu = path.mtu;
+    const checksum = frame.mayBePartial ? this.#partialChecksum : null;
+    if (clampMss(frame, mtu, checksum)) this.#counters.mssClamped += 1;
+    const fit = chooseMtuAction(frame, mtu, path, isBroadcast);
+    const isUnfragmented = fit === MtuAction.df || fit === MtuAction.nonDf;
+    if (frame.mayBePartial && !(isUnfragmented && link.partialChecksums))
+      this.completeChecksum(frame);
+    switch (fit) {
+      case MtuAction.df:
+      case MtuAction.nonDf:
+        return this.#sealer.append(target, fit === MtuAction.df, frame);
+      case MtuAction.fragment:
+        this.#fragmentTarget = target;
+        return fragmentFrame(frame, mtu, this.#fragment, this)
+          ? this.#fragmentResult
+          : DropReason.notFragmentable;
+      case MtuAction.answer: {
+        const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, Math.min(mtu, this.#workloadMtu));
+        if (bytes === 0) return DropReason.tooBigSilent;
+        const { source, destination } = target;
+        this.onIcmpError(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
+        return DropReason.tooBigAnswered;
+      }
+      case MtuAction.drop:
+        return DropReason.tooBigBroadcast;
+    }
+  }
+}

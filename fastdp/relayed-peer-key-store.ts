@@ -1,0 +1,230 @@
+/**
+ * Holds the end-to-end keys for peers that are reached through relays, and the frames that are
+ * waiting for a key. A key is requested when the first frame is sent to a peer, and is renewed
+ * every three minutes while there is traffic. A peer's keys are wiped after five minutes without
+ * traffic.
+ */
+import type { TimerDeadline } from '../core/clock.js';
+import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../core/peer-name.js';
+import { TokenBucket } from '../core/token-bucket.js';
+import type { PairKey } from '../mesh/overlay.js';
+import type { DataPlaneCounters } from './counters.js';
+import { DropReason } from './drop-reason.js';
+import { PairKeyring } from './keys/pair-keyring.js';
+import type { FrameBytes } from './packet/frame.js';
+
+/** Maximum number of peers with end-to-end keys. The least recently used peer is evicted. */
+const MAX_PAIRS = 1024;
+const SILENCE_MS = 5 * 60_000;
+const EXPIRY_SCAN_INTERVAL_MS = 30_000;
+/** Maximum number of frames waiting for a key, per peer and in total. */
+const MAX_WAITING_EACH = 64;
+const MAX_WAITING = 1024;
+/**
+ * How long a frame waits for a key. Linux queues packets for the same time during ARP resolution.
+ */
+const WAIT_MS = 3_000;
+const KEY_REQUEST_INTERVAL_MS = 1_000;
+/**
+ * This host starts a key exchange when it receives an encrypted frame for which it has no key, for
+ * example after a restart. These exchanges are rate-limited, because the frame's source peer could
+ * be spoofed.
+ */
+const UNKNOWN_PEER_LIMIT = { capacity: 16, refillMs: 100 };
+
+export interface RelayedPeerKeyState {
+  readonly keys: PairKeyring;
+  /** The MTU of the relayed path, as reported by a relay. It is reset at the next rekey. */
+  mtu: number;
+  usedAtMs: number;
+  wantedAtMs: number;
+  /**
+   * Frames that are waiting for an encryption key, oldest first. Holds at most MAX_WAITING_EACH
+   * frames.
+   */
+  waiting: WaitingFrame[];
+}
+
+interface WaitingFrame {
+  readonly bytes: Uint8Array;
+  readonly untilMs: number;
+}
+
+export interface RelayedPeerKeyStoreDeps extends AeadCiphers {
+  readonly counters: DataPlaneCounters;
+  /** Called to request a key for a peer, normally at most once per second. */
+  readonly onWanted: (peer: PeerName) => void;
+}
+
+export class RelayedPeerKeyStore {
+  /** Called when a peer's key becomes usable, so that the waiting frames can be sent. */
+  onReady: (peer: PeerName) => void = () => {};
+  readonly #localPeer: PeerName;
+  readonly #deps: RelayedPeerKeyStoreDeps;
+  /** The end-to-end encryption state for each peer. Holds at most MAX_PAIRS entries. */
+  readonly #pairs = new Map<PeerName, RelayedPeerKeyState>();
+  /** Total number of frames waiting for a key. */
+  #waitingCount = 0;
+  /** The time at which the oldest waiting frame expires. */
+  #dropAtMs = Number.POSITIVE_INFINITY;
+  readonly #unknownPeerLimit = new TokenBucket(UNKNOWN_PEER_LIMIT, 0);
+  #expiryScanAtMs: number | null = null;
+
+  constructor(options: { readonly localPeer: PeerName }, deps: RelayedPeerKeyStoreDeps) {
+    this.#localPeer = options.localPeer;
+    this.#deps = deps;
+  }
+
+  install(peer: PeerName, key: PairKey, nowMs: number): void {
+    const pair = this.#pairWith(peer, nowMs);
+    pair.keys.install(key, nowMs);
+    pair.mtu = Number.POSITIVE_INFINITY;
+    if (key.isReady) this.onReady(peer);
+  }
+
+  /** Lowers the MTU of the relayed path to a peer. Does nothing if the peer has no key state. */
+  setMtu(peer: PeerName, mtu: number): void {
+    const pair = this.#pairs.get(peer);
+    if (pair !== undefined) pair.mtu = Math.min(pair.mtu, mtu);
+  }
+
+  /**
+   * Returns the key state for encrypting a frame to a peer, or null if there is no usable key.
+   * Requests a new key if one is due.
+   */
+  toSeal(peer: PeerName, nowMs: number): RelayedPeerKeyState | null {
+    const pair = this.#pairWith(peer, nowMs);
+    if (pair.keys.isDue(nowMs)) this.#requestKey(peer, pair, nowMs);
+    return pair.keys.canSeal ? pair : null;
+  }
+
+  /**
+   * Queues a copy of a frame until a key is available. Call this only if the peer has no usable
+   * key.
+   */
+  hold(peer: PeerName, { buffer, offset, bytes }: FrameBytes, nowMs: number): DropReason {
+    const { waiting } = this.#pairWith(peer, nowMs);
+    if (waiting.length >= MAX_WAITING_EACH || this.#waitingCount >= MAX_WAITING) {
+      return DropReason.noPairKey;
+    }
+    const untilMs = nowMs + WAIT_MS;
+    waiting.push({ bytes: buffer.slice(offset, offset + bytes), untilMs });
+    this.#waitingCount += 1;
+    this.#dropAtMs = Math.min(this.#dropAtMs, untilMs);
+    return DropReason.none;
+  }
+
+  /** Returns the peers for which frames are waiting. */
+  waitingPeers(): readonly PeerName[] {
+    if (this.#waitingCount === 0) return [];
+    return [...this.#pairs].filter(([, { waiting }]) => waiting.length > 0).map(([peer]) => peer);
+  }
+
+  /** Removes and returns the frames waiting for a peer's key, oldest first. */
+  takeWaiting(peer: PeerName): readonly Uint8Array[] {
+    const pair = this.#pairs.get(peer);
+    if (pair === undefined || pair.waiting.length === 0) return [];
+    const taken = pair.waiting;
+    pair.waiting = [];
+    this.#waitingCount -= taken.length;
+    return taken.map(({ bytes }) => bytes);
+  }
+
+  /** Decrypts a sealed frame in place. Returns `none`, `epochUnknown`, `replayed` or `forged`. */
+  open(
+    peer: PeerName,
+    buffer: Uint8Array,
+    offset: number,
+    bytes: number,
+    nowMs: number,
+  ): DropReason {
+    const pair = this.#pairs.get(peer);
+    if (pair === undefined) {
+      if (this.#unknownPeerLimit.tryTake(nowMs)) this.#deps.onWanted(peer);
+      return DropReason.epochUnknown;
+    }
+    const couldSeal = pair.keys.canSeal;
+    const reason = pair.keys.open(buffer, offset, bytes, nowMs);
+    if (reason === DropReason.none) {
+      pair.usedAtMs = nowMs;
+      if (!couldSeal && pair.keys.canSeal) this.onReady(peer);
+    }
+    if (reason === DropReason.epochUnknown || pair.keys.isDue(nowMs)) {
+      this.#requestKey(peer, pair, nowMs);
+    }
+    return reason;
+  }
+
+  forget(peer: PeerName): void {
+    this.#pairs.get(peer)?.keys.destroy();
+    this.#waitingCount -= this.#pairs.get(peer)?.waiting.length ?? 0;
+    this.#pairs.delete(peer);
+  }
+
+  nextTimeout(): TimerDeadline | null {
+    if (this.#waitingCount > 0) return { atMs: this.#dropAtMs, reason: 'pair-key-wait' };
+    return this.#expiryScanAtMs === null
+      ? null
+      : { atMs: this.#expiryScanAtMs, reason: 'pair-key-expiry' };
+  }
+
+  handleTimeout(nowMs: number): void {
+    if (nowMs >= this.#dropAtMs) this.#dropLate(nowMs);
+    if (this.#expiryScanAtMs === null || nowMs < this.#expiryScanAtMs) return;
+    for (const [peer, { keys, usedAtMs }] of this.#pairs) {
+      if (nowMs - usedAtMs >= SILENCE_MS) this.forget(peer);
+      else keys.handleTimeout(nowMs);
+    }
+    this.#expiryScanAtMs = this.#pairs.size === 0 ? null : nowMs + EXPIRY_SCAN_INTERVAL_MS;
+  }
+
+  #pairWith(peer: PeerName, nowMs: number): RelayedPeerKeyState {
+    const known = this.#pairs.get(peer);
+    if (known !== undefined) {
+      known.usedAtMs = nowMs;
+      return known;
+    }
+    if (this.#pairs.size >= MAX_PAIRS) this.#forgetOldest();
+    const keys = new PairKeyring({ localPeer: this.#localPeer, remotePeer: peer }, this.#deps);
+    const times = { usedAtMs: nowMs, wantedAtMs: Number.NEGATIVE_INFINITY };
+    const pair: RelayedPeerKeyState = {
+      keys,
+      mtu: Number.POSITIVE_INFINITY,
+      ...times,
+      waiting: [],
+    };
+    this.#pairs.set(peer, pair);
+    this.#expiryScanAtMs ??= nowMs + EXPIRY_SCAN_INTERVAL_MS;
+    return pair;
+  }
+
+  #forgetOldest(): void {
+    let oldest: PeerName | null = null;
+    let oldestMs = Number.POSITIVE_INFINITY;
+    for (const [peer, { usedAtMs }] of this.#pairs) {
+      if (usedAtMs >= oldestMs) continue;
+      oldest = peer;
+      oldestMs = usedAtMs;
+    }
+    if (oldest !== null) this.forget(oldest);
+  }
+
+  #requestKey(peer: PeerName, pair: RelayedPeerKeyState, nowMs: number): void {
+    if (nowMs - pair.wantedAtMs < KEY_REQUEST_INTERVAL_MS) return;
+    pair.wantedAtMs = nowMs;
+    this.#deps.onWanted(peer);
+  }
+
+  #dropLate(nowMs: number): void {
+    this.#dropAtMs = Number.POSITIVE_INFINITY;
+    for (const { waiting } of this.#pairs.values()) {
+      while (waiting.length > 0 && (waiting[0] as WaitingFrame).untilMs <= nowMs) {
+        waiting.shift();
+        this.#waitingCount -= 1;
+        this.#deps.counters.drop(DropReason.noPairKey);
+      }
+      this.#dropAtMs = Math.min(this.#dropAtMs, waiting[0]?.untilMs ?? Number.POSITIVE_INFINITY);
+    }
+  }
+}

@@ -1,0 +1,238 @@
+/**
+ * Applies all changes to the host's nftables tables. Each feature that owns a table supplies pure
+ * functions that render its state as rules. enforcer.ts decides when to apply the rules, and this
+ * file performs the I/O. The tables remain in the kernel after the process exits.
+ */
+import type { Clock } from '../../core/clock.js';
+import { WeaveError } from '../../core/errors.js';
+import type { HostDeps, NftTableName } from '../linux/host-deps.js';
+import {
+  type NftEnforcerAction,
+  type NftRuleCompiler,
+  NftRuleEnforcer,
+  type NftRuleObserver,
+} from './enforcer.js';
+import { NftScriptApplier } from './nft-script-applier.js';
+
+export interface ManagedNftTablesSpec<State> {
+  readonly tables: readonly NftTableName[];
+  readonly rules: NftRuleCompiler<State>;
+  readonly observer?: NftRuleObserver<State>;
+  /** How long to wait for further changes before starting a transaction. */
+  readonly gatherMs?: number;
+}
+
+type FilterDeps = Pick<HostDeps, 'nft' | 'netns' | 'env'>;
+
+export class NftTableManager {
+  readonly #deps: FilterDeps;
+  readonly #managedTables = new Set<{ stop(): Promise<void> }>();
+
+  constructor(deps: FilterDeps) {
+    this.#deps = deps;
+  }
+
+  /**
+   * Registers nftables tables that must be kept in sync with a desired state. No rules are applied
+   * until the caller calls `start` on the returned object.
+   */
+  keep<State>(tables: ManagedNftTablesSpec<State>): ManagedNftTables<State> {
+    const kept = new ManagedNftTables(tables, this.#deps);
+    this.#managedTables.add(kept);
+    return kept;
+  }
+
+  /**
+   * Applies a one-off `nft` script as a single transaction.
+   * @throws {WeaveError} `nft-failed` if the script is rejected.
+   */
+  apply(script: string): Promise<void> {
+    return this.#deps.nft.apply(this.#deps.netns.host, script);
+  }
+
+  /** Stops maintaining all tables, and leaves their rules in place. */
+  async stop(): Promise<void> {
+    await Promise.all([...this.#managedTables].map((kept) => kept.stop()));
+  }
+}
+
+const stopping = (): WeaveError =>
+  new WeaveError('stopping', 'cannot update nftables rules because the router is stopping');
+
+interface Waiter {
+  readonly resolve: () => void;
+  readonly reject: (error: unknown) => void;
+}
+
+/** Keeps a feature's nftables tables in sync with the feature's desired state. */
+export class ManagedNftTables<State> {
+  readonly #tables: readonly NftTableName[];
+  readonly #deps: FilterDeps;
+  readonly #clock: Clock;
+  readonly #enforcer: NftRuleEnforcer<State>;
+  readonly #scripts: NftScriptApplier;
+  #timer: NodeJS.Timeout | undefined;
+  #waiters: Waiter[] = [];
+  #endWatch: (() => Promise<void>) | null = null;
+  #isRunning = false;
+  /** Resolves when the `nft` script in progress has finished. */
+  #pendingScript: Promise<void> = Promise.resolve();
+
+  constructor(
+    { tables, rules, observer = {}, gatherMs = 3 }: ManagedNftTablesSpec<State>,
+    deps: FilterDeps,
+  ) {
+    this.#tables = tables;
+    this.#deps = deps;
+    this.#clock = deps.env.clock;
+    this.#enforcer = new NftRuleEnforcer(rules, observer, gatherMs);
+    const apply = (script: string): Promise<void> => deps.nft.apply(deps.netns.host, script);
+    this.#scripts = new NftScriptApplier(apply, deps.env.log);
+  }
+
+  get phase(): 'starting' | 'waiting' | 'enforcing' {
+    return this.#enforcer.phase;
+  }
+
+  get isRunning(): boolean {
+    return this.#isRunning;
+  }
+
+  /** Whether the kernel's tables match the desired state. */
+  get isSettled(): boolean {
+    return this.#enforcer.isSettled;
+  }
+
+  /** The error from the last transaction, or null if it succeeded. */
+  get lastError(): unknown {
+    return this.#enforcer.lastError;
+  }
+
+  /**
+   * Starts maintaining the tables. If the previous router process left tables in the kernel, they
+   * are not replaced until `handleSynced` has been called. Calling `start` twice has no effect.
+   */
+  start(): void {
+    if (this.#isRunning) return;
+    this.#isRunning = true;
+    const { nft, netns } = this.#deps;
+    this.#endWatch = nft.watch(netns.host, this.#tables, () => {
+      this.#enforcer.handleExternalChange(this.#clock.nowMs());
+      this.#drive();
+    });
+    // The tables may have changed while the watcher was stopped, so check them again.
+    if (this.phase === 'enforcing') this.#enforcer.handleExternalChange(this.#clock.nowMs());
+    else this.#enforcer.handleFound(this.#tablesExist(), this.#clock.nowMs());
+    this.#drive();
+  }
+
+  /**
+   * Starts enforcing the desired state. Call this once all of the data from which the rules are
+   * generated has been loaded.
+   */
+  handleSynced(): void {
+    this.#enforcer.handleSynced(this.#clock.nowMs());
+    this.#drive();
+  }
+
+  handleChange(): void {
+    this.#enforcer.handleChange(this.#clock.nowMs());
+    this.#drive();
+  }
+
+  /**
+   * Resolves once the kernel's tables match the current desired state.
+   * @throws {WeaveError} The kernel's error if it rejects the rules, or `stopping` if this object
+   *   has not been started or has been stopped.
+   */
+  async settle(): Promise<void> {
+    if (!this.#isRunning) throw stopping();
+    const settled = new Promise<void>((resolve, reject) => this.#waiters.push({ resolve, reject }));
+    this.#enforcer.handleAwaited(this.#clock.nowMs());
+    this.#drive();
+    await settled;
+  }
+
+  /** Stops maintaining the tables, and leaves the rules in place. `start` may be called again. */
+  async stop(): Promise<void> {
+    this.#isRunning = false;
+    clearTimeout(this.#timer);
+    for (const { reject } of this.#waiters.splice(0)) reject(stopping());
+    await this.#pendingScript;
+    await this.#endWatch?.();
+  }
+
+  #tablesExist(): boolean {
+    try {
+      return this.#read() !== '';
+    } catch {
+      // If the tables cannot be read, assume that they exist. Otherwise the startup rules could
+      // overwrite complete rules from the previous router process.
+      return true;
+    }
+  }
+
+  #read(): string {
+    const { nft, netns } = this.#deps;
+    return nft.fingerprint(netns.host, this.#tables);
+  }
+
+  /**
+   * Performs any pending nftables reads and updates that are due, and sets a timer for the next
+   * one.
+   */
+  #drive(): void {
+    clearTimeout(this.#timer);
+    if (!this.#isRunning) return;
+    for (
+      let action = this.#enforcer.pollAction(this.#clock.nowMs());
+      action !== null;
+      action = this.#enforcer.pollAction(this.#clock.nowMs())
+    ) {
+      this.#perform(action);
+    }
+    const { isSettled, lastError } = this.#enforcer;
+    if (isSettled) for (const { resolve } of this.#waiters.splice(0)) resolve();
+    const next = this.#enforcer.nextTimeout();
+    if (next === null) return;
+    // If the last transaction failed, reject all callers that are waiting for the rules. They
+    // should not have to wait for the retry.
+    if (lastError !== null) for (const { reject } of this.#waiters.splice(0)) reject(lastError);
+    const waitMs = Math.max(0, next.atMs - this.#clock.nowMs());
+    this.#timer = setTimeout(() => this.#drive(), waitMs);
+    // A periodic check should not keep the process alive.
+    if (next.reason === 'check') this.#timer.unref();
+  }
+
+  /**
+   * Reads or updates the kernel's tables as the enforcer requested, and reports the result back to
+   * the enforcer. Running an `nft` script is asynchronous. The other actions complete before this
+   * method returns.
+   */
+  #perform(action: NftEnforcerAction): void {
+    const { nft, netns } = this.#deps;
+    if (action.kind === 'read') {
+      try {
+        this.#enforcer.handleRead(this.#read(), this.#clock.nowMs());
+      } catch (error) {
+        this.#enforcer.handleReadFailed(error, this.#clock.nowMs());
+      }
+      return;
+    }
+    const { change } = action;
+    if (typeof change === 'string') {
+      this.#pendingScript = this.#scripts.apply(change).then(
+        () => this.#enforcer.handleApplied(this.#clock.nowMs()),
+        (error: unknown) => this.#enforcer.handleApplyFailed(error, this.#clock.nowMs()),
+      );
+      void this.#pendingScript.then(() => this.#drive());
+      return;
+    }
+    try {
+      nft.changeElements(netns.host, change);
+      this.#enforcer.handleApplied(this.#clock.nowMs());
+    } catch (error) {
+      this.#enforcer.handleApplyFailed(error, this.#clock.nowMs());
+    }
+  }
+}

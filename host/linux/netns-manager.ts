@@ -1,0 +1,257 @@
+/**
+ * Implements `NetnsManager` using procfs, /run/netns and `setns`. Source: namespaces(7), ip-netns(8).
+ */
+import {
+  closeSync,
+  constants,
+  fstatSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  statSync,
+} from 'node:fs';
+import { setTimeout as delay } from 'node:timers/promises';
+import { errorCode, isResourceExhaustion, RequestError } from '../../core/errors.js';
+import { assertCanEnterNamespaces } from '../../core/io/router-requirements.js';
+import { readIptablesLegacyFilter } from '../../sys/iptables-legacy-filter.js';
+import { libc } from '../../sys/libc.js';
+import { getNetnsId } from '../../sys/netlink/netns-id.js';
+import { withNetns } from '../../sys/netns.js';
+import type { DiscoveredNetns, NetnsHandle, NetnsManager } from './host-deps.js';
+import { runInsideNetns } from './inside-netns.js';
+import { type KernelTableUsage, parseNeighbourOverflows } from './kernel-table-monitor.js';
+import { withNetlink } from './with-netlink.js';
+
+const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
+/**
+ * Returns the directories that contain named namespaces. If the router runs in a container, it
+ * reaches the host's /run/netns through `1/root` in the host's procfs.
+ */
+const namedDirsOf = (procPath: string): readonly string[] =>
+  procPath === '/proc' ? NAMED_DIRS : [...NAMED_DIRS, `${procPath}/1/root/run/netns`];
+/**
+ * How long to wait for a new bridge port to start forwarding frames. The kernel may delay a carrier
+ * change by up to a second. Source: linux/net/core/link_watch.c.
+ */
+const PORT_WAIT_MS = 1500;
+const PORT_POLL_MS = 2;
+
+export interface NetnsManagerOptions {
+  /** The mount point of the host's /proc (`--proc-path`). */
+  readonly procPath: string;
+  /**
+   * A network namespace to use instead of the router's own. Tests use it to simulate several hosts.
+   */
+  readonly hostNetnsPath?: string;
+}
+
+export function createNetnsManager({ procPath, hostNetnsPath }: NetnsManagerOptions): NetnsManager {
+  const namedDirs = namedDirsOf(procPath);
+  const host = hostNetnsPath === undefined ? ownNetns() : openNetns(hostNetnsPath);
+  return {
+    host,
+    open: openNetns,
+    findNamed: (name) => findNamed(namedDirs, name),
+    findProcess: (pid) => {
+      const path = `${procPath}/${pid}/ns/net`;
+      return inodeOf(path) === null ? null : path;
+    },
+    nameOf: (inode) => nameOf(namedDirs, inode),
+    containerOf: (pid) => {
+      const id = containerOf(`${procPath}/${pid}/cgroup`);
+      // Return null if the process is in the router's own container, because that container is not
+      // a workload.
+      return id === containerOf(`${procPath}/self/cgroup`) ? null : id;
+    },
+    idOf: (netns) => runInsideNetns(host, () => idOf(netns)),
+    list: () => listNetns(namedDirs, procPath),
+    async announce(netns, interfaceName): Promise<void> {
+      const endMs = performance.now() + PORT_WAIT_MS;
+      while (isComingUp(host, netns, interfaceName) && performance.now() < endMs) {
+        await delay(PORT_POLL_MS);
+      }
+      withNetlink(netns, (netlink) => netlink.announce(netlink.link(interfaceName)));
+    },
+    // Looking up a non-existent interface makes the kernel try to load a module with that name.
+    // Source: linux/net/core/dev_ioctl.c, `dev_load`.
+    loadModule: (name) => void libc.ifNameToIndex(name),
+    traffic: (netns) =>
+      withNetlink(netns, (netlink) => ({
+        atMs: performance.now(),
+        ports: netlink.receiveCounters(),
+      })),
+    // Read from /proc/thread-self rather than /proc/self, because only the current thread has
+    // entered the network namespace.
+    isCaptured: (netns, interfaceIndex) =>
+      runInsideNetns(netns, () => readFileSync('/proc/thread-self/net/packet', 'utf8'))
+        .split('\n')
+        .slice(1)
+        .some((line) => Number(line.trim().split(/\s+/)[4]) === interfaceIndex),
+    readTableUsage: (netns) => runInsideNetns(netns, readTables),
+    legacyFilter: (netns) =>
+      runInsideNetns(netns, () =>
+        readLegacyTables().includes('filter') ? readIptablesLegacyFilter() : null,
+      ),
+  };
+}
+
+/** Returns whether the interface or its bridge port has carrier but is not yet operational. */
+function isComingUp(host: NetnsHandle, netns: NetnsHandle, interfaceName: string): boolean {
+  const link = withNetlink(netns, (netlink) => netlink.link(interfaceName));
+  const port = link.kind === 'veth' ? withNetlink(host, (all) => all.link(link.peerIndex)) : link;
+  return [link, port].some(({ hasCarrier, isRunning }) => hasCarrier && !isRunning);
+}
+
+function readTables(): KernelTableUsage {
+  const numberIn = (key: string): number | null => {
+    const text = tryRead(`/proc/sys/net/${key}`);
+    return text === null ? null : Number(text);
+  };
+  const statistics = tryRead('/proc/thread-self/net/stat/arp_cache');
+  return {
+    neighbourOverflows: statistics === null ? null : parseNeighbourOverflows(statistics),
+    maxNeighbours: numberIn('ipv4/neigh/default/gc_thresh3'),
+    connections: numberIn('netfilter/nf_conntrack_count'),
+    maxConnections: numberIn('netfilter/nf_conntrack_max'),
+  };
+}
+
+function tryRead(path: string): string | null {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * Returns the names of the iptables-legacy tables. Returns an empty list if the /proc file that
+ * lists them is missing or unreadable.
+ */
+function readLegacyTables(): string[] {
+  try {
+    return readFileSync('/proc/thread-self/net/ip_tables_names', 'utf8').split('\n');
+  } catch {
+    return [];
+  }
+}
+
+function ownNetns(): NetnsHandle {
+  return { path: null, inode: statSync('/proc/thread-self/ns/net').ino, close: () => {} };
+}
+
+function openNetns(path: string): NetnsHandle {
+  assertCanEnterNamespaces();
+  let fd: number;
+  try {
+    // Open without blocking, because a user-supplied path could be a FIFO with no writer.
+    fd = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK);
+  } catch (error) {
+    if (isResourceExhaustion(error)) throw error;
+    const text = `no network namespace at ${path} (${errorCode(error)})`;
+    throw new RequestError('netns-not-found', text);
+  }
+  let isOpen = true;
+  const handle: NetnsHandle = {
+    // Use a path that goes through the open file descriptor. The original path could later refer to
+    // a different namespace, for example if a PID is reused.
+    path: `/proc/${process.pid}/fd/${fd}`,
+    inode: fstatSync(fd).ino,
+    close: () => {
+      if (isOpen) closeSync(fd);
+      isOpen = false;
+    },
+  };
+  try {
+    withNetns(handle.path as string, () => {});
+    return handle;
+  } catch (error) {
+    handle.close();
+    if (isResourceExhaustion(error)) throw error;
+    throw new RequestError('netns-invalid', `${path} is not a network namespace`);
+  }
+}
+
+function findNamed(dirs: readonly string[], name: string): string | null {
+  if (name === '' || name === '.' || name === '..' || name.includes('/')) return null;
+  const paths = dirs.map((dir) => `${dir}/${name}`);
+  return paths.find((path) => inodeOf(path) !== null) ?? null;
+}
+
+function nameOf(dirs: readonly string[], inode: number): string | null {
+  for (const dir of dirs) {
+    const name = entries(dir).find((entry) => inodeOf(`${dir}/${entry}`) === inode);
+    if (name !== undefined) return name;
+  }
+  return null;
+}
+
+/**
+ * Returns the container ID found in a process's cgroup path, or null if the process is not in a
+ * container. Source: cgroups(7).
+ */
+function containerOf(cgroupFile: string): string | null {
+  try {
+    // With nested containers, the last ID in the path belongs to the innermost container.
+    return (
+      readFileSync(cgroupFile, 'utf8')
+        .match(/[0-9a-f]{64}/g)
+        ?.at(-1) ?? null
+    );
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * Returns the ID (nsid) of a namespace. Each namespace has its own IDs for the other namespaces, so
+ * this function must be called from the host's namespace.
+ */
+function idOf(netns: NetnsHandle): number | null {
+  if (netns.path === null) return null;
+  const fd = openSync(netns.path, constants.O_RDONLY);
+  try {
+    return getNetnsId(fd);
+  } finally {
+    closeSync(fd);
+  }
+}
+
+/**
+ * Compares two decimal strings, such as PIDs, in numeric order. `Intl.Collator` is not used because
+ * it would add 15 ms to startup.
+ */
+const byNumber = (a: string, b: string): number => a.length - b.length || (a < b ? -1 : 1);
+
+/** Lists all namespaces, identifying each by its name if it has one, and otherwise by a PID. */
+function listNetns(namedDirs: readonly string[], procPath: string): DiscoveredNetns[] {
+  const byInode = new Map<number, DiscoveredNetns>();
+  const add = (name: string | null, target: string, path: string): void => {
+    const inode = inodeOf(path);
+    if (inode !== null && !byInode.has(inode)) byInode.set(inode, { name, target, path, inode });
+  };
+  for (const dir of namedDirs) {
+    for (const name of entries(dir)) add(name, name, `${dir}/${name}`);
+  }
+  for (const pid of entries(procPath)) {
+    if (/^\d+$/.test(pid)) add(null, pid, `${procPath}/${pid}/ns/net`);
+  }
+  return [...byInode.values()];
+}
+
+function entries(dir: string): string[] {
+  try {
+    return readdirSync(dir).sort(byNumber);
+  } catch (error) {
+    if (isResourceExhaustion(error)) throw error;
+    return [];
+  }
+}
+
+function inodeOf(path: string): number | null {
+  try {
+    return statSync(path).ino;
+  } catch {
+    return null;
+  }
+}

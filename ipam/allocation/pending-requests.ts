@@ -1,0 +1,510 @@
+/**
+ * Tracks pending address requests and fulfils them, either from local free space or by requesting
+ * space from another peer. Source: docs/reference/ipam.md 7, 8.3.
+ *
+ *    allocate ── local space? ── no ──> ask a peer with space ──> granted: ring update, retry
+ *    claim ───── local range? ── no ──> ask the owner          └> denied: ask the next peer
+ */
+import type { TimerDeadline } from '../../core/clock.js';
+import { formatIpv4, formatIpv4Cidr, type Ipv4, type NumericIpv4Cidr } from '../../core/ipv4.js';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
+import type { Random } from '../../core/random.js';
+import type { IpamActionQueue } from '../action-queue.js';
+import type { AllocationPauseTracker } from '../allocation-pause-tracker.js';
+import {
+  type AllocateAddressRequest,
+  ANONYMOUS_OWNER_ID,
+  type ClaimAddressRequest,
+  type IpamRequestId,
+  type IpamResult,
+} from '../interfaces.js';
+import { encodeIpamUnicast } from '../peers/codec.js';
+import type { InitialRingConsensus } from '../peers/initial-ring-consensus.js';
+import type { IpamPeerTable } from '../peers/peer-table.js';
+import type { RangeHandshakeManager } from '../peers/range-handshake.js';
+import {
+  type AddressRange,
+  cidrToHostRange,
+  cidrToRange,
+  formatRangeAsCidr,
+  rangeSize,
+  rangesOverlap,
+} from '../space/range.js';
+import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
+import type { AllocationState } from './allocation-state.js';
+import { FreeSpaceRequestTracker } from './free-space-request-tracker.js';
+
+const MAX_REQUESTS = 20_000;
+/**
+ * Maximum number of attempts to claim a specific address while the peer that owns it is
+ * unreachable, or while another peer still uses it. After that, the request fails.
+ */
+const MAX_CLAIM_TRIES = 6;
+/**
+ * Maximum number of address transfer requests to send per allocator tick. A transfer is requested
+ * when a local workload uses an address in a range that another peer owns.
+ */
+const MAX_STRANDED_REQUESTS_PER_TICK = 64;
+
+export interface PendingAllocationRequest {
+  readonly ident: string;
+  readonly subnet: NumericIpv4Cidr;
+  readonly watched: boolean;
+}
+
+export interface PendingClaimRequest extends ClaimAddressRequest {
+  /**
+   * Number of attempts made so far to claim the address. It is incremented every
+   * IPAM_TICK_INTERVAL_MS.
+   */
+  tries: number;
+  askedAtMs: number;
+}
+
+export interface PendingAddressRequestsDeps {
+  readonly allocationState: AllocationState;
+  readonly peers: IpamPeerTable;
+  readonly outbox: IpamActionQueue;
+  readonly handshakes: RangeHandshakeManager;
+  readonly random: Random;
+  /** The vote that divides the allocation range. It is started by the first request. */
+  readonly election: Pick<InitialRingConsensus, 'start'>;
+  readonly gate: Pick<AllocationPauseTracker, 'reason'>;
+  /** Returns the range that may be allocated from although allocation is paused, or null. */
+  readonly exemptRange: () => AddressRange | null;
+  /** Returns whether to ask another peer for space although allocation is paused. */
+  readonly asksWhileHeld: () => boolean;
+  /** Returns whether the workload has exited and its addresses are about to be released. */
+  readonly hasEnded: (ident: string) => boolean;
+  readonly count: (event: string) => void;
+}
+
+export class PendingAddressRequests {
+  readonly #deps: PendingAddressRequestsDeps;
+  /**
+   * The pending requests, in arrival order. The three collections together hold at most
+   * MAX_REQUESTS entries:
+   * - `primes`: requests that wait for the allocation range to be divided among peers.
+   * - `claims`: requests for a specific address.
+   * - `allocates`: requests for any free address.
+   */
+  readonly primes = new Set<IpamRequestId>();
+  readonly claims = new Map<IpamRequestId, PendingClaimRequest>();
+  readonly allocates = new Map<IpamRequestId, PendingAllocationRequest>();
+  readonly #searches = new FreeSpaceRequestTracker();
+  /**
+   * The number of addresses that this peer owned when `retry` last ran. An increase shows that
+   * another peer has donated addresses.
+   */
+  #ownedCount = 0;
+  #hasReceivedSpace = false;
+
+  constructor(deps: PendingAddressRequestsDeps) {
+    this.#deps = deps;
+  }
+
+  get size(): number {
+    return this.primes.size + this.claims.size + this.allocates.size;
+  }
+
+  /** Whether this peer has gained addresses while one of its space requests was outstanding. */
+  get hasReceivedSpace(): boolean {
+    return this.#hasReceivedSpace;
+  }
+
+  get isFull(): boolean {
+    return this.size >= MAX_REQUESTS;
+  }
+
+  allocate(
+    id: IpamRequestId,
+    request: AllocateAddressRequest & { subnet: NumericIpv4Cidr },
+    nowMs: number,
+  ): void {
+    const { subnet } = request;
+    const { ring } = this.#deps.allocationState;
+    if (!rangesOverlap(cidrToRange(subnet), ring.range)) {
+      const universe = formatRangeAsCidr(ring.range);
+      const text = `range ${formatIpv4Cidr(subnet)} out of bounds: ${universe}`;
+      this.#complete(id, { status: 'failed', code: 'ipam-out-of-range', text });
+      return;
+    }
+    this.allocates.set(id, request);
+    this.#tryAllocate(id, request, nowMs);
+  }
+
+  claim(id: IpamRequestId, request: ClaimAddressRequest, nowMs: number): void {
+    const pending = { ...request, tries: 1, askedAtMs: Number.NEGATIVE_INFINITY };
+    this.claims.set(id, pending);
+    this.#tryClaim(id, pending, nowMs);
+  }
+
+  prime(id: IpamRequestId): void {
+    this.primes.add(id);
+    this.#tryPrime(id);
+  }
+
+  cancel(id: IpamRequestId): void {
+    const allocate = this.allocates.get(id);
+    const claim = this.claims.get(id);
+    if (allocate !== undefined) this.#cancelled(id, `Allocate request for ${allocate.ident}`);
+    else if (claim !== undefined) this.#cancelled(id, `Claim request for ${claim.ident}`);
+    else if (this.primes.has(id)) this.#cancelled(id, 'Prime request');
+  }
+
+  cancelRequestsFor(ident: string): void {
+    for (const [id, request] of this.allocates) if (request.ident === ident) this.cancel(id);
+    for (const [id, request] of this.claims) if (request.ident === ident) this.cancel(id);
+  }
+
+  cancelAll(): void {
+    for (const id of [...this.primes, ...this.claims.keys(), ...this.allocates.keys()]) {
+      this.cancel(id);
+    }
+  }
+
+  /**
+   * Retries all pending requests. Call this when the IPAM ring, the free space or peer reachability
+   * changes.
+   */
+  retry(nowMs: number): void {
+    const { usedCount, freeCount } = this.#deps.allocationState.space;
+    // If this peer owns more addresses than before, another peer has granted its request for
+    // address space. Forget the outstanding space requests, so that a new one can be sent without
+    // delay.
+    if (usedCount + freeCount > this.#ownedCount) {
+      this.#hasReceivedSpace ||= Number.isFinite(this.#searches.nextRepeatMs());
+      this.#searches.clear();
+    }
+    this.#ownedCount = usedCount + freeCount;
+    for (const id of this.primes) this.#tryPrime(id);
+    for (const [id, claim] of this.claims) this.#tryClaim(id, claim, nowMs);
+    // Once a subnet is exhausted locally, skip the remaining requests for that subnet.
+    const exhausted = new Set<string>();
+    for (const [id, request] of this.allocates) {
+      const key = formatIpv4Cidr(request.subnet);
+      if (exhausted.has(key) && !this.#hasAddress(request)) continue;
+      if (!this.#tryAllocate(id, request, nowMs)) exhausted.add(key);
+    }
+    this.#dropSearches();
+  }
+
+  /** Resends requests for free address space that other peers have not answered in time. */
+  handleTimeout(nowMs: number): void {
+    if (this.#searches.nextRepeatMs() > nowMs) return;
+    this.retry(nowMs);
+    this.#searches.endOverdue(nowMs);
+  }
+
+  /**
+   * Returns the next deadline. This is the time at which a request for address space must be
+   * resent, or `tickAtMs` (the allocator's next periodic tick) if that is earlier.
+   */
+  nextTimeout(tickAtMs: number): TimerDeadline {
+    const atMs = this.#searches.nextRepeatMs();
+    return atMs < tickAtMs
+      ? { atMs, reason: 'ipam-repeat' }
+      : { atMs: tickAtMs, reason: 'ipam-tick' };
+  }
+
+  /**
+   * Retries all pending requests. It is called every IPAM_TICK_INTERVAL_MS. Peers that refused to
+   * donate addresses earlier are asked again, because they may have free addresses by now.
+   */
+  handleTick(nowMs: number): void {
+    this.#searches.forgetDenials();
+    for (const claim of this.claims.values()) claim.tries++;
+    this.retry(nowMs);
+    this.claimStranded(nowMs);
+  }
+
+  handleDenied(range: AddressRange, peer: PeerName, nowMs: number): void {
+    const { allocationState } = this.#deps;
+    this.#searches.handleDenied(range, peer);
+    if (rangeSize(range) === 1 && allocationState.ring.ownerOf(range.start) === peer) {
+      for (const [id, { cidr }] of this.claims) {
+        if (cidr.address === range.start) this.#failClaim(id, cidr, peer, '');
+      }
+      this.#noteDuplicate(range.start as Ipv4, peer);
+    }
+    this.retry(nowMs);
+  }
+
+  /**
+   * Handles addresses that are in use on this host but are owned by other peers, by asking each
+   * owner to transfer them to this peer. A v3 peer is sent a single handshake message that lists
+   * the addresses. A Weave Net 2 peer is sent one request per address.
+   */
+  claimStranded(nowMs: number): void {
+    const { allocationState, peers, handshakes } = this.#deps;
+    const { stranded } = allocationState.owned;
+    if (stranded.size === 0) return;
+    if (allocationState.ring.isEmpty) this.#deps.election.start();
+    const v3Owners = new Set<PeerName>();
+    let asked = 0;
+    for (const [address, { duplicate, askedAtMs }] of stranded) {
+      const owner = allocationState.ring.ownerOf(address);
+      const pauseMs = duplicate ? 12 * IPAM_TICK_INTERVAL_MS : IPAM_TICK_INTERVAL_MS;
+      if (owner === UNKNOWN_PEER || nowMs - askedAtMs < pauseMs || !peers.isReachable(owner))
+        continue;
+      if (handshakes.isEnabled && peers.v3Peers.has(owner)) {
+        v3Owners.add(owner);
+        continue;
+      }
+      if (this.#isPaused || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
+      allocationState.owned.noteAsked(address, nowMs);
+      this.#ask(owner, { start: address, end: address + 1 }, nowMs);
+      asked++;
+    }
+    for (const owner of v3Owners) handshakes.remind(owner, nowMs);
+  }
+
+  get #isPaused(): boolean {
+    return this.#deps.gate.reason !== null;
+  }
+
+  #tryPrime(id: IpamRequestId): void {
+    if (this.#deps.allocationState.ring.isEmpty) this.#deps.election.start();
+    if (this.#deps.allocationState.ring.isEmpty || !this.primes.has(id)) return;
+    this.#complete(id, { status: 'granted', request: 'prime' });
+  }
+
+  #hasAddress({ ident, subnet }: PendingAllocationRequest): boolean {
+    const { owned } = this.#deps.allocationState;
+    return ident !== ANONYMOUS_OWNER_ID && owned.find(ident, cidrToRange(subnet)) !== undefined;
+  }
+
+  /**
+   * Tries to allocate an address for a pending request. Returns true if the request has completed.
+   * Returns false if it must keep waiting, in which case other requests for the same subnet must
+   * wait too.
+   */
+  #tryAllocate(id: IpamRequestId, request: PendingAllocationRequest, nowMs: number): boolean {
+    const { allocationState, outbox } = this.#deps;
+    const { ident, subnet, watched } = request;
+    const { prefixLength } = subnet;
+    const known = allocationState.owned.find(ident, cidrToRange(subnet));
+    if (ident !== ANONYMOUS_OWNER_ID && known !== undefined) {
+      if (watched) allocationState.owned.watch(ident);
+      const cidr = { address: known.address, prefixLength };
+      this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: false });
+      return true;
+    }
+    if (allocationState.ring.isEmpty) this.#deps.election.start();
+    // The election may have reached consensus synchronously and completed this request.
+    if (!this.allocates.has(id)) return true;
+    if (allocationState.ring.isEmpty) return false;
+    const isHeld = this.#isPaused;
+    const usable = this.#usablePart(cidrToHostRange(subnet));
+    const cidr = usable && allocationState.allocate(request, usable, prefixLength);
+    if (cidr === null) {
+      if (!isHeld || this.#deps.asksWhileHeld()) this.#search(cidrToRange(subnet), nowMs);
+      return false;
+    }
+    if (isHeld) this.#deps.count('ipam-allocations-confirmed-by-donor');
+    outbox.save();
+    this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: true });
+    return true;
+  }
+
+  /** Returns the part of a range in which allocation is not paused, or null if there is none. */
+  #usablePart(range: AddressRange): AddressRange | null {
+    if (!this.#isPaused) return range;
+    const exempt = this.#deps.exemptRange();
+    if (exempt === null || !rangesOverlap(exempt, range)) return null;
+    return { start: Math.max(range.start, exempt.start), end: Math.min(range.end, exempt.end) };
+  }
+
+  /**
+   * Asks another peer to donate free addresses within the range. Only one peer is asked at a time.
+   */
+  #search(range: AddressRange, nowMs: number): void {
+    const { allocationState, peers, random } = this.#deps;
+    const candidates = {
+      isReachable: (peer: PeerName) => peers.isReachable(peer),
+      rank: () => allocationState.ring.peersToAsk(range, random),
+    };
+    const peer = this.#searches.choose(range, candidates, nowMs);
+    if (peer !== null) this.#ask(peer, range, nowMs);
+  }
+
+  #ask(peer: PeerName, range: AddressRange, nowMs: number): void {
+    this.#deps.handshakes.prepareSpaceRequest(peer, nowMs);
+    this.#deps.count('ipam-space-requests-sent');
+    this.#deps.outbox.unicast(peer, encodeIpamUnicast({ type: 'space-request', range }));
+  }
+
+  #tryClaim(id: IpamRequestId, claim: PendingClaimRequest, nowMs: number): void {
+    const { allocationState } = this.#deps;
+    const { cidr, optimistic } = claim;
+    const { address } = cidr;
+    if (this.#tryHeld(id, claim)) return;
+    if (!allocationState.isInUniverse(address)) {
+      this.#tryOutside(id, claim, nowMs);
+      return;
+    }
+    if (claim.anycast === true) {
+      const universe = formatRangeAsCidr(allocationState.ring.range);
+      const text = `cannot use ${formatIpv4Cidr(cidr)} as an anycast address because it is inside the allocation range ${universe}; choose an address outside that range`;
+      this.#complete(id, { status: 'failed', code: 'ipam-anycast-in-range', text });
+      return;
+    }
+    if (allocationState.ring.isEmpty) this.#deps.election.start();
+    if (!this.claims.has(id)) return;
+    const owner = allocationState.ring.ownerOf(address);
+    if (owner === UNKNOWN_PEER) {
+      if (optimistic) this.#grantOptimistically(id, claim);
+    } else if (!allocationState.space.owns(address)) {
+      this.#askForClaim(id, claim, owner, nowMs);
+    } else if (this.#usablePart({ start: address, end: address + 1 }) !== null) {
+      this.#tryLocal(id, claim);
+    }
+  }
+
+  /** Tries to claim an address in a range that this peer owns and may allocate from. */
+  #tryLocal(id: IpamRequestId, claim: PendingClaimRequest): void {
+    const { allocationState, handshakes, peers } = this.#deps;
+    const { cidr } = claim;
+    const { address } = cidr;
+    const user = handshakes.shared.findUser(address);
+    if (user !== null) {
+      // The peer may be leaving, or its report may be a few seconds old, so wait before failing.
+      if (claim.tries < MAX_CLAIM_TRIES) return;
+      const text = `address ${formatIpv4Cidr(cidr)} already in use at ${peers.describe(user)}; detach it there first`;
+      this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
+    } else if (allocationState.claimLocal(claim, cidr)) {
+      this.#completeClaim(id);
+    } else {
+      const text = `Address ${formatIpv4(address)} is not free to claim`;
+      this.#complete(id, { status: 'failed', code: 'ipam-not-free', text });
+    }
+  }
+
+  /**
+   * Tries to claim an address outside the allocation range. No peer owns such an address, so all
+   * peers are asked whether they use it.
+   */
+  #tryOutside(id: IpamRequestId, claim: PendingClaimRequest, nowMs: number): void {
+    const { handshakes, peers } = this.#deps;
+    const isShared = claim.anycast === true;
+    const user = isShared ? null : handshakes.inquire(claim.cidr.address, nowMs);
+    if (user === undefined) return;
+    handshakes.endInquiry(claim.cidr.address);
+    if (user === null) {
+      this.#deps.allocationState.claimForeign(claim, claim.cidr);
+      this.#completeClaim(id);
+      return;
+    }
+    const who = peers.describe(user.peer) + (user.ident === '' ? '' : ` by ${user.ident}`);
+    const text = `address ${formatIpv4Cidr(claim.cidr)} already in use at ${who}; detach it there first, or set the anycast option on both workloads to share it`;
+    this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
+  }
+
+  /**
+   * Handles a claim for an address that is already allocated on this host. The claim is granted if
+   * it comes from the workload that already has the address, or if it names no workload. Otherwise
+   * it is rejected. Returns true if the claim was granted or rejected.
+   *
+   * Returns false if the address is not allocated, so that the claim can proceed. If the address is
+   * outside the allocation range and its workload has exited, this method releases the address and
+   * also returns false.
+   */
+  #tryHeld(id: IpamRequestId, { ident, cidr, watched }: PendingClaimRequest): boolean {
+    const { allocationState } = this.#deps;
+    const currentOwner = allocationState.owned.findOwner(cidr.address);
+    if (currentOwner === undefined) return false;
+    const inside = allocationState.isInUniverse(cidr.address);
+    const anonymous = currentOwner === formatIpv4(cidr.address);
+    if (currentOwner === ident || ident === ANONYMOUS_OWNER_ID) {
+      if (watched && currentOwner === ident) allocationState.owned.watch(ident);
+      this.#complete(id, { status: 'granted', request: 'claim', fresh: false });
+      return true;
+    }
+    if (!inside && this.#deps.hasEnded(currentOwner)) {
+      allocationState.release(currentOwner, cidr.address);
+      return false;
+    }
+    const used = `address ${formatIpv4Cidr(cidr)} already in use`;
+    const text = !inside
+      ? `${used} by ${currentOwner}`
+      : anonymous
+        ? used
+        : `address ${formatIpv4Cidr(cidr)} is already owned by ${currentOwner}`;
+    this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
+    return true;
+  }
+
+  #askForClaim(
+    id: IpamRequestId,
+    claim: PendingClaimRequest,
+    owner: PeerName,
+    nowMs: number,
+  ): void {
+    const { address } = claim.cidr;
+    if (!this.#deps.peers.isReachable(owner)) {
+      const reason = ` - unknown relay destination: ${formatPeerName(owner)}`;
+      if (claim.optimistic) this.#grantOptimistically(id, claim);
+      else if (claim.tries >= MAX_CLAIM_TRIES) this.#failClaim(id, claim.cidr, owner, reason);
+      return;
+    }
+    if (nowMs - claim.askedAtMs < IPAM_TICK_INTERVAL_MS) return;
+    claim.askedAtMs = nowMs;
+    this.#ask(owner, { start: address, end: address + 1 }, nowMs);
+  }
+
+  #failClaim(id: IpamRequestId, cidr: NumericIpv4Cidr, owner: PeerName, reason: string): void {
+    const nickname = this.#deps.peers.nicknameOf(owner);
+    const who = formatPeerName(owner) + (nickname === '' ? '' : ` (${nickname})`);
+    const text = `address ${formatIpv4Cidr(cidr)} is owned by other peer ${who}${reason}`;
+    const code = reason === '' ? 'ipam-owned-by-peer' : 'ipam-unreachable-owner';
+    this.#complete(id, { status: 'failed', code, text });
+  }
+
+  #completeClaim(id: IpamRequestId): void {
+    this.#deps.outbox.save();
+    this.#complete(id, { status: 'granted', request: 'claim', fresh: true });
+  }
+
+  /**
+   * Grants a request for a specific address without waiting for the peer that owns the address to
+   * agree. This peer then keeps asking the owner to transfer the address.
+   */
+  #grantOptimistically(id: IpamRequestId, claim: PendingClaimRequest): void {
+    this.#deps.allocationState.claimForeign(claim, claim.cidr);
+    this.#completeClaim(id);
+  }
+
+  #noteDuplicate(address: Ipv4, owner: PeerName): void {
+    const { allocationState, outbox, peers, count } = this.#deps;
+    const stranded = allocationState.owned.stranded.get(address);
+    if (stranded === undefined || stranded.duplicate) return;
+    allocationState.owned.markDuplicate(address);
+    count('ipam-duplicates');
+    outbox.log('warn', 'duplicate address: also in use on another peer', {
+      address: formatIpv4(address),
+      ident: allocationState.owned.findOwner(address),
+      peer: peers.describe(owner),
+    });
+  }
+
+  /** Stops asking other peers for addresses in subnets that no pending request needs any more. */
+  #dropSearches(): void {
+    const wanted = new Set(
+      [...this.allocates.values()].map(({ subnet }) => formatRangeAsCidr(cidrToRange(subnet))),
+    );
+    this.#searches.keep((key) => wanted.has(key));
+  }
+
+  #cancelled(id: IpamRequestId, what: string): void {
+    this.#complete(id, { status: 'failed', code: 'ipam-cancelled', text: `${what} cancelled` });
+  }
+
+  #complete(id: IpamRequestId, result: IpamResult): void {
+    const claim = this.claims.get(id);
+    if (claim !== undefined) this.#deps.handshakes.endInquiry(claim.cidr.address);
+    this.primes.delete(id);
+    this.claims.delete(id);
+    this.allocates.delete(id);
+    this.#deps.outbox.complete(id, result);
+  }
+}

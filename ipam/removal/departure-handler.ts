@@ -1,0 +1,201 @@
+/**
+ * Transfers all of a peer's address ranges in one step. This happens in two cases: when this peer
+ * takes over the ranges of a dead peer, and when this peer leaves the network permanently.
+ */
+
+import { formatDuration } from '../../core/duration.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
+import type { Random } from '../../core/random.js';
+import { createValidatorFromParser } from '../../core/text.js';
+import type { IpamActionQueue } from '../action-queue.js';
+import type { AllocationState } from '../allocation/allocation-state.js';
+import type { IpamRequestId, PeerRemovalOptions } from '../interfaces.js';
+import type { TakeoverMessage } from '../peers/codec.js';
+import type { IpamMessageSender } from '../peers/message-sender.js';
+import type { IpamPeerTable } from '../peers/peer-table.js';
+import {
+  findReasonToRefusePeerRemoval,
+  MIN_DOWNTIME_BEFORE_REMOVAL_MS,
+  type PeerRemovalRefusalReason,
+} from '../peers/rmpeer-check.js';
+import type { IpamSignatures } from '../peers/signatures.js';
+import type { RingView } from '../ring/ring.js';
+import { PEER_LEAVE_VERSION_INCREMENT } from '../ring/ring.js';
+import { rangeSize } from '../space/range.js';
+import { RangeTakeover } from './range-takeover.js';
+
+export interface PeerDepartureHandlerOptions {
+  readonly localPeer: PeerName;
+  /**
+   * The amount that is added to the version of each IPAM ring entry that is taken over from a dead
+   * peer.
+   */
+  readonly takeOverIncrement: number;
+}
+
+export interface PeerDepartureHandlerDeps {
+  readonly peers: IpamPeerTable;
+  readonly allocationState: AllocationState;
+  readonly outbox: IpamActionQueue;
+  readonly random: Random;
+  readonly signatures: Pick<IpamSignatures, 'hasKey'>;
+  readonly sender: Pick<IpamMessageSender, 'sendBallot'>;
+  /** Called after this peer has taken over another peer's ranges. */
+  readonly onTaken: () => void;
+}
+
+export class PeerDepartureHandler {
+  readonly #options: PeerDepartureHandlerOptions;
+  readonly #deps: PeerDepartureHandlerDeps;
+  readonly #takeOver: RangeTakeover;
+
+  constructor(options: PeerDepartureHandlerOptions, deps: PeerDepartureHandlerDeps) {
+    this.#options = options;
+    this.#deps = deps;
+    this.#takeOver = new RangeTakeover(options.localPeer, {
+      peers: deps.peers,
+      random: deps.random,
+      signatures: deps.signatures,
+      ring: deps.allocationState.ring,
+      sender: deps.sender,
+      onAgreed: (target, request) => this.#takeRanges(target, request),
+      onRefused: (target, request, why) => this.#reportRefusal(target, request, why),
+    });
+  }
+
+  /**
+   * Starts a takeover requested by the user. `text` is the target's nickname or formatted peer
+   * name.
+   */
+  takeOver(text: string, request: IpamRequestId, options: PeerRemovalOptions, nowMs: number): void {
+    const { peers, allocationState, outbox } = this.#deps;
+    const { force, isDeleted = false } = options;
+    const found = resolvePeer(text, peers, allocationState.ring);
+    if (found.kind === 'ambiguous') {
+      this.#refuse(request, found.text);
+      return;
+    }
+    if (found.kind === 'unknown' || found.peer === this.#options.localPeer) {
+      outbox.complete(request, { status: 'granted', request: 'take-over', addresses: 0 });
+      return;
+    }
+    const { peer } = found;
+    const skipsChecks = isDeleted || peers.known.has(peer);
+    const view = { peers, owners: allocationState.ring.owners() };
+    const objection = skipsChecks ? null : findReasonToRefusePeerRemoval(peer, view, force, nowMs);
+    if (objection === null) this.#takeOver.begin(peer, request, force, nowMs);
+    else this.#reportRefusal(peer, request, formatObjection(objection, formatPeerName(peer)));
+  }
+
+  /**
+   * Returns whether the local peer may confirm that `peer` owns its address ranges. Returns false
+   * while the local peer is taking over those ranges, or has agreed that another peer may take them
+   * over.
+   */
+  mayConfirm(peer: PeerName): boolean {
+    return this.#takeOver.maySettle(peer);
+  }
+
+  handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
+    this.#takeOver.handleBallot(from, ballot, nowMs);
+  }
+
+  handleTick(nowMs: number): void {
+    this.#takeOver.handleTick(nowMs);
+  }
+
+  /** Transfers this peer's address ranges to another peer. Returns that peer, or null for none. */
+  leave(): PeerName | null {
+    const { localPeer } = this.#options;
+    const { peers, allocationState } = this.#deps;
+    const { ring } = allocationState;
+    const successor = chooseSuccessor(localPeer, peers, ring);
+    // Without a successor, leave the IPAM ring unchanged so that this peer can resume if it is
+    // started again.
+    if (successor === null || !ring.hasOwner(localPeer)) return null;
+    allocationState.transferAll(localPeer, successor, PEER_LEAVE_VERSION_INCREMENT);
+    return successor;
+  }
+
+  #takeRanges(target: PeerName, request: IpamRequestId | null): void {
+    const { peers, allocationState, outbox, onTaken } = this.#deps;
+    const { localPeer, takeOverIncrement } = this.#options;
+    const taken = allocationState.transferAll(target, localPeer, takeOverIncrement);
+    const addresses = taken.reduce((sum, range) => sum + rangeSize(range), 0);
+    if (addresses > 0) {
+      onTaken();
+      outbox.broadcast();
+    }
+    const fields = { peer: peers.describe(target), addresses };
+    outbox.log('info', 'took over IP ranges from an unreachable peer', fields);
+    if (request === null) return;
+    outbox.complete(request, { status: 'granted', request: 'take-over', addresses });
+  }
+
+  #reportRefusal(target: PeerName, request: IpamRequestId | null, why: string): void {
+    const { peers, outbox } = this.#deps;
+    const peer = peers.describe(target);
+    if (request === null)
+      outbox.log('info', 'automatic takeover of IP ranges failed', { peer, why });
+    else this.#refuse(request, `cannot take over the IP ranges of ${peer}: ${why}`);
+  }
+
+  #refuse(request: IpamRequestId, text: string): void {
+    const failure = { status: 'failed', code: 'ipam-take-over-refused', text } as const;
+    this.#deps.outbox.complete(request, failure);
+  }
+}
+
+/** Explains why a peer was not removed, what to do next, and the risk of forcing the removal. */
+function formatObjection(objection: PeerRemovalRefusalReason, name: string): string {
+  const risk = `If you are sure that the host is permanently down and not just disconnected, run 'weave rmpeer --force ${name}'. If it is still running, this can cause duplicate addresses`;
+  switch (objection.kind) {
+    case 'alone':
+      return `this host cannot reach any other host, so the problem is probably local. Check its link ('ip -br link'), routes ('ip route') and firewall ('weave doctor'). ${risk}`;
+    case 'recent':
+      return `the peer has only been unreachable for ${formatDuration(objection.absentMs)} and may come back; a dead host can be removed after ${formatDuration(MIN_DOWNTIME_BEFORE_REMOVAL_MS)}`;
+    case 'minority':
+      return `this host can reach only ${objection.reached} of ${objection.owners} range owners, and the others may still be running behind a network partition. Restore connectivity first. ${risk}`;
+  }
+}
+
+/**
+ * Chooses the peer that inherits this peer's address ranges when it leaves the network. Connected
+ * peers are preferred to disconnected peers. Within each group, peers that already own ranges are
+ * preferred. Returns null if no other peer is known.
+ * Source: docs/reference/ipam.md 12.2.
+ */
+function chooseSuccessor(
+  localPeer: PeerName,
+  peers: IpamPeerTable,
+  ring: RingView,
+): PeerName | null {
+  const others = (list: Iterable<PeerName>): PeerName[] =>
+    [...list].filter((peer) => peer !== localPeer && peer !== 0);
+  const owners = others(ring.owners());
+  const named = others(peers.nicknames.keys());
+  const isHere = (peer: PeerName): boolean => peers.known.has(peer);
+  return owners.find(isHere) ?? named.find(isHere) ?? owners[0] ?? named[0] ?? null;
+}
+
+type FoundPeer =
+  | { readonly kind: 'found'; readonly peer: PeerName }
+  | { readonly kind: 'unknown' }
+  | { readonly kind: 'ambiguous'; readonly text: string };
+
+/** Resolves a nickname or formatted peer name. Peers that own no ranges are reported as unknown. */
+function resolvePeer(text: string, peers: IpamPeerTable, ring: RingView): FoundPeer {
+  // A peer name takes precedence, because any text can be announced as a nickname.
+  const given = createValidatorFromParser(parsePeerName)(text) ? parsePeerName(text) : null;
+  const owning = [...ring.owners()].filter((peer) =>
+    given === null ? peers.nicknameOf(peer) === text : peer === given,
+  );
+  if (owning.length > 1) {
+    const list = owning.map(formatPeerName).join(', ');
+    return {
+      kind: 'ambiguous',
+      text: `several peers have the nickname ${text}: ${list}; specify the peer name instead`,
+    };
+  }
+  return owning[0] === undefined ? { kind: 'unknown' } : { kind: 'found', peer: owning[0] };
+}

@@ -1,0 +1,290 @@
+/**
+ * Implements the protocol for taking over a dead peer's ranges. It ensures that only one peer takes
+ * them over, and that a live peer keeps its ranges. The candidate asks every reachable v3 peer.
+ * Each of them checks that the target is absent from its own topology, and votes for only one
+ * candidate at a time.
+ *
+ *    candidate ── ask ──> peers ── agree | refuse ──> candidate ── all agree ──> ranges transferred
+ *
+ * An automatic takeover (`--ipalloc-reclaim-after`) also requires a majority of all range owners.
+ * The target must have set that option too, because only then does it stop allocating in time.
+ */
+import type { PeerName } from '../../core/peer-name.js';
+import type { Random } from '../../core/random.js';
+import type { IpamRequestId } from '../interfaces.js';
+import { TAKEOVER_REFUSALS, type TakeoverMessage, type TakeoverRefusal } from '../peers/codec.js';
+import type { IpamMessageSender } from '../peers/message-sender.js';
+import type { IpamPeerTable } from '../peers/peer-table.js';
+import type { IpamSignatures } from '../peers/signatures.js';
+import type { RingView } from '../ring/ring.js';
+import { type AddressRange, rangesOverlap } from '../space/range.js';
+
+/**
+ * How long a peer waits for votes after it has proposed to take over a dead peer's address ranges.
+ * This must be shorter than PROMISE_MS, so that the first votes are still valid when the last vote
+ * arrives.
+ */
+const ANSWER_MS = 10_000;
+const PROMISE_MS = 30_000;
+/** How long the result of an address range takeover is assumed to take to reach all peers. */
+const SPREAD_MS = 60_000;
+const RETRY_MS = 60_000;
+/**
+ * How long a disconnected member is given to reconnect, in case its router is only restarting.
+ * During this time, this peer votes against any takeover of the member's address ranges.
+ */
+const RESTART_MS = 30_000;
+const MAX_PROMISES = 1024;
+
+interface Attempt {
+  readonly round: bigint;
+  /**
+   * The ID of the `weave rmpeer` request that started this takeover, or null if the takeover
+   * started automatically.
+   */
+  readonly request: IpamRequestId | null;
+  readonly force: boolean;
+  readonly waitingFor: Set<PeerName>;
+  readonly agreed: Set<PeerName>;
+  readonly untilMs: number;
+}
+
+interface Promised {
+  readonly candidate: PeerName;
+  readonly atMs: number;
+  /** The address ranges that the dead peer owned when this peer agreed to their takeover. */
+  readonly ranges: readonly AddressRange[];
+}
+
+export interface RangeTakeoverDeps {
+  readonly peers: IpamPeerTable;
+  readonly random: Random;
+  readonly ring: RingView;
+  readonly signatures: Pick<IpamSignatures, 'hasKey'>;
+  readonly sender: Pick<IpamMessageSender, 'sendBallot'>;
+  /** Called when the takeover is approved and the target's ranges may be transferred. */
+  readonly onAgreed: (target: PeerName, request: IpamRequestId | null) => void;
+  /** Called when the takeover fails, with a one-sentence reason. */
+  readonly onRefused: (target: PeerName, request: IpamRequestId | null, why: string) => void;
+}
+
+export class RangeTakeover {
+  readonly #localPeer: PeerName;
+  readonly #deps: RangeTakeoverDeps;
+  /** Takeovers in progress, keyed by target. The size is limited by the number of range owners. */
+  readonly #attempts = new Map<PeerName, Attempt>();
+  /**
+   * The takeovers by other peers that this peer has agreed to, keyed by the peer being removed.
+   * Holds at most MAX_PROMISES entries.
+   */
+  readonly #promises = new Map<PeerName, Promised>();
+  /**
+   * The earliest time of the next automatic takeover attempt, keyed by the peer being removed. The
+   * size is limited by the number of range owners.
+   */
+  readonly #retryAtMs = new Map<PeerName, number>();
+
+  constructor(localPeer: PeerName, deps: RangeTakeoverDeps) {
+    this.#localPeer = localPeer;
+    this.#deps = deps;
+  }
+
+  /**
+   * Starts taking over the address ranges of `target`, by asking all reachable v3 peers to agree.
+   * If `force` is true, the takeover proceeds even if other peers are unreachable or do not reply.
+   */
+  begin(target: PeerName, request: IpamRequestId | null, force: boolean, nowMs: number): void {
+    const why = this.#objection(target, request !== null && !force);
+    if (why !== null) {
+      this.#deps.onRefused(target, request, why);
+      return;
+    }
+    const { peers, random, sender } = this.#deps;
+    const others = [...peers.known].filter(
+      (peer) => peer !== this.#localPeer && peers.v3Peers.has(peer),
+    );
+    const round = random.uint64();
+    this.#attempts.set(target, {
+      round,
+      request,
+      force,
+      waitingFor: new Set(others),
+      agreed: new Set([this.#localPeer]),
+      untilMs: nowMs + ANSWER_MS,
+    });
+    const step = request === null ? 'ask-if-gone' : 'ask';
+    sender.sendBallot(others, { step, target, round, reason: '' }, nowMs);
+    this.#decide(target);
+  }
+
+  handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
+    const { target, round } = ballot;
+    const attempt = this.#attempts.get(target);
+    const isAnswer = attempt?.round === round && attempt.waitingFor.has(from);
+    if (ballot.step === 'ask' || ballot.step === 'ask-if-gone') this.#vote(from, ballot, nowMs);
+    else if (ballot.step === 'agree' && isAnswer) {
+      attempt.waitingFor.delete(from);
+      attempt.agreed.add(from);
+      this.#decide(target);
+    } else if (ballot.step === 'refuse' && isAnswer) {
+      this.#fail(
+        target,
+        `${this.#deps.peers.describe(from)} refused the takeover: ${TAKEOVER_REFUSALS[ballot.reason || 'unknown']}`,
+        nowMs,
+      );
+    }
+  }
+
+  handleTick(nowMs: number): void {
+    for (const [target, attempt] of this.#attempts) {
+      if (nowMs < attempt.untilMs) continue;
+      const silent = [...attempt.waitingFor]
+        .slice(0, 8)
+        .map((peer) => this.#deps.peers.describe(peer));
+      if (attempt.force) this.#pass(target, attempt);
+      else this.#fail(target, `no reply to the takeover request from ${silent.join(', ')}`, nowMs);
+    }
+    for (const [target, { atMs }] of this.#promises) {
+      if (nowMs - atMs > SPREAD_MS) this.#promises.delete(target);
+    }
+    this.#reclaim(nowMs);
+  }
+
+  /**
+   * Returns whether the local peer may confirm that `peer` owns its address ranges. Returns false
+   * while a takeover of those ranges is in progress.
+   */
+  maySettle(peer: PeerName): boolean {
+    if (this.#attempts.has(peer)) return false;
+    const promise = this.#promises.get(peer);
+    if (promise === undefined) return true;
+    // Check whether the local IPAM ring shows that the agreed takeover has happened. After that, it
+    // is safe to confirm any ranges that `peer` still owns.
+    const taken = this.#deps.ring.rangesOf(promise.candidate);
+    const isDone = promise.ranges.some((lost) => taken.some((range) => rangesOverlap(range, lost)));
+    if (isDone) this.#promises.delete(peer);
+    return isDone;
+  }
+
+  /**
+   * Starts taking over the address ranges of peers that have been unreachable for too long. To
+   * avoid competing attempts, the peer with the lowest name tries first, and each of the other
+   * peers waits RETRY_MS longer than the one before it.
+   */
+  #reclaim(nowMs: number): void {
+    const { peers, ring } = this.#deps;
+    const afterMs = peers.reclaimAfterMs;
+    if (afterMs === null) return;
+    const all = ring.owners();
+    const able = [...all].filter((peer) => peers.known.has(peer) && peers.v3Peers.has(peer));
+    if (!all.has(this.#localPeer)) return;
+    const staggerMs = RETRY_MS * able.filter((peer) => peer < this.#localPeer).length;
+    for (const target of all) {
+      const waitMs = Math.max(afterMs, peers.reclaimDelayMsOf(target) ?? Infinity) + staggerMs;
+      if (target === this.#localPeer || peers.goneMs(target, nowMs) < waitMs) continue;
+      if (this.#attempts.has(target) || nowMs < (this.#retryAtMs.get(target) ?? 0)) continue;
+      this.#retryAtMs.set(target, nowMs + RETRY_MS);
+      this.begin(target, null, false, nowMs);
+    }
+  }
+
+  #vote(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
+    const { step, target } = ballot;
+    const reason = this.#refusal(from, target, step === 'ask-if-gone', nowMs);
+    if (reason === null) {
+      const ranges = this.#deps.ring.rangesOf(target);
+      this.#promises.set(target, { candidate: from, atMs: nowMs, ranges });
+    }
+    const answer = reason === null ? 'agree' : 'refuse';
+    this.#deps.sender.sendBallot([from], { ...ballot, step: answer, reason: reason ?? '' }, nowMs);
+  }
+
+  /**
+   * Decides whether to let the peer `from` take over the address ranges of `target`. Returns null
+   * to agree. Otherwise, returns the reason for refusing, which is sent back to that peer.
+   */
+  #refusal(
+    from: PeerName,
+    target: PeerName,
+    ifGone: boolean,
+    nowMs: number,
+  ): TakeoverRefusal | null {
+    const { peers } = this.#deps;
+    if (target === this.#localPeer) return 'running';
+    if (peers.known.has(target)) return 'reachable';
+    if (this.#deps.signatures.hasKey(target) && peers.goneMs(target, nowMs) < RESTART_MS) {
+      return 'restarting';
+    }
+    // A voter that started after the target disappeared relies on the candidate to know the delay.
+    const afterMs = peers.reclaimDelayMsOf(target) ?? peers.reclaimAfterMs ?? Infinity;
+    if (ifGone && peers.goneMs(target, nowMs) < 0.75 * afterMs) {
+      return 'too-soon';
+    }
+    const promise = this.#promises.get(target);
+    const promised = promise !== undefined && nowMs - promise.atMs < PROMISE_MS;
+    if (promised && promise.candidate !== from) {
+      return 'promised';
+    }
+    if (!this.#attempts.has(target)) {
+      const full = this.#promises.size >= MAX_PROMISES && promise === undefined;
+      return full ? 'busy' : null;
+    }
+    // Both this peer and the sender are trying to take over the same ranges. The peer with the
+    // lower name continues, and the other gives up.
+    if (this.#localPeer < from) return 'competing';
+    this.#fail(target, `${peers.describe(from)} is already taking over these ranges`, nowMs);
+    return null;
+  }
+
+  /**
+   * Checks whether this peer can start taking over the address ranges of `target`. Returns null if
+   * it can, or otherwise a message that explains why not.
+   */
+  #objection(target: PeerName, needsOwners: boolean): string | null {
+    const { peers, ring } = this.#deps;
+    if (peers.known.has(target)) {
+      return `${peers.describe(target)} is alive and still connected; stop Weave Net on that host, or wait until it has left the mesh`;
+    }
+    if (this.#attempts.has(target)) return 'a takeover of this peer is already in progress';
+    if (!needsOwners) return null;
+    const others = [...ring.owners()].filter((peer) => peer !== target);
+    const missing = others.filter((peer) => !peers.known.has(peer));
+    if (2 * missing.length < others.length || others.length === 0) return null;
+    const names = missing.slice(0, 8).map((peer) => peers.describe(peer));
+    return `most other range owners are unreachable (${names.join(', ')}) and might still be connected to the peer being removed; if those owners are also permanently down, retry with --force`;
+  }
+
+  #decide(target: PeerName): void {
+    const attempt = this.#attempts.get(target);
+    if (attempt === undefined || attempt.waitingFor.size > 0) return;
+    if (attempt.request !== null) {
+      this.#pass(target, attempt);
+      return;
+    }
+    const { peers } = this.#deps;
+    const voters = peers.witnesses(peers.goneSinceMs(target) ?? Number.NEGATIVE_INFINITY);
+    const votes = voters.filter((peer) => attempt.agreed.has(peer)).length;
+    if (2 * votes > voters.length) this.#pass(target, attempt);
+    else {
+      this.#attempts.delete(target);
+      const why = `only ${votes} of ${voters.length} range owners agreed, but a majority is required`;
+      this.#deps.onRefused(target, null, why);
+    }
+  }
+
+  #pass(target: PeerName, attempt: Attempt): void {
+    this.#attempts.delete(target);
+    const { peers, onAgreed, onRefused } = this.#deps;
+    if (peers.known.has(target)) {
+      onRefused(target, attempt.request, 'the peer to be removed has just reconnected');
+    } else onAgreed(target, attempt.request);
+  }
+
+  #fail(target: PeerName, why: string, nowMs: number): void {
+    const attempt = this.#attempts.get(target);
+    if (attempt === undefined) return;
+    this.#attempts.delete(target);
+    this.#retryAtMs.set(target, nowMs + RETRY_MS);
+    this.#deps.onRefused(target, attempt.request, why);
+  }
+}

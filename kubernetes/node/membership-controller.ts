@@ -1,0 +1,375 @@
+/**
+ * Keeps the router in sync with the Kubernetes cluster. It watches the nodes, updates the list of
+ * peers that the router connects to, maintains the `weave-net` ConfigMap, and reclaims the IP
+ * address ranges of deleted nodes.
+ *
+ * Each node puts the following load on the API server:
+ *
+ * - One list request for nodes, followed by a watch that is renewed every five minutes.
+ * - A ConfigMap read every five to ten minutes, and within five seconds of a node deletion.
+ *
+ * For each deleted node, one of the other nodes sends five additional requests. Failed requests are
+ * retried with a backoff that grows from one second to one minute.
+ */
+
+import type { Env } from '../../core/env.js';
+import { errorCode, errorText } from '../../core/errors.js';
+import { waitAtMost } from '../../core/io/wait-at-most.js';
+import { createWarning } from '../../core/problem.js';
+import type { WatchedResource } from '../client/resource-watcher.js';
+import { AddressRangeReclaimer, type AddressReclaimAction } from './address-range-reclaimer.js';
+import { type ClusterApi, NODES_PATH } from './cluster-api.js';
+import { DeletedNodeTracker, listUncertifiedNodes } from './deleted-node-tracker.js';
+import { NodeList, type NodeState } from './node-list.js';
+import type { RouterMembershipOperations, RouterPeerOperations } from './router-interface.js';
+
+type Membership = Pick<RouterMembershipOperations, 'isMember'>;
+
+export interface ClusterMembershipOptions {
+  readonly nodeName: string;
+  /**
+   * Whether the router automatically connects to all nodes in the cluster. If false, the user has
+   * configured an explicit list of peers.
+   */
+  readonly connectsToNodes: boolean;
+  /**
+   * Additional peers for the router to dial, such as the nodes of another cluster on the same
+   * network.
+   */
+  readonly otherPeers: readonly string[];
+}
+
+export interface ClusterMembershipDeps {
+  readonly api: ClusterApi;
+  /**
+   * Called once this node has been added to the peer list in the `weave-net` ConfigMap. `peer` is
+   * this node's peer name, and `configMapUid` is the ConfigMap's UID.
+   */
+  readonly onListed: (peer: string, configMapUid: string) => void;
+  readonly env: Pick<Env, 'clock' | 'random' | 'log' | 'health'>;
+}
+
+/**
+ * Debounce delay for updating the list of peers that the router dials. Nodes appear one by one
+ * while a cluster is starting.
+ */
+const TARGETS_DELAY_MS = 1_000;
+const TARGETS_JITTER_MS = 4_000;
+const TARGETS_RETRY_MS = 10_000;
+/** Maximum number of node names in one warning. */
+const MAX_NAMED_NODES = 5;
+
+export class ClusterMembershipController {
+  readonly #options: ClusterMembershipOptions;
+  readonly #deps: ClusterMembershipDeps;
+  readonly #nodes: NodeList;
+  /**
+   * The Kubernetes resources that this controller needs. The caller must start watching them before
+   * it calls `peers`.
+   */
+  readonly kinds: readonly WatchedResource[];
+  /** The running router, or null if it is stopped. */
+  #router: RouterPeerOperations | null = null;
+  #reclaim: AddressRangeReclaimer | null = null;
+  #deleted: DeletedNodeTracker | null = null;
+  #timer: NodeJS.Timeout | undefined;
+  #targetsTimer: NodeJS.Timeout | undefined;
+  #targets: string | null = null;
+  #onComplete: (() => void)[] = [];
+  #lastProblem: string | null = null;
+  #listedIn: string | null = null;
+
+  constructor(options: ClusterMembershipOptions, deps: ClusterMembershipDeps) {
+    this.#options = options;
+    this.#deps = deps;
+    const { log } = deps.env;
+    this.#nodes = new NodeList({
+      changed: () => this.#nodesChanged(),
+      failing: (reason) => {
+        if (reason === null) log.info("watching the cluster's nodes");
+        else log.warn('failed to watch nodes; the node list may be stale', { error: reason });
+      },
+    });
+    this.kinds = [{ path: NODES_PATH, sink: this.#nodes }];
+  }
+
+  /**
+   * Checks whether this node has been added to the peer list in the `weave-net` ConfigMap. Returns
+   * null if it has, or otherwise a message that explains why not.
+   */
+  notListed(): string | null {
+    if (this.#listedIn !== null) return null;
+    return this.#reclaim?.problem ?? 'this node has not been added to the weave-net ConfigMap yet';
+  }
+
+  /**
+   * Checks whether another node has the same peer name as this node, which would cause duplicate
+   * pod addresses. Returns an error message if so, or null otherwise.
+   */
+  clash(): string | null {
+    return this.#reclaim?.nameConflict ?? null;
+  }
+
+  /** Returns the state of this node's Node object, or undefined if there is none. */
+  ownNode(): NodeState | undefined {
+    return this.#nodes.stateOf(this.#options.nodeName);
+  }
+
+  /** Returns whether the cluster's nodes have been listed, and this node is not among them. */
+  isDeleted(): boolean {
+    return this.#nodes.isComplete && this.ownNode() === undefined;
+  }
+
+  /**
+   * Waits until the cluster's nodes have been listed, and returns the node addresses that the
+   * router should connect to. Returns null on timeout.
+   */
+  async peers(timeoutMs: number): Promise<readonly string[] | null> {
+    if (!this.#nodes.isComplete) {
+      await waitAtMost(new Promise<void>((resolve) => this.#onComplete.push(resolve)), timeoutMs);
+    }
+    if (!this.#nodes.isComplete) return null;
+    const peers = this.#nodes.peers(this.#options.nodeName);
+    this.#targets = peers.join();
+    return peers;
+  }
+
+  /** Returns the names of the nodes that have no address to which the local router can connect. */
+  unreachable(): readonly string[] {
+    return this.#nodes.unreachable(this.#options.nodeName);
+  }
+
+  /** Returns the IP ranges that appear in the cluster's Node objects. See `NodeList.ranges`. */
+  ranges(): ReturnType<NodeList['ranges']> {
+    return this.#nodes.ranges();
+  }
+
+  nodeCount(): number {
+    return this.#nodes.names.size;
+  }
+
+  /**
+   * Returns the number of routers in the cluster, including nodes whose addresses are not known
+   * yet.
+   */
+  routerCount(): number {
+    return this.#nodes.routerCount(this.#options.nodeName);
+  }
+
+  /**
+   * Registers a newly started router in the `weave-net` ConfigMap, and starts keeping the peer list
+   * there up to date.
+   * @param peer The router's peer name, formatted as a MAC address.
+   * @param members The router's membership, or null if the network has no password. If it has one,
+   *   the ConfigMap marks the network as encrypted.
+   */
+  join(peer: string, router: RouterPeerOperations, members: Membership | null): void {
+    const { clock } = this.#deps.env;
+    const random = (): number => this.#deps.env.random.float();
+    const self = { peer, node: this.#options.nodeName };
+    const isReady = (node: string): boolean => this.#nodes.stateOf(node)?.isReady ?? false;
+    const isMember = (other: string): boolean => members?.isMember(other) ?? false;
+    this.#router = router;
+    this.#listedIn = null;
+    this.#deleted = new DeletedNodeTracker(peer);
+    this.#reclaim = new AddressRangeReclaimer(
+      self,
+      { random, isReady, isMember, isEncrypted: members !== null },
+      clock.nowMs(),
+    );
+    this.#nodesChanged();
+  }
+
+  /**
+   * Stops updating the `weave-net` ConfigMap and the router's peers. Call this when the router has
+   * stopped.
+   */
+  leave(): void {
+    this.#router = null;
+    this.#reclaim = null;
+    clearTimeout(this.#timer);
+    clearTimeout(this.#targetsTimer);
+    this.#targetsTimer = undefined;
+  }
+
+  /**
+   * Returns the name of the node on which a peer runs, or null if the peer belongs to no existing
+   * node.
+   */
+  nodeOf(peer: string): string | null {
+    const found = this.#reclaim?.record.peers.find((one) => one.peer === peer);
+    return found !== undefined && this.#nodes.names.has(found.node) ? found.node : null;
+  }
+
+  /**
+   * Removes the peers of deleted Kubernetes nodes from the mesh. Only one node in the cluster
+   * performs these removals. On all other nodes, this method changes nothing.
+   * @param rotate Changes the network password and removes the given peers.
+   */
+  async removeDeletedNodes(
+    members: Membership,
+    rotate: (removedPeers: readonly string[]) => Promise<void>,
+  ): Promise<void> {
+    const { api } = this.#deps;
+    const { clock, log, health } = this.#deps.env;
+    const [deletedNodes, reclaim] = [this.#deleted, this.#reclaim];
+    if (deletedNodes === null || reclaim === null || !this.#nodes.isComplete) return;
+    const view = {
+      record: reclaim.record,
+      nodes: this.#nodes.names,
+      isReady: (node: string) => this.#nodes.stateOf(node)?.isReady ?? false,
+      isMember: (peer: string) => members.isMember(peer),
+    };
+    const due = deletedNodes.due(view, clock.nowMs());
+    const warn = (reason: string | null): void => {
+      const nodes = formatNodeNames(due.map(({ node }) => node));
+      const text = `deleted nodes still have access to the network (${nodes}): ${reason}`;
+      health.set(
+        'deleted nodes',
+        reason === null ? null : createWarning('deleted-nodes-admitted', 'membership', text),
+      );
+    };
+    if (due.length === 0) return warn(null);
+    const uncertified = listUncertifiedNodes(view);
+    if (uncertified.length > 0) {
+      return warn(
+        `changing the password would disconnect nodes that run Weave Net 2 or have never connected (${formatNodeNames(uncertified)}); upgrade, repair or delete those nodes`,
+      );
+    }
+    // Confirm each deletion with the API server, because the node list may be stale.
+    const exist = await Promise.all(due.map(({ node }) => api.nodeExists(node)));
+    const removed = due.filter((_, index) => exist[index] === false);
+    if (removed.length === 0) return warn(null);
+    try {
+      await rotate(removed.map(({ peer }) => peer));
+    } catch (error) {
+      return warn(errorText(error));
+    }
+    deletedNodes.handleRemoved(clock.nowMs());
+    const nodes = removed.map(({ node }) => node).join(' ');
+    log.info('removed deleted nodes from the network and rotated the password', { nodes });
+    warn(null);
+  }
+
+  #nodesChanged(): void {
+    if (!this.#nodes.isComplete) return;
+    for (const resolve of this.#onComplete.splice(0)) resolve();
+    if (this.#reclaim === null) return;
+    this.#reclaim.handleNodes(this.#nodes.names, this.#deps.env.clock.nowMs());
+    this.#armTimer();
+    this.#scheduleTargetUpdate(
+      TARGETS_DELAY_MS + this.#deps.env.random.float() * TARGETS_JITTER_MS,
+    );
+  }
+
+  #scheduleTargetUpdate(delayMs: number): void {
+    if (!this.#options.connectsToNodes || this.#targetsTimer !== undefined) return;
+    this.#targetsTimer = setTimeout(() => {
+      this.#targetsTimer = undefined;
+      void this.#updateTargets();
+    }, delayMs);
+  }
+
+  async #updateTargets(): Promise<void> {
+    const { log } = this.#deps.env;
+    const peers = this.#nodes.peers(this.#options.nodeName);
+    const targets = peers.join();
+    if (targets === this.#targets || this.#router === null) return;
+    try {
+      await this.#router.connect([...peers, ...this.#options.otherPeers], true);
+      this.#targets = targets;
+      log.info('updated peers from the node list', { count: peers.length });
+    } catch (error) {
+      log.warn("failed to update the router's peers; retrying", { error: errorText(error) });
+      this.#scheduleTargetUpdate(TARGETS_RETRY_MS);
+    }
+  }
+
+  #armTimer(): void {
+    clearTimeout(this.#timer);
+    const due = this.#reclaim?.nextTimeout() ?? null;
+    if (due === null) return;
+    const waitMs = Math.max(0, due.atMs - this.#deps.env.clock.nowMs());
+    this.#timer = setTimeout(() => void this.#drive(), waitMs);
+  }
+
+  async #drive(): Promise<void> {
+    const reclaim = this.#reclaim;
+    if (reclaim === null) return;
+    const { clock } = this.#deps.env;
+    reclaim.handleTimeout(clock.nowMs());
+    for (;;) {
+      const action = reclaim.pollAction();
+      const router = this.#router;
+      if (router === null || reclaim !== this.#reclaim) return;
+      if (action === null) break;
+      try {
+        await this.#perform(reclaim, action, router);
+      } catch (error) {
+        this.#deps.env.log.debug('failed to process the peer list in the weave-net ConfigMap', {
+          step: action.kind,
+          code: errorCode(error),
+        });
+        reclaim.handleFailure(errorText(error), clock.nowMs());
+      }
+    }
+    this.#report(reclaim);
+    this.#armTimer();
+  }
+
+  async #perform(
+    reclaim: AddressRangeReclaimer,
+    action: AddressReclaimAction,
+    router: RouterPeerOperations,
+  ): Promise<void> {
+    const { api } = this.#deps;
+    const { clock, log } = this.#deps.env;
+    switch (action.kind) {
+      case 'read':
+        reclaim.handleRecord(await api.readRecord(), clock.nowMs());
+        return;
+      case 'write': {
+        const stored = await api.writeRecord(action.annotations);
+        if (stored === null) reclaim.handleConflict(clock.nowMs());
+        else reclaim.handleRecord(stored, clock.nowMs());
+        return;
+      }
+      case 'look-up':
+        reclaim.handleNode(await api.nodeExists(action.node), clock.nowMs());
+        return;
+      case 'remove': {
+        const { peer, node } = action;
+        // It is safe to force the removal. This node has reserved the peer's address ranges in the
+        // `weave-net` ConfigMap, so no other node will try to take them over.
+        const { addresses } = await router.removePeer(peer, { force: true, isDeleted: true });
+        log.info('reclaimed the addresses of a deleted node', { node, peer, addresses });
+        reclaim.handleRemoved();
+        return;
+      }
+      case 'clear':
+        // Don't force this removal. The peer's address ranges are not reserved in the `weave-net`
+        // ConfigMap, so the routers must agree among themselves which router takes them over.
+        await router.removePeer(action.peer, { force: false, isDeleted: true });
+        reclaim.handleCleared();
+    }
+  }
+
+  #report(reclaim: AddressRangeReclaimer): void {
+    const { onListed } = this.#deps;
+    const { log } = this.#deps.env;
+    const { problem } = reclaim;
+    if (problem !== this.#lastProblem && problem !== null) {
+      log.warn('failed to reconcile the peer list in the weave-net ConfigMap', { reason: problem });
+    }
+    this.#lastProblem = problem;
+    const { listedIn, self } = reclaim;
+    if (listedIn === null || listedIn === this.#listedIn) return;
+    this.#listedIn = listedIn;
+    onListed(self.peer, listedIn);
+  }
+}
+
+function formatNodeNames(nodes: readonly string[]): string {
+  const more = nodes.length > MAX_NAMED_NODES ? ` and ${nodes.length - MAX_NAMED_NODES} more` : '';
+  return `${nodes.slice(0, MAX_NAMED_NODES).join(', ')}${more}`;
+}

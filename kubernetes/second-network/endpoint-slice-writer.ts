@@ -1,0 +1,96 @@
+/** Keeps this node's EndpointSlices on the API server in sync with the desired state. */
+import * as z from 'zod';
+import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
+import {
+  formatEndpointSliceNodeLabel,
+  type ServiceEndpointSlice,
+} from './annotated-service-cache.js';
+import { runWithConcurrencyLimit } from './concurrency-limit.js';
+import { MAX_CONCURRENT_API_REQUESTS } from './pod-api.js';
+
+const GROUP = '/apis/discovery.k8s.io/v1';
+const NOT_FOUND = 404;
+
+const nodeSchema = z.object({ metadata: z.object({ uid: z.string() }) });
+const listSchema = z.object({
+  items: z.array(z.object({ metadata: z.object({ namespace: z.string(), name: z.string() }) })),
+});
+
+const slicePath = ({ namespace, name }: { readonly namespace: string; readonly name: string }) =>
+  `${GROUP}/namespaces/${encodeURIComponent(namespace)}/endpointslices/${encodeURIComponent(name)}`;
+
+/**
+ * Writes and deletes this node's EndpointSlices. A call that fails with an API error can safely be
+ * retried.
+ */
+export class EndpointSliceWriter {
+  readonly #client: Pick<KubernetesClient, 'json'>;
+  readonly #nodeName: string;
+  /**
+   * The JSON last written for each slice, keyed by API path. Null until the existing slices have
+   * been listed.
+   */
+  #written: Map<string, string> | null = null;
+  #nodeUid: string | null = null;
+
+  constructor(client: Pick<KubernetesClient, 'json'>, nodeName: string) {
+    this.#client = client;
+    this.#nodeName = nodeName;
+  }
+
+  async node(): Promise<{ readonly name: string; readonly uid: string }> {
+    const path = `/api/v1/nodes/${encodeURIComponent(this.#nodeName)}`;
+    this.#nodeUid ??= nodeSchema.parse(
+      await this.#client.json({ method: 'GET', path, permission: 'get nodes' }),
+    ).metadata.uid;
+    return { name: this.#nodeName, uid: this.#nodeUid };
+  }
+
+  /**
+   * Creates or updates the given EndpointSlices, and deletes all other slices that this node has
+   * created. If one request fails, for example because of a namespace quota, the remaining slices
+   * are still processed.
+   */
+  async write(slices: readonly ServiceEndpointSlice[]): Promise<void> {
+    const written = await this.#listOwn();
+    const wanted = new Map(slices.map((one) => [slicePath(one.metadata), one]));
+    const paths = [...new Set([...wanted.keys(), ...written.keys()])];
+    await runWithConcurrencyLimit(paths, MAX_CONCURRENT_API_REQUESTS, async (path) => {
+      const value = wanted.get(path);
+      if (value === undefined) await this.#delete(path);
+      else if (written.get(path) !== JSON.stringify(value)) await this.#apply(path, value);
+      if (value === undefined) written.delete(path);
+      else written.set(path, JSON.stringify(value));
+    });
+  }
+
+  async #apply(path: string, value: ServiceEndpointSlice): Promise<void> {
+    await this.#client.json({
+      method: 'PATCH',
+      path,
+      permission: 'patch endpointslices',
+      query: new URLSearchParams({ fieldManager: 'weave-net', force: 'true' }),
+      body: { type: 'application/apply-patch+yaml', value },
+    });
+  }
+
+  async #delete(path: string): Promise<void> {
+    const call = { method: 'DELETE', path, permission: 'delete endpointslices' } as const;
+    await this.#client.json(call).catch((error: unknown) => {
+      if (!(error instanceof KubernetesApiError) || error.status !== NOT_FOUND) throw error;
+    });
+  }
+
+  async #listOwn(): Promise<Map<string, string>> {
+    if (this.#written !== null) return this.#written;
+    const found = await this.#client.json({
+      method: 'GET',
+      path: `${GROUP}/endpointslices`,
+      permission: 'list endpointslices',
+      query: new URLSearchParams({ labelSelector: formatEndpointSliceNodeLabel(this.#nodeName) }),
+    });
+    const paths = listSchema.parse(found).items.map(({ metadata }) => slicePath(metadata));
+    this.#written = new Map(paths.map((path) => [path, '']));
+    return this.#written;
+  }
+}

@@ -1,0 +1,581 @@
+/**
+ * UDP hole punching between hosts that cannot open a TCP connection, because both are behind a NAT
+ * or firewall. Both hosts start sending at the same moment, so that each NAT sees an outbound
+ * datagram before the first inbound one:
+ *
+ *   pair key ─> waiting ─ "go", half an RTT ─> trying ─ heartbeats in both directions ─> open
+ *                  ▲                             │ 3 s timeout                            │
+ *                  └──────── next key ───────────┴──── link lost: request a new key ──────┘
+ *
+ * A direct link uses an overlay transport (UDP) but has no TCP session. Control messages that would
+ * normally use TCP are sent as unicast gossip on a dedicated channel. `epoch` identifies the key
+ * that the link started with:
+ *
+ *   0 ‖ epoch u8                                                  go
+ *   1 ‖ epoch u8 ‖ number u32be ‖ tag u8 ‖ message ‖ MAC 16       transport control message
+ *   2 ‖ epoch u8 ‖ number u32be ‖ newer epoch u8 ‖ MAC 16         ready to decrypt with that key
+ *   3 ‖ epoch u8 ‖ number u32be ‖ 0 ‖ MAC 16                      close the link
+ *
+ * Direct links are not part of the topology, so they affect neither other peers nor broadcast
+ * routes.
+ */
+import { createHmac, hkdfSync, timingSafeEqual } from 'node:crypto';
+import { ByteReader, ByteWriter, concatBytes, encodeUtf8, wipeBytes } from '../../core/bytes.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
+import { DecodeError } from '../../core/errors.js';
+import { type Endpoint, type Ip, ipFamily } from '../../core/ip.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { TokenBucket } from '../../core/token-bucket.js';
+import { CONTROL_TAG } from '../control-message.js';
+import {
+  type GossipSender,
+  NOOP_GOSSIP_SENDER,
+  type PartialGossipChannel,
+} from '../gossip-channel.js';
+import { DEFAULT_TRANSPORT_NAME, type LinkCost } from '../overlay.js';
+import type { TransportSelector, TransportSelectorAction } from '../transport-selector.js';
+import { filterUsableNatCandidates, isSymmetricNat, type NatCandidate } from './candidates.js';
+import type { PairKeyExchangeResult } from './pair-key-exchange.js';
+
+const DIRECT_CHANNEL = 'direct';
+const KIND = { go: 0, control: 1, ready: 2, end: 3 } as const;
+const MAC_BYTES = 16;
+const HEAD_BYTES = 7;
+const SECRETS_INFO = encodeUtf8('weave-net 3 direct link');
+const SECRET_BYTES = { session: 32, uid: 8, mac: 32 } as const;
+/**
+ * The host that initiated the key exchange sends a "go" message to start hole punching. If that
+ * message does not arrive within this time, the other host starts without it.
+ */
+const GO_MS = 1_500;
+/** Timeout for a hole punching attempt. Nearly all successful attempts complete within a second. */
+const TRY_MS = 3_000;
+/**
+ * Delay before a failed hole punching attempt is first retried. The delay lets NAT devices expire
+ * the conntrack entries that the failed attempt created.
+ */
+const RETRY_MS = 35_000;
+/**
+ * After this many failed hole punching attempts with the same addresses, no further attempt is made
+ * for BACKOFF_MS.
+ */
+const MAX_FAILURES = 3;
+const BACKOFF_MS = 3600_000;
+/** Interval between rekeys of an open link. */
+const RENEW_MS = 3 * 60_000;
+/** Idle timeout, after which the link is closed and its NAT mapping is allowed to expire. */
+const UNUSED_MS = 5 * 60_000;
+/** Interval between repeated key requests. */
+const KEY_REQUEST_INTERVAL_MS = 1_000;
+const MAX_PAIRS = 200;
+/**
+ * Rate limits on hole punching attempts: ATTEMPTS for each peer, and ALL_ATTEMPTS for all peers
+ * together. Limits are needed because each attempt sends a few dozen datagrams to addresses that
+ * the peer chose, which may belong to a third party. A successful attempt to a single address is
+ * not counted.
+ *
+ * The overall burst is large enough to try every peer of a full mesh (`--eager`) at once. Hole
+ * punching only works if both hosts try at the same time, so attempts should not be delayed.
+ */
+const ATTEMPTS = { capacity: 3, refillMs: 30_000 };
+const ALL_ATTEMPTS = { capacity: 50, refillMs: 200 };
+/**
+ * Rate limit on retries that are triggered by a change in this host's observed address. A neighbour
+ * could otherwise force retries by reporting false changes.
+ */
+const ADDRESS_CHANGE_RATE = { capacity: 10, refillMs: 10_000 };
+
+interface Link {
+  readonly peer: PeerName;
+  readonly connId: number;
+  readonly epoch: number;
+  readonly macKey: Uint8Array;
+  /** Whether the attempt probed only one IP address. */
+  readonly isSingleAddress: boolean;
+  state: 'waiting' | 'trying' | 'open';
+  /**
+   * The time of the link's next timer. Depending on `state`, the timer starts hole punching
+   * (`waiting`), abandons the attempt (`trying`) or renews the key (`open`).
+   */
+  dueAtMs: number;
+  /** Sequence numbers of the last control messages sent and received. */
+  sent: number;
+  received: number;
+  /**
+   * The new key that the peer has not confirmed yet, or null if no rekey is in progress. The peer
+   * uses this `macKey` only if it has lost the link and starts another one with the new key.
+   */
+  rekey: { readonly epoch: number; readonly macKey: Uint8Array } | null;
+}
+
+interface Pair {
+  link: Link | null;
+  /** The time at which traffic with this peer was last seen. */
+  activeMs: number;
+  failures: number;
+  /**
+   * The time at which the backoff after repeated failures ends. Before then, hole punching is only
+   * retried if either host's candidate addresses change.
+   */
+  backoffUntilMs: number;
+  /**
+   * The candidate addresses of this host and of the peer in the last hole punching attempt. They
+   * are stored as JSON so that changes are easy to detect.
+   */
+  ours: string;
+  theirs: string;
+  /** The time at which to request the next key, or null to wait until traffic requires a key. */
+  requestAtMs: number | null;
+  /** The likely cause if the last attempt failed, or null if no attempt has been made. */
+  fault: HolePunchFailure | null;
+  readonly attempts: TokenBucket;
+}
+
+/**
+ * Why hole punching failed: a symmetric NAT at the local end, the remote end or both, or no
+ * response (`silent`).
+ */
+export type HolePunchFailure = 'ports-here' | 'ports-there' | 'ports-both' | 'silent';
+
+export interface DirectLinkStatus {
+  readonly peer: PeerName;
+  readonly isOpen: boolean;
+  readonly fault: HolePunchFailure | null;
+}
+
+export interface HolePunchManagerDeps {
+  readonly overlays: Pick<
+    TransportSelector,
+    'prepare' | 'confirm' | 'stop' | 'handleControl' | 'renewKey' | 'useNewKey'
+  >;
+  /**
+   * Starts a new end-to-end key exchange with the peer. Its completion triggers a hole punching
+   * attempt or a rekey.
+   */
+  readonly want: (peer: PeerName, nowMs: number) => void;
+  /** Returns the IP addresses and ports at which this host may currently be reachable. */
+  readonly candidates: () => readonly NatCandidate[];
+  /**
+   * Returns whether this router has a TCP session with the peer. If it has, hole punching is
+   * unnecessary.
+   */
+  readonly hasSession: (peer: PeerName) => boolean;
+  /**
+   * Returns whether an IP address is in the overlay network. Such addresses are never probed,
+   * because the overlay must not be tunnelled through itself.
+   */
+  readonly isOverlayAddress: (ip: Ip) => boolean;
+  /** Called when the cost of a link changes. The cost is null if the link is good or closed. */
+  readonly onCost: (peer: PeerName, cost: LinkCost | null) => void;
+  /** Called when the set of open links changes. */
+  readonly onChange: () => void;
+  readonly count: (event: string) => void;
+}
+
+export class HolePunchManager implements PartialGossipChannel {
+  readonly name = DIRECT_CHANNEL;
+  /** The gossip sender, which the mesh sets when it registers this channel. */
+  sender: GossipSender = NOOP_GOSSIP_SENDER;
+  readonly #self: PeerName;
+  readonly #deps: HolePunchManagerDeps;
+  /**
+   * The hole punching state for each peer, least recently used first. The map holds at most
+   * MAX_PAIRS entries.
+   */
+  readonly #pairs = new Map<PeerName, Pair>();
+  /** Links by connection ID. The map holds at most MAX_PAIRS entries. */
+  readonly #links = new Map<number, Link>();
+  readonly #attempts = new TokenBucket(ALL_ATTEMPTS, 0);
+  readonly #addressChanges = new TokenBucket(ADDRESS_CHANGE_RATE, 0);
+  /**
+   * The connection ID for the next hole-punched link. These IDs are negative, so that they cannot
+   * clash with the positive IDs of TCP sessions.
+   */
+  #nextId = -1;
+
+  constructor(self: PeerName, deps: HolePunchManagerDeps) {
+    this.#self = self;
+    this.#deps = deps;
+  }
+
+  /** The peers that currently have an open direct link. */
+  get open(): ReadonlySet<PeerName> {
+    const links = [...this.#links.values()];
+    return new Set(links.filter(({ state }) => state === 'open').map(({ peer }) => peer));
+  }
+
+  status(): readonly DirectLinkStatus[] {
+    return [...this.#pairs].map(([peer, { link, fault, failures }]) => {
+      return { peer, isOpen: link?.state === 'open', fault: failures === 0 ? null : fault };
+    });
+  }
+
+  /** Records that local workloads are exchanging frames with the peer. */
+  noteActive(peer: PeerName, nowMs: number): void {
+    const pair = this.#pairs.get(peer);
+    if (pair === undefined) return;
+    pair.activeMs = nowMs;
+    this.#pairs.delete(peer);
+    this.#pairs.set(peer, pair);
+  }
+
+  handlePaired(paired: PairKeyExchangeResult, nowMs: number): void {
+    const { peer, epoch, ours, theirs, roundTripMs } = paired;
+    if (this.#deps.hasSession(peer)) return;
+    const pair = this.#pairWith(peer, nowMs);
+    pair.requestAtMs = null;
+    if (pair.link?.state === 'open') {
+      this.#renewKey(pair.link, paired, nowMs);
+      return;
+    }
+    if (JSON.stringify(this.#deps.candidates()) !== JSON.stringify(ours)) {
+      // This host's candidate addresses changed during the key exchange. Repeat the exchange, so
+      // that the peer receives the new addresses.
+      pair.requestAtMs = nowMs;
+      return;
+    }
+    const tried = { ours: JSON.stringify(ours), theirs: JSON.stringify(theirs) };
+    const isNew = pair.ours !== tried.ours || pair.theirs !== tried.theirs;
+    if (isNew) Object.assign(pair, tried, { failures: 0, backoffUntilMs: 0 });
+    else if (nowMs < pair.backoffUntilMs) return;
+    const endpoints = inCommonFamilies(
+      filterUsableNatCandidates(theirs, ours, this.#deps.isOverlayAddress),
+      ours,
+    );
+    if (endpoints.length === 0) return;
+    if (!pair.attempts.tryTake(nowMs) || !this.#attempts.tryTake(nowMs)) {
+      pair.requestAtMs = nowMs + RETRY_MS;
+      return;
+    }
+    // The peer may already have opened the link that this attempt replaces.
+    this.#giveUp(pair);
+    pair.fault = diagnoseNat(ours, theirs);
+    pair.link = this.#prepare(paired, endpoints, nowMs);
+    if (roundTripMs !== null) this.sender.unicast(peer, Uint8Array.of(KIND.go, epoch));
+  }
+
+  /**
+   * Immediately retries hole punching to unconnected peers if this host's NAT traversal candidates
+   * have changed since the last attempt.
+   */
+  handleSeen(nowMs: number): void {
+    const ours = JSON.stringify(this.#deps.candidates());
+    const moved = [...this.#pairs.values()].filter(
+      (pair) => pair.link?.state !== 'open' && pair.ours !== ours,
+    );
+    if (moved.length === 0 || !this.#addressChanges.tryTake(nowMs)) return;
+    for (const pair of moved) pair.requestAtMs = nowMs;
+  }
+
+  /** Closes any link to the peer and discards its state. */
+  forget(peer: PeerName): void {
+    const pair = this.#pairs.get(peer);
+    if (pair === undefined) return;
+    this.#pairs.delete(peer);
+    const wasOpen = pair.link?.state === 'open';
+    this.#giveUp(pair);
+    if (wasOpen) this.#deps.onChange();
+  }
+
+  /** Closes the links to all peers for which `shouldKeep` returns false. */
+  review(shouldKeep: (peer: PeerName) => boolean): void {
+    for (const peer of [...this.#pairs.keys()]) if (!shouldKeep(peer)) this.forget(peer);
+  }
+
+  onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
+    const reader = new ByteReader(payload);
+    const kind = reader.u8();
+    const epoch = reader.u8();
+    const link = this.#pairs.get(source)?.link ?? null;
+    if (kind > KIND.end)
+      throw new DecodeError('direct-message', `unknown NAT traversal message type ${kind}`);
+    if (
+      kind === KIND.end &&
+      link?.rekey?.epoch === epoch &&
+      hasValidMac(link.rekey.macKey, source, payload)
+    ) {
+      // The link is half-open, for example because the peer has restarted. The peer used the new
+      // key for hole punching, which cannot succeed while this host treats each key as a rekey.
+      this.#fail(link, nowMs);
+      return;
+    }
+    if (link?.epoch !== epoch) return;
+    if (kind === KIND.go) {
+      if (link.state === 'waiting') this.#begin(link, nowMs);
+      return;
+    }
+    const number = reader.u32be();
+    const tag = reader.u8();
+    const message = this.#authenticate(link, payload, number);
+    if (message === null) this.#deps.count('direct-control-refused');
+    else if (kind === KIND.ready) this.#handleReady(link, tag);
+    else if (kind === KIND.end) this.#handleEnd(link, nowMs);
+    else this.#deps.overlays.handleControl(link.connId, message, nowMs);
+  }
+
+  /** Handles a transport action. Returns false if the action does not belong to a direct link. */
+  handleOverlay(action: TransportSelectorAction, nowMs: number): boolean {
+    if (!('connId' in action) || action.connId >= 0) return false;
+    const link = this.#links.get(action.connId);
+    if (link === undefined) return true;
+    if (action.type === 'send')
+      this.#send(link, KIND.control, CONTROL_TAG.overlayControl, action.payload);
+    else if (action.type === 'cost') this.#deps.onCost(link.peer, action.cost);
+    else if (action.type === 'established') this.#open(link, nowMs);
+    else if (action.type === 'held' || action.type === 'exhausted') this.#fail(link, nowMs);
+    return true;
+  }
+
+  nextTimeout(): TimerDeadline | null {
+    let next: TimerDeadline | null = null;
+    for (const { link, requestAtMs, activeMs } of this.#pairs.values()) {
+      const atMs = Math.min(
+        ...[link?.dueAtMs ?? Infinity, requestAtMs ?? Infinity, activeMs + UNUSED_MS],
+      );
+      next = earliestTimeout(next, { atMs, reason: 'direct link maintenance' });
+    }
+    return next;
+  }
+
+  handleTimeout(nowMs: number): void {
+    for (const [peer, pair] of [...this.#pairs]) {
+      const { link } = pair;
+      if (nowMs - pair.activeMs >= UNUSED_MS) {
+        this.forget(peer);
+        continue;
+      }
+      if (link !== null && nowMs >= link.dueAtMs) {
+        if (link.state === 'waiting') this.#begin(link, nowMs);
+        else if (link.state === 'trying') this.#fail(link, nowMs);
+        else {
+          link.dueAtMs = nowMs + RENEW_MS;
+          pair.requestAtMs = nowMs;
+        }
+      }
+      if (pair.requestAtMs !== null && nowMs >= pair.requestAtMs) {
+        pair.requestAtMs = nowMs + KEY_REQUEST_INTERVAL_MS;
+        this.#deps.want(peer, nowMs);
+      }
+    }
+  }
+
+  #prepare(paired: PairKeyExchangeResult, endpoints: readonly Endpoint[], nowMs: number): Link {
+    const { peer, epoch, cipher, roundTripMs } = paired;
+    const { sessionKey, connectionUid, macKey } = deriveSecrets(paired.linkKey);
+    const connId = this.#nextId--;
+    const [first, ...others] = endpoints as readonly [Endpoint, ...Endpoint[]];
+    this.#deps.overlays.prepare(
+      {
+        connId,
+        localPeer: this.#self,
+        remotePeer: peer,
+        outbound: this.#self < peer,
+        connectionUid,
+        cipher,
+        sessionKey,
+        localIp: '',
+        remoteIp: first.ip,
+        remotePort: first.port,
+        alternativeEndpoints: others,
+        isDirect: true,
+      },
+      [DEFAULT_TRANSPORT_NAME],
+    );
+    wipeBytes(sessionKey);
+    const dueAtMs = nowMs + (roundTripMs === null ? GO_MS : roundTripMs / 2);
+    const link: Link = {
+      peer,
+      connId,
+      epoch,
+      macKey,
+      state: 'waiting',
+      dueAtMs,
+      isSingleAddress: others.every(({ ip }) => ip === first.ip),
+      sent: 0,
+      received: 0,
+      rekey: null,
+    };
+    this.#links.set(connId, link);
+    return link;
+  }
+
+  #begin(link: Link, nowMs: number): void {
+    link.state = 'trying';
+    link.dueAtMs = nowMs + TRY_MS;
+    this.#deps.count('direct-attempts');
+    this.#deps.overlays.confirm(link.connId);
+  }
+
+  #open(link: Link, nowMs: number): void {
+    const pair = this.#pairs.get(link.peer);
+    if (pair === undefined || link.state === 'open') return;
+    link.state = 'open';
+    link.dueAtMs = nowMs + RENEW_MS;
+    pair.failures = 0;
+    // Refund the rate limit token only if the attempt probed a single address. Otherwise a peer
+    // could list a third party's address along with its real one and trigger unlimited probes.
+    if (link.isSingleAddress) for (const bucket of [pair.attempts, this.#attempts]) bucket.refund();
+    this.#deps.count('direct-links-opened');
+    this.#deps.onChange();
+  }
+
+  #fail(link: Link, nowMs: number): void {
+    const pair = this.#pairs.get(link.peer);
+    if (pair === undefined) return;
+    const wasOpen = link.state === 'open';
+    this.#giveUp(pair);
+    if (wasOpen) {
+      // Retry immediately, because a NAT may have restarted and assigned a different port.
+      pair.requestAtMs = nowMs;
+      pair.backoffUntilMs = 0;
+      this.#deps.count('direct-links-lost');
+      this.#deps.onChange();
+      return;
+    }
+    pair.failures += 1;
+    this.#deps.count('direct-attempts-failed');
+    if (pair.failures === 1) pair.requestAtMs = nowMs + RETRY_MS;
+    if (pair.failures >= MAX_FAILURES) pair.backoffUntilMs = nowMs + BACKOFF_MS;
+  }
+
+  /**
+   * Closes the link and notifies the peer. Without the notification, the peer would keep sending on
+   * the link until a timeout.
+   */
+  #giveUp(pair: Pair): void {
+    const { link } = pair;
+    if (link === null) return;
+    this.#send(link, KIND.end, 0, new Uint8Array(0));
+    pair.link = null;
+    this.#links.delete(link.connId);
+    this.#deps.overlays.stop(link.connId);
+    this.#deps.onCost(link.peer, null);
+    wipeBytes(link.macKey);
+    clearRekey(link);
+  }
+
+  /**
+   * Installs a new key for decryption and notifies the peer. This host starts encrypting with the
+   * key once the peer confirms that it has installed the key too.
+   */
+  #renewKey(link: Link, { linkKey, epoch }: PairKeyExchangeResult, nowMs: number): void {
+    const { sessionKey, macKey } = deriveSecrets(linkKey);
+    link.dueAtMs = nowMs + RENEW_MS;
+    clearRekey(link);
+    link.rekey = { epoch, macKey };
+    this.#deps.overlays.renewKey(link.connId, keyNumber(link, epoch), sessionKey);
+    wipeBytes(sessionKey);
+    this.#send(link, KIND.ready, epoch, new Uint8Array(0));
+  }
+
+  /** Handles a message in which the peer closes the link. */
+  #handleEnd(link: Link, nowMs: number): void {
+    const wasRekeying = link.rekey !== null;
+    this.#fail(link, nowMs);
+    // The peer has used the new key for another attempt, so both hosts must start again.
+    if (wasRekeying) return;
+    // The peer closed a working link deliberately, so cancel the retry that `#fail` has just
+    // scheduled. If the peer needs the link again, it will start a new key exchange.
+    const pair = this.#pairs.get(link.peer);
+    if (link.state === 'open' && pair !== undefined) pair.requestAtMs = null;
+  }
+
+  #handleReady(link: Link, epoch: number): void {
+    if (link.rekey?.epoch === epoch) {
+      clearRekey(link);
+      this.#deps.overlays.useNewKey(link.connId);
+    }
+  }
+
+  #send(link: Link, kind: number, tag: number, message: Uint8Array): void {
+    link.sent += 1;
+    const head = new ByteWriter(HEAD_BYTES).u8(kind).u8(link.epoch).u32be(link.sent).u8(tag);
+    const content = concatBytes(head.finish(), message);
+    const mac = macOf(link.macKey, this.#self, content);
+    this.sender.unicast(link.peer, concatBytes(content, mac));
+  }
+
+  /** Authenticates a message and returns its body, or null if the message is forged or replayed. */
+  #authenticate(link: Link, payload: Uint8Array, number: number): Uint8Array | null {
+    if (number <= link.received || !hasValidMac(link.macKey, link.peer, payload)) return null;
+    link.received = number;
+    return payload.slice(HEAD_BYTES, -MAC_BYTES);
+  }
+
+  #pairWith(peer: PeerName, nowMs: number): Pair {
+    const known = this.#pairs.get(peer);
+    if (known !== undefined) return known;
+    const pair: Pair = {
+      link: null,
+      activeMs: nowMs,
+      failures: 0,
+      backoffUntilMs: 0,
+      ours: '',
+      theirs: '',
+      requestAtMs: null,
+      fault: null,
+      attempts: new TokenBucket(ATTEMPTS, nowMs),
+    };
+    this.#pairs.set(peer, pair);
+    const [oldest] = this.#pairs.keys();
+    if (this.#pairs.size > MAX_PAIRS && oldest !== undefined) this.forget(oldest);
+    return pair;
+  }
+}
+
+function clearRekey(link: Link): void {
+  if (link.rekey !== null) wipeBytes(link.rekey.macKey);
+  link.rekey = null;
+}
+
+function hasValidMac(key: Uint8Array, source: PeerName, payload: Uint8Array): boolean {
+  const end = payload.length - MAC_BYTES;
+  if (end < HEAD_BYTES) return false;
+  return timingSafeEqual(payload.subarray(end), macOf(key, source, payload.subarray(0, end)));
+}
+
+function deriveSecrets(key: Uint8Array) {
+  const { session, uid, mac } = SECRET_BYTES;
+  const none = new Uint8Array(0);
+  const bytes = new Uint8Array(hkdfSync('sha512', key, none, SECRETS_INFO, session + uid + mac));
+  const reader = new ByteReader(bytes);
+  const sessionKey = reader.bytes(session).slice();
+  const connectionUid = reader.u64be();
+  const macKey = reader.rest().slice();
+  wipeBytes(bytes);
+  return { sessionKey, connectionUid, macKey };
+}
+
+/**
+ * Converts the sequence number (epoch) of an end-to-end key to the numbering that the data
+ * transport uses. End-to-end epochs start at a random value and wrap at 256. The transport numbers
+ * the keys of each link from 1.
+ */
+const keyNumber = (link: Link, epoch: number): number => 1 + ((epoch - link.epoch) & 0xff);
+
+/** Computes a message's MAC. The sender's name is included to prevent reflection attacks. */
+const macOf = (key: Uint8Array, source: PeerName, content: Uint8Array): Uint8Array =>
+  createHmac('sha256', key)
+    .update(new ByteWriter(6).u48be(source).finish())
+    .update(content)
+    .digest()
+    .subarray(0, MAC_BYTES);
+
+/**
+ * Returns the peer's endpoints in address families that both hosts have. IPv6 comes first, because
+ * it rarely uses NAT.
+ */
+function inCommonFamilies(theirs: readonly Endpoint[], ours: readonly Endpoint[]): Endpoint[] {
+  const own = new Set(ours.map(({ ip }) => ipFamily(ip)));
+  const common = theirs.filter(({ ip }) => own.has(ipFamily(ip)));
+  return common.sort((a, b) => ipFamily(b.ip) - ipFamily(a.ip));
+}
+
+function diagnoseNat(
+  ours: readonly NatCandidate[],
+  theirs: readonly NatCandidate[],
+): HolePunchFailure {
+  const [here, there] = [isSymmetricNat(ours), isSymmetricNat(theirs)];
+  if (here && there) return 'ports-both';
+  return here ? 'ports-here' : there ? 'ports-there' : 'silent';
+}

@@ -1,0 +1,182 @@
+/**
+ * Rate-limits inbound connections to a burst of 20 and then one per 50 ms, as Weave Net 2 does
+ * (docs/reference/wire-protocol.md 3.1). This limits password guessing and the CPU time that
+ * unauthenticated clients can consume. A connection that passes authentication and is admitted does
+ * not count against the limit, so a thousand hosts can join through one router within seconds.
+ *
+ * A queued connection has an open socket but no session. Its first bytes, usually the protocol
+ * header, are buffered until the session starts.
+ */
+
+import { LRUCache } from 'lru-cache';
+import { concatBytes } from '../../core/bytes.js';
+import type { TimerDeadline } from '../../core/clock.js';
+import { isIpv6, networkOf, parseEndpoint } from '../../core/ip.js';
+import { TokenBucket } from '../../core/token-bucket.js';
+
+export const ACCEPT_RATE_LIMIT_BURST = 20;
+export const ACCEPT_INTERVAL_MS = 50;
+/**
+ * Maximum number of inbound connections queued by the rate limiter. A connecting router gives up
+ * after 10 s, so a longer queue would not help.
+ */
+export const MAX_QUEUED_CONNECTIONS = 500;
+
+/**
+ * Maximum number of bytes to buffer for a connection that is waiting for the rate limiter.
+ * Legitimate clients send less than this before they wait for a reply: 7 bytes for a router, and
+ * 1,264 bytes for `weave join`.
+ */
+export const MAX_QUEUED_CONNECTION_BUFFER_BYTES = 2048;
+
+/** Maximum number of source hosts tracked for round-robin scheduling. */
+const MAX_SERVED = 1_024;
+
+/**
+ * When a connection is admitted, its rate limit token is returned to the bucket. Each source host
+ * gets at most one such refund in this interval. In a network without a password every client is
+ * admitted, so unlimited refunds would defeat the rate limit.
+ */
+const REFUND_INTERVAL_MS = 60_000;
+/**
+ * Maximum number of source hosts whose recent rate limit refunds are tracked. While the table is
+ * full, other hosts get no refund.
+ */
+const MAX_REFUNDED = 4_096;
+
+export interface InboundConnection {
+  readonly connId: number;
+  /** The source address as `ip:port`. */
+  readonly remoteAddr: string;
+  readonly localAddr: string;
+}
+
+interface Waiting {
+  readonly caller: InboundConnection;
+  /** Bytes received while queued. At most MAX_QUEUED_CONNECTION_BUFFER_BYTES bytes are stored. */
+  early: Uint8Array;
+}
+
+export class AcceptRateLimiter {
+  readonly #bucket = new TokenBucket(
+    { capacity: ACCEPT_RATE_LIMIT_BURST, refillMs: ACCEPT_INTERVAL_MS },
+    0,
+  );
+  /** Queued connections in arrival order. The list holds at most MAX_QUEUED_CONNECTIONS entries. */
+  readonly #waiting: Waiting[] = [];
+  /** The source hosts that were served most recently. */
+  readonly #served = new LRUCache<string, true>({ max: MAX_SERVED });
+  #useRoundRobin = false;
+  /**
+   * The time at which each host was last refunded a rate limit token, oldest first. The map holds
+   * at most MAX_REFUNDED entries.
+   */
+  readonly #refunded = new Map<string, number>();
+
+  get waitingCount(): number {
+    return this.#waiting.length;
+  }
+
+  /**
+   * Queues an inbound connection. Returns null if the queue had room. Otherwise, evicts a
+   * connection and returns it, so that the caller can reject it.
+   *
+   * The evicted connection is the oldest one from the host that has the most queued connections. A
+   * host that floods the router therefore displaces only its own connections.
+   */
+  add(caller: InboundConnection): InboundConnection | null {
+    this.#waiting.push({ caller, early: new Uint8Array(0) });
+    if (this.#waiting.length <= MAX_QUEUED_CONNECTIONS) return null;
+    const counts = new Map<string, number>();
+    let busiest = '';
+    for (const waiting of this.#waiting) {
+      const host = computeRateLimitKey(waiting.caller.remoteAddr);
+      const count = (counts.get(host) ?? 0) + 1;
+      counts.set(host, count);
+      if (count > (counts.get(busiest) ?? 0)) busiest = host;
+    }
+    const index = this.#waiting.findIndex(
+      (waiting) => computeRateLimitKey(waiting.caller.remoteAddr) === busiest,
+    );
+    return this.#waiting.splice(index, 1)[0]?.caller ?? null;
+  }
+
+  /**
+   * Buffers a copy of the bytes received on a queued connection. Returns false if the connection
+   * has sent too much and must be rejected. Connections that are not queued are ignored.
+   */
+  hold(connId: number, chunk: Uint8Array): boolean {
+    const waiting = this.#waiting.find(({ caller }) => caller.connId === connId);
+    if (waiting === undefined) return true;
+    if (waiting.early.length + chunk.length > MAX_QUEUED_CONNECTION_BUFFER_BYTES) return false;
+    waiting.early = concatBytes(waiting.early, chunk);
+    return true;
+  }
+
+  /** Removes a connection from the queue. Returns false if it was not queued. */
+  remove(connId: number): boolean {
+    const index = this.#waiting.findIndex(({ caller }) => caller.connId === connId);
+    if (index >= 0) this.#waiting.splice(index, 1);
+    return index >= 0;
+  }
+
+  /**
+   * Removes the next connection from the queue, and returns it with the bytes that it has sent so
+   * far. Returns null if the queue is empty or the rate limit has been reached.
+   *
+   * For fairness, calls alternate between two strategies: round-robin by source host, and arrival
+   * order. Round-robin stops one busy host from starving the others. Arrival order stops a flood of
+   * new hosts from starving the connections that are already queued.
+   */
+  take(nowMs: number): { readonly caller: InboundConnection; readonly early: Uint8Array } | null {
+    if (this.#waiting.length === 0 || !this.#bucket.tryTake(nowMs)) return null;
+    this.#useRoundRobin = !this.#useRoundRobin;
+    const next = this.#useRoundRobin ? this.#nextIndex() : 0;
+    const [waiting] = this.#waiting.splice(next, 1);
+    if (waiting === undefined) return null;
+    this.#served.set(computeRateLimitKey(waiting.caller.remoteAddr), true);
+    return waiting;
+  }
+
+  /** Returns the index of the first connection from the least recently served host. */
+  #nextIndex(): number {
+    const first = new Map<string, number>();
+    for (const [index, { caller }] of this.#waiting.entries()) {
+      const host = computeRateLimitKey(caller.remoteAddr);
+      if (!this.#served.has(host)) return index;
+      if (!first.has(host)) first.set(host, index);
+    }
+    for (const host of this.#served.rkeys()) {
+      const index = first.get(host);
+      if (index !== undefined) return index;
+    }
+    return 0;
+  }
+
+  /** Refunds the rate limit token of a connection that was admitted. */
+  refundToken(remoteAddr: string, nowMs: number): void {
+    for (const [host, atMs] of this.#refunded) {
+      if (nowMs - atMs < REFUND_INTERVAL_MS) break;
+      this.#refunded.delete(host);
+    }
+    const host = computeRateLimitKey(remoteAddr);
+    if (this.#refunded.has(host) || this.#refunded.size >= MAX_REFUNDED) return;
+    this.#refunded.set(host, nowMs);
+    this.#bucket.refund();
+  }
+
+  nextTimeout(nowMs: number): TimerDeadline | null {
+    if (this.#waiting.length === 0) return null;
+    return { atMs: this.#bucket.nextTokenMs(nowMs), reason: 'accept' };
+  }
+}
+
+/**
+ * Returns the rate limiting key for a source: its IPv4 address, or its IPv6 /64 prefix. One host or
+ * customer usually controls a whole /64.
+ */
+export function computeRateLimitKey(remoteAddr: string): string {
+  const ip = parseEndpoint(remoteAddr)?.ip ?? null;
+  if (ip === null || !isIpv6(ip)) return ip ?? remoteAddr;
+  return networkOf({ address: ip, prefixLength: 64 }).address;
+}

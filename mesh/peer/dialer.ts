@@ -1,0 +1,686 @@
+/**
+ * Decides which addresses to dial and when to retry. Targets come from three sources: peers that
+ * the user configured (all addresses of a name form one target), addresses that other peers report
+ * in the topology, and former neighbours that have left the topology. Former neighbours are
+ * included because a host that has lost all its connections no longer learns any addresses from the
+ * topology.
+ *
+ * The dialer does no I/O. The owner dials the addresses from `pollAction` and reports the results.
+ * Source: docs/reference/wire-protocol.md 8.
+ *
+ *            +----------- wanted and due ------------+
+ *            |                                       v
+ *   new -> waiting <---- failed, or ended ------ attempting -> connected
+ *            |  ^                                               |
+ *  unwanted  v  | wanted again                                  |
+ *         suspended (configured peers, or any     <-- ended ----+ (through waiting)
+ *         target at the connection limit), or dropped
+ */
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
+import { parseEndpointIp } from '../../core/ip.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { Random } from '../../core/random.js';
+import { normalizeTargetAddress } from '../../core/target-address.js';
+import type { PeerState } from '../records/peer-state.js';
+import { listDiallableAddresses } from '../topology/link-address.js';
+import type { LinkSelection } from '../topology/link-selector.js';
+import type { PeerLink } from '../topology/peer-entry.js';
+import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from './close-reasons.js';
+import { ConfiguredPeers, type ResolvedTarget } from './configured-peers.js';
+import {
+  BACKOFF_RESET_AFTER_MS,
+  DIAL_BACKOFF_PER_TARGET_MS,
+  type DialError,
+  DialTarget,
+  type DialTargetState,
+  MAX_DIAL_BACKOFF_MS,
+  MAX_UNREACHABLE_BACKOFF_MS,
+  SELF_DIAL_BACKOFF_MS,
+} from './dial-target.js';
+import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
+
+/**
+ * If more than this many peers are configured, the first connection attempts are spread out over
+ * time. Dialling them all at once is unnecessary, because the first few connections usually provide
+ * a route to the rest.
+ */
+const MANY_DIRECT_PEERS = 50;
+/**
+ * In a network of up to this many peers, every newly discovered peer is dialled immediately. In a
+ * larger network, dialling is delayed to give the topology time to converge, unless local workloads
+ * are exchanging traffic with the peer. The delay is CHOSEN_WAIT_MS for peers that this router
+ * needs as neighbours, and REST_WAIT_MS for all other peers.
+ */
+const FEW_PEERS = 10;
+const CHOSEN_WAIT_MS = 2_000;
+const REST_WAIT_MS = 3_000;
+/**
+ * When two peers discover each other, the one with the higher peer name waits this much longer
+ * before dialling. This stops them from dialling each other at the same time.
+ */
+const HIGHER_NAME_DELAY_MS = 2_500;
+/** Head start for IPv6 when a peer is advertised with both IPv4 and IPv6 addresses. */
+const IPV4_WAIT_MS = 1_000;
+/**
+ * Maximum number of dial targets learnt from gossip. It limits how many fake addresses a hostile
+ * peer can make this router dial. A mesh needs about one target per host.
+ */
+export const MAX_DISCOVERED_TARGETS = 4_096;
+
+/**
+ * Maximum number of concurrent attempts to addresses learnt from gossip. Configured peers are
+ * exempt.
+ */
+export const MAX_CONCURRENT_DISCOVERY_DIALS = 64;
+/**
+ * Limits the CPU time spent on scanning the topology for addresses to dial. The minimum pause
+ * between two scans, in milliseconds, is the number of links in the topology divided by this
+ * constant. A scan takes up to one microsecond per link.
+ */
+const LINKS_PER_PAUSE_MS = 250;
+
+/**
+ * Debounce delay for topology updates, which arrive in bursts and are expensive to scan in a large
+ * mesh.
+ */
+const REFRESH_DELAY_MS = 100;
+/**
+ * Scales the debounce delay for topology updates with the size of the network. The delay is the
+ * number of peers times this constant, limited to between REFRESH_DELAY_MS and
+ * MAX_REFRESH_DELAY_MS.
+ */
+const REFRESH_MS_PER_PEER = 1;
+const MAX_REFRESH_DELAY_MS = 1_000;
+
+export interface DialerOptions {
+  readonly ownPort: number;
+  /** Whether to dial addresses learnt from the topology. */
+  readonly discovery: boolean;
+  /** Maximum number of inbound and outbound connections, or 0 for no limit. */
+  readonly connLimit: number;
+}
+
+/** The mesh state that the dialer depends on. */
+export interface DialerMeshState {
+  /** This router's admitted connections, inbound and outbound. */
+  readonly connections: Iterable<{ readonly remoteAddr: string; readonly outbound: boolean }>;
+  /** Returns the alternative addresses that a neighbour has advertised. */
+  readonly otherAddresses?: (peer: PeerName) => readonly string[];
+  /** Returns whether `weave forget` was run at either end of the connection to a neighbour. */
+  readonly isForgotten?: (peer: PeerName) => boolean;
+  /** All peers in the topology, possibly including this router. */
+  readonly peers: ReadonlyMap<
+    PeerName,
+    {
+      readonly name: PeerName;
+      readonly nickname: string;
+      /** The peer's UID, which is 0 until the peer's own topology entry has arrived. */
+      readonly uid?: bigint;
+      readonly connections: ReadonlyMap<PeerName, PeerLink>;
+    }
+  >;
+  readonly self: PeerName;
+  readonly connectedPeers: ReadonlySet<PeerName>;
+  /** Number of connections, inbound and outbound, to compare with the limit. */
+  readonly connectionCount: number;
+  /** The peers that this router wants connections to. */
+  readonly chosen: LinkSelection;
+  /** Returns whether a peer is in the topology and, if not, why it is absent. */
+  readonly peerState: (peer: PeerName) => PeerState;
+}
+
+export interface DialerDeps {
+  readonly random: Random;
+  readonly view: () => DialerMeshState;
+}
+
+/**
+ * Asks the caller to try these addresses until a TCP connection succeeds. The caller reports the
+ * result to `Mesh.handleDialed` or `Mesh.handleDialFailed`.
+ */
+export interface DialAction {
+  readonly type: 'dial';
+  /** The target key, which must be passed back with the result. */
+  readonly target: string;
+  /** The host's `ip:port` addresses in dialling order. Never empty. */
+  readonly addresses: readonly string[];
+  /**
+   * Whether the user configured this target, in which case the peer need not be in the topology
+   * yet.
+   */
+  readonly direct: boolean;
+}
+
+export interface DialTargetStatus {
+  /** The target's address. If there are several, this is the one that `lastError` refers to. */
+  readonly address: string;
+  /** The peer that last answered at this address or is advertised there, or null if unknown. */
+  readonly peer: PeerName | null;
+  /** The peer's nickname from when it was last a neighbour, or an empty string if unknown. */
+  readonly nickname: string;
+  readonly state: DialTargetState;
+  readonly direct: boolean;
+  /** Whether other peers report links to this address in the topology. */
+  readonly isInMesh: boolean;
+  /**
+   * The time at which the next attempt is due, or null unless the target is waiting or suspended.
+   */
+  readonly tryAtMs: number | null;
+  /**
+   * The error with which the last attempt or session ended. It is null if there has been no error,
+   * or if the target is connected.
+   */
+  readonly lastError: DialError | null;
+}
+
+export class Dialer {
+  readonly #options: DialerOptions;
+  readonly #random: Random;
+  readonly #view: () => DialerMeshState;
+  readonly #directPeers: ConfiguredPeers;
+  readonly #known = new KnownNeighbours();
+  /**
+   * Dial targets, keyed by address. The map holds the configured peers, at most
+   * MAX_DISCOVERED_TARGETS discovered addresses, and any former targets that are still connected.
+   */
+  readonly #targets = new Map<string, DialTarget>();
+  /**
+   * Dial actions that are waiting to be returned by `pollAction`. The queue holds at most one
+   * action for each dial target.
+   */
+  readonly #actions: DialAction[] = [];
+  #wakeAtMs: number | null = null;
+  /**
+   * The addresses that should be dialled, according to the last topology scan. Each value is the
+   * delay in milliseconds before the first attempt.
+   */
+  #wanted = new Map<string, number>();
+  /**
+   * Peers that this router should connect to but is not connected to yet, keyed by the address
+   * found in the last topology scan.
+   */
+  #discovered: ReadonlyMap<string, PeerName> = new Map();
+  /**
+   * Whether this router was at its connection limit when it last scanned the topology for peers to
+   * dial.
+   */
+  #isFull = false;
+  /** The earliest time at which the topology may be scanned again. */
+  #earliestScanMs = Number.NEGATIVE_INFINITY;
+  /** The time at which the next topology scan is due, or Infinity if nothing has changed. */
+  #scanAtMs = Number.POSITIVE_INFINITY;
+  /** The number of peers in the topology when it was last scanned for peers to dial. */
+  #peerCount = 0;
+  readonly #counters = {
+    'dial-attempts': 0,
+    'dial-failures': 0,
+    'dial-addresses-refused': 0,
+  };
+
+  constructor(options: DialerOptions, deps: DialerDeps) {
+    this.#options = options;
+    this.#random = deps.random;
+    this.#view = deps.view;
+    this.#directPeers = new ConfiguredPeers(options.ownPort);
+  }
+
+  get counters(): Readonly<Record<string, number>> {
+    return this.#counters;
+  }
+
+  /**
+   * Adds configured peers, or replaces the whole list. Any of the given peers that are waiting for
+   * a retry are dialled immediately.
+   */
+  connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
+    if (replace) {
+      this.#directPeers.clear();
+      this.#known.clear();
+    }
+    for (const item of items) this.#directPeers.set(item);
+    const { connections, connectedPeers, peerState } = this.#view();
+    const connectedIps = new Set(
+      [...connections].map(({ remoteAddr }) => parseEndpointIp(remoteAddr)),
+    );
+    const given = new Set(items.map(({ text }) => text));
+    for (const { text, ips, target: key } of this.#directPeers.all()) {
+      const target = given.has(text) ? this.#targets.get(key) : undefined;
+      if (target === undefined || target.isBusy) continue;
+      target.tryNow(nowMs);
+      target.useless.clear();
+      const isElsewhere = target.peer !== null && connectedPeers.has(target.peer);
+      const isRemoved = target.peer !== null && peerState(target.peer) === 'removed';
+      // Forget which peer was at this address if that peer was removed or is now connected at a
+      // different address. Another host may have taken over the address.
+      if ((isElsewhere && !ips.some((ip) => connectedIps.has(ip))) || isRemoved) target.peer = null;
+    }
+    this.#scan(nowMs);
+  }
+
+  /**
+   * Removes configured peers by name or address, and leaves existing connections open. Returns the
+   * former neighbours at those addresses that are no longer in the topology.
+   */
+  forget(texts: readonly string[], nowMs: number): PeerName[] {
+    const absent: PeerName[] = [];
+    for (const text of texts.map(normalizeTargetAddress)) {
+      absent.push(...this.#known.forgetAt(this.identify(text).ips));
+      for (const peer of this.#directPeers.find(text)) this.#directPeers.delete(peer.text);
+    }
+    this.#scan(nowMs);
+    return absent;
+  }
+
+  /**
+   * Returns the IP addresses of a target, and the peers that are known to answer there. A string
+   * that matches no configured peer is treated as the address of a discovered neighbour.
+   */
+  identify(given: string): { ips: string[]; peers: PeerName[] } {
+    const text = normalizeTargetAddress(given);
+    const named = this.#directPeers.find(text);
+    return {
+      ips: named.length > 0 ? named.flatMap(({ ips }) => ips) : [parseEndpointIp(text) ?? text],
+      peers: this.#directPeers
+        .all()
+        .filter((peer) => named.some((one) => one.text === peer.text))
+        .flatMap(({ target }) => this.#peerAt(target) ?? []),
+    };
+  }
+
+  /** Removes a peer from the list of current and former neighbours. */
+  forgetNeighbour(peer: PeerName): void {
+    this.#known.delete(peer);
+  }
+
+  /** Restores the list of neighbours that was saved before the router restarted. */
+  remember(peers: readonly KnownPeer[]): void {
+    this.#known.remember(peers);
+  }
+
+  /**
+   * Returns true if the peer is a current or former neighbour. Such a peer is accepted even if it
+   * is not in the topology.
+   */
+  knows(name: PeerName): boolean {
+    return this.#known.has(name);
+  }
+
+  /**
+   * Returns the current and former neighbours, so that they can be saved and redialled after a
+   * restart.
+   */
+  knownPeers(): KnownPeer[] {
+    return this.#known.list();
+  }
+
+  /**
+   * Retries all idle targets immediately, after the host's addresses, routes or links have changed.
+   */
+  retryNow(nowMs: number): void {
+    for (const target of this.#targets.values()) if (!target.isBusy) target.tryNow(nowMs);
+    this.#scan(nowMs);
+  }
+
+  /** Updates the targets after a change to the topology or the local connections. */
+  refresh(nowMs: number): void {
+    this.#scheduleScan(nowMs);
+    if (nowMs >= this.#scanAtMs) this.#scan(nowMs);
+    else this.#reconcile(nowMs);
+  }
+
+  /**
+   * Schedules a refresh after a topology update, which may contain new addresses. A burst of
+   * updates causes only one refresh.
+   */
+  refreshSoon(nowMs: number): void {
+    const delayMs = Math.max(REFRESH_DELAY_MS, this.#peerCount * REFRESH_MS_PER_PEER);
+    this.#scheduleScan(nowMs + Math.min(delayMs, MAX_REFRESH_DELAY_MS));
+  }
+
+  #scheduleScan(atMs: number): void {
+    this.#scanAtMs = Math.min(this.#scanAtMs, Math.max(atMs, this.#earliestScanMs));
+  }
+
+  /**
+   * Handles a failure to open a TCP connection to the target.
+   * @param address The address with the most informative error, if the target has several.
+   */
+  handleAttemptFailed(key: string, reason: DialError, nowMs: number, address = key): void {
+    const target = this.#targets.get(key);
+    if (target !== undefined) {
+      target.lastAddress = address;
+      this.#counters['dial-failures'] += 1;
+      const spreadMs = this.#targets.size * DIAL_BACKOFF_PER_TARGET_MS;
+      const longestMs = Math.max(MAX_UNREACHABLE_BACKOFF_MS, spreadMs);
+      target.retryLater(reason, this.#random.float(), nowMs, longestMs);
+    }
+    // A failed dial changes neither the topology nor the connections, so the full topology scan in
+    // `refresh` can usually be skipped. However, that scan also removes neighbours that have been
+    // absent for too long, so run it if one of them has expired.
+    if (nowMs > this.#known.forgetAtMs) this.refresh(nowMs);
+    else this.#reconcile(nowMs);
+  }
+
+  /** Marks the target as connected after its session has been admitted. */
+  handleConnected(key: string, peer: PeerName, nowMs: number): void {
+    const target = this.#targets.get(key);
+    if (target === undefined) return;
+    target.state = 'connected';
+    target.peer = peer;
+    target.lastError = null;
+    this.#wanted.delete(key);
+    this.refresh(nowMs);
+  }
+
+  /**
+   * Handles an outbound session that either end has closed or refused.
+   * @param peer The remote peer, or null if it did not identify itself.
+   * @param address The address that answered, if the target has several.
+   */
+  handleEnded(
+    key: string,
+    reason: DialError,
+    peer: PeerName | null,
+    nowMs: number,
+    address = key,
+  ): void {
+    const target = this.#targets.get(key);
+    if (target !== undefined) {
+      target.peer = peer ?? target.peer;
+      target.lastAddress = address;
+      const isUseless =
+        target.state === 'attempting' &&
+        (peer === null || reason.code === CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
+      if (isUseless) target.useless.add(address);
+      // This router has connected to itself. Do not give up on the address, because an attacker on
+      // the path may have reflected the connection. Retry slowly instead.
+      if (reason.code === CLOSE_CODE_CONNECTED_TO_SELF) {
+        target.intervalMs = Math.max(target.intervalMs, SELF_DIAL_BACKOFF_MS);
+      }
+      if (isUseless && this.#usableAddresses(key, target).length > 0) {
+        target.tryNow(nowMs);
+      } else if (nowMs > target.tryAtMs + BACKOFF_RESET_AFTER_MS) {
+        target.lastError = { code: reason.code, text: reason.text };
+        target.tryNow(nowMs);
+      } else {
+        target.retryLater(reason, this.#random.float(), nowMs, MAX_DIAL_BACKOFF_MS);
+      }
+      const { chosen, connectedPeers, isForgotten } = this.#view();
+      const isNeeded =
+        target.peer === null ||
+        (!connectedPeers.has(target.peer) &&
+          !isForgotten?.(target.peer) &&
+          (chosen.all || chosen.peers.has(target.peer)));
+      // Assume for now that this address should be redialled. If the connection is no longer
+      // needed, the next topology scan removes the address.
+      if (isNeeded) this.#wanted.set(key, 0);
+    }
+    this.refresh(nowMs);
+  }
+
+  handleTimeout(nowMs: number): void {
+    if (nowMs >= this.#scanAtMs) this.#scan(nowMs);
+    else if (this.#wakeAtMs !== null && nowMs >= this.#wakeAtMs) this.#reconcile(nowMs);
+  }
+
+  nextTimeout(): TimerDeadline | null {
+    const redial = this.#wakeAtMs === null ? null : { atMs: this.#wakeAtMs, reason: 'redial' };
+    if (this.#scanAtMs === Number.POSITIVE_INFINITY) return redial;
+    return earliestTimeout(redial, { atMs: this.#scanAtMs, reason: 'scan for dial targets' });
+  }
+
+  pollAction(): DialAction | null {
+    return this.#actions.shift() ?? null;
+  }
+
+  /** Returns the status of all targets, sorted by address. */
+  targets(): DialTargetStatus[] {
+    const isDirect = this.#directPeers.targets();
+    const known = new Map(
+      this.#known.list().map(({ name, address }) => [this.#directPeers.targetOf(address), name]),
+    );
+    const statuses = [...this.#targets].map(([key, target]): DialTargetStatus => {
+      const { state, lastError, lastAddress: address } = target;
+      const tryAtMs = target.isBusy ? null : target.tryAtMs;
+      const peer = target.peer ?? known.get(key) ?? this.#discovered.get(key) ?? null;
+      const nickname = peer === null ? '' : this.#known.nicknameOf(peer);
+      const isInMesh = this.#discovered.has(key);
+      const shown = { address, peer, nickname, state, direct: isDirect.has(key) };
+      return { ...shown, isInMesh, tryAtMs, lastError };
+    });
+    return statuses.sort((a, b) => (a.address < b.address ? -1 : 1));
+  }
+
+  /** Returns the configured peers as the user entered them, for persistence. */
+  configuredTargets(): string[] {
+    return this.#directPeers.texts;
+  }
+
+  /** Returns the number of configured peers, excluding any that turned out to be this host. */
+  remoteTargetCount(): number {
+    const isSelf = (key: string): boolean =>
+      this.#targets.get(key)?.lastError?.code === CLOSE_CODE_CONNECTED_TO_SELF;
+    return [...this.#directPeers.targets().keys()].filter((key) => !isSelf(key)).length;
+  }
+
+  /** Scans the topology for the addresses that need a connection. */
+  #scan(nowMs: number): void {
+    const view = this.#view();
+    const present = new Set<PeerName>();
+    this.#peerCount = view.peers.size;
+    let links = 0;
+    for (const { name, connections } of view.peers.values()) {
+      links += connections.size;
+      present.add(name);
+      if (name === view.self) this.#noteNeighbours(connections, present, view);
+    }
+    this.#forgetLeft(present, view, nowMs);
+    this.#dropRemoved(present, view);
+    this.#earliestScanMs = nowMs + Math.floor(links / LINKS_PER_PAUSE_MS);
+    this.#scanAtMs = Number.POSITIVE_INFINITY;
+    this.#wanted = this.#wantedAddresses(view, present);
+    this.#reconcile(nowMs);
+  }
+
+  /**
+   * Adds and removes dial targets to match the last topology scan. Then starts the connection
+   * attempts that are due, and schedules the next wake-up.
+   */
+  #reconcile(nowMs: number): void {
+    const direct = this.#directPeers.targets();
+    const wanted = this.#wanted;
+    for (const [address, waitMs] of wanted) {
+      const target = this.#targets.get(address);
+      if (target === undefined) {
+        this.#targets.set(address, new DialTarget(address, nowMs + waitMs));
+      } else if (target.state === 'suspended') target.state = 'waiting';
+    }
+    let discoveredAttempts = 0;
+    for (const [address, { state }] of this.#targets) {
+      if (state === 'attempting' && !direct.has(address)) discoveredAttempts++;
+    }
+    this.#wakeAtMs = null;
+    for (const [address, target] of this.#targets) {
+      if (target.isBusy) continue;
+      const isDirect = direct.has(address);
+      if (!wanted.has(address)) {
+        // At the connection limit, suspend the target instead of deleting it, so that it keeps its
+        // backoff. Without the backoff, this router could alternate in a tight loop between two
+        // peers that both refuse it.
+        if (isDirect || this.#isFull) target.state = 'suspended';
+        else this.#targets.delete(address);
+        continue;
+      }
+      if (nowMs >= target.tryAtMs) {
+        // Skip this target if too many attempts are in progress. It needs no timer, because this
+        // method runs again whenever an attempt ends.
+        if (!isDirect && discoveredAttempts >= MAX_CONCURRENT_DISCOVERY_DIALS) continue;
+        this.#attempt(address, target, isDirect);
+        if (target.isBusy && !isDirect) discoveredAttempts++;
+      }
+      if (!target.isBusy) this.#wakeAtMs = Math.min(this.#wakeAtMs ?? Infinity, target.tryAtMs);
+    }
+  }
+
+  #attempt(key: string, target: DialTarget, direct: boolean): void {
+    this.#counters['dial-attempts'] += 1;
+    target.state = 'attempting';
+    let addresses = this.#usableAddresses(key, target);
+    if (addresses.length === 0) {
+      target.useless.clear();
+      addresses = this.#usableAddresses(key, target);
+    }
+    this.#actions.push({ type: 'dial', target: key, addresses, direct });
+  }
+
+  #usableAddresses(key: string, { useless, peer }: DialTarget): readonly string[] {
+    const given = this.#directPeers.targets().get(key) ?? [key];
+    const targetPeer = peer ?? this.#discovered.get(key) ?? this.#known.nameAt(key);
+    const known = targetPeer === null ? [] : this.#known.addressesOf(targetPeer);
+    return [...new Set([...given, ...known])].filter((address) => !useless.has(address));
+  }
+
+  #noteNeighbours(
+    localLinks: ReadonlyMap<PeerName, PeerLink>,
+    present: Set<PeerName>,
+    { peers, otherAddresses }: DialerMeshState,
+  ): void {
+    for (const link of localLinks.values()) {
+      const { remotePeer } = link;
+      const [address] = listDiallableAddresses(link, this.#options.ownPort);
+      if (address === undefined) continue;
+      present.add(remotePeer);
+      const others = otherAddresses?.(remotePeer) ?? [];
+      this.#known.note(remotePeer, address, others, peers.get(remotePeer)?.nickname ?? '');
+    }
+  }
+
+  #forgetLeft(present: ReadonlySet<PeerName>, view: DialerMeshState, nowMs: number): void {
+    const isAlone = view.connectionCount === 0;
+    for (const { name, address } of this.#known.review(present, isAlone, view.peerState, nowMs)) {
+      const target = this.#targets.get(this.#directPeers.targetOf(address));
+      if (target !== undefined) target.peer = name;
+    }
+  }
+
+  /** Drops configured peers that have been removed from the network with `weave rmpeer`. */
+  #dropRemoved(present: ReadonlySet<PeerName>, { peerState }: DialerMeshState): void {
+    for (const { text, target } of this.#directPeers.all()) {
+      const peer = this.#peerAt(target);
+      if (peer === null || present.has(peer) || peerState(peer) !== 'removed') continue;
+      this.#directPeers.delete(text);
+    }
+  }
+
+  /**
+   * Returns the addresses to dial, each with the delay before its first attempt.
+   * @param present The peers that are in the mesh.
+   */
+  #wantedAddresses(view: DialerMeshState, present: Set<PeerName>): Map<string, number> {
+    const connected = new Set<string>();
+    const inboundIps = new Set<string | null>();
+    for (const { remoteAddr, outbound } of view.connections) {
+      connected.add(this.#directPeers.targetOf(remoteAddr));
+      if (!outbound) inboundIps.add(parseEndpointIp(remoteAddr));
+    }
+    const wanted = new Map<string, number>();
+    const { chosen } = view;
+    const discovered = this.#discoveredAddresses(view, present);
+    this.#discovered = discovered;
+    const { connLimit, discovery } = this.#options;
+    const isFull = connLimit > 0 && view.connectionCount >= connLimit;
+    this.#isFull = isFull;
+    const directPeers = this.#directPeers.all();
+    const count = directPeers.length;
+    const spreadMs = count > MANY_DIRECT_PEERS ? count * DIAL_BACKOFF_PER_TARGET_MS : 0;
+    for (const { target: address, ips, port } of directPeers) {
+      // Check by peer name rather than by address, because the peer may already be connected at a
+      // different address.
+      const peer = this.#peerAt(address);
+      // Skip connected peers, because a second connection would either replace the first or be
+      // refused.
+      if (peer !== null && view.connectedPeers.has(peer)) continue;
+      const isWanted = peer === null || chosen.all || chosen.peers.has(peer);
+      // The peer may already be reachable through relays. In that case, skip it if this router is
+      // at its connection limit or does not need a direct connection to the peer.
+      if (peer !== null && present.has(peer) && (isFull || !isWanted)) continue;
+      // If the user did not specify a TCP port, an inbound connection from that host is sufficient.
+      if (connected.has(address) || (port === null && ips.some((ip) => inboundIps.has(ip))))
+        continue;
+      wanted.set(address, spreadMs === 0 ? 0 : spreadMs * this.#random.float());
+    }
+    if (!discovery) return wanted;
+    const isTopologyPending = mayBeLargeNetwork(view);
+    const withIpv6 = new Set<PeerName>();
+    for (const [address, peer] of discovered) if (address.startsWith('[')) withIpv6.add(peer);
+    for (const [address, peer] of discovered) {
+      if (connected.has(address) || wanted.has(address)) continue;
+      if (isTopologyPending && view.peers.get(peer)?.uid === 0n) continue;
+      const isSecond = withIpv6.has(peer) && !address.startsWith('[');
+      const waitMs = firstWaitMs(peer, view) + (isSecond ? IPV4_WAIT_MS : 0);
+      if (!isFull || chosen.ring.has(peer)) wanted.set(address, waitMs);
+    }
+    for (const address of this.#known.absentAddresses()) {
+      const key = this.#directPeers.targetOf(address);
+      if (!isFull && !connected.has(key)) wanted.set(key, 0);
+    }
+    return wanted;
+  }
+
+  /**
+   * Finds the peers that this router should be connected to but is not, and returns their addresses
+   * from the topology. As a side effect, this method records which peer is at each user-configured
+   * address.
+   */
+  #discoveredAddresses(view: DialerMeshState, present: Set<PeerName>): Map<string, PeerName> {
+    const found = new Map<string, PeerName>();
+    const { chosen, self, connectedPeers } = view;
+    const unidentified = new Set(
+      [...this.#directPeers.targets().keys()].filter((key) => this.#peerAt(key) === null),
+    );
+    for (const { name, connections } of view.peers.values()) {
+      if (name === self) continue;
+      for (const link of connections.values()) {
+        const { remotePeer } = link;
+        const isWanted = chosen.all || chosen.peers.has(remotePeer);
+        if (remotePeer === self || !(isWanted || unidentified.size > 0)) continue;
+        const keys = listDiallableAddresses(link, this.#options.ownPort).map((address) =>
+          this.#directPeers.targetOf(address),
+        );
+        for (const key of keys) {
+          if (!unidentified.delete(key)) continue;
+          const target = this.#targets.get(key) ?? new DialTarget(key, 0);
+          target.peer = remotePeer;
+          this.#targets.set(key, target);
+          present.add(remotePeer);
+        }
+        if (!isWanted || connectedPeers.has(remotePeer)) continue;
+        if (keys.length === 0 || found.size >= MAX_DISCOVERED_TARGETS) {
+          this.#counters['dial-addresses-refused'] += 1;
+        } else for (const key of keys) found.set(key, remotePeer);
+      }
+    }
+    return found;
+  }
+
+  /** Returns the peer believed to be at this address, or null if unknown. */
+  #peerAt(address: string): PeerName | null {
+    return this.#targets.get(address)?.peer ?? null;
+  }
+}
+
+/**
+ * Returns whether the topology may be small only because most of it has yet to arrive. A new host
+ * first learns its neighbour's links. In a large network, it needs no connection to those peers.
+ */
+function mayBeLargeNetwork({ peers }: DialerMeshState): boolean {
+  if (peers.size > FEW_PEERS) return false;
+  return [...peers.values()].filter(({ uid }) => uid === 0n).length > FEW_PEERS / 2;
+}
+
+function firstWaitMs(peer: PeerName, view: DialerMeshState): number {
+  if (view.peers.size <= FEW_PEERS) return 0;
+  const { peers, busy } = view.chosen;
+  const waitMs = busy.has(peer) ? 0 : peers.has(peer) ? CHOSEN_WAIT_MS : REST_WAIT_MS;
+  return view.self < peer ? waitMs : waitMs + HIGHER_NAME_DELAY_MS;
+}

@@ -1,0 +1,576 @@
+/**
+ * Manages each session with another router, from the moment its socket is accepted or dialled until
+ * it is closed. It admits peers and remembers why connections were refused. The mesh then adds
+ * admitted peers to the topology, gossip and overlay transports.
+ * Source: docs/reference/wire-protocol.md 3.1, 3.8 to 3.13.
+ *
+ *   handleAccepted ─> accept gate ─┐
+ *   handleDialed ──────────────────┴─> handshake ─> members ─> admitted ─> message* ─> ended
+ *                                                └> refused ────────────────────────> ended
+ */
+
+import { LRUCache } from 'lru-cache';
+import { wipeBytes } from '../core/bytes.js';
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
+import { DecodeError } from '../core/errors.js';
+import { parseEndpointIp } from '../core/ip.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import type { Problem } from '../core/problem.js';
+import type { Random } from '../core/random.js';
+import type { RateLimitedLog } from '../core/rate-limited-log.js';
+import { truncateForErrorMessage } from '../core/text.js';
+import {
+  AdmissionControl,
+  type AdmissionEvent,
+  type SessionAdmissionMeshView,
+} from './admission-control.js';
+import { CONTROL_TAG } from './control-message.js';
+import type { MeshCounters } from './mesh-counters.js';
+import type { MeshAction, MeshOptions, NewTcpConnection } from './mesh-types.js';
+import type { DataCipher } from './overlay.js';
+import { AcceptRateLimiter, computeRateLimitKey } from './peer/accept-rate-limiter.js';
+import type { PeerAdmittedDecision } from './peer/admission.js';
+import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
+import { Connection, type PeerHandshakeInfo } from './peer/connection.js';
+import { buildAddressListHandshakeField } from './peer/features.js';
+import { buildOpenConnectionsHandshakeField } from './peer/open-connections.js';
+import type { PeerNameConflictResolver } from './peer/peer-name-conflict-resolver.js';
+import { type RefusedConnection, RefusedConnectionLog } from './peer/refused-connection-log.js';
+import type { RekeyAction } from './peer/session-rekeyer.js';
+import {
+  type AdmittedSession,
+  isAdmitted,
+  type Session,
+  type SessionTable,
+} from './peer/session-table.js';
+import { isTrustedAddress } from './peer/trusted-subnets.js';
+
+/** Maximum number of peers whose last close reason is remembered. */
+const MAX_REMEMBERED_ENDS = 256;
+
+/** Close codes that do not indicate a problem, and so are not shown in the status. */
+const BENIGN_CODES: ReadonlySet<string> = new Set([
+  'duplicate-connection',
+  'replaced-by-peer',
+  'connected-to-self',
+  'name-taken',
+  'shutting-down',
+  'too-many-handshakes',
+  'handshake-probe',
+  'unused',
+  'join-client',
+]);
+
+const JOIN_CLIENT = createLocalCloseReason(
+  'join-client',
+  'the client is a new host that is joining the network',
+);
+
+const MACHINE_CLONED = createLocalCloseReason(
+  'host-cloned',
+  'this machine was cloned, restored from a snapshot or suspended; reconnecting with new keys',
+);
+
+const INPUT_MEMORY = createLocalCloseReason(
+  'input-memory',
+  'partially received messages are using too much memory; closing the connection that uses the most',
+);
+
+export type SessionEvent =
+  | AdmissionEvent
+  /** A peer has been admitted. Messages can be sent to it once this event has been handled. */
+  | { readonly type: 'admitted'; readonly session: AdmittedSession; readonly cipher: DataCipher }
+  | {
+      readonly type: 'message';
+      readonly session: Session;
+      readonly tag: number;
+      readonly payload: Uint8Array;
+    }
+  /**
+   * A session's data key is being replaced (see session-rekeyer.ts). After `renew-key`, the receiver must
+   * install the new key and then call `handleKeyReady`.
+   */
+  | (RekeyAction & { readonly connId: number })
+  | {
+      readonly type: 'ended';
+      readonly session: Session;
+      readonly reason: CloseReason;
+      /** Whether another session with the same peer has replaced this one. */
+      readonly superseded: boolean;
+    };
+
+export interface SessionManagerDeps {
+  /** An empty table, which only the `SessionManager` adds to and removes from. */
+  readonly table: SessionTable;
+  readonly random: Random;
+  readonly counters: MeshCounters;
+  readonly log: RateLimitedLog;
+  readonly view: SessionAdmissionMeshView;
+  readonly names: PeerNameConflictResolver;
+  /**
+   * Called when membership messages are waiting to be sent. The callback must arrange for
+   * `admission.flush` to be called soon.
+   */
+  readonly onPending: () => void;
+  /** Called when a socket needs to be written to, closed or checked for liveness. */
+  readonly onAction: (action: MeshAction) => void;
+  readonly onEvent: (event: SessionEvent) => void;
+}
+
+export class SessionManager {
+  /** The session table. Other classes may read it but must not modify it. */
+  readonly table: SessionTable;
+  readonly #options: MeshOptions;
+  readonly #deps: SessionManagerDeps;
+  readonly #gate = new AcceptRateLimiter();
+  readonly #refusals = new RefusedConnectionLog();
+  readonly admission: AdmissionControl;
+  /** The last close reason for each peer. */
+  readonly #lastEnds = new LRUCache<PeerName, { readonly code: string; readonly text: string }>({
+    max: MAX_REMEMBERED_ENDS,
+  });
+  #terminationCount = 0;
+  #stopping = false;
+
+  constructor(options: MeshOptions, deps: SessionManagerDeps) {
+    this.#options = options;
+    this.#deps = deps;
+    this.table = deps.table;
+    this.admission = new AdmissionControl(options, {
+      ...deps,
+      onAdmit: (...decision) => this.#admit(...decision),
+      close: (session, reason, nowMs) => this.close(session, reason, nowMs),
+      drain: (session, nowMs) => this.#drain(session, nowMs),
+      probe: (existing, nowMs) => this.#probe(existing, nowMs),
+    });
+  }
+
+  /** The number of inbound connections queued by the rate limiter. */
+  get waitingCount(): number {
+    return this.#gate.waitingCount;
+  }
+
+  /** The number of admitted sessions that have ended since startup. */
+  get terminationCount(): number {
+    return this.#terminationCount;
+  }
+
+  /** Returns the error that ended the last session with a peer, unless a newer session works. */
+  lastErrorOf(peer: PeerName): { readonly code: string; readonly text: string } | null {
+    return this.#lastEnds.peek(peer) ?? null;
+  }
+
+  /** Returns the recently refused inbound connections. */
+  refusals(nowMs: number): readonly RefusedConnection[] {
+    return this.#refusals.list(nowMs);
+  }
+
+  /** Returns warnings about problems that need an administrator's attention. */
+  warnings(nowMs: number): readonly Problem[] {
+    return this.#deps.names.warnings(nowMs);
+  }
+
+  /** Queues an accepted connection. Its handshake starts when the rate limiter allows. */
+  handleAccepted(socket: NewTcpConnection): void {
+    this.#deps.counters.add('connections-accepted');
+    const evicted = this.#stopping ? socket : this.#gate.add(socket);
+    if (evicted !== null) this.#reject(evicted.connId, 'accept-rate');
+  }
+
+  /**
+   * Starts a session on a new outbound connection. `direct` is true if the user configured the
+   * address.
+   */
+  handleDialed(socket: NewTcpConnection, direct: boolean, nowMs: number): void {
+    if (this.#stopping) this.#reject(socket.connId, 'shutting-down');
+    else this.#open(socket, true, direct, nowMs);
+  }
+
+  /** Handles received bytes. The chunk is copied, and unknown connection IDs are ignored. */
+  handleBytes(connId: number, chunk: Uint8Array, nowMs: number): void {
+    if (!this.#gate.hold(connId, chunk)) {
+      this.#gate.remove(connId);
+      this.#reject(connId, 'accept-early-bytes');
+    }
+    const session = this.table.get(connId);
+    if (session === undefined) return;
+    session.connection.handleBytes(chunk, nowMs);
+    this.#drain(session, nowMs);
+    const excess = this.table.noteHeld(session);
+    if (excess !== null) this.close(excess, INPUT_MEMORY, nowMs);
+  }
+
+  /** Handles a closed socket. `error` is null if the peer closed the connection cleanly. */
+  handleSocketClosed(connId: number, error: Error | null, nowMs: number): void {
+    this.#gate.remove(connId);
+    const session = this.table.get(connId);
+    if (session === undefined) return;
+    session.connection.handleSocketClosed(error, nowMs);
+    this.#drain(session, nowMs);
+  }
+
+  /**
+   * Discards the session for an inbound connection that turned out to be a `weave join` client. The
+   * join protocol takes over the socket.
+   */
+  handleJoinClient(connId: number, nowMs: number): void {
+    this.#gate.remove(connId);
+    const session = this.table.get(connId);
+    if (session !== undefined) this.close(session, JOIN_CLIENT, nowMs);
+  }
+
+  /** Starts the session for one queued inbound connection. Returns false if none may start yet. */
+  startNextInbound(nowMs: number): boolean {
+    const next = this.#stopping ? null : this.#gate.take(nowMs);
+    if (next === null) return false;
+    this.#open(next.caller, false, true, nowMs);
+    if (next.early.length > 0) this.handleBytes(next.caller.connId, next.early, nowMs);
+    return true;
+  }
+
+  handleTimeout(nowMs: number): void {
+    this.admission.handleTimeout(nowMs);
+    for (const session of this.table.takeDue(nowMs)) {
+      session.connection.handleTimeout(nowMs);
+      this.#drain(session, nowMs);
+    }
+  }
+
+  /**
+   * Returns the next timer deadline, or null if there is none.
+   * @param lastInputMs The time of the most recent event, which is used as the current time.
+   */
+  nextTimeout(lastInputMs: number): TimerDeadline | null {
+    const next = earliestTimeout(this.#gate.nextTimeout(lastInputMs), this.table.nextTimeout());
+    return earliestTimeout(next, this.admission.nextTimeout());
+  }
+
+  /** Sends a message if the session is admitted and still running. */
+  send(session: Session, tag: number, payload: Uint8Array, nowMs: number): void {
+    session.connection.send(tag, payload);
+    this.#drain(session, nowMs);
+  }
+
+  /** Continues a rekey once all overlay transports can decrypt with the new key. */
+  handleKeyReady(session: Session, epoch: number, nowMs: number): void {
+    session.connection.handleKeyReady(epoch, nowMs);
+    this.#drain(session, nowMs);
+  }
+
+  /**
+   * Marks the session as established once an overlay transport carries data in both directions.
+   * @param udpFault Why the data travels over TCP, or null if it uses UDP.
+   */
+  handleEstablished(
+    session: AdmittedSession,
+    overlay: string,
+    udpFault: string | null,
+    nowMs: number,
+  ): void {
+    session.established = true;
+    session.establishedMs ??= nowMs;
+    this.#deps.names.noteMember();
+    session.lastTransportError =
+      udpFault === null ? null : { code: 'over-tcp', text: `over TCP: ${udpFault}` };
+    this.#lastEnds.delete(session.introduction.name);
+    if (udpFault === null) {
+      this.#log(session, 'connection established', { overlay }, nowMs);
+      return;
+    }
+    this.#deps.onAction({ type: 'limit-unsent', connId: session.connId });
+    this.#log(session, 'connection established over TCP', { overlay, reason: udpFault }, nowMs);
+  }
+
+  /** Marks the session as not carrying data in both directions. The session stays open. */
+  handleHeld(session: AdmittedSession, reason: string, nowMs: number): void {
+    session.established = false;
+    // The default `reason` suggests that a firewall blocks the UDP ports. That is unlikely if this
+    // session has carried data before, so report a different error in that case.
+    session.lastTransportError =
+      session.establishedMs === null
+        ? { code: 'no-datagrams', text: reason }
+        : { code: 'data-path-lost', text: 'the data path has stopped working' };
+    const { connId, remoteAddr, introduction } = session;
+    const text = 'connection is not carrying data';
+    const peer = `${formatPeerName(introduction.name)}(${truncateForErrorMessage(introduction.nickname)})`;
+    this.#deps.log.warn(text, text, { connId, remoteAddr, peer, reason }, nowMs);
+    // Probe the TCP connection too. If that connection is dead, redialling may find another path to
+    // the host.
+    this.#probe(session, nowMs);
+  }
+
+  /**
+   * Logs a switch to a different overlay transport. `fault` says why the preferred transport is not
+   * in use.
+   */
+  handleSwitched(
+    session: AdmittedSession,
+    overlay: string,
+    fault: string | null,
+    nowMs: number,
+  ): void {
+    const reason = fault === null ? {} : { reason: fault };
+    this.#log(session, 'connection switched transport', { overlay, ...reason }, nowMs);
+  }
+
+  close(session: Session, reason: CloseReason, nowMs: number): void {
+    session.connection.close(reason, nowMs);
+    this.#drain(session, nowMs);
+  }
+
+  /**
+   * Closes the sessions whose local address is in `lost`, the set of addresses removed from this
+   * host.
+   */
+  closeLost(lost: ReadonlySet<string>, nowMs: number): void {
+    for (const session of [...this.table.all()]) {
+      const ip = parseEndpointIp(session.localAddr);
+      if (ip === null || !lost.has(ip)) continue;
+      const text = `this host no longer has the address ${ip}`;
+      this.close(session, createLocalCloseReason('local-address-gone', text), nowMs);
+    }
+  }
+
+  /** Probes a session, which is closed if the peer no longer responds. */
+  probe(connId: number, nowMs: number): void {
+    const session = this.table.get(connId);
+    if (session !== undefined && isAdmitted(session)) this.#probe(session, nowMs);
+  }
+
+  /**
+   * Closes all encrypted sessions, because a clone of this VM may have the same keys and nonces.
+   */
+  closeAfterClone(nowMs: number): void {
+    for (const session of [...this.table.all()]) {
+      const isPlain = session.connection.introduction?.sessionKey === null;
+      if (!isPlain) this.close(session, MACHINE_CLONED, nowMs);
+    }
+  }
+
+  /** Ends all sessions. New inbound and outbound connections are rejected afterwards. */
+  stop(nowMs: number): void {
+    this.#stopping = true;
+    const reason = createLocalCloseReason('shutting-down', 'this router is shutting down');
+    for (const session of [...this.table.all()]) this.close(session, reason, nowMs);
+  }
+
+  #open(socket: NewTcpConnection, outbound: boolean, mayBeUnknown: boolean, nowMs: number): void {
+    const { random, view } = this.#deps;
+    const { name, minVersion, maxVersion, members } = this.#options;
+    const { trustedSubnets, ciphers, extraFeatures } = this.#options;
+    const { uid, namePriorityMs } = this.#deps.names.own(nowMs);
+    const trustsRemote = isTrustedAddress(trustedSubnets, socket.remoteAddr);
+    const connection = new Connection(
+      {
+        ...socket,
+        outbound,
+        identity: { name, nickname: view.nickname(), uid, shortId: view.shortId() },
+        credentials: members,
+        minVersion,
+        maxVersion,
+        trustsRemote,
+        overlays: view.overlays,
+        ciphers,
+        extraFeatures: {
+          ...extraFeatures,
+          ...(maxVersion === 3 ? this.#deps.names.introduce(nowMs) : {}),
+          ...buildAddressListHandshakeField(socket.ownAddresses ?? [], this.#options.port),
+        },
+        // List the open connections in the handshake only if protocol 3 is enabled. With a lower
+        // maximum version, this router must send the same features as Weave Net 2.
+        ...(outbound && maxVersion === 3 ? { latestFeatures: () => this.#connections() } : {}),
+      },
+      { random },
+    );
+    const session: Session = {
+      ...socket,
+      outbound,
+      mayBeUnknown,
+      trustsRemote,
+      connection,
+      introduction: null,
+      openedMs: nowMs,
+      established: false,
+      establishedMs: null,
+      lastTransportError: null,
+      observedEndpoint: null,
+      blocked: false,
+      heldBytes: 0,
+      ownNamePriorityMs: maxVersion === 3 ? namePriorityMs : null,
+    };
+    this.table.add(session);
+    const excess = this.table.excessInboundSession();
+    if (excess !== null) {
+      this.close(
+        excess,
+        createLocalCloseReason('too-many-handshakes', 'too many concurrent inbound handshakes'),
+        nowMs,
+      );
+    }
+    connection.start(nowMs);
+    this.#drain(session, nowMs);
+  }
+
+  /** Returns the feature map entry that lists this router's open connections. */
+  #connections(): Record<string, string> {
+    const admitted = [...this.table.admitted()];
+    return buildOpenConnectionsHandshakeField(
+      admitted.map(({ introduction }) => introduction.connectionUid),
+    );
+  }
+
+  /**
+   * Performs the actions that a session's connection has queued. Call this after every call that
+   * may change the connection.
+   */
+  #drain(session: Session, nowMs: number): void {
+    const { counters, onAction, onEvent } = this.#deps;
+    for (;;) {
+      const action = session.connection.pollAction();
+      if (action === null) return;
+      switch (action.type) {
+        case 'write':
+          onAction({ type: 'write', connId: session.connId, bytes: action.bytes });
+          break;
+        case 'introduced':
+          this.admission.beginAdmission(session, action.introduction, nowMs);
+          break;
+        case 'message':
+          counters.add(`messages-received-tag-${action.tag}`);
+          if (action.tag === CONTROL_TAG.members)
+            this.admission.handleMembershipMessage(session, action.payload, nowMs);
+          else if (action.tag === CONTROL_TAG.nameTaken)
+            this.#handleRefusal(session, action.payload, nowMs);
+          else onEvent({ ...action, session });
+          break;
+        case 'renew-key':
+        case 'use-new-key':
+          onEvent({ ...action, connId: session.connId });
+          break;
+        case 'closed':
+          this.#end(session, action.reason, nowMs);
+      }
+    }
+  }
+
+  /**
+   * Sends a heartbeat and checks that it is acknowledged, to detect a connection that has died
+   * silently.
+   */
+  #probe(existing: Session | undefined, nowMs: number): void {
+    if (existing === undefined || this.table.get(existing.connId) === undefined) return;
+    this.send(existing, CONTROL_TAG.heartbeat, new Uint8Array(0), nowMs);
+    this.#deps.onAction({ type: 'probe', connId: existing.connId });
+  }
+
+  /**
+   * Registers a session that has passed the admission checks. The steps follow the order in
+   * wire-protocol.md 3.12. The caller must process the session's queued actions afterwards.
+   */
+  #admit(
+    session: Session,
+    introduction: PeerHandshakeInfo,
+    { cipher, replaces }: PeerAdmittedDecision,
+    nowMs: number,
+  ): void {
+    const { counters, onEvent } = this.#deps;
+    const replaced = this.table.byPeer(introduction.name);
+    counters.add('handshakes-ok');
+    if (!session.outbound) this.#gate.refundToken(session.remoteAddr, nowMs);
+    const admitted = this.table.admit(session, introduction);
+    // Close the old session with this peer only after the new one is in the table. In the opposite
+    // order, the peer would briefly drop out of the topology.
+    if (replaced !== undefined && replaces !== null) this.close(replaced, replaces, nowMs);
+    session.lastTransportError = this.#lastEnds.peek(introduction.name) ?? null;
+    this.#refusals.forget(computeRateLimitKey(session.remoteAddr));
+    this.admission.handleAdmitted(introduction);
+    onEvent({ type: 'admitted', session: admitted, cipher });
+    session.connection.admit(nowMs);
+    const { version, sessionKey } = introduction;
+    const fields = { version, encrypted: sessionKey !== null, cipher };
+    this.#log(session, 'connection added', fields, nowMs);
+  }
+
+  /**
+   * Handles a message in which the peer says that another host already has this router's peer name.
+   * The message is ignored if the peer has not shown a certificate, or if the session has ever
+   * carried data.
+   */
+  #handleRefusal(session: Session, payload: Uint8Array, nowMs: number): void {
+    if (session.establishedMs !== null || !this.admission.isTrusted(session)) return;
+    try {
+      this.#deps.names.handleRefusal(payload, nowMs);
+    } catch (error) {
+      if (!(error instanceof DecodeError)) throw error;
+    }
+  }
+
+  /** Cleans up after either end closes a session, in the order given in wire-protocol.md 3.13. */
+  #end(session: Session, reason: CloseReason, nowMs: number): void {
+    const { counters, onAction, onEvent } = this.#deps;
+    if (!this.table.remove(session)) return;
+    session.hasProvedName = isAdmitted(session) || this.admission.isTrusted(session);
+    this.admission.forget(session);
+    const sessionKey = session.connection.introduction?.sessionKey ?? null;
+    if (sessionKey !== null) wipeBytes(sessionKey);
+    onAction({
+      type: 'close',
+      connId: session.connId,
+      code: reason.code,
+      // If this VM has been cloned, reset the connection instead of flushing it, because any
+      // buffered data may be stale.
+      graceful: reason.byUs && reason !== MACHINE_CLONED,
+    });
+    counters.add(`connections-ended-${reason.code}`);
+    let superseded = false;
+    if (isAdmitted(session)) {
+      this.#terminationCount++;
+      const { name } = session.introduction;
+      superseded = this.table.byPeer(name) !== undefined;
+      this.#rememberEnd(name, reason);
+    } else {
+      counters.add(`handshakes-failed-${reason.code}`);
+      this.#noteRefusal(session, reason, nowMs);
+    }
+    onEvent({ type: 'ended', session, reason, superseded });
+    this.admission.handleEnded(session, reason, nowMs);
+    this.#log(session, 'connection ended', { code: reason.code, reason: reason.text }, nowMs);
+  }
+
+  /** Closes a socket that has no session. */
+  #reject(connId: number, code: string): void {
+    this.#deps.counters.add(`connections-rejected-${code}`);
+    this.#deps.onAction({ type: 'close', connId, code, graceful: false });
+  }
+
+  #rememberEnd(peer: PeerName, { code, text }: CloseReason): void {
+    if (!BENIGN_CODES.has(code)) this.#lastEnds.set(peer, { code, text });
+  }
+
+  #noteRefusal(session: Session, reason: CloseReason, nowMs: number): void {
+    // Ignore clients that sent nothing, such as health checks and port scanners.
+    const hasSentData =
+      session.connection.state !== 'idle' && session.connection.counters.bytesIn > 0;
+    if (session.outbound || !hasSentData || BENIGN_CODES.has(reason.code)) return;
+    const { code, text } = reason;
+    const refusal = { address: session.remoteAddr, code, text };
+    this.#refusals.note(computeRateLimitKey(session.remoteAddr), refusal, nowMs);
+  }
+
+  #log(
+    session: Session,
+    text: string,
+    fields: Readonly<Record<string, string | number | boolean>>,
+    nowMs: number,
+  ): void {
+    const { connId, remoteAddr, outbound, introduction } = session;
+    const peer =
+      introduction === null
+        ? {}
+        : {
+            peer: `${formatPeerName(introduction.name)}(${truncateForErrorMessage(introduction.nickname)})`,
+          };
+    const kind = introduction === null ? `${text}: stranger` : text;
+    this.#deps.log.info(kind, text, { connId, remoteAddr, outbound, ...peer, ...fields }, nowMs);
+  }
+}

@@ -1,0 +1,550 @@
+/**
+ * Runs a connection's overlay transports (such as fastdp and sleeve) in parallel and selects the
+ * one to use (docs/reference/wire-protocol.md 9). All transports that both ends support are started
+ * at the same time. The connection is established as soon as one transport works, and closes when
+ * all have failed. A partial transport is one that can carry only some of the frames. It can
+ * neither establish a connection nor keep one open.
+ *
+ *   findSharedTransports -> prepare -> confirm -> (established | failed)* -> stop
+ *
+ * Transports may report events synchronously or later. `pollAction` returns the results.
+ */
+import { MAX_DATAGRAM_BYTES } from '../core/limits.js';
+import type { PeerName } from '../core/peer-name.js';
+import { TokenBucket } from '../core/token-bucket.js';
+import { decodeOverlayControl, encodeOverlayControl } from './control-message.js';
+import type {
+  ForwardingTables,
+  OverlayAttributes,
+  OverlayConnectionParams,
+  OverlayEvent,
+  OverlayTransport,
+  PairKey,
+} from './overlay.js';
+
+export type TransportSelectorAction =
+  | {
+      readonly type: 'send';
+      readonly connId: number;
+      readonly payload: Uint8Array;
+    }
+  /**
+   * A transport has started working for this connection, either for the first time or after an
+   * outage, or has moved between UDP and TCP. `udpFault` is set while it works only over TCP.
+   */
+  | {
+      readonly type: 'established';
+      readonly connId: number;
+      readonly overlay: string;
+      readonly udpFault?: string;
+    }
+  | Extract<OverlayEvent, { type: 'datagram' }>
+  /** No overlay transport currently works in both directions. The transports keep retrying. */
+  | { readonly type: 'held'; readonly connId: number; readonly reason: string }
+  /** Traffic has moved to a different overlay transport. */
+  | {
+      readonly type: 'switched';
+      readonly connId: number;
+      readonly overlay: string;
+      /** Why the preferred overlay transport is not in use, or null if it is. */
+      readonly fault: string | null;
+    }
+  /** All overlay transports have failed, and the connection must be closed with this reason. */
+  | {
+      readonly type: 'exhausted';
+      readonly connId: number;
+      readonly code: string;
+      readonly reason: string;
+    }
+  /**
+   * All transports of the connection have installed the new session key and can decrypt with it.
+   * `epoch` is the key's sequence number.
+   */
+  | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
+  /** The neighbour has reported the source address from which it receives this host's datagrams. */
+  | Extract<OverlayEvent, { type: 'seen' }>
+  | Extract<OverlayEvent, { type: 'cost' }>
+  | OverlayPeerEvent;
+
+/**
+ * A transport event about a peer that is not necessarily a neighbour. It is forwarded unchanged.
+ */
+export type OverlayPeerEvent = Extract<
+  OverlayEvent,
+  { type: 'active' | 'pair-wanted' | 'pair-too-big' | 'branches-wanted' }
+>;
+
+/** The overlay transport that a connection is using, for status output. */
+export interface SelectedTransport {
+  readonly overlay: string;
+  /** A sentence that explains why this overlay transport was chosen. */
+  readonly reason: string;
+  /** Why the preferred overlay transport is not in use, or null if it is. */
+  readonly fault: string | null;
+  /** Whether the preferred transport is unused only because its heartbeats do not get through. */
+  readonly isPreferredSilent: boolean;
+  readonly attributes: OverlayAttributes;
+}
+
+/**
+ * The burst size of the per-peer rate limit on transport control messages. The limit stops a peer
+ * from filling the data plane thread's queue. After a burst, one message is allowed every 10 ms.
+ * That is ten times the rate that path MTU discovery needs.
+ */
+export const OVERLAY_CONTROL_MESSAGE_BURST = 256;
+const CONTROL_INTERVAL_MS = 10;
+/** Maximum size of a transport control message. The longest valid message is 66 bytes. */
+export const MAX_OVERLAY_CONTROL_MESSAGE_BYTES = 1024;
+
+interface Candidate {
+  readonly overlay: OverlayTransport;
+  /**
+   * The overlay transport's state. `held` means that it is not working at the moment but keeps
+   * retrying.
+   */
+  state: 'prepared' | 'established' | 'held' | 'failed';
+  /** A message that explains why the transport has failed or is temporarily not working. */
+  fault: string;
+  attributes: OverlayAttributes;
+  /** Whether the transport has not yet acknowledged the key passed to `renewKey`. */
+  awaitsKey: boolean;
+}
+
+interface ConnectionOverlays {
+  readonly connId: number;
+  /**
+   * The transports that both ends support, in local preference order. Control messages refer to
+   * them by index.
+   */
+  readonly candidates: readonly Candidate[];
+  readonly controlBudget: TokenBucket;
+  /** Whether datagrams are encrypted. */
+  readonly hasKey: boolean;
+  /**
+   * The sequence number (epoch) of the new session key that the transports are installing, or null
+   * if no rekey is in progress.
+   */
+  newEpoch: number | null;
+  established: boolean;
+  /** Why datagrams travel over TCP, or undefined if they use UDP. */
+  udpFault: string | undefined;
+  exhausted: boolean;
+  /** The name of the most recently used overlay transport, or null if none has been used. */
+  used: string | null;
+}
+
+/**
+ * Returns the data transports that both ends support, in this router's order of preference.
+ *
+ * All routers must list their transports in the same order, `fastdp sleeve`. Control messages
+ * identify a transport by its index, and each Weave Net 2 router computes that index from its own
+ * list (wire-protocol.md C1).
+ */
+export function findSharedTransports(
+  localOverlays: readonly string[],
+  peerOverlays: readonly string[],
+): readonly string[] {
+  return localOverlays.filter(
+    (name, index) => peerOverlays.includes(name) && localOverlays.indexOf(name) === index,
+  );
+}
+
+export class TransportSelector {
+  readonly #overlays: readonly OverlayTransport[];
+  /**
+   * Overlay transport state by connection ID. The size of the map is limited by the number of
+   * admitted connections.
+   */
+  readonly #connections = new Map<number, ConnectionOverlays>();
+  /**
+   * Actions that are waiting to be returned by `pollAction`. The queue stays short, because the
+   * caller drains it after every event.
+   */
+  readonly #actions: TransportSelectorAction[] = [];
+  readonly #onPending: () => void;
+  readonly #counters = {
+    'overlay-control-too-often': 0,
+    'overlay-control-unreadable': 0,
+    'overlay-control-bad-index': 0,
+    'overlay-control-after-failure': 0,
+    'overlay-established': 0,
+    'overlay-switched': 0,
+    'overlay-held': 0,
+    'overlay-failed': 0,
+  };
+
+  /**
+   * Subscribes to the overlay transports' events. `onPending` is called whenever `pollAction` may
+   * have new results.
+   */
+  constructor(deps: {
+    readonly overlays: readonly OverlayTransport[];
+    readonly onPending: () => void;
+  }) {
+    this.#overlays = deps.overlays;
+    this.#onPending = deps.onPending;
+    for (const overlay of this.#overlays) {
+      overlay.onEvent = (event) => {
+        this.#handleEvent(overlay, event);
+        this.#onPending();
+      };
+    }
+  }
+
+  /** Names of the overlay transports that this router announces, in order of preference. */
+  get names(): readonly string[] {
+    return this.#overlays.map((overlay) => overlay.name);
+  }
+
+  /** Event counters, keyed by stable name. */
+  get counters(): Readonly<Record<string, number>> {
+    return this.#counters;
+  }
+
+  pollAction(): TransportSelectorAction | null {
+    return this.#actions.shift() ?? null;
+  }
+
+  /**
+   * Prepares every transport that both ends of a new connection support.
+   * @param peerOverlays The transports that the peer announced.
+   */
+  prepare(peering: OverlayConnectionParams, peerOverlays: readonly string[]): void {
+    const common = findSharedTransports(this.names, peerOverlays);
+    const candidates = common.map(
+      (name): Candidate => ({
+        overlay: this.#overlays.find((overlay) => overlay.name === name) as OverlayTransport,
+        state: 'prepared',
+        fault: '',
+        attributes: {},
+        awaitsKey: false,
+      }),
+    );
+    const { connId } = peering;
+    this.#connections.set(connId, {
+      connId,
+      candidates,
+      controlBudget: new TokenBucket(
+        { capacity: OVERLAY_CONTROL_MESSAGE_BURST, refillMs: CONTROL_INTERVAL_MS },
+        0,
+      ),
+      hasKey: peering.sessionKey !== null,
+      newEpoch: null,
+      established: false,
+      udpFault: undefined,
+      exhausted: false,
+      used: null,
+    });
+    for (const { overlay } of candidates) {
+      // Each overlay transport gets its own copy of the key, because transports wipe their key when
+      // they stop.
+      overlay.prepare({ ...peering, sessionKey: peering.sessionKey?.slice() ?? null });
+    }
+  }
+
+  confirm(connId: number): void {
+    for (const { overlay, state } of this.#connections.get(connId)?.candidates ?? []) {
+      if (state !== 'failed') overlay.confirm(connId);
+    }
+  }
+
+  /**
+   * Passes a control message from the peer to the transport that it is addressed to. A message for
+   * an unknown transport is counted and dropped, whereas Weave Net 2 would crash (wire-protocol.md
+   * C2).
+   */
+  handleControl(connId: number, payload: Uint8Array, nowMs: number): void {
+    const connection = this.#connections.get(connId);
+    if (connection === undefined) return;
+    if (!connection.controlBudget.tryTake(nowMs)) {
+      this.#counters['overlay-control-too-often']++;
+      return;
+    }
+    const isShort = payload.length <= MAX_OVERLAY_CONTROL_MESSAGE_BYTES;
+    const message = isShort ? decodeOverlayControl(payload) : null;
+    if (message === null) {
+      this.#counters['overlay-control-unreadable']++;
+      return;
+    }
+    const candidate = connection.candidates[message.forwarderIndex];
+    if (candidate === undefined) this.#counters['overlay-control-bad-index']++;
+    else if (candidate.state === 'failed') this.#counters['overlay-control-after-failure']++;
+    else candidate.overlay.handleControl(connId, message.subTag, message.data);
+  }
+
+  /** Passes on a datagram that arrived over TCP. An oversized datagram is counted and dropped. */
+  handleDatagram(connId: number, datagram: Uint8Array): void {
+    if (datagram.length > MAX_DATAGRAM_BYTES) {
+      this.#counters['overlay-control-unreadable']++;
+      return;
+    }
+    for (const overlay of this.#overlays) overlay.handleDatagram?.(connId, datagram);
+  }
+
+  /**
+   * Gives a copy of a new session key to each overlay transport. A `key-ready` action follows once
+   * all have installed it.
+   */
+  renewKey(connId: number, epoch: number, key: Uint8Array): void {
+    const connection = this.#connections.get(connId);
+    if (connection === undefined) return;
+    connection.newEpoch = epoch;
+    const live = connection.candidates.filter(({ state }) => state !== 'failed');
+    for (const candidate of live) {
+      candidate.awaitsKey = connection.hasKey && candidate.overlay.renewKey !== undefined;
+    }
+    for (const { overlay, awaitsKey } of live) {
+      if (awaitsKey) overlay.renewKey?.(connId, epoch, key.slice());
+    }
+    this.#noteKeys(connection);
+  }
+
+  /**
+   * Makes the overlay transports encrypt with the new key. Call this once the peer has installed
+   * that key.
+   */
+  useNewKey(connId: number): void {
+    const { hasKey = false, candidates = [] } = this.#connections.get(connId) ?? {};
+    for (const { overlay, state } of candidates) {
+      if (hasKey && state !== 'failed') overlay.useNewKey?.(connId);
+    }
+  }
+
+  /** Makes every transport of a connection check that its path still works. */
+  testPath(connId: number): void {
+    for (const { overlay, state } of this.#connections.get(connId)?.candidates ?? []) {
+      if (state !== 'failed') overlay.testPath?.(connId);
+    }
+  }
+
+  stop(connId: number, isFinal = false): void {
+    const connection = this.#connections.get(connId);
+    if (connection === undefined) return;
+    this.#connections.delete(connId);
+    for (const { overlay, state } of connection.candidates) {
+      if (state !== 'failed') overlay.stop(connId, isFinal);
+    }
+  }
+
+  setForwarding(tables: ForwardingTables): void {
+    for (const overlay of this.#overlays) overlay.setForwarding(tables);
+  }
+
+  setPairKey(peer: PeerName, key: PairKey): void {
+    for (const overlay of this.#overlays) overlay.setPairKey?.(peer, key);
+  }
+
+  setPairMtu(peer: PeerName, mtu: number): void {
+    for (const overlay of this.#overlays) overlay.setPairMtu?.(peer, mtu);
+  }
+
+  setBranches(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void {
+    for (const overlay of this.#overlays) overlay.setBranches?.(source, branches);
+  }
+
+  forgetPeer(peer: PeerName): void {
+    for (const overlay of this.#overlays) overlay.forgetPeer(peer);
+  }
+
+  /**
+   * Returns the overlay transport in use, or null if the connection is unknown or has no usable
+   * transport.
+   */
+  choice(connId: number): SelectedTransport | null {
+    const connection = this.#connections.get(connId);
+    if (connection === undefined) return null;
+    const inUse = selectOverlay(connection.candidates);
+    if (inUse === undefined) return null;
+    const preferred = connection.candidates.find(({ overlay }) => overlay === this.#overlays[0]);
+    return {
+      overlay: inUse.overlay.name,
+      reason: explainChoice(connection, inUse),
+      fault: this.#fallbackReason(connection, inUse),
+      isPreferredSilent:
+        preferred !== inUse && (preferred?.state === 'prepared' || preferred?.state === 'held'),
+      attributes: { ...inUse.attributes, ...laneAttributes(connection.candidates) },
+    };
+  }
+
+  #handleEvent(overlay: OverlayTransport, event: OverlayEvent): void {
+    if (!('connId' in event)) {
+      this.#actions.push(event);
+      return;
+    }
+    const connection = this.#connections.get(event.connId);
+    const index = connection?.candidates.findIndex((other) => other.overlay === overlay) ?? -1;
+    const candidate = connection?.candidates[index];
+    // Events from the data plane thread may still arrive after the connection has closed.
+    if (connection === undefined || candidate === undefined || candidate.state === 'failed') return;
+    switch (event.type) {
+      case 'established':
+        this.#establish(connection, candidate, event.udpFault);
+        break;
+      case 'held':
+        this.#hold(connection, candidate, event.reason);
+        break;
+      case 'control':
+        this.#send(connection, index, event.subTag, event.data);
+        break;
+      case 'attributes':
+        candidate.attributes = event.attributes;
+        this.#sharePathMtu(connection, candidate, event.pathMtu);
+        break;
+      case 'key-ready':
+        candidate.awaitsKey = event.epoch !== connection.newEpoch;
+        this.#noteKeys(connection);
+        break;
+      case 'datagram':
+      case 'seen':
+      case 'cost':
+        this.#actions.push(event);
+        break;
+      case 'traffic':
+        for (const { overlay: other, state } of connection.candidates) {
+          if (state !== 'failed') other.noteTraffic?.(event.connId, event.traffic);
+        }
+        break;
+      case 'path-in-doubt':
+        this.testPath(event.connId);
+        break;
+      case 'failed':
+        this.#fail(connection, candidate, event.code, event.reason);
+    }
+    this.#noteSwitch(connection);
+  }
+
+  #sharePathMtu(
+    { connId, candidates }: ConnectionOverlays,
+    from: Candidate,
+    pathMtu?: number,
+  ): void {
+    if (pathMtu === undefined) return;
+    for (const candidate of candidates) {
+      if (candidate !== from && candidate.state !== 'failed') {
+        candidate.overlay.setPathMtu?.(connId, pathMtu);
+      }
+    }
+  }
+
+  #noteKeys(connection: ConnectionOverlays): void {
+    const { connId, newEpoch: epoch, candidates } = connection;
+    const isAwaited = candidates.some(({ state, awaitsKey }) => state !== 'failed' && awaitsKey);
+    if (epoch === null || isAwaited) return;
+    connection.newEpoch = null;
+    this.#actions.push({ type: 'key-ready', connId, epoch });
+  }
+
+  #noteSwitch(connection: ConnectionOverlays): void {
+    const inUse = selectOverlay(connection.candidates);
+    if (inUse?.state !== 'established' || inUse.overlay.name === connection.used) return;
+    const isFirst = connection.used === null;
+    connection.used = inUse.overlay.name;
+    if (isFirst) return;
+    this.#counters['overlay-switched']++;
+    const fault = this.#fallbackReason(connection, inUse);
+    const { connId } = connection;
+    this.#actions.push({ type: 'switched', connId, overlay: inUse.overlay.name, fault });
+  }
+
+  #fallbackReason({ candidates }: ConnectionOverlays, inUse: Candidate): string | null {
+    const best = this.#overlays[0] as OverlayTransport;
+    if (inUse.overlay === best) return null;
+    const candidate = candidates.find(({ overlay }) => overlay === best);
+    if (candidate === undefined) return 'the peer does not support this transport';
+    return candidate.fault || 'no heartbeat received yet';
+  }
+
+  #establish(connection: ConnectionOverlays, candidate: Candidate, udpFault?: string): void {
+    candidate.state = 'established';
+    if (candidate.overlay.isPartial === true) return;
+    if (!connection.established) this.#counters['overlay-established']++;
+    else if (udpFault === connection.udpFault) return;
+    connection.established = true;
+    connection.udpFault = udpFault;
+    const { connId } = connection;
+    this.#actions.push({
+      type: 'established',
+      connId,
+      overlay: candidate.overlay.name,
+      ...(udpFault !== undefined && { udpFault }),
+    });
+  }
+
+  #hold(connection: ConnectionOverlays, candidate: Candidate, reason: string): void {
+    candidate.state = 'held';
+    candidate.fault = reason;
+    this.#counters['overlay-held']++;
+    const works = ({ state, overlay }: Candidate): boolean =>
+      state === 'established' && overlay.isPartial !== true;
+    if (candidate.overlay.isPartial === true || connection.candidates.some(works)) return;
+    connection.established = false;
+    this.#actions.push({ type: 'held', connId: connection.connId, reason });
+  }
+
+  #fail(connection: ConnectionOverlays, candidate: Candidate, code: string, reason: string): void {
+    candidate.state = 'failed';
+    candidate.fault = reason;
+    this.#counters['overlay-failed']++;
+    candidate.overlay.stop(connection.connId);
+    this.#noteKeys(connection);
+    const isWhole = ({ state, overlay }: Candidate): boolean =>
+      state !== 'failed' && overlay.isPartial !== true;
+    if (connection.exhausted || connection.candidates.some(isWhole)) return;
+    connection.exhausted = true;
+    this.#actions.push({ type: 'exhausted', connId: connection.connId, code, reason });
+  }
+
+  #send({ connId }: ConnectionOverlays, index: number, subTag: number, data: Uint8Array): void {
+    const payload = encodeOverlayControl({ forwarderIndex: index, subTag, data });
+    this.#actions.push({ type: 'send', connId, payload });
+  }
+}
+
+/**
+ * Returns the first established overlay transport, or else the first transport that could still be
+ * established.
+ */
+function selectOverlay(all: readonly Candidate[]): Candidate | undefined {
+  const candidates = all.filter(({ overlay }) => overlay.isLane !== true);
+  return (
+    candidates.find(({ state }) => state === 'established') ??
+    candidates.find(({ state }) => state === 'prepared') ??
+    candidates.find(({ state }) => state !== 'failed')
+  );
+}
+
+/**
+ * Returns status attributes for a connection's lanes. A lane is an additional data plane thread
+ * that carries a share of the traffic. The attributes give the number of working lanes and the
+ * names of the blocked lanes.
+ */
+function laneAttributes(candidates: readonly Candidate[]): OverlayAttributes {
+  const namesOf = (wanted: Candidate['state']): string[] =>
+    candidates.flatMap(({ overlay, state }) =>
+      overlay.isLane === true && state === wanted ? overlay.name : [],
+    );
+  const [{ length: lanes }, blocked] = [namesOf('established'), namesOf('held').join(',')];
+  return { ...(lanes > 0 && { lanes }), ...(blocked !== '' && { blocked }) };
+}
+
+function explainChoice(connection: ConnectionOverlays, inUse: Candidate): string {
+  const name = inUse.overlay.name;
+  const problems = connection.candidates.flatMap(({ overlay, state, fault }) => {
+    if (state === 'failed') return [`${overlay.name} failed: ${fault}`];
+    return state === 'held' ? [`${overlay.name} is currently not working: ${fault}`] : [];
+  });
+  const suffix = problems.length === 0 ? '' : ` (${problems.join('; ')})`;
+  if (inUse.state !== 'established') {
+    return `${name} is the preferred transport, but no transport is working yet${suffix}.`;
+  }
+  const better = connection.candidates
+    .slice(0, connection.candidates.indexOf(inUse))
+    .filter(({ state }) => state === 'prepared')
+    .map(({ overlay }) => overlay.name);
+  if (better.length > 0) {
+    return `${name} is in use because the preferred transport, ${better.join(', ')}, is not working yet${suffix}.`;
+  }
+  if (connection.candidates.length === 1)
+    return `${name} is the only transport that both ends support.`;
+  return `${name} is the best working transport${suffix}.`;
+}

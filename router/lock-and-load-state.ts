@@ -1,0 +1,61 @@
+/** Locks and loads the state files that the router keeps across restarts. */
+import { removeStateFiles } from '../api/io/stored-files.js';
+import { adoptJoinedPeerName } from './peers/change-identity.js';
+import { assertNoPeerNameConflict } from './peers/name-taken.js';
+import type { RouterInstanceContext } from './run-context.js';
+import { findDamagedStateFiles, recordDeletedState } from './state/check-state-files.js';
+import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
+import { checkLegacyDatabase } from './state/legacy/newer-database.js';
+import type { RouterTakeOver } from './upgrade/take-over.js';
+
+const FILE_POLL_MS = 5_000;
+
+/**
+ * Locks and loads the stored state, and arranges for it to be saved on shutdown. On the first
+ * start, any Weave Net 2 database is imported.
+ *
+ * With `--take-over`, the old router process still holds the lock and may change the state. The
+ * caller must then load the state again after `takeOver.finish()`.
+ * @param isReset Returns whether `weave reset` has run. If so, the state files are deleted on
+ *   shutdown.
+ */
+export async function lockAndLoadState(
+  { config, env, store, members, shutdown, linger }: RouterInstanceContext,
+  takeOver: RouterTakeOver,
+  isReset: () => boolean,
+): Promise<void> {
+  const { dbPrefix, name, ipam } = config;
+  // Shutdown steps run in reverse order, so the lock is released after all state has been written.
+  // The next router process therefore sees complete files.
+  shutdown.add('state lock', async () => {
+    // A lingering process outlives its lock, so make sure that no late callback writes the state.
+    if (linger.isEnabled) await Promise.all([store.close(), members.close()]);
+    await linger.run(() => takeOver.release());
+  });
+  shutdown.add('state removal after reset', () => {
+    // Failures are ignored here, because the `weave reset` command checks for remaining files after
+    // the router has exited.
+    if (isReset()) removeStateFiles(dbPrefix);
+  });
+  shutdown.add('stored state', () => store.flush());
+  shutdown.add('stored members', () => members.flush());
+  await takeOver.begin();
+  await importLegacyDatabase(
+    { dbPrefix, name, universe: ipam?.universe ?? null },
+    { store, random: env.random, log: env.log },
+  );
+  recordDeletedState(dbPrefix, env.log);
+  store.load();
+  const newer = await checkLegacyDatabase(dbPrefix, store, !takeOver.isPending);
+  if (newer !== null) {
+    env.health.set('migration', newer);
+    env.scheduler.every(FILE_POLL_MS, 'the Weave Net 2 database', () => {
+      if (findLegacyDatabase(dbPrefix) === undefined) env.health.set('migration', null);
+    });
+  }
+  const reportDamage = (): void => env.health.set('state files', findDamagedStateFiles(dbPrefix));
+  reportDamage();
+  env.scheduler.every(FILE_POLL_MS, 'damaged state files', reportDamage);
+  if (!takeOver.isPending) await adoptJoinedPeerName(dbPrefix, store);
+  assertNoPeerNameConflict(name, store.state.nameConflict);
+}

@@ -1,0 +1,98 @@
+/**
+ * Detects changes to the host's addresses, routes and interfaces. After a change, the router
+ * reconnects to its peers immediately instead of waiting for the retry backoff. The netlink socket
+ * is polled, because Node's event loop cannot wait on it.
+ */
+import { RouteChangeMonitor } from '../../sys/netlink/route-change-monitor.js';
+import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
+
+/**
+ * The minimum number of polls between two calls to `onChange`. The calls are rate-limited because
+ * network changes come in bursts, and each call makes the router try to reconnect to all its peers.
+ */
+const PAUSE_ROUNDS = 3;
+
+export interface HostNetworkChangeWatcherDeps {
+  /**
+   * Called when the host's network has changed. `lost` holds the IP addresses that the host no
+   * longer has, and may be empty.
+   */
+  readonly onChange: (lost: ReadonlySet<string>) => void;
+}
+
+/** The kernel APIs that the watcher uses. Tests substitute fakes. */
+export interface NetworkChangeSource {
+  readonly openEvents: () => Pick<RouteChangeMonitor, 'take' | 'close'>;
+  readonly localAddresses: () => ReadonlySet<string>;
+}
+
+const kernel: NetworkChangeSource = { openEvents: () => new RouteChangeMonitor(), localAddresses };
+
+export class HostNetworkChangeWatcher {
+  readonly #deps: HostNetworkChangeWatcherDeps;
+  readonly #source: NetworkChangeSource;
+  #events: ReturnType<NetworkChangeSource['openEvents']> | null = null;
+  /** The host's addresses at the last check, or null before the first check. */
+  #addresses: ReadonlySet<string> | null = null;
+  #hasChanged = false;
+  #pause = 0;
+
+  constructor(deps: HostNetworkChangeWatcherDeps, source = kernel) {
+    this.#deps = deps;
+    this.#source = source;
+  }
+
+  /**
+   * Checks for network changes and calls `onChange` if there were any. A failure is not fatal:
+   * without this check, the router only takes longer to reconnect after an outage.
+   * @throws {SysError} If netlink cannot be read, for example because no file descriptor is free.
+   *   The next poll tries again.
+   */
+  poll(): void {
+    const lost = this.#lostAddresses();
+    if (lost !== null) this.#deps.onChange(lost);
+  }
+
+  /**
+   * Checks for network changes. If `onChange` should be called now, returns the set of IP addresses
+   * that the host has lost, which may be empty. Returns null if nothing changed, or if the previous
+   * notification was too recent.
+   */
+  #lostAddresses(): ReadonlySet<string> | null {
+    try {
+      return this.#read();
+    } catch (error) {
+      this.close();
+      throw error;
+    }
+  }
+
+  #read(): ReadonlySet<string> | null {
+    if (this.#events === null) this.#open();
+    if (this.#events?.take() === true) this.#hasChanged = true;
+    this.#pause = Math.max(0, this.#pause - 1);
+    if (!this.#hasChanged || this.#pause > 0) return null;
+    const before = this.#addresses ?? new Set();
+    const now = this.#source.localAddresses();
+    this.#addresses = now;
+    this.#hasChanged = false;
+    this.#pause = PAUSE_ROUNDS;
+    return new Set([...before].filter((ip) => !now.has(ip)));
+  }
+
+  #open(): void {
+    this.#events = this.#source.openEvents();
+    // Events may have been missed while the socket was closed, so assume that something changed.
+    if (this.#addresses !== null) this.#hasChanged = true;
+    this.#addresses ??= this.#source.localAddresses();
+  }
+
+  close(): void {
+    this.#events?.close();
+    this.#events = null;
+  }
+}
+
+function localAddresses(): ReadonlySet<string> {
+  return new Set(listLocalAddresses());
+}

@@ -1,0 +1,48 @@
+/**
+ * The HTTP routes that stop the daemon: `weave reset`, `weave stop` and the take-over during an
+ * upgrade.
+ */
+import { ApiPath } from '../../api/http-paths.js';
+import type { HttpRequest } from '../../core/http/io/http-routes.js';
+import { getParameterValues, type Route, sendText } from '../../core/http/io/route-helpers.js';
+
+export interface RouterLifecycleHandlers {
+  /**
+   * Implements `weave reset`: removes the bridge, the workloads' interfaces and the firewall rules.
+   * The API client must then send a separate request to stop the router.
+   * @returns The path prefix of the state files, which are deleted when the process stops.
+   */
+  reset(): Promise<string>;
+  /** Starts a clean shutdown. */
+  stop(): void;
+  /**
+   * Starts a clean shutdown so that a new router process can replace this one.
+   * @param mayLinger Whether the new process asked this one to keep forwarding (see lingering.ts).
+   */
+  handOver(mayLinger: boolean): void;
+}
+
+export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route[] => [
+  {
+    method: 'POST',
+    path: ApiPath.reset,
+    handle: async (_request, reply) => sendText(reply, 200, await lifecycle.reset()),
+  },
+  shutdownRoute(ApiPath.stop, () => lifecycle.stop()),
+  shutdownRoute(ApiPath.handOver, (request) =>
+    lifecycle.handOver(getParameterValues(request, 'linger').includes('true')),
+  ),
+];
+
+/**
+ * Creates an HTTP route that shuts the router down. The response is sent first, because the
+ * shutdown closes the client's connection.
+ */
+const shutdownRoute = (path: string, shutDown: (request: HttpRequest) => void): Route => ({
+  method: 'POST',
+  path,
+  handle: async (request, reply) => {
+    reply.once('close', () => shutDown(request));
+    return sendText(reply, 202, '');
+  },
+});

@@ -1,0 +1,114 @@
+/** Tests tracking of containers that the engine has connected to one of the plugin's networks. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseCidr } from '../../../core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
+import { ContainerNetworkConfigurator } from '../../../docker/container-network-configurator.js';
+import { DockerLeases } from '../../../docker/leases.js';
+import type { AttachedWorkload } from '../../../host/linux/link-state.js';
+
+const WEB = 'c'.repeat(64);
+const NETWORK = 'n'.repeat(64);
+const CIDR = parseCidr('10.36.0.1/21');
+
+test('a restarted container is tracked by its new bridge port, and its DNS names are registered only once', async () => {
+  const leases = new DockerLeases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
+  const ports = new Map<string, string>();
+  const named: string[] = [];
+  let isUp = false;
+  let endpoint = '';
+  const joined = new ContainerNetworkConfigurator({
+    leases,
+    engines: {
+      responsiveSockets: async () => ['/run/docker.sock'],
+      network: async () =>
+        ({ Containers: { [WEB]: { Name: 'web', EndpointID: endpoint } } }) as never,
+      aliases: async () => new Map([[NETWORK, ['shop', WEB.slice(0, 12)]]]),
+    },
+    ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
+    links: { complete: async () => {} },
+    host: {
+      attachments: async () => [
+        {
+          portName: `vethwed${endpoint.slice(0, 8)}`,
+          isUp,
+          cidrs: ['10.36.0.1/21', 'fd00::a24:1/117', '10.99.0.1/24'],
+        } as unknown as AttachedWorkload,
+      ],
+    },
+    workloads: {
+      containerState: () => 'running',
+      expect: (id, port) => void ports.set(port ?? '', id),
+      registry: { ports: () => ports, isAttached: () => ports.size > 0, getSpec: () => null },
+    },
+    names: {
+      workloadAttached: async (_id, cidrs, names) => void named.push(`${names} ${cidrs}`),
+    },
+  });
+  for (const digit of ['1', '2']) {
+    endpoint = digit.repeat(64);
+    leases.use(CIDR);
+    const state = { id: endpoint, network: NETWORK, sandbox: '/run/x', hasMulticastRoute: false };
+    leases.update(CIDR.address, { endpoint: state });
+    isUp = false;
+    await joined.setUpPending();
+    assert.equal(
+      named.length,
+      Number(digit) - 1,
+      'no name is registered before the interface is up',
+    );
+    isUp = true;
+    await joined.setUpPending();
+    await joined.setUpPending();
+  }
+  assert.deepEqual([...ports.keys()], ['vethwed11111111', 'vethwed22222222']);
+  const expected = 'web.,shop. 10.36.0.1/21,fd00::a24:1/117';
+  assert.deepEqual(named, [expected, expected]);
+});
+
+/** Sets up one container, and returns the names that were registered for it. */
+async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]): Promise<string[]> {
+  const leases = new DockerLeases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
+  const endpoint = {
+    id: '1'.repeat(64),
+    network: NETWORK,
+    sandbox: '/run/x',
+    hasMulticastRoute: false,
+  };
+  leases.use(CIDR);
+  leases.update(CIDR.address, { endpoint });
+  const named: string[] = [];
+  const attachment = { portName: 'vethwed11111111', isUp: true, cidrs: ['10.36.0.1/21'] };
+  await new ContainerNetworkConfigurator({
+    leases,
+    engines: {
+      responsiveSockets: async () => ['/run/docker.sock'],
+      network: async () =>
+        ({ Containers: { [id]: { Name: 'web', EndpointID: endpoint.id } } }) as never,
+      aliases: async () => new Map([[NETWORK, aliases(leases)]]),
+    },
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    links: { complete: async () => {} },
+    host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
+    workloads: {
+      containerState: () => 'running',
+      expect: () => {},
+      registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
+    },
+    names: { workloadAttached: async (_id, _cidrs, names) => void named.push(...names) },
+  }).setUpPending();
+  return named;
+}
+
+test("an alias is registered even if the container's ID starts with it", async () => {
+  const id = 'db'.padEnd(64, '0');
+  assert.deepEqual(await namesOf(id, () => ['db', id.slice(0, 12)]), ['web.', 'db.']);
+});
+
+test('no names are registered for a container that leaves the network while it is being set up', async () => {
+  const leave = (leases: DockerLeases): string[] => {
+    leases.update(CIDR.address, { isReleased: true, endpoint: null });
+    return [];
+  };
+  assert.deepEqual(await namesOf(WEB, leave), []);
+});

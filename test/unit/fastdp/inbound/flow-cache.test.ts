@@ -1,0 +1,42 @@
+/** Tests which frames hit the inbound flow cache and which changes invalidate it. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { SocketAddress } from '../../../../core/socket-address.js';
+import { InboundFlowCache } from '../../../../fastdp/inbound/flow-cache.js';
+import { ReceivedDatagram } from '../../../../fastdp/inbound/received-datagram.js';
+import type { Link } from '../../../../fastdp/link/link.js';
+import { FLOW_CACHE_TTL_MS } from '../../../../fastdp/mac-table.js';
+
+const [LINK, OTHER] = [{}, {}] as [Link, Link];
+const NOW = 1000;
+
+const SENDERS = [0, 1, 2].map((number) => new SocketAddress(4, 6783, number));
+const from = (link: Link, sender: number, nowMs: number): ReceivedDatagram =>
+  Object.assign(new ReceivedDatagram(), { link, from: SENDERS[sender], nowMs });
+
+test('the inbound flow cache matches only frames with the same peers, MAC addresses, EtherType and link', () => {
+  const run = new InboundFlowCache();
+  const first = Uint8Array.from({ length: 80 }, (_, i) => i);
+  const again = (change = -1): Uint8Array => {
+    const record = first.slice();
+    if (change >= 0) record[change] = 0xff;
+    return record;
+  };
+  const at = 14;
+  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW), 7), false);
+  run.begin(first, at, from(LINK, 1, NOW), 7);
+  assert.ok(run.continues(again(), at, 66, from(LINK, 1, NOW), 7));
+  for (let i = 0; i < 28; i++) {
+    const isLength = i === 12 || i === 13;
+    assert.equal(run.continues(again(i), at, 66, from(LINK, 1, NOW), 7), isLength, `byte ${i}`);
+  }
+  assert.equal(run.continues(again(), at, 13, from(LINK, 1, NOW), 7), false);
+  assert.equal(run.continues(again(), at, 66, from(OTHER, 1, NOW), 7), false);
+  assert.equal(run.continues(again(), at, 66, from(LINK, 2, NOW), 7), false);
+  assert.ok(run.continues(again(), at, 66, from(LINK, 1, NOW + FLOW_CACHE_TTL_MS - 1), 7));
+  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW + FLOW_CACHE_TTL_MS), 7), false);
+  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW), 8), false);
+  run.end();
+  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW), 7), false);
+});

@@ -1,0 +1,214 @@
+/** Tests path MTU discovery, both against Weave Net 2 test vectors and on simulated paths. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import fc from 'fast-check';
+import type { Family } from '../../../../core/ip.js';
+import { PathMtuDiscovery } from '../../../../fastdp/link/path-mtu-discovery.js';
+import { sleeveVectors } from '../bytes.js';
+
+/**
+ * A simulated path that acknowledges probes. `passes` is the largest overlay MTU that gets through.
+ */
+class Path {
+  readonly pmtu: PathMtuDiscovery;
+  nowMs = 0;
+  passes: number;
+  systemMtu: number;
+  sentProbes: number[] = [];
+  readonly #overhead: number;
+
+  constructor(overhead: number, systemMtu: number, passes: number, family: Family = 4) {
+    this.#overhead = overhead;
+    this.systemMtu = systemMtu;
+    this.passes = passes;
+    this.pmtu = new PathMtuDiscovery({ family, overheadBytes: overhead });
+  }
+
+  run(forMs: number, answers = true): void {
+    const endMs = this.nowMs + forMs;
+    for (;;) {
+      const tests: number[] = [];
+      for (let bytes = this.pmtu.pollTest(); bytes !== 0; bytes = this.pmtu.pollTest()) {
+        tests.push(bytes - 14);
+      }
+      for (const mtu of tests) {
+        this.sentProbes.push(mtu);
+        if (mtu + this.#overhead > this.systemMtu) {
+          this.pmtu.handleTooBig(this.systemMtu, this.nowMs);
+        } else if (mtu <= this.passes && answers) this.pmtu.handleVerified(mtu, this.nowMs);
+      }
+      if (tests.length > 0) continue;
+      const next = this.pmtu.nextTimeout();
+      if (next === null || next.atMs > endMs) break;
+      this.nowMs = Math.max(this.nowMs, next.atMs);
+      this.pmtu.handleTimeout(this.nowMs);
+    }
+    this.nowMs = endMs;
+  }
+}
+
+test('PMTU discovery finds the same MTU as Weave Net 2 on the test vectors', () => {
+  for (const vector of sleeveVectors.pmtu_search) {
+    const { overhead_df, underlay_pmtu_reported, largest_overlay_mtu_that_passes } = vector;
+    const path = new Path(overhead_df, underlay_pmtu_reported, largest_overlay_mtu_that_passes);
+    path.pmtu.start(0);
+    path.run(5_000);
+    const label = `${underlay_pmtu_reported}/${largest_overlay_mtu_that_passes}`;
+    assert.equal(path.pmtu.state, 'verified', label);
+    // Weave Net 2 assumes that an MTU of 552 always works, so compare with the real limit below
+    // that.
+    if (vector.final_mtu > 552) assert.equal(path.pmtu.mtu, vector.final_mtu, label);
+    else assert.equal(path.pmtu.mtu, largest_overlay_mtu_that_passes, label);
+    assert.equal(path.pmtu.pollChange(), path.pmtu.mtu);
+    assert.equal(path.pmtu.pollChange(), 0);
+  }
+});
+
+test('PMTU discovery picks a working MTU within 4 s and converges on the exact value', () => {
+  fc.assert(
+    fc.property(
+      fc.constantFrom(62, 86),
+      fc.integer({ min: 300, max: 9000 }),
+      fc.integer({ min: 68, max: 9000 }),
+      (overhead, systemMtu, passes) => {
+        const path = new Path(overhead, systemMtu, passes);
+        path.pmtu.start(0);
+        path.run(4_000);
+        const real = Math.min(passes, systemMtu - overhead);
+        if (passes >= 576 - overhead) assert.ok(path.pmtu.mtu <= passes);
+        path.run(60_000);
+        assert.equal(path.pmtu.mtu, Math.max(68, real));
+        assert.ok(path.pmtu.known);
+      },
+    ),
+    { numRuns: 60 },
+  );
+});
+
+test('PMTU discovery over IPv6 never probes below an underlay MTU of 1,280', () => {
+  for (const passes of [1172, 1180, 1392]) {
+    const path = new Path(108, 70_000, passes, 6);
+    path.pmtu.start(0);
+    path.run(60_000);
+    assert.equal(path.pmtu.mtu, passes);
+    assert.equal(path.pmtu.maxPayloadBytes, passes + 108 - 48);
+    assert.equal(Math.min(...path.sentProbes), 1172);
+    path.pmtu.handleTooBig(900, path.nowMs);
+    assert.equal(path.pmtu.mtu, 1172);
+  }
+});
+
+test('PMTU discovery restores the full MTU soon after a brief decrease', () => {
+  const path = new Path(86, 1_500, 1_414);
+  path.pmtu.start(0);
+  path.run(1_000);
+  assert.equal(path.pmtu.mtu, 1_414);
+  // Simulate a route change that lowers the path MTU for two seconds.
+  Object.assign(path, { systemMtu: 848, passes: 762 });
+  path.pmtu.handleTooBig(848, path.nowMs);
+  path.run(2_000);
+  assert.equal(path.pmtu.mtu, 762);
+  Object.assign(path, { systemMtu: 1_500, passes: 1_414 });
+  path.run(12_000);
+  assert.equal(path.pmtu.mtu, 1_414);
+});
+
+test('the MTU stays at 65,535 on a path without a size limit', () => {
+  const path = new Path(86, 70_000, 65_535);
+  path.pmtu.start(0);
+  path.run(10);
+  assert.equal(path.pmtu.pollChange(), 65_535);
+  assert.equal(path.pmtu.maxPayloadBytes, 65_507);
+});
+
+test('PMTU discovery tries smaller sizes when its first probe is silently dropped', () => {
+  const path = new Path(86, 70_000, 1_414);
+  path.pmtu.start(0);
+  path.run(4_000);
+  assert.equal(path.pmtu.mtu, 1_414);
+});
+
+test('the path MTU is unchanged after a total outage', () => {
+  const path = new Path(86, 1500, 1414);
+  path.pmtu.start(0);
+  path.run(100);
+  path.pmtu.noteLargeTraffic();
+  path.run(20_000, false);
+  assert.equal(path.pmtu.mtu, 1414);
+  path.run(20_000);
+  assert.equal(path.pmtu.state, 'verified');
+  assert.equal(path.pmtu.mtu, 1414);
+});
+
+test('a link without large frames sends only periodic PMTU probes to check whether the MTU has increased', () => {
+  const path = new Path(86, 1500, 1414);
+  path.pmtu.start(0);
+  path.run(100);
+  path.sentProbes = [];
+  path.run(4 * 60_000);
+  assert.deepEqual(path.sentProbes, []);
+  path.run(2 * 60_000);
+  assert.deepEqual(path.sentProbes, [59_986]);
+});
+
+test('PMTU discovery ignores a kernel-reported MTU that probes have shown to be too large', () => {
+  const path = new Path(86, 1500, 1300);
+  path.pmtu.start(0);
+  path.run(20_000);
+  assert.equal(path.pmtu.mtu, 1300);
+  path.run(6 * 60_000);
+  assert.equal(path.pmtu.mtu, 1300);
+  path.pmtu.handleTooBig(1500, path.nowMs);
+  assert.equal(path.pmtu.mtu, 1300, 'late refusals of bigger datagrams change nothing');
+  path.passes = 1414;
+  path.run(6 * 60_000);
+  assert.equal(path.pmtu.mtu, 1414);
+});
+
+test('PMTU discovery tolerates unsolicited acknowledgements and EMSGSIZE errors without a valid MTU', () => {
+  const path = new Path(62, 1500, 1438);
+  path.pmtu.handleVerified(1438, 0);
+  path.pmtu.handleVerified(0, 0);
+  assert.equal(path.pmtu.mtu, 65_535);
+  path.pmtu.handleTooBig(0, 0);
+  path.run(100);
+  assert.equal(path.pmtu.mtu, 1438);
+  path.pmtu.handleVerified(9000, path.nowMs);
+  path.pmtu.handleVerified(0, path.nowMs);
+  assert.equal(path.pmtu.mtu, 1438);
+  path.pmtu.handleTooBig(20, path.nowMs);
+  assert.ok(path.pmtu.mtu >= 68);
+});
+
+test('the PMTU state machine stays within bounds and terminates for any input sequence', () => {
+  const input = fc.record({
+    kind: fc.constantFrom('big', 'verified', 'time', 'traffic', 'start', 'path'),
+    value: fc.oneof(fc.nat({ max: 70_000 }), fc.constantFrom(1414, 1438, 552, 59_986, 0)),
+  });
+  fc.assert(
+    fc.property(fc.array(input, { maxLength: 120 }), (inputs) => {
+      const pmtu = new PathMtuDiscovery({ family: 4, overheadBytes: 86 });
+      let nowMs = 0;
+      for (const { kind, value } of inputs) {
+        if (kind === 'big') pmtu.handleTooBig(value, nowMs);
+        else if (kind === 'verified') pmtu.handleVerified(value, nowMs);
+        else if (kind === 'traffic') pmtu.noteLargeTraffic();
+        else if (kind === 'start') pmtu.start(nowMs);
+        else if (kind === 'path') pmtu.handlePathChange(nowMs);
+        else {
+          nowMs = Math.max(nowMs, pmtu.nextTimeout()?.atMs ?? nowMs);
+          pmtu.handleTimeout(nowMs);
+        }
+        for (let tests = 0; pmtu.pollTest() !== 0; tests++) assert.ok(tests < 40);
+        assert.ok(pmtu.mtu >= 68 && pmtu.mtu <= 65_535);
+        assert.ok(pmtu.maxPayloadBytes <= 65_507);
+      }
+      let steps = 0;
+      while (pmtu.state !== 'verified' && pmtu.state !== 'idle' && steps++ < 500) {
+        nowMs = pmtu.nextTimeout()?.atMs as number;
+        pmtu.handleTimeout(nowMs);
+      }
+      assert.ok(steps < 500, 'the search terminates without replies');
+    }),
+  );
+});

@@ -1,0 +1,119 @@
+/**
+ * Tests that a workload is not reported as gone just because one of its processes exited or the
+ * host ran out of resources.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { RequestError, SysError } from '../../../../core/errors.js';
+import { AttachedWorkloadScanner } from '../../../../host/bridge/attached-workload-scanner.js';
+import type { Bridge } from '../../../../host/bridge/bridge.js';
+import type { DiscoveredNetns, HostDeps, NetnsHandle } from '../../../../host/linux/host-deps.js';
+import { targetNetnsExists } from '../../../../workloads/registry/workload-target.js';
+import { testEnv } from '../../../support/env.js';
+import { link } from '../linux/links.js';
+
+const EMFILE = new SysError('open', 24, 'EMFILE');
+
+/**
+ * Creates a fake host with one workload. `open` returns whether a process still exists, and may
+ * throw.
+ */
+function rig(open: (pid: string) => boolean) {
+  const port = link({
+    index: 5,
+    name: 'vethwepl1',
+    kind: 'veth',
+    master: 'weave',
+    peerIndex: 2,
+    peerNetnsId: 0,
+  });
+  const bridge = link({ index: 3, name: 'weave', kind: 'bridge' });
+  /**
+   * The first listing returns a short-lived health check process. PIDs wrap around, so its PID can
+   * be lower than the workload's.
+   */
+  let isChecking = true;
+  const netns = {
+    host: { path: null, inode: 1, close: () => {} },
+    list: (): DiscoveredNetns[] => {
+      const target = isChecking ? '300' : '4000';
+      isChecking = false;
+      return [{ name: null, target, path: target, inode: 7 }];
+    },
+    open: (path: string) => {
+      if (open(path)) return { path, inode: 7, close: () => {} };
+      throw new RequestError('netns-not-found', 'it has ended');
+    },
+    idOf: () => 0,
+    nameOf: () => null,
+    containerOf: () => null,
+    findNamed: () => null,
+    findProcess: () => null,
+  };
+  const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
+  const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;
+  const required = { require: () => ({ bridge, links: [bridge, port] }) } as unknown as Bridge;
+  return { attachments: new AttachedWorkloadScanner(required, deps), deps };
+}
+
+test('a workload is still found if its first process has exited but another is running', async () => {
+  const { attachments } = rig((pid) => pid === '4000');
+  assert.deepEqual(
+    (await attachments.list()).map(({ portName }) => portName),
+    ['vethwepl1'],
+  );
+});
+
+test('listing workloads throws on EMFILE instead of reporting the workloads as dead', async () => {
+  const { attachments, deps } = rig(() => {
+    throw EMFILE;
+  });
+  await assert.rejects(attachments.list(), { code: 'EMFILE' });
+  assert.equal(targetNetnsExists('/run/containers/c1/net', deps.netns), true);
+});
+
+test('listing many workloads queries each namespace once and yields to the event loop', async () => {
+  const count = 300;
+  const indexes = Array.from({ length: count }, (_, index) => index);
+  const ports = indexes.map((index) =>
+    link({
+      index: 10 + index,
+      name: `vethwepl${index}`,
+      kind: 'veth',
+      master: 'weave',
+      // Ports and namespaces are listed in opposite order.
+      peerIndex: 2,
+      peerNetnsId: count - index,
+    }),
+  );
+  let asked = 0;
+  const netns = {
+    host: { path: null, inode: 1, close: () => {} },
+    list: (): DiscoveredNetns[] =>
+      indexes.map((index) => {
+        const name = `c${index}`;
+        return { name, target: name, path: `${index}`, inode: 100 + index };
+      }),
+    open: (path: string) => ({ path, inode: 100 + Number(path), close: () => {} }),
+    idOf: ({ inode }: NetnsHandle) => {
+      asked += 1;
+      return inode - 99;
+    },
+    nameOf: () => assert.fail('scanned all names for a single lookup'),
+  };
+  const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
+  const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;
+  const bridge = { require: () => ({ bridge: link({ name: 'weave' }), links: ports }) };
+  let turns = 0;
+  const others = async (): Promise<void> => {
+    for (; turns < count; turns++) await new Promise(setImmediate);
+  };
+  void others();
+  const found = await new AttachedWorkloadScanner(bridge as unknown as Bridge, deps).list();
+  assert.deepEqual(
+    found.map(({ ident }) => ident),
+    indexes.map((index) => `c${count - 1 - index}`),
+  );
+  assert.equal(asked, count);
+  assert.ok(turns > 10, `${turns}`);
+});

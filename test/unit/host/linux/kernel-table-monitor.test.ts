@@ -1,0 +1,49 @@
+/** Tests detection of full neighbour and conntrack tables in the kernel. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { formatProblem } from '../../../../core/problem.js';
+import {
+  KernelTableMonitor,
+  type KernelTableUsage,
+  parseNeighbourOverflows,
+} from '../../../../host/linux/kernel-table-monitor.js';
+
+const EMPTY: KernelTableUsage = {
+  neighbourOverflows: 7,
+  maxNeighbours: 1024,
+  connections: 10,
+  maxConnections: 1000,
+};
+
+test('neighbour table overflows are summed across all CPUs', () => {
+  // Output from Linux 6.1, with some columns omitted.
+  const text =
+    'entries  allocs   table_fulls\n00000003 0000a65a 0000000a\n00000003 00000001 00000010\n';
+  assert.equal(parseNeighbourOverflows(text), 26);
+  assert.equal(parseNeighbourOverflows('entries\n00000003\n'), null);
+});
+
+test('a recent overflow of a kernel table raises a warning that names the sysctl to increase', () => {
+  const tables = new KernelTableMonitor();
+  // Overflows from before the router started are ignored, because they may be old.
+  assert.deepEqual(tables.check(EMPTY), []);
+  assert.deepEqual(tables.check(EMPTY), []);
+  const [neighbours] = tables.check({ ...EMPTY, neighbourOverflows: 8 }).map(formatProblem);
+  assert.match(neighbours ?? '', /neighbour table is full.*gc_thresh3 \(now 1024\)/);
+  const [, connections] = tables
+    .check({ ...EMPTY, neighbourOverflows: 8, connections: 990 })
+    .map(formatProblem);
+  assert.match(connections ?? '', /conntrack table is full.*nf_conntrack_max \(now 1000\)/);
+  const later = Array.from({ length: 60 }, () => tables.check({ ...EMPTY, neighbourOverflows: 8 }));
+  assert.deepEqual([later[57]?.length, later[59]], [2, []]);
+});
+
+test('no warning about kernel table overflows is raised if the kernel statistics are unavailable', () => {
+  const tables = new KernelTableMonitor();
+  const nothing = { neighbourOverflows: null, maxNeighbours: null };
+  for (let i = 0; i < 3; i++) {
+    assert.deepEqual(tables.check({ ...nothing, connections: null, maxConnections: null }), []);
+    assert.deepEqual(tables.check({ ...nothing, connections: 10, maxConnections: 0 }), []);
+  }
+});

@@ -1,0 +1,16 @@
+/** Tests the timers of the address conflict check. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { AddressConflictCheck } from '../../../ipam/address-conflict-check.js';
+
+test('the address conflict check always schedules its timer in the future, even with fractional milliseconds', () => {
+  const inputs = { contacts: 1, isAgreed: () => false, isConfirmed: false, undecided: 1 };
+  for (let startMs = 0.1; startMs < 100_000; startMs *= 1.01) {
+    const check = new AddressConflictCheck();
+    for (let nowMs = startMs; !check.update(inputs, nowMs); ) {
+      const atMs = check.nextTimeout()?.atMs ?? nowMs;
+      assert.ok(atMs > nowMs, `the timer stays at ${nowMs} after a start at ${startMs}`);
+      nowMs = atMs;
+    }
+  }
+});

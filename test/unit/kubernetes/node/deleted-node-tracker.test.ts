@@ -1,0 +1,76 @@
+/** Tests that one of the remaining nodes removes a deleted node from the network. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  type ClusterMembershipSnapshot,
+  DeletedNodeTracker,
+  listUncertifiedNodes,
+} from '../../../../kubernetes/node/deleted-node-tracker.js';
+
+const MINUTE = 60_000;
+
+const view = (
+  nodes: readonly string[],
+  {
+    removedPeers = [],
+    members = ['a', 'b', 'c', 'd'],
+    ready = nodes,
+  }: Record<string, readonly string[]>,
+): ClusterMembershipSnapshot => ({
+  record: {
+    peers: ['a', 'b', 'c', 'd']
+      .filter((peer) => !removedPeers.includes(peer))
+      .map((peer) => ({ peer, node: `node-${peer}` })),
+    removedPeers: new Map(removedPeers.map((peer) => [peer, `node-${peer}`])),
+    reclaimers: new Map(),
+    isEncrypted: true,
+  },
+  nodes: new Set(nodes.map((peer) => `node-${peer}`)),
+  isReady: (node) => ready.some((peer) => node === `node-${peer}`),
+  isMember: (peer) => members.includes(peer),
+});
+
+const peersOf = (gone: ReturnType<DeletedNodeTracker['due']>): string =>
+  gone.map(({ peer }) => peer).join('');
+
+test('a deleted Kubernetes node is removed from the network by the first ready node after one minute', () => {
+  const [a, b] = [new DeletedNodeTracker('a'), new DeletedNodeTracker('b')];
+  const now = view(['a', 'b', 'd'], {});
+  for (const one of [a, b]) assert.equal(peersOf(one.due(now, 0)), '');
+  assert.equal(peersOf(a.due(now, MINUTE - 1)), '');
+  assert.equal(peersOf(a.due(now, MINUTE)), 'c');
+  assert.equal(peersOf(b.due(now, MINUTE)), '');
+  assert.equal(peersOf(b.due(view(['a', 'b', 'd'], { ready: ['b', 'd'] }), MINUTE)), 'c');
+});
+
+test('rotates the password at most once every ten minutes when nodes are deleted one at a time', () => {
+  const one = new DeletedNodeTracker('a');
+  one.due(view(['a', 'b', 'd'], {}), 0);
+  assert.equal(peersOf(one.due(view(['a', 'b', 'd'], {}), MINUTE)), 'c');
+  one.handleRemoved(MINUTE);
+  const members = ['a', 'b', 'd'];
+  assert.equal(peersOf(one.due(view(['a', 'd'], { members }), 2 * MINUTE)), '');
+  // In the meantime, peer b has been dropped from the ConfigMap.
+  const later = { ...view(['a', 'd'], { members }), isReady: () => true };
+  const record = { ...later.record, peers: later.record.peers.filter(({ peer }) => peer !== 'b') };
+  assert.equal(peersOf(one.due({ ...later, record }, 10 * MINUTE)), '');
+  assert.equal(peersOf(one.due({ ...later, record }, 11 * MINUTE)), 'b');
+});
+
+test('cleanup of deleted nodes does not remove a re-registered node or a host outside the cluster', () => {
+  const one = new DeletedNodeTracker('a');
+  one.due(view(['a', 'b', 'd'], { removedPeers: ['c'] }), 0);
+  one.due(view(['a', 'b', 'c', 'd'], { removedPeers: ['c'] }), MINUTE / 2);
+  assert.equal(peersOf(one.due(view(['a', 'b', 'd'], { removedPeers: ['c'] }), MINUTE)), '');
+  const outside = view(['a', 'b', 'c', 'd'], { members: ['a', 'b', 'c', 'd', 'x'] });
+  assert.equal(peersOf(one.due(outside, 5 * MINUTE)), '');
+});
+
+test('a Weave Net 2 node is reported as uncertified, and is not chosen to remove deleted nodes', () => {
+  const mixed = view(['a', 'b', 'd'], { members: ['b', 'c', 'd'] });
+  assert.deepEqual(listUncertifiedNodes(mixed), ['node-a']);
+  assert.deepEqual(listUncertifiedNodes(view(['b', 'd'], { members: ['b', 'c', 'd'] })), []);
+  const tracker = new DeletedNodeTracker('b');
+  tracker.due(mixed, 0);
+  assert.equal(peersOf(tracker.due(mixed, MINUTE)), 'c');
+});

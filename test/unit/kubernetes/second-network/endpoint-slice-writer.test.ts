@@ -1,0 +1,33 @@
+/** Tests writing a node's EndpointSlices when one namespace rejects the write. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  KubernetesApiError,
+  type KubernetesApiRequest,
+} from '../../../../kubernetes/client/client.js';
+import type { ServiceEndpointSlice } from '../../../../kubernetes/second-network/annotated-service-cache.js';
+import { EndpointSliceWriter } from '../../../../kubernetes/second-network/endpoint-slice-writer.js';
+
+const NAMESPACES_PATH = '/apis/discovery.k8s.io/v1/namespaces';
+
+test('a rejected EndpointSlice in one namespace does not block other namespaces', async () => {
+  const calls: string[] = [];
+  const client = {
+    json: async ({ method, path }: KubernetesApiRequest): Promise<unknown> => {
+      calls.push(`${method} ${path.replace(NAMESPACES_PATH, '')}`);
+      if (path.includes('/full/')) throw new KubernetesApiError(403, 'exceeded quota');
+      return { items: [{ metadata: { namespace: 'old', name: 's' } }] };
+    },
+  };
+  const writer = new EndpointSliceWriter(client, 'node-a');
+  const slices = ['full', 'x'].map((namespace) => ({ metadata: { namespace, name: 's' } }));
+  const write = (): Promise<void> => writer.write(slices as unknown as ServiceEndpointSlice[]);
+  await assert.rejects(write(), /exceeded quota/);
+  assert.deepEqual(calls.splice(0).slice(1), [
+    'PATCH /full/endpointslices/s',
+    'PATCH /x/endpointslices/s',
+    'DELETE /old/endpointslices/s',
+  ]);
+  await assert.rejects(write(), /exceeded quota/);
+  assert.deepEqual(calls, ['PATCH /full/endpointslices/s'], 'the other slices are up to date');
+});

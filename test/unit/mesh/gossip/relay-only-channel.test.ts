@@ -1,0 +1,58 @@
+/**
+ * Tests surrogate channels, which relay gossip for channels that this router does not implement.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { encodeUtf8, toHex } from '../../../../core/bytes.js';
+import { UNKNOWN_PEER } from '../../../../core/peer-name.js';
+import {
+  MAX_PENDING_RELAY_BYTES,
+  MAX_PENDING_RELAY_PAYLOADS,
+  MAX_SEEN_PAYLOAD_HASHES,
+  OpaqueGossipData,
+  RELAY_DEDUP_WINDOW_MS,
+  RelayOnlyGossipChannel,
+} from '../../../../mesh/gossip/relay-only-channel.js';
+
+test('a duplicate payload on an unknown gossip channel is relayed at most once in 30 s', () => {
+  const channel = new RelayOnlyGossipChannel('x');
+  const gossip = (text: string, nowMs: number) =>
+    channel.onGossip(encodeUtf8(text), UNKNOWN_PEER, nowMs)?.encode().map(toHex) ?? null;
+  assert.deepEqual(gossip('a', 0), [toHex(encodeUtf8('a'))]);
+  assert.equal(gossip('a', 10), null);
+  assert.deepEqual(gossip('b', 20), [toHex(encodeUtf8('b'))]);
+  assert.equal(gossip('a', RELAY_DEDUP_WINDOW_MS), null);
+  // Expired hashes are pruned only when a new payload arrives.
+  assert.notEqual(gossip('c', RELAY_DEDUP_WINDOW_MS + 5), null);
+  assert.notEqual(gossip('a', RELAY_DEDUP_WINDOW_MS + 6), null);
+  assert.equal(gossip('b', RELAY_DEDUP_WINDOW_MS + 7), null);
+});
+
+test('broadcasts on an unknown gossip channel are relayed without deduplication', () => {
+  const channel = new RelayOnlyGossipChannel('x');
+  assert.notEqual(channel.onGossipBroadcast(encodeUtf8('a')), null);
+  assert.notEqual(channel.onGossipBroadcast(encodeUtf8('a')), null);
+});
+
+test('the deduplication cache for an unknown gossip channel holds a bounded number of hashes', () => {
+  const channel = new RelayOnlyGossipChannel('x');
+  for (let i = 0; i < MAX_SEEN_PAYLOAD_HASHES + 100; i++)
+    channel.onGossip(encodeUtf8(`${i}`), UNKNOWN_PEER, i);
+  assert.equal(channel.rememberedCount, MAX_SEEN_PAYLOAD_HASHES);
+});
+
+test('merging gossip for an unknown channel concatenates a limited number of payloads and leaves the inputs unchanged', () => {
+  const [a, b] = [new OpaqueGossipData(encodeUtf8('a')), new OpaqueGossipData(encodeUtf8('b'))];
+  const merged = a.merge(b);
+  assert.deepEqual(merged.encode().map(toHex), ['61', '62']);
+  assert.deepEqual(a.encode().map(toHex), ['61']);
+  let many = merged;
+  for (let i = 0; i < 2 * MAX_PENDING_RELAY_PAYLOADS; i++) many = many.merge(b);
+  assert.equal(many.encode().length, MAX_PENDING_RELAY_PAYLOADS);
+  const large = new OpaqueGossipData(new Uint8Array(MAX_PENDING_RELAY_BYTES / 2));
+  const three = large.merge(large).merge(large).merge(a);
+  assert.deepEqual(
+    three.encode().map((payload) => payload.length),
+    [MAX_PENDING_RELAY_BYTES / 2, 1],
+  );
+});

@@ -1,0 +1,561 @@
+/** Tests the dialer with a fake clock that jumps from one timer to the next. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import fc from 'fast-check';
+import { parseIp } from '../../../../core/ip.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import {
+  CLOSE_CODE_CONNECTED_TO_SELF,
+  CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
+} from '../../../../mesh/peer/close-reasons.js';
+import {
+  INITIAL_DIAL_BACKOFF_MS,
+  MAX_DIAL_BACKOFF_MS,
+  MAX_UNREACHABLE_BACKOFF_MS,
+} from '../../../../mesh/peer/dial-target.js';
+import {
+  Dialer,
+  type DialerOptions,
+  MAX_CONCURRENT_DISCOVERY_DIALS,
+  MAX_DISCOVERED_TARGETS,
+} from '../../../../mesh/peer/dialer.js';
+import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/peer/known-neighbours.js';
+import type { PeerState } from '../../../../mesh/records/peer-state.js';
+import type { LinkSelection } from '../../../../mesh/topology/link-selector.js';
+import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
+import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
+
+const REFUSED = { code: 'econnrefused', text: 'connection refused' };
+const OTHER = 2 as PeerName;
+/** A link selection that makes the dialer connect to every peer immediately. */
+const ALL_PEERS: LinkSelection = {
+  ring: new Set(),
+  peers: new Set(),
+  busy: new Set(Array.from({ length: 10_000 }, (_, i) => i as PeerName)),
+  all: true,
+};
+const ENDED = { code: 'closed', text: 'EOF' };
+const OURSELF = { code: CLOSE_CODE_CONNECTED_TO_SELF, text: 'cannot connect to ourself' };
+
+interface World {
+  readonly connections: { remoteAddr: string; outbound: boolean }[];
+  peers: readonly PeerEntry[];
+  readonly connectedPeers: Set<PeerName>;
+  chosen: LinkSelection;
+  readonly standings: Map<PeerName, PeerState>;
+}
+
+function setup(options: Partial<DialerOptions> = {}, seed = 1) {
+  const world: World = {
+    connections: [],
+    peers: [],
+    connectedPeers: new Set(),
+    chosen: ALL_PEERS,
+    standings: new Map(),
+  };
+  const self = 1 as PeerName;
+  const view = () => ({
+    ...world,
+    peers: new Map(world.peers.map((peer) => [peer.name, peer])),
+    self,
+    connectionCount: world.connections.length,
+    peerState: (peer: PeerName) => world.standings.get(peer) ?? 'missing',
+  });
+  const dialer = new Dialer(
+    { ownPort: 6783, discovery: true, connLimit: 0, ...options },
+    { random: seededRandom(seed), view },
+  );
+  return { world, dialer };
+}
+
+function dials(dialer: Dialer): string[] {
+  const found: string[] = [];
+  for (let action = dialer.pollAction(); action !== null; action = dialer.pollAction()) {
+    found.push(`${action.addresses}${action.direct ? ' direct' : ''}`);
+  }
+  return found;
+}
+
+const item = (text: string, ips: string, port: number | null = null) => ({
+  text,
+  ips: ips.split(' ').map(parseIp),
+  port,
+});
+const stateOf = (dialer: Dialer, address: string) =>
+  dialer.targets().find((target) => target.address === address);
+
+test("configured peers are dialled immediately, and their port defaults to the local router's port", () => {
+  const { dialer } = setup({ ownPort: 7000 });
+  dialer.connect(
+    [item('a', '10.0.0.1'), item('b:9', '10.0.0.2', 9), item('c', 'fe80::1')],
+    false,
+    0,
+  );
+  assert.deepEqual(dials(dialer), [
+    '10.0.0.1:7000 direct',
+    '10.0.0.2:9 direct',
+    '[fe80::1]:7000 direct',
+  ]);
+  assert.deepEqual(dialer.configuredTargets(), ['a', 'b:9', 'c']);
+  assert.equal(dialer.nextTimeout(), null);
+});
+
+test('the dial backoff grows by 50% per attempt from about 2 s to about 10 s, with jitter', () => {
+  const { dialer } = setup();
+  dialer.connect([item('a', '10.0.0.1')], false, 0);
+  let nowMs = 0;
+  let intervalMs = INITIAL_DIAL_BACKOFF_MS;
+  for (let attempt = 0; attempt < 30; attempt++) {
+    assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
+    dialer.handleAttemptFailed('10.0.0.1:6783', REFUSED, nowMs);
+    const delayMs = dialer.nextTimeout()!.atMs - nowMs;
+    assert.ok(delayMs >= intervalMs / 2 && delayMs < intervalMs * 1.5, `${delayMs}`);
+    intervalMs = Math.min(intervalMs * 1.5, MAX_UNREACHABLE_BACKOFF_MS);
+    dialer.handleTimeout(nowMs + delayMs - 1);
+    assert.deepEqual(dials(dialer), []);
+    nowMs += delayMs;
+    dialer.handleTimeout(nowMs);
+  }
+  assert.equal(intervalMs, MAX_UNREACHABLE_BACKOFF_MS);
+  assert.deepEqual(stateOf(dialer, '10.0.0.1:6783')?.lastError, REFUSED);
+});
+
+test('the dial backoff grows to 6 minutes for a host that accepts TCP but rejects the session', () => {
+  const { dialer } = setup();
+  dialer.connect([item('a', '10.0.0.1')], false, 0);
+  let nowMs = 0;
+  let delayMs = 0;
+  for (let attempt = 0; attempt < 30; attempt++) {
+    assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
+    dialer.handleEnded('10.0.0.1:6783', ENDED, null, nowMs);
+    delayMs = dialer.nextTimeout()!.atMs - nowMs;
+    nowMs += delayMs;
+    dialer.handleTimeout(nowMs);
+  }
+  assert.ok(delayMs >= MAX_DIAL_BACKOFF_MS / 2);
+  dials(dialer);
+  dialer.handleEnded('10.0.0.1:6783', ENDED, null, nowMs);
+  dialer.retryNow(nowMs);
+  assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct'], 'the network has changed');
+});
+
+test('former neighbours that have left the topology are redialled for one day', () => {
+  const { dialer, world } = setup();
+  const [other, third] = [2 as PeerName, 3 as PeerName];
+  const connections = linkMap([
+    link(other, { remoteTcpAddr: '10.0.0.2:40000', outbound: false }),
+    link(third, { remoteTcpAddr: '10.0.0.3:7000' }),
+  ]);
+  world.peers = [entry(1, { connections }), entry(other), entry(third)];
+  world.connections.push({ remoteAddr: '10.0.0.2:40000', outbound: false });
+  world.connections.push({ remoteAddr: '10.0.0.3:7000', outbound: true });
+  for (const name of [other, third]) world.connectedPeers.add(name);
+  dialer.refresh(0);
+  assert.deepEqual(dials(dialer), []);
+  const known = dialer.knownPeers();
+  assert.deepEqual(known, [
+    { name: other, address: '10.0.0.2:6783' },
+    { name: third, address: '10.0.0.3:7000' },
+  ]);
+
+  world.peers = [entry(1)];
+  world.connections.length = 0;
+  world.connectedPeers.clear();
+  dialer.refresh(1000);
+  assert.deepEqual(dials(dialer), ['10.0.0.2:6783', '10.0.0.3:7000']);
+  dialer.refresh(10 * ABSENT_NEIGHBOUR_EXPIRY_MS);
+  assert.ok(dialer.knows(other), 'an isolated host forgets no peers');
+
+  world.connections.push({ remoteAddr: '10.0.0.4:6783', outbound: true });
+  dialer.refresh(11 * ABSENT_NEIGHBOUR_EXPIRY_MS);
+  dialer.refresh(12 * ABSENT_NEIGHBOUR_EXPIRY_MS + 1);
+  assert.deepEqual([dialer.knows(other), dialer.knows(third)], [false, false]);
+
+  const next = setup().dialer;
+  next.remember(known);
+  next.refresh(0);
+  assert.deepEqual(dials(next), ['10.0.0.2:6783', '10.0.0.3:7000']);
+  next.connect([], true, 1);
+  assert.deepEqual(next.knownPeers(), [], 'a new peer list replaces the known peers');
+});
+
+test('a peer is redialled immediately if its session lasted over a minute, and with backoff otherwise', () => {
+  const { dialer, world } = setup();
+  dialer.connect([item('a', '10.0.0.1')], false, 0);
+  dials(dialer);
+  world.connections.push({ remoteAddr: '10.0.0.1:6783', outbound: true });
+  dialer.handleConnected('10.0.0.1:6783', OTHER, 10);
+  assert.equal(stateOf(dialer, '10.0.0.1:6783')?.state, 'connected');
+  world.connections.pop();
+  dialer.handleEnded('10.0.0.1:6783', ENDED, null, 60_001);
+  assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
+  dialer.handleEnded('10.0.0.1:6783', ENDED, null, 60_002);
+  assert.deepEqual(dials(dialer), []);
+  const delayMs = dialer.nextTimeout()!.atMs - 60_002;
+  assert.ok(delayMs >= 1000 && delayMs < 3000);
+});
+
+test('an address that belongs to the local host is redialled with a backoff starting at 30 s', () => {
+  const { dialer } = setup();
+  dialer.connect([item('a', '10.0.0.1'), item('b', '10.0.0.2')], false, 0);
+  dials(dialer);
+  dialer.handleEnded('10.0.0.2:6783', ENDED, null, 0);
+  let nowMs = 1;
+  for (const longestMs of [45_000, 67_500, 101_250]) {
+    dialer.handleEnded('10.0.0.1:6783', OURSELF, null, nowMs);
+    assert.equal(dialer.remoteTargetCount(), 1);
+    const tryAtMs = stateOf(dialer, '10.0.0.1:6783')?.tryAtMs ?? assert.fail();
+    assert.ok(tryAtMs - nowMs >= longestMs / 3 && tryAtMs - nowMs <= longestMs, `${tryAtMs}`);
+    nowMs = tryAtMs;
+    dialer.handleTimeout(nowMs);
+    assert.ok(dials(dialer).includes('10.0.0.1:6783 direct'));
+    assert.equal(dialer.remoteTargetCount(), 1, 'the local address is excluded during a redial');
+  }
+});
+
+test("a peer's second address is not redialled until the connection to its first address closes", () => {
+  const { dialer, world } = setup();
+  dialer.connect([item('a', '10.0.0.1'), item('b', '10.1.0.1')], false, 0);
+  dials(dialer);
+  world.connections.push({ remoteAddr: '10.0.0.1:6783', outbound: true });
+  world.connectedPeers.add(OTHER);
+  dialer.handleConnected('10.0.0.1:6783', OTHER, 10);
+  dialer.handleEnded('10.1.0.1:6783', ENDED, OTHER, 20);
+  assert.equal(stateOf(dialer, '10.1.0.1:6783')?.state, 'suspended');
+  dialer.handleTimeout(3600_000);
+  assert.deepEqual(dials(dialer), []);
+  // An explicit connect request dials again, because the address may now belong to another host.
+  dialer.connect([item('b', '10.1.0.1')], false, 3600_000);
+  assert.deepEqual(dials(dialer), ['10.1.0.1:6783 direct']);
+  dialer.handleEnded('10.1.0.1:6783', ENDED, OTHER, 3600_001);
+  world.connections.pop();
+  world.connectedPeers.clear();
+  dialer.handleEnded('10.0.0.1:6783', ENDED, OTHER, 3700_000);
+  dialer.handleTimeout(3710_000);
+  assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct', '10.1.0.1:6783 direct']);
+});
+
+test('all addresses of a hostname are treated as a single peer to dial', () => {
+  const { dialer, world } = setup();
+  const [both, ipv4] = ['[2001:db8::1]:6783,10.0.0.1:6783 direct', '10.0.0.1:6783'];
+  dialer.connect([item('a', '2001:db8::1 10.0.0.1')], false, 0);
+  assert.deepEqual(dials(dialer), [both]);
+  const key = '[2001:db8::1]:6783';
+  dialer.handleAttemptFailed(key, REFUSED, 1, ipv4);
+  assert.deepEqual(
+    dialer.targets().map(({ address }) => address),
+    [ipv4],
+    'shown with the address that the error is about',
+  );
+  dialer.retryNow(2);
+  assert.deepEqual(dials(dialer), [both]);
+  // The connection succeeds on the second address.
+  world.connections.push({ remoteAddr: ipv4, outbound: true });
+  world.connectedPeers.add(OTHER);
+  dialer.handleConnected(key, OTHER, 3);
+  const links = [link(OTHER, { remoteTcpAddr: ipv4 })];
+  world.peers = [entry(1), entry(OTHER), entry(3, { connections: linkMap(links) })];
+  dialer.refresh(1000);
+  assert.deepEqual(dials(dialer), []);
+  world.connections.pop();
+  world.connectedPeers.clear();
+  dialer.handleEnded(key, ENDED, OTHER, 100_000, ipv4);
+  assert.deepEqual(dials(dialer), [both]);
+});
+
+test('when a hostname has several addresses, the dialer skips those of the local host and of incompatible peers', () => {
+  const { dialer } = setup();
+  const key = '[2001:db8::1]:6783';
+  dialer.connect([item('a', '2001:db8::1 10.0.0.1 10.0.0.2')], false, 0);
+  dials(dialer);
+  dialer.handleEnded(key, { code: CLOSE_CODE_LEGACY_PEER_OVER_IPV6, text: '' }, OTHER, 1, key);
+  assert.deepEqual(dials(dialer), ['10.0.0.1:6783,10.0.0.2:6783 direct'], 'dialled immediately');
+  dialer.handleEnded(key, OURSELF, null, 2, '10.0.0.1:6783');
+  assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct']);
+  dialer.handleConnected(key, OTHER, 3);
+  dialer.handleEnded(key, ENDED, OTHER, 100_000, '10.0.0.2:6783');
+  assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct'], 'on later attempts');
+  dialer.handleEnded(key, ENDED, null, 100_001, '10.0.0.2:6783');
+  assert.deepEqual(dials(dialer), []);
+  dialer.handleTimeout(200_000);
+  assert.equal(dials(dialer).length, 1, 'all addresses are retried when none is left');
+});
+
+test('a peer discovered with both IPv4 and IPv6 addresses is dialled over IPv6 first', () => {
+  const { dialer, world } = setup();
+  const links = [
+    link(3, { remoteTcpAddr: '10.0.0.3:6783' }),
+    link(4, { remoteTcpAddr: '[2001:db8::4].7000', outbound: false }),
+  ];
+  const others = [link(3, { remoteTcpAddr: '[2001:db8::3]', outbound: false })];
+  world.peers = [
+    entry(1),
+    entry(2, { connections: linkMap(links) }),
+    entry(5, { connections: linkMap(others) }),
+  ];
+  dialer.refresh(0);
+  assert.deepEqual(dials(dialer), ['[2001:db8::4]:7000', '[2001:db8::3]:6783']);
+  dialer.handleTimeout(1000);
+  assert.deepEqual(dials(dialer), ['10.0.0.3:6783']);
+});
+
+test('the dialer does not dial an address to which it has an open connection', () => {
+  const { dialer, world } = setup();
+  world.connections.push({ remoteAddr: '10.0.0.1:6783', outbound: true });
+  dialer.connect([item('a', '10.0.0.1')], false, 0);
+  assert.deepEqual(dials(dialer), []);
+  world.connections.pop();
+  dialer.refresh(1);
+  assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
+});
+
+test('a host that has already connected to this router is not dialled unless it was configured with an explicit port', () => {
+  const { dialer, world } = setup();
+  world.connections.push({ remoteAddr: '10.0.0.1:40123', outbound: false });
+  dialer.connect([item('a', '10.0.0.1'), item('a:6784', '10.0.0.1', 6784)], false, 0);
+  assert.deepEqual(dials(dialer), ['10.0.0.1:6784 direct']);
+});
+
+test('when a connection is not needed, the dialer suspends retries to a configured peer and forgets a discovered peer', () => {
+  const { dialer, world } = setup();
+  world.peers = [entry(2, { connections: linkMap([link(3)]) })];
+  dialer.connect([item('a', '10.0.0.1')], false, 0);
+  dials(dialer);
+  dialer.handleAttemptFailed('10.0.0.1:6783', REFUSED, 0);
+  dialer.handleAttemptFailed('10.0.0.3:6783', REFUSED, 0);
+  world.connections.push({ remoteAddr: '10.0.0.1:41000', outbound: false });
+  world.peers = [];
+  dialer.refresh(1);
+  assert.deepEqual(
+    dialer.targets().map(({ address, state }) => [address, state]),
+    [['10.0.0.1:6783', 'suspended']],
+  );
+  assert.equal(dialer.nextTimeout(), null);
+  world.connections.pop();
+  dialer.refresh(10_000);
+  assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
+});
+
+test('replacing or forgetting configured peers stops retries but keeps existing sessions', () => {
+  const { dialer, world } = setup();
+  dialer.connect([item('a', '10.0.0.1'), item('b', '10.0.0.2')], false, 0);
+  dials(dialer);
+  world.connections.push({ remoteAddr: '10.0.0.1:6783', outbound: true });
+  dialer.handleConnected('10.0.0.1:6783', OTHER, 1);
+  dialer.handleAttemptFailed('10.0.0.2:6783', REFUSED, 1);
+  dialer.connect([item('c', '10.0.0.3')], true, 2);
+  assert.deepEqual(dials(dialer), ['10.0.0.3:6783 direct']);
+  assert.deepEqual(dialer.configuredTargets(), ['c']);
+  assert.equal(stateOf(dialer, '10.0.0.2:6783'), undefined);
+  assert.equal(stateOf(dialer, '10.0.0.1:6783')?.state, 'connected');
+  world.connections.pop();
+  dialer.handleEnded('10.0.0.1:6783', ENDED, null, 100_000);
+  assert.equal(stateOf(dialer, '10.0.0.1:6783'), undefined);
+  dialer.forget(['c', 'unheard of'], 100_001);
+  dialer.handleAttemptFailed('10.0.0.3:6783', REFUSED, 100_002);
+  assert.deepEqual(dialer.targets(), []);
+  assert.equal(dialer.nextTimeout(), null);
+});
+
+test("when gossip reports an inbound connection, discovery dials its source IP address on the local router's port", () => {
+  const { dialer, world } = setup({ ownPort: 7000 });
+  world.connectedPeers.add(2 as PeerName);
+  const links = [
+    link(1, { remoteTcpAddr: '10.0.0.1:1' }),
+    link(2, { remoteTcpAddr: '10.0.0.2:1' }),
+    link(3, { remoteTcpAddr: '10.0.0.3:6999' }),
+    link(4, { remoteTcpAddr: '10.0.0.4:51234', outbound: false }),
+    link(5, { remoteTcpAddr: 'rubbish' }),
+  ];
+  const own = entry(1, { connections: linkMap([link(9)]) });
+  world.peers = [own, entry(2, { connections: linkMap(links) })];
+  dialer.refresh(0);
+  assert.deepEqual(dials(dialer).sort(), ['10.0.0.3:6999', '10.0.0.4:7000']);
+  assert.equal(dialer.counters['dial-addresses-refused'], 1);
+
+  const quiet = setup({ discovery: false });
+  quiet.world.peers = world.peers;
+  quiet.dialer.refresh(0);
+  assert.deepEqual(dials(quiet.dialer), []);
+});
+
+test('the number of dial targets learnt from gossip is limited', () => {
+  const { dialer, world } = setup();
+  const links = Array.from({ length: MAX_DISCOVERED_TARGETS + 100 }, (_, i) =>
+    link(10 + i, { remoteTcpAddr: `10.1.${i >> 8}.${i & 255}:6783` }),
+  );
+  world.peers = [entry(2, { connections: linkMap(links) })];
+  dialer.refresh(0);
+  assert.equal(dialer.targets().length, MAX_DISCOVERED_TARGETS);
+  assert.equal(dials(dialer).length, MAX_CONCURRENT_DISCOVERY_DIALS);
+});
+
+test('at the connection limit, a configured peer is dialled only if no other peer is connected to it', () => {
+  const { dialer, world } = setup({ connLimit: 1 });
+  world.connections.push({ remoteAddr: '10.0.0.9:6783', outbound: true });
+  world.peers = [entry(2, { connections: linkMap([link(3), link(4)]) })];
+  const direct = ['10.0.0.3', '10.0.1.1'].map((ip) => item(ip, ip));
+  dialer.connect(direct, false, 0);
+  assert.deepEqual(dials(dialer), ['10.0.1.1:6783 direct']);
+  world.connections.pop();
+  dialer.refresh(1000);
+  assert.deepEqual(dials(dialer), ['10.0.0.3:6783 direct', '10.0.0.4:6783']);
+});
+
+test('a router that is one connection below its limit still backs off when several peers reject it', () => {
+  const { world, dialer } = setup({ connLimit: 1 });
+  world.peers = [entry(2, { connections: linkMap([link(3), link(4)]) })];
+  dialer.refresh(0);
+  let calls = 0;
+  for (let nowMs = 0; nowMs < 10_000; nowMs += 10) {
+    dialer.handleTimeout(nowMs);
+    for (const address of dials(dialer)) {
+      calls++;
+      // The local side admits the connection, but the remote side rejects it.
+      world.connections.push({ remoteAddr: address, outbound: true });
+      dialer.handleConnected(address, OTHER, nowMs);
+      world.connections.pop();
+      dialer.handleEnded(address, ENDED, null, nowMs);
+    }
+  }
+  assert.ok(calls > 2 && calls <= 12, `${calls} dials within ten seconds`);
+});
+
+test('the dialer ignores events for unknown addresses', () => {
+  const { dialer } = setup();
+  dialer.handleAttemptFailed('10.0.0.1:1', REFUSED, 0);
+  dialer.handleConnected('10.0.0.1:1', OTHER, 0);
+  dialer.handleEnded('10.0.0.1:1', ENDED, null, 0);
+  assert.deepEqual(dialer.targets(), []);
+});
+
+/**
+ * Simulates 400 steps of random dial outcomes and checks three invariants. No address is dialled
+ * while it has an attempt or session in progress, no address is dialled before its backoff expires,
+ * and the dialer never stops retrying.
+ */
+function simulate(seed: number): void {
+  const random = seededRandom(seed);
+  const { dialer, world } = setup({}, seed + 1);
+  const busy = new Map<string, number>();
+  const dueAtMs = new Map<string, number>();
+  const given = [1, 2, 3].map((n) => item(`host${n}`, `10.0.0.${n}`));
+  const links = [4, 5].map((n) => link(n));
+  world.peers = [entry(9, { connections: linkMap(links) })];
+  world.connectedPeers.add(9 as PeerName);
+  dialer.connect(given, false, 0);
+  const dialled = new Set<string>();
+  let nowMs = 0;
+  for (let step = 0; step < 400; step++) {
+    for (let action = dialer.pollAction(); action !== null; action = dialer.pollAction()) {
+      const { target: address } = action;
+      assert.ok(!busy.has(address), `seed ${seed}: ${address} dialled twice`);
+      assert.ok(nowMs >= (dueAtMs.get(address) ?? 0), `seed ${seed}: ${address} too early`);
+      busy.set(address, nowMs + random.float() * 20_000);
+      dialled.add(address);
+    }
+    for (const [address, endsAtMs] of busy) {
+      if (endsAtMs > nowMs) continue;
+      const at = world.connections.findIndex((c) => c.remoteAddr === address);
+      if (at < 0 && random.float() < 0.5) {
+        busy.set(address, nowMs + random.float() * 200_000);
+        world.connections.push({ remoteAddr: address, outbound: true });
+        dialer.handleConnected(address, OTHER, nowMs);
+        continue;
+      }
+      busy.delete(address);
+      if (at >= 0) world.connections.splice(at, 1);
+      const target = stateOf(dialer, address)!;
+      assert.ok(target.state === 'attempting' || target.state === 'connected');
+      if (at >= 0) dialer.handleEnded(address, ENDED, null, nowMs);
+      else dialer.handleAttemptFailed(address, REFUSED, nowMs);
+      const { tryAtMs } = stateOf(dialer, address)!;
+      dueAtMs.set(address, typeof tryAtMs === 'number' ? tryAtMs : nowMs);
+    }
+    const wakeUps = [...busy.values()];
+    const timer = dialer.nextTimeout();
+    if (timer !== null) wakeUps.push(timer.atMs);
+    assert.ok(wakeUps.length > 0, `seed ${seed}: nothing left to wait for`);
+    nowMs = Math.max(nowMs, Math.min(...wakeUps));
+    dialer.handleTimeout(nowMs);
+  }
+  assert.equal(dialled.size, 5);
+}
+
+test('under random failures, the dialer keeps retrying without duplicate or premature attempts', () => {
+  fc.assert(
+    fc.property(fc.integer({ min: 0, max: 2 ** 31 }), (seed) => simulate(seed)),
+    { numRuns: 30 },
+  );
+});
+
+test('concurrent dial attempts are limited for discovered addresses but not for configured peers', () => {
+  const { dialer, world } = setup();
+  const count = 3 * MAX_CONCURRENT_DISCOVERY_DIALS;
+  const links = Array.from({ length: count }, (_, i) =>
+    link(i + 10, { remoteTcpAddr: `10.1.${i >> 8}.${i & 255}:6783` }),
+  );
+  world.peers = [entry(2, { connections: linkMap(links) })];
+  dialer.refresh(0);
+  const first = dials(dialer);
+  assert.equal(first.length, MAX_CONCURRENT_DISCOVERY_DIALS);
+  assert.equal(dialer.nextTimeout(), null, 'no timer for targets waiting for a dial slot');
+  dialer.connect([item('a', '10.0.0.1')], false, 1);
+  assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
+  const seen = new Set(first);
+  for (let queue = first, i = 0; queue.length > 0; queue = dials(dialer), i++) {
+    for (const address of queue) {
+      seen.add(address);
+      dialer.handleAttemptFailed(address, REFUSED, 2 + i);
+    }
+  }
+  assert.equal(seen.size, count, 'every target was dialled');
+});
+
+test('refreshing the dial targets repeatedly does not rescan a large topology each time', () => {
+  const { world } = setup();
+  let scans = 0;
+  const peers = Array.from({ length: 50 }, (_, p) =>
+    entry(p + 2, { connections: linkMap(Array.from({ length: 50 }, (_, i) => link(i + 2))) }),
+  );
+  const view = () => ({
+    ...world,
+    self: 1 as PeerName,
+    connectionCount: 0,
+    chosen: ALL_PEERS,
+    peerState: () => 'missing' as const,
+  });
+  const countingPeers = new Map(peers.map((peer) => [peer.name, peer]));
+  const { values } = Map.prototype;
+  countingPeers.values = () => {
+    scans++;
+    return values.call(countingPeers);
+  };
+  const dialer = new Dialer(
+    { ownPort: 6783, discovery: true, connLimit: 0 },
+    { random: seededRandom(1), view: () => ({ ...view(), peers: countingPeers }) },
+  );
+  for (let i = 0; i < 1000; i++) dialer.refresh(0);
+  assert.ok(scans <= 2, `${scans} scans of all peers`);
+  const dueMs = dialer.nextTimeout()?.atMs ?? assert.fail('the last change was lost');
+  assert.ok(dueMs > 0 && dueMs < 100, `${dueMs}`);
+  dialer.handleTimeout(dueMs);
+  assert.ok(scans > 2);
+});
+
+test('the peers of a well-connected neighbour are not dialled until their topology entries arrive', () => {
+  const { world, dialer } = setup();
+  const toThird = {
+    remotePeer: 3 as PeerName,
+    remoteTcpAddr: '10.0.0.3:6783',
+    outbound: true,
+    established: true,
+  };
+  const neighbour = { ...entry(2), connections: new Map([[toThird.remotePeer, toThird]]) };
+  world.peers = [neighbour, ...[3, 4, 5, 6, 7, 8].map((name) => entry(name, { uid: 0n }))];
+  dialer.refresh(0);
+  assert.deepEqual(dials(dialer), []);
+  world.peers = [neighbour, { ...entry(3), uid: 7n }];
+  dialer.refresh(100);
+  assert.deepEqual(dials(dialer), ['10.0.0.3:6783']);
+});

@@ -1,0 +1,53 @@
+/**
+ * Tests detecting changes to the host's addresses, including after running out of file descriptors.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { HostNetworkChangeWatcher } from '../../../../router/peers/network-change-watcher.js';
+
+/** Number of polls needed to get past the hold-down period after a change. */
+const ROUNDS = 3;
+
+test('the network change monitor recovers from EMFILE and reports the address changes that it missed', () => {
+  const kernel = { addresses: ['192.0.2.1', '192.0.2.2'], hasNews: false, isFull: false };
+  const check = (): void => {
+    if (kernel.isFull) throw new Error('EMFILE');
+  };
+  const changes: string[][] = [];
+  const watch = new HostNetworkChangeWatcher(
+    {
+      onChange: (lost) => changes.push([...lost]),
+    },
+    {
+      openEvents: () => {
+        check();
+        const take = (): boolean => {
+          check();
+          const { hasNews } = kernel;
+          kernel.hasNews = false;
+          return hasNews;
+        };
+        return { take, close: () => {} };
+      },
+      localAddresses: () => {
+        check();
+        return new Set(kernel.addresses);
+      },
+    },
+  );
+  const poll = (): void => {
+    for (let i = 0; i < ROUNDS; i++) watch.poll();
+  };
+  poll();
+  assert.deepEqual(changes, []);
+  Object.assign(kernel, { hasNews: true, addresses: ['192.0.2.2'] });
+  poll();
+  assert.deepEqual(changes, [['192.0.2.1']]);
+  kernel.isFull = true;
+  assert.throws(poll, /EMFILE/);
+  Object.assign(kernel, { isFull: false, addresses: ['192.0.2.3'] });
+  poll();
+  assert.deepEqual(changes, [['192.0.2.1'], ['192.0.2.2']]);
+  poll();
+  assert.equal(changes.length, 2);
+});

@@ -1,0 +1,126 @@
+/** Tests retrying connection targets whose names do not resolve at startup. */
+import assert from 'node:assert/strict';
+import { mock, test } from 'node:test';
+import { parseIp } from '../../../../core/ip.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { ResolvedTarget } from '../../../../mesh/peer/configured-peers.js';
+import { PeerHostnameResolver } from '../../../../router/peers/peer-hostname-resolver.js';
+
+/** Lets pending promises settle without advancing the clock. */
+async function settle(): Promise<void> {
+  for (let i = 0; i < 20; i++) await Promise.resolve();
+}
+
+test('peer hostnames that fail to resolve are retried with backoff, and address changes are picked up', async (t) => {
+  mock.timers.enable({ apis: ['setTimeout'] });
+  t.after(() => mock.timers.reset());
+  const known = new Map([['host1', '192.0.2.1']]);
+  const resolved: ResolvedTarget[] = [];
+  let lookups = 0;
+  const targets = new PeerHostnameResolver({
+    log: silentLogger,
+    onResolved: (item) => resolved.push(item),
+    resolve: async (text) => {
+      lookups += 1;
+      const ip = known.get(text);
+      if (ip === undefined) throw new Error(`lookup ${text}: no such host`);
+      return { text, ips: [parseIp(ip)], port: null };
+    },
+  });
+  const now = await targets.add(['host1', 'host2', 'host3']);
+  assert.deepEqual(
+    now.map(({ ips }) => ips),
+    [['192.0.2.1']],
+  );
+  assert.deepEqual(targets.texts, ['host2', 'host3']);
+  const [waiting] = targets.connections();
+  assert.deepEqual(
+    [waiting?.address, waiting?.state, waiting?.lastError?.text],
+    ['host2', 'failed', 'lookup host2: no such host'],
+  );
+  assert.ok(Number(waiting?.retryAt) > Date.now());
+
+  targets.forget(['host3']);
+  mock.timers.tick(5_000);
+  await settle();
+  assert.equal(lookups, 5);
+  known.set('host2', '192.0.2.2');
+  mock.timers.tick(9_999);
+  await settle();
+  assert.equal(lookups, 5);
+  mock.timers.tick(1);
+  await settle();
+  assert.deepEqual(resolved, [{ text: 'host2', ips: ['192.0.2.2'], port: null }]);
+  assert.deepEqual(targets.texts, []);
+
+  known.set('host1', '192.0.2.3');
+  mock.timers.tick(60_000);
+  await settle();
+  assert.deepEqual(resolved.slice(1), [{ text: 'host1', ips: ['192.0.2.3'], port: null }]);
+  known.clear();
+  mock.timers.tick(60_000);
+  await settle();
+  assert.equal(resolved.length, 2, 'a failed lookup changes nothing');
+  assert.deepEqual(targets.texts, []);
+  targets.forget(null);
+  const before = lookups;
+  mock.timers.tick(600_000);
+  await settle();
+  assert.equal(lookups, before);
+});
+
+test('resolved hostnames are looked up with backoff only while a preferred lookup is set', async (t) => {
+  mock.timers.enable({ apis: ['setTimeout'] });
+  t.after(() => mock.timers.reset());
+  let lookups = 0;
+  const targets = new PeerHostnameResolver({
+    log: silentLogger,
+    onResolved: () => {},
+    resolve: async (text) => {
+      lookups += 1;
+      return { text, ips: [parseIp('192.0.2.1')], port: null };
+    },
+  });
+  const listLookupSeconds = async (): Promise<number[]> => {
+    const seconds: number[] = [];
+    for (let second = 0; second <= 150; second++) {
+      const before = lookups;
+      mock.timers.tick(second === 0 ? 0 : 1_000);
+      await settle();
+      if (lookups > before) seconds.push(second);
+    }
+    return seconds;
+  };
+  await targets.add(['exit']);
+  targets.setPreferredLookup(async () => []);
+  assert.deepEqual(await listLookupSeconds(), [0, 10, 30, 70, 130]);
+  targets.setPreferredLookup(null);
+  assert.deepEqual(await listLookupSeconds(), [0, 60, 120]);
+});
+
+test('a hanging DNS lookup for one peer does not delay dialling the others', async (t) => {
+  mock.timers.enable({ apis: ['setTimeout'] });
+  t.after(() => mock.timers.reset());
+  const late: string[] = [];
+  let answer = (_: ResolvedTarget): void => {};
+  const targets = new PeerHostnameResolver({
+    log: silentLogger,
+    onResolved: ({ text }) => late.push(text),
+    resolve: (text) =>
+      text === 'host13'
+        ? Promise.resolve({ text, ips: [parseIp('192.0.2.13')], port: null })
+        : new Promise((resolve) => {
+            answer = resolve;
+          }),
+  });
+  const added = targets.add(Array.from({ length: 13 }, (_, i) => `host${i + 1}`));
+  await settle();
+  mock.timers.tick(500);
+  assert.deepEqual(
+    (await added).map(({ text }) => text),
+    ['host13'],
+  );
+  answer({ text: 'host12', ips: [parseIp('192.0.2.12')], port: null });
+  await settle();
+  assert.deepEqual(late, ['host12']);
+});

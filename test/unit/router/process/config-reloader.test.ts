@@ -1,0 +1,55 @@
+/** Tests reloading the configuration. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { encodeUtf8 } from '../../../../core/bytes.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { LoadedConfig, StartupAction } from '../../../../router/options/router-config.js';
+import { ConfigReloader } from '../../../../router/process/config-reloader.js';
+import { newHealth } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
+
+const STARTED: LoadedConfig = {
+  config: { peers: [] } as unknown as LoadedConfig['config'],
+  options: {},
+  password: encodeUtf8('one'),
+  passwordFile: '/p',
+  isMember: true,
+  warnings: [],
+  overrideWarnings: [],
+  given: '',
+  args: [],
+};
+
+test('a configuration reload starts a new router process if a changed setting needs a restart, unless the change prevents a take-over', async () => {
+  let next = STARTED;
+  const tracker = newHealth();
+  let replaced = 0;
+  const reload = new ConfigReloader(STARTED, {
+    read: () => ({ kind: 'run', loaded: next }) as StartupAction,
+    log: silentLogger,
+    health: tracker,
+    replace: () => ++replaced > 0,
+    setLog: () => undefined,
+    router: {
+      setPeers: async () => undefined,
+      sampleFlows: () => undefined,
+      reloading: () => undefined,
+      reloadPassword: ({ password }) => Buffer.from(password ?? []).toString() !== 'two',
+    },
+  });
+  reload.allow();
+  for (const [changed, expected] of [
+    [{ options: { 'log-level': 'debug' } }, 0],
+    [{ options: { port: 7000 } }, 1],
+    [{ options: { port: 7000, 'db-prefix': '/elsewhere/' } }, 1],
+    // The router wrote this password itself, so no restart is needed.
+    [{ password: encodeUtf8('newest') }, 1],
+    [{ password: encodeUtf8('two') }, 2],
+  ] as const) {
+    next = { ...STARTED, ...changed };
+    await reload.run();
+    assert.equal(replaced, expected, JSON.stringify(changed));
+  }
+  assert.match(problemLines(tracker).join(), /^password was changed; restart the router/);
+});

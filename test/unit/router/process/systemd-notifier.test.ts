@@ -1,0 +1,50 @@
+/** Tests readiness and watchdog notifications to systemd. */
+import assert from 'node:assert/strict';
+import { mock, test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import { SystemdNotifier } from '../../../../router/process/systemd-notifier.js';
+
+test('systemd notifications are skipped if no socket is configured, and a missing socket causes only a warning', () => {
+  const warnings: string[] = [];
+  const log = { ...silentLogger, warn: (text: string) => warnings.push(text) };
+  const none = new SystemdNotifier(
+    { socketPath: undefined, watchdogMicros: undefined },
+    { log, loopAgeMs: () => 0 },
+  );
+  none.ready('peer');
+  none.stopping();
+  assert.deepEqual(warnings, []);
+  const wrong = new SystemdNotifier(
+    { socketPath: '/nonexistent/notify', watchdogMicros: undefined },
+    { log, loopAgeMs: () => 0 },
+  );
+  wrong.ready('peer');
+  assert.equal(warnings.length, 1);
+});
+
+test('the router pings the systemd watchdog twice per watchdog interval, and stops if the data plane hangs', (t) => {
+  mock.timers.enable({ apis: ['setInterval'] });
+  t.after(() => mock.timers.reset());
+  let failures = 0;
+  let ageMs = 0;
+  // Every notification to this socket fails, so the warnings count the notifications.
+  const log = {
+    ...silentLogger,
+    warn: () => {
+      failures += 1;
+    },
+  };
+  const service = new SystemdNotifier(
+    { socketPath: '/nonexistent/notify', watchdogMicros: '2000000' },
+    { log, loopAgeMs: () => ageMs },
+  );
+  service.ready('peer');
+  assert.equal(failures, 1);
+  mock.timers.tick(3_000);
+  assert.equal(failures, 4);
+  ageMs = 60_000;
+  mock.timers.tick(10_000);
+  assert.equal(failures, 4);
+  service.stopping();
+  assert.equal(failures, 5);
+});

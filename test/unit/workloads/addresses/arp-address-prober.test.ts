@@ -1,0 +1,131 @@
+/**
+ * Tests the ARP probes that check whether an address is in use, including when the bridge
+ * disappears.
+ */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { type Ip, parseCidr, parseIp } from '../../../../core/ip.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { Mac } from '../../../../core/mac.js';
+import type { ArpReply } from '../../../../sys/ethernet/arp-probe.js';
+import {
+  ArpAddressProber,
+  type ArpProbeTransport,
+} from '../../../../workloads/addresses/arp-address-prober.js';
+import { newHealth, testEnv } from '../../../support/env.js';
+import { nextIp } from '../../../support/next-ip.js';
+
+const MAC = 0x0a0b0c0d0e0f as Mac;
+const FIRST = parseIp('10.32.0.1');
+const nextOf = (address: Ip) => (count: number) =>
+  Array.from({ length: count }, (_, i) => nextIp(address, 1 + i));
+
+function rig() {
+  const state = { asked: [] as Ip[], used: new Set<Ip>(), isBroken: false, opened: 0 };
+  const clock = { ms: 0 };
+  let answers: ArpReply[] = [];
+  const fail = (): void => {
+    if (state.isBroken) throw new Error('ENXIO');
+  };
+  const open = (): ArpProbeTransport => {
+    state.opened++;
+    return {
+      probe: (address) => {
+        fail();
+        state.asked.push(address);
+        if (state.used.has(address)) answers.push({ address, mac: MAC });
+      },
+      receive: () => {
+        fail();
+        return answers.splice(0);
+      },
+      close: () => {},
+    };
+  };
+  const warnings: string[] = [];
+  const health = newHealth({ ...silentLogger, warn: (text) => warnings.push(text) });
+  const probes = new ArpAddressProber('weave', {
+    host: {
+      routes: {
+        describeUnderlayOwner: (ip) => (ip === '192.0.2.7' ? 'this host (interface "eth0")' : null),
+      },
+    },
+    env: testEnv({ clock: { nowMs: () => clock.ms, wallMs: () => 0 }, health }),
+    open,
+    sleep: async (ms) => {
+      clock.ms += ms;
+    },
+  });
+  const late = (answer: ArpReply): void => {
+    answers = [answer];
+    probes.collect();
+  };
+  return { state, clock, probes, warnings, late };
+}
+
+test('an address is considered free if its ARP probe gets no reply, and the next candidates are probed in parallel', async () => {
+  const { state, clock, probes } = rig();
+  const third = nextIp(FIRST, 2);
+  state.used.add(third);
+  assert.equal(await probes.findOwner(FIRST, nextOf(FIRST)), null);
+  assert.equal(state.asked.length, 5);
+  const beganMs = clock.ms;
+  const second = nextIp(FIRST, 1);
+  assert.equal(await probes.findOwner(second, nextOf(second)), null);
+  assert.equal(await probes.findOwner(third, nextOf(third)), MAC);
+  assert.ok(clock.ms === beganMs, 'without another wait');
+  // Probe results expire.
+  state.used.clear();
+  clock.ms += 60_000;
+  assert.equal(await probes.findOwner(third), null);
+});
+
+test('during a burst of IP allocations, each address is probed once with ARP, and the look-ahead is bounded', async () => {
+  const { state, probes } = rig();
+  for (let count = 0; count < 200; count++) {
+    const address = nextIp(FIRST, count);
+    await probes.findOwner(address, nextOf(address));
+  }
+  assert.equal(new Set(state.asked).size, state.asked.length, 'each address is probed once');
+  assert.ok(state.asked.length < 400);
+});
+
+test('an ARP reply that arrives after the timeout is reported only if its address was probed', async () => {
+  const { state, probes, late } = rig();
+  const lateReplies: ArpReply[] = [];
+  probes.onLateReply = (answer) => lateReplies.push(answer);
+  state.used.add(FIRST);
+  assert.equal(await probes.findOwner(FIRST), MAC);
+  const second = nextIp(FIRST, 1);
+  assert.equal(await probes.findOwner(second), null);
+  assert.deepEqual(lateReplies, []);
+  late({ address: second, mac: MAC });
+  late({ address: nextIp(FIRST, 9), mac: MAC });
+  assert.deepEqual(
+    lateReplies,
+    [{ address: second, mac: MAC }],
+    'only probed addresses are reported',
+  );
+});
+
+test('a missing bridge raises one warning and does not block address allocation', async () => {
+  const { state, probes, warnings } = rig();
+  state.isBroken = true;
+  assert.equal(await probes.findOwner(FIRST), null);
+  assert.equal(await probes.findOwner(FIRST), null);
+  assert.equal(warnings.length, 1);
+  state.isBroken = false;
+  state.used.add(FIRST);
+  assert.equal(await probes.findOwner(FIRST), MAC);
+});
+
+test('a workload cannot request an underlay address of the host', async () => {
+  const { state, probes } = rig();
+  await assert.rejects(
+    probes.expectUnused(parseCidr('192.0.2.7/24')),
+    /^RequestError: cannot use 192\.0\.2\.7\/24: it is the address of this host \(interface "eth0"\)$/,
+  );
+  assert.deepEqual(state.asked, []);
+  await probes.expectUnused(parseCidr('192.0.2.8/24'));
+});

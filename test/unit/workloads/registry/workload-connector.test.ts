@@ -1,0 +1,113 @@
+/**
+ * Tests identifying a workload's veth pair, and that attaching workloads yields to the event loop.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
+import {
+  derivePodVethName,
+  deriveWorkloadVethName,
+} from '../../../../host/linux/interface-names.js';
+import type { LinkState } from '../../../../host/linux/link-state.js';
+import {
+  WorkloadConnector,
+  type WorkloadConnectorDeps,
+} from '../../../../workloads/registry/workload-connector.js';
+import { testEnv } from '../../../support/env.js';
+import { link } from '../../host/linux/links.js';
+
+const handle = (inode: number): NetnsHandle => ({ path: null, inode, close: () => {} });
+const [HOST, WORKLOAD] = [handle(1), handle(4026532177)];
+
+function connector(inside: LinkState | null, port: LinkState | null): WorkloadConnector {
+  const deps = {
+    ip: {
+      link: (netns: NetnsHandle, which: string | number) => {
+        if (netns === HOST) return port !== null && which === port.index ? port : null;
+        return inside?.name === which ? inside : null;
+      },
+    },
+    netns: { host: HOST, idOf: () => 1 },
+    env: testEnv(),
+  };
+  return new WorkloadConnector('weave', deps as unknown as WorkloadConnectorDeps);
+}
+
+const veth = (fields: Partial<LinkState>): LinkState => link({ kind: 'veth', ...fields });
+const inner = veth({ name: 'ethwe', index: 2, peerIndex: 9, peerNetnsId: 0 });
+const portWith = (fields: Partial<LinkState> = {}): LinkState => {
+  const name = deriveWorkloadVethName(WORKLOAD.inode);
+  return veth({ name, index: 9, peerIndex: 2, peerNetnsId: 1, ...fields });
+};
+
+test('a workload interface is recognised by its bridge or by its port name', () => {
+  const find = (port: LinkState | null, inside: LinkState | null = inner, alias = 'c1') =>
+    connector(inside, port).find(WORKLOAD, 'ethwe', alias)?.port.name ?? null;
+  assert.equal(find(portWith()), deriveWorkloadVethName(WORKLOAD.inode));
+  const original = portWith({ name: 'vethwepl4711', master: 'weave' });
+  assert.equal(find(original), 'vethwepl4711');
+  assert.equal(find(null, null), null);
+  assert.equal(find(null), null);
+  for (const fields of [
+    { name: 'veth7' },
+    { master: 'docker0' },
+    { peerIndex: 3 },
+    // The interface indexes match, but the peer is in a different namespace.
+    { peerNetnsId: 2, master: 'weave' },
+    { peerNetnsId: null, peerName: 'here' },
+  ]) {
+    assert.equal(find(portWith(fields)), null, JSON.stringify(fields));
+  }
+  assert.equal(find(portWith(), { ...inner, kind: 'dummy', peerIndex: null }), null);
+});
+
+test("a pod's interface is found only by its CNI attachment ID, while other interfaces are found by any workload identifier", () => {
+  const pod = 'cni:net:c1:ethwe';
+  const find = (port: Partial<LinkState>, alias: string) =>
+    connector(inner, portWith({ master: 'weave', ...port })).find(WORKLOAD, 'ethwe', alias) !==
+    null;
+  for (const alias of [pod, '', 'uplink of c1']) {
+    const port = { name: derivePodVethName(pod), alias };
+    assert.equal(find(port, pod), true, alias);
+    assert.equal(find(port, 'cni:other:c1:ethwe'), false, alias);
+  }
+  assert.equal(find({ name: derivePodVethName(pod), alias: pod }, '/run/netns/c1'), false);
+  assert.equal(find({ alias: '/run/netns/c1' }, pod), false);
+  assert.equal(
+    find({ alias: '/run/netns/c1' }, '4711'),
+    true,
+    'another reference to the same namespace',
+  );
+});
+
+test('each workload is attached in a separate event loop iteration', async () => {
+  const turns: number[] = [];
+  let turn = 0;
+  const ip = {
+    link: () => {
+      turns.push(turn);
+      throw new Error('it has ended');
+    },
+  };
+  const one = new WorkloadConnector('weave', {
+    ip,
+    env: testEnv(),
+  } as unknown as WorkloadConnectorDeps);
+  const plan = {
+    netns: WORKLOAD,
+    interfaceName: 'eth0',
+    alias: '',
+    addresses: [],
+    routes: [],
+    mac: null,
+    mtu: null,
+    hairpin: false,
+    pod: null,
+    guardsMulticast: false,
+  };
+  const attaches = Array.from({ length: 50 }, () => assert.rejects(one.attach(plan)));
+  const all = Promise.all(attaches).then(() => true);
+  const next = (): Promise<boolean> => new Promise((resolve) => setImmediate(resolve, false));
+  while (!(await Promise.race([all, next()]))) turn += 1;
+  assert.equal(new Set(turns).size, 50);
+});

@@ -1,0 +1,338 @@
+/**
+ * Assigns the requested addresses when a workload is attached or the host is exposed. This takes
+ * two steps: allocating the addresses, and configuring them on an interface. If the second step
+ * fails, the newly allocated addresses are released.
+ *
+ *    attach, expose: identify workload ─> allocate or claim ─> interface
+ *    detach, hide:   identify workload ─> interface ─> release
+ *
+ * Specific addresses can be assigned even if IPAM is disabled. Requesting an IPv6 address creates
+ * an IPv6-only interface, and the allocator tracks the corresponding IPv4 address.
+ * Source: docs/reference/cli.md 3, 4.
+ */
+import type { Env } from '../../core/env.js';
+import { RequestError } from '../../core/errors.js';
+import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
+import { toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import { SerialQueue } from '../../core/serial-queue.js';
+import type { HostNetwork } from '../../host/host-network.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
+import type { IpamRequestOptions } from '../../ipam/io/client.js';
+import { cidrToHostRange, rangeContains } from '../../ipam/space/range.js';
+import type { AttachOptions, ExposeOptions } from '../attach-control.js';
+import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
+import type { WorkloadInterfaceManager } from '../registry/workload-interface-manager.js';
+import { type AddressArgument, parseAddressArguments, parseNetwork } from './address-arguments.js';
+import type { AddressService } from './address-service.js';
+import type { ArpAddressProber } from './arp-address-prober.js';
+
+export interface AddressAssignerDeps {
+  readonly env: Env;
+  /** The address service, or null if IPAM is disabled. */
+  readonly ipam: Pick<AddressService, 'defaultSubnet' | 'client'> | null;
+  readonly host: HostNetwork;
+  readonly weaveAttach: WorkloadInterfaceManager;
+  readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'identify'>;
+  readonly probes: Pick<ArpAddressProber, 'expectUnused'>;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
+}
+
+interface AddressOwner {
+  readonly ident: string;
+  readonly watched: boolean;
+  /** The addresses that the owner already has. */
+  readonly addresses: readonly Cidr[];
+}
+
+/** A workload and the addresses that were added to or removed from it. */
+export interface WorkloadAddressChange {
+  /** The workload's ID in the registry. */
+  readonly id: string;
+  /** The affected addresses, in CIDR notation. */
+  readonly cidrs: readonly string[];
+  /**
+   * Whether the operation removed the workload's last address. If so, its interface was removed
+   * too.
+   */
+  readonly isLast: boolean;
+}
+
+type ObtainOptions = IpamRequestOptions & { readonly anycast?: boolean };
+
+export class AddressAssigner {
+  readonly #deps: AddressAssignerDeps;
+  /**
+   * Serialises attach and detach operations per workload. The number of queued operations is
+   * bounded by the number of API connections.
+   */
+  readonly #queue = new SerialQueue();
+
+  constructor(deps: AddressAssignerDeps) {
+    this.#deps = deps;
+  }
+
+  /**
+   * Obtains the requested addresses and attaches the workload with them.
+   * @throws {RequestError} If the target or an address is invalid or unavailable.
+   */
+  async attach(
+    target: string,
+    args: readonly string[],
+    options: AttachOptions & IpamRequestOptions,
+  ): Promise<WorkloadAddressChange> {
+    const { host, weaveAttach, workloads } = this.#deps;
+    const { log } = this.#deps.env;
+    const wanted = this.#parse(args);
+    const { id, portName, addresses } = await workloads.identify(target);
+    const owner = { ident: id, watched: true, addresses };
+    workloads.expect(id, addresses.length === 0 ? null : portName);
+    const cidrs = await this.#withAddresses(wanted, owner, options, async (cidrs) => {
+      const attached = await weaveAttach.attach(target, cidrs, options);
+      workloads.expect(id, portName);
+      for (const clash of host.routes.conflicts(attached)) {
+        log.warn('attached address conflicts with a host route', { target, clash });
+      }
+      return attached;
+    });
+    return { id, cidrs, isLast: false };
+  }
+
+  /**
+   * Removes addresses from a workload and releases them. Returns the removed addresses.
+   * @throws {RequestError} If the workload has none of the addresses, or if `args` names another
+   *   owner's address.
+   */
+  async detach(target: string, args: readonly string[]): Promise<WorkloadAddressChange> {
+    const { weaveAttach, workloads } = this.#deps;
+    const wanted = this.#parse(args);
+    const { id } = await workloads.identify(target);
+    return await this.#queue.run(id, async () => {
+      // Read the workload's addresses again now that this task has reached the front of the queue.
+      // An attach that was queued earlier may have changed them.
+      const { addresses, isHalfAttached } = await workloads.identify(target);
+      for (const one of wanted) if (one.kind === 'exact') this.#assertNoOtherOwner(id, one.cidr);
+      const chosen = this.#choose(wanted, addresses);
+      const left = this.#leftOver(wanted, id, chosen);
+      // Skip the detach if no address matched, because an empty list would remove all addresses and
+      // the interface.
+      const isPresent = chosen.length > 0 || isHalfAttached;
+      const removed = isPresent ? await weaveAttach.detach(target, chosen.map(formatCidr)) : [];
+      if (removed.length === 0 && left.length === 0 && !isHalfAttached) {
+        throw new RequestError(
+          'link-not-found',
+          `Link not found: "${target}" has no such address`,
+          409,
+        );
+      }
+      await this.#release(id, [...removed.map(parseCidr), ...left], addresses);
+      const isLast = removed.length === addresses.length;
+      return { id, cidrs: [...removed, ...left.map(formatCidr)], isLast };
+    });
+  }
+
+  /**
+   * Obtains the requested addresses, adds them to the bridge and returns them.
+   * @throws {RequestError} If an address is invalid or unavailable.
+   */
+  async expose(
+    args: readonly string[],
+    options: ExposeOptions & IpamRequestOptions,
+  ): Promise<readonly string[]> {
+    const { host } = this.#deps;
+    const wanted = this.#parse(args);
+    const addresses = host.exposures().map(({ cidr }) => parseCidr(cidr));
+    const owner = { ident: EXPOSED_HOST_OWNER_ID, watched: false, addresses };
+    return await this.#withAddresses(wanted, owner, options, async (cidrs) => {
+      for (const cidr of cidrs) await host.expose(cidr, options);
+      return cidrs;
+    });
+  }
+
+  /**
+   * Removes overlay addresses from the host's bridge and returns them to the allocator. The result
+   * lists every address that `args` selects, even if it was not on the bridge.
+   * @throws {RequestError} If `args` names a workload's address.
+   */
+  async hide(args: readonly string[]): Promise<readonly string[]> {
+    const { host } = this.#deps;
+    const wanted = this.#parse(args);
+    return await this.#queue.run(EXPOSED_HOST_OWNER_ID, async () => {
+      const present = host.exposures().map(({ cidr }) => parseCidr(cidr));
+      const chosen = this.#choose(wanted, present);
+      for (const cidr of chosen) {
+        if (!present.includes(cidr)) this.#assertNoOtherOwner(EXPOSED_HOST_OWNER_ID, cidr);
+      }
+      const left = this.#leftOver(wanted, EXPOSED_HOST_OWNER_ID, chosen);
+      for (const cidr of chosen) await host.hide(formatCidr(cidr));
+      await this.#release(EXPOSED_HOST_OWNER_ID, [...chosen, ...left], present);
+      return [...chosen, ...left].map(formatCidr);
+    });
+  }
+
+  #parse(args: readonly string[]): readonly AddressArgument[] {
+    const wanted = parseAddressArguments(args);
+    for (const argument of wanted) {
+      const cidr = argument.kind === 'exact' ? argument.cidr : argument.subnet;
+      const ipv4 = cidr && this.#deps.ipv6Mapping.requireIpv4Cidr(cidr);
+      if (ipv4 !== null && argument.kind === 'any') parseNetwork(formatCidr(ipv4));
+    }
+    if (this.#deps.ipam === null && wanted.some(({ kind }) => kind === 'any')) {
+      throw new RequestError(
+        'ipam-off',
+        "IP address allocation must be enabled to use 'net:' or no address; " +
+          'give explicit addresses like 10.2.1.5/24, or start the router with --ipalloc-range',
+        409,
+      );
+    }
+    return wanted;
+  }
+
+  /**
+   * Allocates the requested addresses and calls `use` to configure them. If any step fails, the
+   * newly allocated addresses are released. The allocation happens outside the workload's queue, so
+   * that a slow allocation never delays a detach.
+   */
+  async #withAddresses(
+    wanted: readonly AddressArgument[],
+    owner: AddressOwner,
+    options: ObtainOptions,
+    use: (cidrs: readonly string[]) => Promise<readonly string[]>,
+  ): Promise<readonly string[]> {
+    const fresh: Cidr[] = [];
+    try {
+      const cidrs: Cidr[] = [];
+      for (const argument of wanted) {
+        const got = await this.#obtain(argument, owner, options);
+        if (got.fresh) fresh.push(got.cidr);
+        if (!cidrs.some(({ address }) => address === got.cidr.address)) cidrs.push(got.cidr);
+      }
+      return await this.#queue.run(owner.ident, () => {
+        this.#assertHeld(owner.ident, cidrs);
+        return use(cidrs.map(formatCidr));
+      });
+    } catch (error) {
+      for (const cidr of fresh) this.#deps.ipam?.client.rollBack(owner.ident, cidr);
+      throw error;
+    }
+  }
+
+  /**
+   * Verifies that the addresses are still allocated to `ident`.
+   * @throws {RequestError} `address-released` if a concurrent detach has released one of them.
+   */
+  #assertHeld(ident: string, cidrs: readonly Cidr[]): void {
+    const { ipam } = this.#deps;
+    const lost = cidrs.find(
+      ({ address }) => ipam !== null && ipam.client.findOwner(address) !== ident,
+    );
+    if (lost === undefined) return;
+    const text = `address ${formatCidr(lost)} was released by a concurrent request; try again`;
+    throw new RequestError('address-released', text, 409);
+  }
+
+  /** @throws {RequestError} `address-not-owned` if the address is allocated, but not to `ident`. */
+  #assertNoOtherOwner(ident: string, { address }: Cidr): void {
+    const owner = this.#deps.ipam?.client.findOwner(address) ?? ident;
+    if (owner === ident) return;
+    const describe = (id: string): string => {
+      if (id === EXPOSED_HOST_OWNER_ID) return 'this host';
+      return id === this.#deps.ipv6Mapping.toIpv4(address) ? 'another workload' : `"${id}"`;
+    };
+    const text = `cannot remove ${address} from ${describe(ident)}: the address belongs to ${describe(owner)}; run "weave ps" to list the addresses and their owners`;
+    throw new RequestError('address-not-owned', text, 409);
+  }
+
+  async #obtain(argument: AddressArgument, owner: AddressOwner, options: ObtainOptions) {
+    const { ipam, probes } = this.#deps;
+    const { ident, watched, addresses } = owner;
+    if (argument.kind === 'any') {
+      const { subnet } = argument;
+      // `ipam` is not null here, because `#parse` rejects subnet arguments if IPAM is disabled.
+      return await (ipam as AddressService).client.allocate({ ident, subnet, watched }, options);
+    }
+    const { cidr } = argument;
+    const anycast = options.anycast === true;
+    const isUnused = !anycast && !addresses.some((one) => this.#isSame(one.address, cidr.address));
+    if (ipam === null) {
+      if (isUnused) await probes.expectUnused(cidr);
+      return { cidr, fresh: false };
+    }
+    // A new address needs the approval of the peer that owns its range, because that peer may be
+    // using it. An address that is already on the interface only has to be recorded.
+    const request = { ident, cidr, watched, optimistic: !isUnused, anycast };
+    return { cidr, fresh: await ipam.client.claim(request, { ...options, isUnused }) };
+  }
+
+  /**
+   * Returns whether two addresses refer to the same allocation. An IPv4 address and the IPv6
+   * address derived from it count as the same.
+   */
+  #isSame(a: Ip, b: Ip): boolean {
+    const { ipv6Mapping } = this.#deps;
+    return ipv6Mapping.toIpv4(a) === ipv6Mapping.toIpv4(b);
+  }
+
+  /**
+   * Returns the addresses that a detach or hide request refers to. A subnet argument selects the
+   * allocated addresses in `present` that lie in that subnet. An explicit address is always
+   * selected, even if it is not in `present`.
+   */
+  #choose(wanted: readonly AddressArgument[], present: readonly Cidr[]): Cidr[] {
+    const { ipam, ipv6Mapping } = this.#deps;
+    const chosen = new Map<string, Cidr>();
+    for (const argument of wanted) {
+      if (argument.kind === 'exact') {
+        // Compare addresses in their IPv4 form, so that a derived IPv6 address matches the IPv4
+        // address that it was derived from.
+        const name = formatCidr(ipv6Mapping.requireIpv4Cidr(argument.cidr));
+        const cidr = present.find((one) => formatCidr(ipv6Mapping.requireIpv4Cidr(one)) === name);
+        chosen.set(name, cidr ?? argument.cidr);
+        continue;
+      }
+      const subnet = argument.subnet ?? (ipam as AddressService).defaultSubnet;
+      const range = cidrToHostRange(toIpv4Cidr(ipv6Mapping.requireIpv4Cidr(subnet)));
+      for (const cidr of present) {
+        const isHeld = ipam?.client.findOwner(cidr.address) != null;
+        const ipv4 = ipv6Mapping.requireIpv4Cidr(cidr);
+        if (isHeld && rangeContains(range, toIpv4(ipv4.address)))
+          chosen.set(formatCidr(ipv4), cidr);
+      }
+    }
+    return [...chosen.values()];
+  }
+
+  /**
+   * Returns the addresses in the requested subnets that are allocated to `ident` but are not in
+   * `chosen`. The caller must release these too, although they are not on the interface.
+   */
+  #leftOver(wanted: readonly AddressArgument[], ident: string, chosen: readonly Cidr[]): Cidr[] {
+    const { ipam, ipv6Mapping } = this.#deps;
+    if (ipam === null) return [];
+    const allocated = wanted.flatMap((argument) =>
+      argument.kind === 'any' ? ipam.client.lookup(ident, argument.subnet) : [],
+    );
+    const seen = new Set(chosen.map(({ address }) => ipv6Mapping.toIpv4(address)));
+    return allocated.filter(({ address }) => {
+      const isNew = !seen.has(address);
+      seen.add(address);
+      return isNew;
+    });
+  }
+
+  /**
+   * Returns the removed addresses to the allocator. An address stays allocated if the interface
+   * still has the same address with a different prefix length. It also stays allocated if `ident`
+   * does not own it, because a workload can put any address on its interface.
+   * @param before The interface's addresses before the removal.
+   */
+  async #release(ident: string, removed: readonly Cidr[], before: readonly Cidr[]): Promise<void> {
+    const client = this.#deps.ipam?.client;
+    const gone = new Set(removed.map(formatCidr));
+    const left = before.filter((cidr) => !gone.has(formatCidr(cidr)));
+    for (const { address } of removed) {
+      const isKept = left.some((cidr) => this.#isSame(cidr.address, address));
+      if (!isKept) await client?.freeIfOwnedBy(ident, address);
+    }
+  }
+}

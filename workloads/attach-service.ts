@@ -1,0 +1,325 @@
+/**
+ * Implements `weave attach`, `detach`, `expose`, `hide` and `ps`. Every change goes through the
+ * same steps:
+ *
+ *    address and interface (addresses/address-assigner.ts) ─> registry ─> DNS ─> gateway ─> disk
+ */
+
+import { parseCniAttachmentId } from '../api/cni.js';
+import type {
+  AddressesReply,
+  ExposedAddressInfo,
+  WorkloadAttachmentInfo,
+} from '../api/workloads.js';
+import { isContainerId } from '../core/containers.js';
+import type { Env } from '../core/env.js';
+import { errorCode, RequestError } from '../core/errors.js';
+import {
+  findWritableHostRoot,
+  type ResolverConfig,
+  writeNetnsResolvConf,
+} from '../core/io/netns-resolver.js';
+import { singleFlight } from '../core/io/single-flight.js';
+import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../core/ip.js';
+import { formatMac } from '../core/mac.js';
+import { formatProblem } from '../core/problem.js';
+import type { StoredState } from '../core/stored-state.js';
+import type { HostNetwork } from '../host/host-network.js';
+import type { HostDeps } from '../host/linux/host-deps.js';
+import type { ExposedAddressRecord } from '../host/routes/exposures.js';
+import { EXPOSED_HOST_OWNER_ID } from '../ipam/interfaces.js';
+import { AddressAssigner } from './addresses/address-assigner.js';
+import type { AddressService } from './addresses/address-service.js';
+import type { ArpAddressProber } from './addresses/arp-address-prober.js';
+import type { IpamConfig } from './addresses/options.js';
+import type {
+  AttachOperations,
+  AttachOptions,
+  CancellableCallOptions,
+  ExposeOptions,
+} from './attach-control.js';
+import type { NameService } from './names/name-service.js';
+import { DEFAULT_ROUTES } from './registry/desired-config.js';
+import { describeMissingGateway, WorkloadReconciler } from './registry/reconciler.js';
+import type { WorkloadRegistryRunner } from './registry/registry-runner.js';
+import { restoreContainerEtcHosts } from './registry/restore-etc-hosts.js';
+import type { WorkloadConnector } from './registry/workload-connector.js';
+import type { WorkloadInterfaceManager } from './registry/workload-interface-manager.js';
+import type { AttachSpec } from './registry/workload-registry.js';
+import type { WorkloadStore } from './registry/workload-store.js';
+import type { VmService } from './vms/vm-service.js';
+
+/**
+ * How long an attach waits for this host to be allocated an overlay address. The workload needs
+ * that address as its default gateway.
+ */
+const GATEWAY_TIMEOUT_MS = 5_000;
+
+export interface AttachServiceConfig {
+  /** The configuration of the allocator, or null if it is disabled. */
+  readonly ipam: IpamConfig | null;
+  readonly engineSockets: readonly string[];
+  readonly exposesItself: boolean;
+  readonly hostRoot: string;
+}
+
+/** The host's stored overlay addresses. `exposures` is null if the host has never had one. */
+export interface StoredHostOverlayAddresses {
+  exposures: ExposedAddressRecord[] | null;
+}
+
+export interface AttachServiceDeps {
+  readonly env: Env;
+  readonly host: HostNetwork;
+  readonly hostDeps: HostDeps;
+  readonly connector: WorkloadConnector;
+  readonly weaveAttach: WorkloadInterfaceManager;
+  readonly workloads: WorkloadRegistryRunner;
+  readonly workloadStore: WorkloadStore;
+  readonly store: StoredState<StoredHostOverlayAddresses>;
+  readonly probes: ArpAddressProber;
+  /** The address service, or null if IPAM is disabled. */
+  readonly ipam: AddressService | null;
+  /** The VM service, or null if IPAM is disabled. */
+  readonly vms: VmService | null;
+  /** The name service, or null if DNS is disabled. */
+  readonly names: NameService | null;
+}
+
+export class AttachService implements AttachOperations {
+  readonly #config: AttachServiceConfig;
+  readonly #deps: AttachServiceDeps;
+  readonly #addressing: AddressAssigner;
+  readonly reconciler: WorkloadReconciler;
+  /**
+   * Lists the attachments. Concurrent calls share a single scan of the host's interfaces, because
+   * any local user can request the list without a rate limit.
+   */
+  readonly list = singleFlight(() => this.#list());
+
+  constructor(config: AttachServiceConfig, deps: AttachServiceDeps) {
+    const { hostDeps, names } = deps;
+    const { ipv6Mapping } = hostDeps;
+    this.#config = config;
+    this.#deps = deps;
+    this.#addressing = new AddressAssigner({ ...deps, ipv6Mapping });
+    this.reconciler = new WorkloadReconciler({
+      ...deps,
+      ipv6Mapping,
+      range: config.ipam?.universe ?? null,
+      resolverForGateway: (gateway) => names?.server.resolverForGateway(gateway) ?? null,
+      setResolver: (name, resolver) => this.#setResolver(name, resolver),
+    });
+  }
+
+  async attach(
+    target: string,
+    addresses: readonly string[],
+    options: AttachOptions & CancellableCallOptions,
+  ): Promise<readonly string[]> {
+    const { workloads, workloadStore, names: dns, hostDeps } = this.#deps;
+    for (const name of options.names ?? []) dns?.assertNotReserved(name);
+    const { id, cidrs } = await this.#addressing.attach(target, addresses, options);
+    const { names = [], hosts = null, multicastRoute, anycast = false } = options;
+    workloads.addSpec(id, {
+      cidrs,
+      multicastRoute,
+      anycast,
+      hosts,
+      names: names ?? [],
+      hasStaticAddresses:
+        addresses.length > 0 && !addresses.some((address) => address.startsWith('net:')),
+      cidrsWithoutDns: names === null ? cidrs : [],
+    });
+    await dns?.workloadAttached(id, hostDeps.ipv6Mapping.withDerivedStrings(cidrs), names ?? []);
+    // Flush before returning, so that the attachment survives a router crash.
+    await workloadStore.flush();
+    return cidrs;
+  }
+
+  /** Restores the addresses, names and /etc/hosts entries of a restarted container. */
+  async reattach(
+    container: string,
+    addresses: readonly string[],
+    spec: AttachSpec,
+  ): Promise<readonly string[]> {
+    const { id, cidrs } = await this.#addressing.attach(container, addresses, spec);
+    const { names, hostDeps } = this.#deps;
+    await names?.workloadAttached(id, hostDeps.ipv6Mapping.withDerivedStrings(cidrs), spec.names);
+    const { engineSockets } = this.#config;
+    const restoreDeps = { engineSockets, log: this.#deps.env.log };
+    if (spec.hosts !== null)
+      await restoreContainerEtcHosts(container, cidrs, spec.hosts, restoreDeps);
+    // Mark the interface as ready last, because a container that was created through the Docker API
+    // proxy starts its command as soon as it sees the flag.
+    await this.#deps.weaveAttach.markReady(container);
+    return cidrs;
+  }
+
+  /**
+   * Makes this host the default gateway and DNS server of a network namespace. Returns a warning if
+   * the setup is incomplete, and null otherwise. Containers are skipped, because their engine
+   * configures their default route and resolver.
+   */
+  async configureGateway(
+    target: string,
+    { signal }: CancellableCallOptions,
+  ): Promise<string | null> {
+    const { workloads, host, hostDeps } = this.#deps;
+    const { id, addresses } = await workloads.identify(target);
+    if (isContainerId(id)) return null;
+    const range = this.#config.ipam?.universe;
+    const inRange = addresses
+      .flatMap((cidr) => hostDeps.ipv6Mapping.toIpv4Cidr(cidr) ?? [])
+      .find((cidr) => range && cidrContains(range, cidr.address));
+    try {
+      if (this.reconciler.gatewayOf(id) === null && inRange !== undefined) {
+        const limit = AbortSignal.timeout(GATEWAY_TIMEOUT_MS);
+        const options = { signal: signal ? AbortSignal.any([signal, limit]) : limit };
+        await this.expose([`net:${formatCidr(networkOf(inRange))}`], {
+          masquerade: true,
+          ...options,
+        });
+      }
+    } catch (error) {
+      if (!(error instanceof RequestError)) throw error;
+      return `${target} has no default route or DNS server: ${error.message}`;
+    } finally {
+      // Record that the workload needs default routes, even if this host has no gateway address
+      // yet. The routes are installed as soon as the host has an address in the workload's subnet.
+      if (!workloads.registry.usesHostGateway(id)) workloads.setRoutes(id, DEFAULT_ROUTES);
+    }
+    await this.reconciler.check();
+    await Promise.all([this.#deps.workloadStore.flush(), this.#deps.store.flush()]);
+    const gateway = this.reconciler.gatewayOf(id);
+    if (gateway !== null) return gateway.includes(':') ? host.ipv6Forwarding.warning : null;
+    return formatProblem(describeMissingGateway(target, addresses.map(formatCidr)));
+  }
+
+  async detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
+    try {
+      return await this.#detach(target, addresses);
+    } catch (error) {
+      const isOther = errorCode(error) === 'target-not-found';
+      const released = isOther ? await this.#deps.vms?.release(target) : null;
+      if (released == null) throw error;
+      return released;
+    }
+  }
+
+  async #detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
+    const { id, cidrs, isLast } = await this.#addressing.detach(target, addresses);
+    const { workloads, workloadStore, names } = this.#deps;
+    if (isLast && workloads.registry.usesHostGateway(id)) this.#setResolver(id, null);
+    workloads.detach(id, cidrs, isLast);
+    names?.workloadDetached(id, cidrs);
+    await this.reconciler.check();
+    await workloadStore.flush();
+    return cidrs;
+  }
+
+  async #list(): Promise<readonly WorkloadAttachmentInfo[]> {
+    const { host } = this.#deps;
+    const bridge = await host.bridgeState();
+    const mac = formatMac(bridge.mac);
+    const hostAttachment = {
+      target: EXPOSED_HOST_OWNER_ID,
+      container: null,
+      mac,
+      cidrs: bridge.cidrs,
+    };
+    const machines = this.#deps.vms?.listByDnsName() ?? [];
+    // A container that another tool attached to the bridge is detected both as a workload and as a
+    // VM. List it only once.
+    const known = new Set(machines.map((machine) => machine.mac));
+    const workloads = (await this.listWorkloads()).filter((one) => !known.has(one.mac));
+    const hasContainers = workloads.some(({ container }) => container?.name != null);
+    const allSidecars = hasContainers ? await this.#deps.hostDeps.engines.sidecars() : [];
+    return [
+      hostAttachment,
+      ...workloads.map(({ target, container, mac, cidrs }) => {
+        const sidecars = allSidecars
+          .filter(({ ownerId }) => ownerId === container?.id)
+          .map(({ id, name }) => ({ id, name }));
+        return { target, container, mac, cidrs, ...(sidecars.length > 0 ? { sidecars } : {}) };
+      }),
+      ...machines,
+    ];
+  }
+
+  /** Lists the workloads on the bridge, with their container IDs and names. */
+  async listWorkloads() {
+    const { host, hostDeps } = this.#deps;
+    const workloads = await host.attachments();
+    const ports = this.#deps.workloads.registry.ports();
+    const idOf = ({ ident, target, portName }: (typeof workloads)[number]): string | undefined =>
+      [ports.get(portName) ?? '', ident, parseCniAttachmentId(target)?.containerId ?? ''].find(
+        isContainerId,
+      );
+    const names = workloads.some((workload) => idOf(workload) !== undefined)
+      ? await hostDeps.engines.names()
+      : new Map<string, string>();
+    return workloads.map((workload) => {
+      const id = idOf(workload);
+      const container = id === undefined ? null : { id, name: names.get(id) ?? null };
+      // Identify the workload by its ID in the workload registry if possible. The fallback comes
+      // from the interface alias, which other programs may overwrite.
+      return { ...workload, target: ports.get(workload.portName) ?? workload.target, container };
+    });
+  }
+
+  async expose(
+    addresses: readonly string[],
+    options: ExposeOptions & CancellableCallOptions,
+  ): Promise<readonly string[]> {
+    const exposed = await this.#addressing.expose(addresses, options);
+    await this.#deps.names?.exposureChanged([]);
+    await this.reconciler.check();
+    await this.#deps.store.flush();
+    return exposed;
+  }
+
+  /**
+   * Removes outdated host addresses from the bridge at startup. An address is outdated if it came
+   * from a previous allocation range. An automatically assigned address is also outdated if
+   * `--no-expose` is now set.
+   */
+  async removeOutdatedExposures(previousRange: Cidr | null): Promise<void> {
+    const { exposesItself, ipam } = this.#config;
+    const isIn = (range: Cidr | null, cidr: string): boolean =>
+      range !== null && cidrContains(range, parseCidr(cidr).address);
+    const isOutdated = (cidr: string): boolean =>
+      ipam !== null && isIn(previousRange, cidr) && !isIn(ipam.universe, cidr);
+    const exposures = this.#deps.host.exposures();
+    const outdated = exposures.filter(
+      ({ cidr, automatic }) => (automatic && !exposesItself) || isOutdated(cidr),
+    );
+    if (outdated.length === 0) return;
+    await this.hide(outdated.map(({ cidr }) => cidr));
+    if (exposesItself && outdated.length === exposures.length) {
+      this.#deps.store.update({ exposures: null });
+    }
+  }
+
+  async hide(addresses: readonly string[]): Promise<AddressesReply> {
+    const hidden = await this.#addressing.hide(addresses);
+    // An address that is still exposed with another prefix length keeps its DNS names.
+    const kept = new Set(this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address));
+    await this.#deps.names?.exposureChanged(
+      hidden.filter((one) => !kept.has(parseCidr(one).address)),
+    );
+    const problem = await this.reconciler.check();
+    await this.#deps.store.flush();
+    return { addresses: hidden, ...(problem === null ? {} : { error: formatProblem(problem) }) };
+  }
+
+  async exposures(): Promise<readonly ExposedAddressInfo[]> {
+    return this.#deps.host
+      .exposures()
+      .map(({ cidr, masquerade, open }) => ({ cidr, masquerade, open }));
+  }
+
+  #setResolver(name: string, resolver: ResolverConfig | null): string | null {
+    return writeNetnsResolvConf(name, resolver, this.#config.hostRoot || findWritableHostRoot());
+  }
+}

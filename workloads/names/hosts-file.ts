@@ -1,0 +1,75 @@
+/**
+ * Writes the names of the overlay's hosts to this host's /etc/hosts. Using /etc/hosts works with
+ * any tool that manages the resolver, such as systemd-resolved or NetworkManager. Lookups of other
+ * names are not affected.
+ */
+
+import { statSync } from 'node:fs';
+import { errorText } from '../../core/errors.js';
+import { HOSTS_FILE, replaceManagedHostsLines } from '../../core/etc-hosts/host-entries.js';
+import type { HealthTracker } from '../../core/health-tracker.js';
+import { editFile } from '../../core/io/edit-file.js';
+import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.js';
+import { createWarning } from '../../core/problem.js';
+
+const findOwnHostRoot = (): string | null =>
+  findHostRootForNetns(statSync('/proc/self/ns/net').ino);
+
+/** Returns whether the router runs in the network namespace of PID 1. */
+export const isInHostNetns = (): boolean => findOwnHostRoot() !== null;
+
+/**
+ * Returns the root directory under which the host's /etc/hosts is located. Returns null if the
+ * router runs in a separate network namespace, because the host's programs could not reach the
+ * overlay addresses there.
+ * @param hostRoot The value of `--host-root`.
+ */
+export const findEtcHostsRoot = (hostRoot: string): string | null => hostRoot || findOwnHostRoot();
+
+/** Returns a string that changes whenever the file is modified. */
+function versionOf(path: string): string {
+  const stat = statSync(path, { throwIfNoEntry: false });
+  return `${stat?.ino} ${stat?.size} ${stat?.ctimeMs}`;
+}
+
+export class HostsFile {
+  readonly #root: string;
+  readonly #health: HealthTracker;
+  /**
+   * The file's metadata and the overlay's entries at the time of the last write. The next write is
+   * skipped if neither has changed.
+   */
+  #written = '';
+
+  constructor(root: string, health: HealthTracker) {
+    this.#root = root;
+    this.#health = health;
+  }
+
+  /**
+   * Replaces the overlay's entries in /etc/hosts if they have changed or another program has
+   * rewritten the file.
+   */
+  write(lines: readonly string[]): void {
+    try {
+      const path = resolveHostPath(this.#root, HOSTS_FILE);
+      const state = (): string => [versionOf(path), ...lines].join('\n');
+      if (state() !== this.#written) {
+        editFile(path, (text) => replaceManagedHostsLines(text, lines), {
+          create: lines.length > 0,
+          encoding: 'latin1',
+        });
+        this.#written = state();
+      }
+      this.#health.set(HOSTS_FILE, null);
+    } catch (error) {
+      const isGone = lines.length === 0 && (error as NodeJS.ErrnoException).code === 'ENOENT';
+      const warning = createWarning(
+        'etc-hosts-failed',
+        'names',
+        `overlay host names do not resolve on this host because ${HOSTS_FILE} cannot be written: ${errorText(error)}`,
+      );
+      this.#health.set(HOSTS_FILE, isGone ? null : warning);
+    }
+  }
+}
