@@ -137,9 +137,9 @@ export function getLinkDetails(
  * Describes the intermediate hosts that relay traffic on a path, for example `relayed by host2,
  * encrypted end to end to host3`. Returns null for a direct path.
  *
- * Relayed frames are encrypted end to end if both ends have host keys (fastdp/relayed-peer-key-store.ts).
- * The encryption does not protect against MAC spoofing: another host can still receive a workload's
- * frames by claiming the workload's MAC address.
+ * Relayed frames are encrypted end to end if both ends have host keys
+ * (fastdp/relayed-peer-key-store.ts). The encryption does not protect against MAC spoofing: another
+ * host can still receive a workload's frames by claiming the workload's MAC address.
  */
 export function describeRelays(hops: readonly string[], report: RouterStatusReport): string | null {
   const relays = hops.slice(1, -1).map((peer) => formatHostLabel(peer, report));

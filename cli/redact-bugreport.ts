@@ -102,8 +102,8 @@ const FIELD = / (\w+)=("(?:[^"\\]|\\.)*"|\S*)/g;
 const STACK_FRAME = /^\s+at [\w.<>#* ]+\(?(?:file:\/\/|node:)?[\w./-]*:\d+:\d+\)?$/;
 
 /**
- * Redacts a log in the format of router/process/create-logger.ts. Lines in other formats are counted and
- * omitted.
+ * Redacts a log in the format of router/process/create-logger.ts. Lines in other formats are
+ * counted and omitted.
  */
 export function redactLog(text: string): string {
   let others = 0;

@@ -1,6 +1,6 @@
 /**
- * Listens on the Unix sockets through which Docker reaches the plugin. plugin-listener.ts handles the
- * requests.
+ * Listens on the Unix sockets through which Docker reaches the plugin. plugin-listener.ts handles
+ * the requests.
  */
 import { EventEmitter, once } from 'node:events';
 import type { RequestListener } from 'node:http';

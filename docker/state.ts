@@ -22,7 +22,9 @@ const schema = z.object({
   leases: z.array(lease),
   /** The settings of each Docker network, keyed by network ID. */
   networks: z.array(z.tuple([z.string(), network])),
-  /** Containers that are waiting to be reconnected to their network. See container-reconnector.ts. */
+  /**
+   * Containers that are waiting to be reconnected to their network. See container-reconnector.ts.
+   */
   reconnections: z.array(
     z.object({
       engine: z.string(),

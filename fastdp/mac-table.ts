@@ -70,7 +70,8 @@ export interface MacTableObserver {
 }
 
 /**
- * The MAC table methods that the pipeline uses. Lanes use the implementation in shared-mac-table-reader.ts.
+ * The MAC table methods that the pipeline uses. Lanes use the implementation in
+ * shared-mac-table-reader.ts.
  */
 export type MacLookup = Pick<MacTable, 'changes' | 'lookup' | 'learnLocal' | 'learnRemote'> &
   Partial<Pick<MacTable, 'moveHere' | 'takeSeen'>>;

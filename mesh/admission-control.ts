@@ -360,8 +360,8 @@ export class AdmissionControl {
 
   /**
    * Checks whether a connecting peer has the same name as another host that may still be running.
-   * If so, this method asks the other host whether it is alive (see peer-name-conflict-resolver.ts).
-   * Returns true if the connecting peer must wait for the reply.
+   * If so, this method asks the other host whether it is alive (see
+   * peer-name-conflict-resolver.ts). Returns true if the connecting peer must wait for the reply.
    */
   #waitForNameCheck(newcomer: PeerHandshakeInfo, nowMs: number): boolean {
     const { name, uid } = newcomer;

@@ -25,8 +25,8 @@ export const CONTROL_TAG = {
    */
   nameTaken: 9,
   /**
-   * Carries the rekeying messages of an encrypted session (see peer/session-rekeyer.ts). Only protocol 3
-   * uses this tag.
+   * Carries the rekeying messages of an encrypted session (see peer/session-rekeyer.ts). Only
+   * protocol 3 uses this tag.
    */
   rekey: 10,
   /** Carries one datagram of a link that has no UDP path (see session-datagrams.ts). */

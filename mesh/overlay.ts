@@ -282,8 +282,8 @@ export interface OverlayTransport {
    */
   handleDatagram?(connId: number, datagram: Uint8Array): void;
   /**
-   * Installs a key that the neighbour will start encrypting with soon (peer/session-rekeyer.ts). The
-   * overlay transport must respond with `key-ready`. Transports without encryption omit this
+   * Installs a key that the neighbour will start encrypting with soon (peer/session-rekeyer.ts).
+   * The overlay transport must respond with `key-ready`. Transports without encryption omit this
    * method.
    * @param key The 32-byte key, which the transport must wipe after use.
    */

@@ -21,6 +21,7 @@ import { type KubernetesNode, prepareKubernetes } from '../kubernetes/index.js';
 import { disableCoreDumps } from '../sys/core-dumps.js';
 import { LogFile } from '../sys/log-file.js';
 import { systemRandom } from '../sys/random.js';
+import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
 import { readLocalFile } from './options/local-files.js';
 import {
   type LoadedConfig,
@@ -31,7 +32,6 @@ import {
 import { choosePeerName } from './peers/choose-peer-name.js';
 import { ensureNetworkPassword } from './peers/ensure-network-password.js';
 import { readSystemIds } from './peers/system-ids.js';
-import { concealSecrets, type UnredactedArgsAndEnv } from './process/conceal-secrets.js';
 import { ConfigReloader } from './process/config-reloader.js';
 import { createLogger } from './process/create-logger.js';
 import { ExitReasonRecorder } from './process/exit-reason.js';
@@ -127,7 +127,8 @@ async function run(first: LoadedConfig): Promise<void> {
       };
       const timeout = setTimeout(exit, STOP_TIMEOUT_MS);
       const hasSuccessorDied = await started.handOver();
-      // In Kubernetes, the restarted container takes the node back (kubernetes/node/standby-failover-monitor.ts).
+      // In Kubernetes, the restarted container takes the node back
+      // (kubernetes/node/standby-failover-monitor.ts).
       if (!hasSuccessorDied || node !== null) return exit();
       clearTimeout(timeout);
       log.error('the new router process died during the take-over; restarting the current router');

@@ -185,7 +185,7 @@ function isAlive(pid: number): boolean {
 /**
  * Reports whether a process is a router owned by the current user, or by the owner of the state
  * directory, as an unprivileged relay is. Routers are recognised by the process title that
- * router/process/conceal-secrets.ts sets.
+ * router/options/conceal-secrets.ts sets.
  */
 function isRouter(pid: number): boolean {
   try {

@@ -12,6 +12,7 @@ import type { ForwardingTable } from '../forwarding-table.js';
 import { isReachabilityFrame } from '../link/contact-interface.js';
 import type { Link } from '../link/link.js';
 import { TCP_SOURCE } from '../link/tcp-fallback.js';
+import { ForwardingLoopDetector } from '../loop-detector.js';
 import { isResendRequest } from '../outbound/flooded-frames.js';
 import {
   type EncapsulatedFrameSink,
@@ -29,7 +30,6 @@ import {
 } from '../packet/sealed-frame.js';
 import type { RelayedPeerKeyStore } from '../relayed-peer-key-store.js';
 import { InboundFlowCache } from './flow-cache.js';
-import { ForwardingLoopDetector } from './loop-detector.js';
 import { ReceivedDatagram } from './received-datagram.js';
 import {
   type BridgeWriteDeps,

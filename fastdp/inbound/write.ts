@@ -9,6 +9,7 @@ import type { ActivePeerTracker } from '../active-peer-tracker.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
+import type { ForwardingLoopDetector } from '../loop-detector.js';
 import type { MacLookup } from '../mac-table.js';
 import { type DirectedArp, MAX_ARP_FRAME_BYTES } from '../outbound/directed-arp.js';
 import type { FrameForwarder } from '../outbound/frame-forwarder.js';
@@ -17,7 +18,6 @@ import { writeU48 } from '../packet/datagram-layout.js';
 import type { Frame } from '../packet/frame.js';
 import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
 import type { TapPort } from '../port-interfaces.js';
-import type { ForwardingLoopDetector } from './loop-detector.js';
 
 export interface BridgeWriteDeps {
   readonly macs: MacLookup;

@@ -1,7 +1,7 @@
 /**
  * Holds a link's AES-256-GCM or AEGIS-256 keys for each direction, along with the replay windows.
- * The session supplies new keys and signals when both ends have them (mesh/peer/session-rekeyer.ts). See
- * packet/datagram-layout.ts for the datagram format.
+ * The session supplies new keys and signals when both ends have them
+ * (mesh/peer/session-rekeyer.ts). See packet/datagram-layout.ts for the datagram format.
  *
  *   sender     add(key n + 1) ──▶ use() ──▶ encrypts with key n + 1
  *   receiver   add(key n + 1) ──▶ decrypts with keys n and n + 1

@@ -1,6 +1,6 @@
 /**
- * Decides on which links UDP GSO is used. A link that loses GSO batches (udp-gso-loss-detector.ts) is
- * reported to the caller, which may then disable GSO for that neighbour or for the whole host.
+ * Decides on which links UDP GSO is used. A link that loses GSO batches (udp-gso-loss-detector.ts)
+ * is reported to the caller, which may then disable GSO for that neighbour or for the whole host.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { DatagramPort } from '../port-interfaces.js';

@@ -1,7 +1,7 @@
 /**
- * A single-entry flow cache for captured frames, and the counterpart of inbound/flow-cache.ts. Frames
- * with the same MAC addresses and EtherType as the previous frame skip MAC learning and the route
- * lookup.
+ * A single-entry flow cache for captured frames, and the counterpart of inbound/flow-cache.ts.
+ * Frames with the same MAC addresses and EtherType as the previous frame skip MAC learning and the
+ * route lookup.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { FLOW_CACHE_TTL_MS } from '../mac-table.js';

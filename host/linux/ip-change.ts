@@ -1,4 +1,6 @@
-/** Types that describe changes to interfaces, addresses and routes. ip-configurator.ts applies them. */
+/**
+ * Types that describe changes to interfaces, addresses and routes. ip-configurator.ts applies them.
+ */
 import type { Cidr, Ip } from '../../core/ip.js';
 
 /** Link attributes to set. Omitted attributes are left unchanged. */

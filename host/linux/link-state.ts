@@ -48,7 +48,9 @@ export interface LinkState {
   readonly addresses: readonly Cidr[];
 }
 
-/** A workload with an interface on the bridge, as found by host/bridge/attached-workload-scanner.ts. */
+/**
+ * A workload with an interface on the bridge, as found by host/bridge/attached-workload-scanner.ts.
+ */
 export interface AttachedWorkload {
   /**
    * The workload identifier that was passed to `weave attach`. If that is unknown, it is the

@@ -43,7 +43,8 @@ export class StandbyFailoverMonitor {
 
   /**
    * Starts monitoring the router that has replaced this pod's router.
-   * @param isReady Whether this pod was ready before the take-over. If it was not, the new router is
+   * @param isReady Whether this pod was ready before the take-over. If it was not, the new router
+   * is
    *   not required to become ready either. This keeps two unready routers from replacing each other
    *   in turn.
    * @param nowMs The time at which the new router took over.

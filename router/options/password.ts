@@ -6,7 +6,7 @@
  * encryption.
  *
  * A password on the command line is visible to every user in /proc/PID/cmdline. At startup,
- * router/process/conceal-secrets.ts therefore sets the process title, which on Linux overwrites all
+ * router/options/conceal-secrets.ts therefore sets the process title, which on Linux overwrites all
  * arguments. `weave launch` never passes the password as an argument. The initial environment
  * (/proc/PID/environ) cannot be overwritten, but only root and the process owner can read it.
  * WEAVE_PASSWORD is deleted from `process.env` so that child processes do not inherit it.

@@ -38,7 +38,9 @@ const STOP_LIMIT_MS = 15_000;
 
 const getLingerSocketPath = (controlSocketPath: string): string => `${controlSocketPath}.old`;
 
-/** Runs in the old router during a take-over, and keeps it forwarding until the new one is ready. */
+/**
+ * Runs in the old router during a take-over, and keeps it forwarding until the new one is ready.
+ */
 export class Linger {
   readonly #log: Logger;
   /** The shutdown steps that have been postponed. There is at most one for each component. */

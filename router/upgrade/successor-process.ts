@@ -12,7 +12,7 @@ import type { Logger } from '../../core/log.js';
 import {
   movePasswordToEnvironment,
   type UnredactedArgsAndEnv,
-} from '../process/conceal-secrets.js';
+} from '../options/conceal-secrets.js';
 
 export interface SuccessorProcessDeps {
   /**

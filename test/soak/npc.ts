@@ -1,11 +1,12 @@
 #!/usr/bin/env node
-import { PolicyChurnTest } from '../../bench/npc/churn.js';
 /**
  * Soak-tests network policies with 200 pods, 100 policies and 50 changes per second. Requires root.
- * The checks are described in ../npc/churn.ts.
+ * The checks are described in bench/npc/churn.ts.
  *
  *   node dist/test/soak/npc.js [--minutes 5] [--seed 1] [--rate 50]
  */
+
+import { PolicyChurnTest } from '../../bench/npc/churn.js';
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { Lab } from '../support/lab/lab.js';
 import { evaluatePolicyChurnResult } from './npc-verdict.js';

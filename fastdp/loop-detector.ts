@@ -6,11 +6,11 @@
  * The first router in a loop receives the frame twice, on different links. A workload's
  * retransmission arrives on the same link as the original, so the two cases can be told apart.
  */
-import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { DataViewCache } from '../packet/checksum.js';
-import { type Frame, FrameKind } from '../packet/frame.js';
-import { findTransportProtocol, TCP } from '../packet/transport.js';
+import { ETHERNET_HEADER_BYTES } from '../core/limits.js';
+import type { PeerName } from '../core/peer-name.js';
+import { DataViewCache } from './packet/checksum.js';
+import { type Frame, FrameKind } from './packet/frame.js';
+import { findTransportProtocol, TCP } from './packet/transport.js';
 
 /**
  * How long a frame is remembered for loop detection. The window must be longer than the time a

@@ -2,8 +2,8 @@
  * Hides this process's secrets from other users and from child processes. It must run before any
  * other daemon code. See options/password.ts for the rationale.
  */
-import { parseCommandLineSettings } from '../options/option-sources.js';
-import { PASSWORD_ENV_VAR_NAME, redactArguments } from '../options/password.js';
+import { parseCommandLineSettings } from './option-sources.js';
+import { PASSWORD_ENV_VAR_NAME, redactArguments } from './password.js';
 
 /** The original arguments and environment, including secrets. */
 export interface UnredactedArgsAndEnv {

@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { movePasswordToEnvironment } from '../../../../router/process/conceal-secrets.js';
+import { movePasswordToEnvironment } from '../../../../router/options/conceal-secrets.js';
 
 const CHILD = fileURLToPath(new URL('../../../support/conceal-child.js', import.meta.url));
 
