@@ -117,7 +117,7 @@ function networkOptions(
     tapName: DEFAULT_TAP_NAME,
     mtu: config.mtu,
     peerMac: name as number as Mac,
-    apiPorts: [http, status].flatMap((one) => (one?.kind === 'tcp' ? [one.port] : [])),
+    apiPorts: [http, status].flatMap((address) => (address?.kind === 'tcp' ? [address.port] : [])),
     meshPort: config.port,
     dnsPort: config.dns?.listen.port ?? null,
     portSecurity: {

@@ -303,7 +303,9 @@ function found({ description: what, find }: RemovableHostResource): readonly str
  * @throws {WeaveError} `leftovers-unknown` if any kind of resource cannot be listed.
  */
 export const describeLeftoverResources = (leftovers: readonly RemovableHostResource[]): string[] =>
-  leftovers.flatMap((leftover) => found(leftover).map((one) => `${leftover.description}: ${one}`));
+  leftovers.flatMap((leftover) =>
+    found(leftover).map((resource) => `${leftover.description}: ${resource}`),
+  );
 
 /**
  * Removes the resources that the router has left on the host. Returns an error message for each

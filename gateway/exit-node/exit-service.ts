@@ -175,7 +175,8 @@ export class ExitNodeService {
   async diagnose(): Promise<Problem[]> {
     const { hostDeps } = this.#deps;
     if (this.#problem !== null) return [this.#problem];
-    const [via = null, summary] = [this.#decision?.via, this.#summarise()];
+    const via = this.#decision?.via ?? null;
+    const summary = this.#summarise();
     if (via === null || summary === null) return [];
     return [await diagnoseExitNode({ via, summary, bridge: this.#config.bridge }, hostDeps)];
   }
@@ -296,7 +297,8 @@ export class ExitNodeService {
   }
 
   #identify(peer: PeerName): ExitNodeChoice {
-    const [keyId = '', nickname = ''] = [this.#keyIdOf(peer), this.#nicknameOf(peer)];
+    const keyId = this.#keyIdOf(peer) ?? '';
+    const nickname = this.#nicknameOf(peer) ?? '';
     return { peer: formatPeerName(peer), keyId, nickname };
   }
 

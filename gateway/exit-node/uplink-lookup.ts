@@ -36,7 +36,9 @@ export async function lookUpOverUplink(name: string, deps: HostDeps): Promise<st
       query(resolver, name, 'A'),
       query(resolver, name, 'AAAA'),
     ]);
-    const answers = results.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []));
+    const answers = results.flatMap((result) =>
+      result.status === 'fulfilled' ? [result.value] : [],
+    );
     if (answers.length > 0) return answers.flat();
   }
   throw new WeaveError('upstream-unreachable', 'no resolver on the uplink answered');
@@ -51,7 +53,9 @@ function listResolvers({ ip, netns }: HostDeps): Set<string> {
     parseNameServers(readRegularFileOrNull(path) ?? ''),
   ).flatMap((text) => parseIpOrNull(text) ?? []);
   const gateway = ip.routes(netns.host).find(isDefaultRoute)?.gateway ?? [];
-  return new Set([listed, gateway].flat().filter((one) => !isIpv6(one) && !one.startsWith('127.')));
+  return new Set(
+    [listed, gateway].flat().filter((address) => !isIpv6(address) && !address.startsWith('127.')),
+  );
 }
 
 async function query(resolver: string, name: string, type: 'A' | 'AAAA'): Promise<string[]> {
@@ -72,5 +76,7 @@ async function query(resolver: string, name: string, type: 'A' | 'AAAA'): Promis
   if (!FINAL_RCODES.includes(flags & RCODE_MASK)) {
     throw new WeaveError('upstream-unreachable', `${resolver} refused or failed the query`);
   }
-  return answers.flatMap((one) => (one.type === 'A' || one.type === 'AAAA' ? [one.data] : []));
+  return answers.flatMap((answer) =>
+    answer.type === 'A' || answer.type === 'AAAA' ? [answer.data] : [],
+  );
 }

@@ -166,7 +166,8 @@ export class GatewaySelector {
   #gatewaysByNetwork(): Map<string, Gateway[]> {
     const { store, nowMs } = this.#deps;
     const all = Object.entries(store.state.knownGateways).flatMap(([key, advertisement]) => {
-      const [name, { addresses, offers }] = [parsePeerName(key), advertisement];
+      const name = parsePeerName(key);
+      const { addresses, offers } = advertisement;
       const isPresent = nowMs() - (this.#lastSeenMs.get(name) ?? this.#startMs) < GATEWAY_GRACE_MS;
       return offers.map((offer) => {
         return { name, addresses, offer, isAvailable: isPresent && offer.isActive };

@@ -1,6 +1,6 @@
 /**
  * Enables IPv4 forwarding on a host that offers a route, has accepted one, or uses an exit node.
- * The router enables it again after a reboot, and `weave reset` disables it (see ../leftovers.ts).
+ * The router enables it again after a reboot, and `weave reset` disables it (see host/leftovers.ts).
  */
 import type { Env } from '../../core/env.js';
 import type { StoredState } from '../../core/stored-state.js';

@@ -72,7 +72,8 @@ export class LanMonitor {
   poll({ link, others, offer }: LanMonitorInput): string[] {
     const replies = this.#receive();
     const gateways = others.slice(0, MAX_GATEWAYS).map((gateway) => {
-      const [name, { nic, site }] = [formatPeerName(gateway.name), gateway.offer];
+      const name = formatPeerName(gateway.name);
+      const { nic, site } = gateway.offer;
       const hasAnswered = replies.some(
         ({ address, mac }) => address === nic?.address && formatMac(mac) === nic.mac,
       );
@@ -81,27 +82,30 @@ export class LanMonitor {
       return { ...gateway, name, hasAnswered, isSameSite };
     });
     const lost = gateways.filter(({ isSameSite, hasAnswered }) => isSameSite && !hasAnswered);
-    const suggested = lost.flatMap((one) => [...one.offer.probeTargets, ...one.offer.neighbours]);
+    const suggested = lost.flatMap((gateway) => [
+      ...gateway.offer.probeTargets,
+      ...gateway.offer.neighbours,
+    ]);
     this.#suggestedTargets = lost.length === 0 ? null : suggested;
     const isOnlyOtherAnswered =
       offer.probeTargets.length === 0 &&
       lost
         .filter(({ name, isAvailable }) => isAvailable && offer.sameLan.includes(name))
-        .some((one) => one.offer.probeTargets.length > 0);
+        .some((gateway) => gateway.offer.probeTargets.length > 0);
     const isAnswered = replies.length > 0 && !isOnlyOtherAnswered;
     const isSilent = this.#isAwaitingReply && !isAnswered && lost.length > 0;
     this.#silentRounds = isSilent ? this.#silentRounds + 1 : 0;
     this.#misses = new Map(
       gateways
-        .filter((one) => isAnswered && !one.hasAnswered)
-        .filter((one) => one.isAvailable && !one.offer.isCutOff)
+        .filter((gateway) => isAnswered && !gateway.hasAnswered)
+        .filter((gateway) => gateway.isAvailable && !gateway.offer.isCutOff)
         .map(({ name }) => [name, (this.#misses.get(name) ?? 0) + 1]),
     );
     const isOnLan = ({ name, hasAnswered }: (typeof gateways)[number]): boolean =>
       hasAnswered ||
       (offer.sameLan.includes(name) && (this.#misses.get(name) ?? 0) < OTHER_LAN_ROUNDS);
 
-    const nics = gateways.flatMap((one) => one.offer.nic ?? []);
+    const nics = gateways.flatMap((gateway) => gateway.offer.nic ?? []);
     const isMachine = (address: Ip): boolean => nics.every((nic) => nic.address !== address);
     const cached = lost.length === 0 ? [] : this.#prober.neighbours(link.name);
     this.#neighbours = cached

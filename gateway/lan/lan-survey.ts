@@ -23,7 +23,7 @@ interface SurveyState {
   /** The inputs of the last LAN survey as JSON. A change triggers a new survey immediately. */
   readonly inputs: string;
   readonly intervalMs: number;
-  readonly dueMs: number;
+  readonly nextProbeMs: number;
   readonly probeTargets: Ip[];
 }
 
@@ -71,7 +71,10 @@ export class LanSurvey {
     const known = this.probeTargets(network);
     const neighbours = this.#readNeighbours(network, device);
     const candidates = [...new Set([...known, ...(suggested ?? []), ...neighbours])]
-      .filter((one) => cidrContains(parseCidr(network), one) && !gatewayAddresses.includes(one))
+      .filter(
+        (address) =>
+          cidrContains(parseCidr(network), address) && !gatewayAddresses.includes(address),
+      )
       .slice(0, MAX_CANDIDATES);
     const inputs = JSON.stringify([
       gatewayAddresses,
@@ -79,12 +82,12 @@ export class LanSurvey {
       known.length === 0 && candidates.length > 0,
     ]);
     const isUnchanged = last?.inputs === inputs;
-    if (isUnchanged && this.#nowMs() < last.dueMs) return;
+    if (isUnchanged && this.#nowMs() < last.nextProbeMs) return;
 
     const probeTargets = (await this.#prober.ping(candidates)).slice(0, MAX_PROBE_TARGETS);
     const intervalMs = nextBackoffMs(PROBE_BACKOFF, isUnchanged ? last.intervalMs : 0);
-    const dueMs = this.#nowMs() + intervalMs;
-    this.#states.set(network, { inputs, intervalMs, dueMs, probeTargets });
+    const nextProbeMs = this.#nowMs() + intervalMs;
+    this.#states.set(network, { inputs, intervalMs, nextProbeMs, probeTargets });
   }
 
   /** Returns the neighbours to ping. Those of a silent LAN are kept, to notice when it recovers. */

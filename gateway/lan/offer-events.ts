@@ -53,7 +53,8 @@ export class OfferEventTracker {
     const offers = listOffers();
     if (offers === null) return [];
     this.#reported ??= new Map(offers);
-    const [reported, pending] = [this.#reported, this.#pending];
+    const reported = this.#reported;
+    const pending = this.#pending;
     this.#pending = new Map();
     return [...new Set([...reported.keys(), ...offers.keys()])].flatMap((gateway) => {
       const nickname = nicknameOf(gateway);
@@ -71,7 +72,8 @@ export class OfferEventTracker {
       }
       if (now.length > 0) reported.set(gateway, now);
       else reported.delete(gateway);
-      const [atSeconds, host] = [Math.floor(wallMs() / 1000), quoteNickname(nickname)];
+      const atSeconds = Math.floor(wallMs() / 1000);
+      const host = quoteNickname(nickname);
       return changes.map((text): NetworkEvent => ({ atSeconds, level: 'ok', host, text }));
     });
   }
@@ -79,8 +81,12 @@ export class OfferEventTracker {
 
 function describeChanges(before: readonly string[], now: readonly string[]): string[] {
   const changes = [
-    ...now.flatMap((one) => (before.includes(one) ? [] : `started offering a route to ${one}`)),
-    ...before.flatMap((one) => (now.includes(one) ? [] : `stopped offering a route to ${one}`)),
+    ...now.flatMap((network) =>
+      before.includes(network) ? [] : `started offering a route to ${network}`,
+    ),
+    ...before.flatMap((network) =>
+      now.includes(network) ? [] : `stopped offering a route to ${network}`,
+    ),
   ];
   return changes.length > MAX_EVENTS_PER_GATEWAY
     ? [`changed ${changes.length} of the routes that it offers`]

@@ -86,7 +86,7 @@ export class RouteApprovals {
 
   /** Returns whether the gateway has an approval for the subnet, signed with the current CA key. */
   has(network: string, gateway: PeerName): boolean {
-    return this.#validFor(gateway).some((one) => one.network === network);
+    return this.#validFor(gateway).some((entry) => entry.network === network);
   }
 
   /** Returns whether the gateway is approved for a network that contains the address. */
@@ -100,12 +100,12 @@ export class RouteApprovals {
   describe(network: string, offeredBy: readonly PeerName[]): RouteGatewayInfo[] {
     const { members, nicknameOf } = this.#deps.authority;
     const signed = this.#approvals.filter(
-      (one) => one.network === network && one.status === 'signed',
+      (entry) => entry.network === network && entry.status === 'signed',
     );
     return [...new Set([...offeredBy, ...signed.map(({ gateway }) => gateway)])].map((name) => {
       const isOffered = offeredBy.includes(name);
       const approval = (isOffered ? this.#validFor(name) : signed).find(
-        (one) => one.network === network && one.gateway === name,
+        (entry) => entry.network === network && entry.gateway === name,
       );
       // The gateway's name is printed in a command that the user may paste into a root shell.
       return {
@@ -165,8 +165,8 @@ export class RouteApprovals {
     const name = formatPeerName(gateway);
     if (key === null) throw refusal(`${name} is not a member of this network`);
     const text = `${network} ${name} ${key.keyId}`;
-    const outdated = this.#find(network, gateway).flatMap((one) =>
-      one.text === text ? [] : one.text,
+    const outdated = this.#find(network, gateway).flatMap((entry) =>
+      entry.text === text ? [] : entry.text,
     );
     if (outdated.length > 0) this.#policies.sign(outdated, false);
     this.#policies.sign([text], true);
@@ -174,14 +174,16 @@ export class RouteApprovals {
 
   #find(network: string, gateway: PeerName): SavedPolicy[] {
     this.#policies.update();
-    return this.#approvals.filter((one) => one.network === network && one.gateway === gateway);
+    return this.#approvals.filter(
+      (entry) => entry.network === network && entry.gateway === gateway,
+    );
   }
 
   /** Returns the signed route approvals that match the gateway's current host key. */
   #validFor(gateway: PeerName): (Approval & SavedPolicy)[] {
     const keyId = this.#deps.authority.members.store.acceptedKeyOf(gateway)?.keyId;
     return this.#approvals.filter(
-      (one) => one.status === 'signed' && one.gateway === gateway && one.keyId === keyId,
+      (entry) => entry.status === 'signed' && entry.gateway === gateway && entry.keyId === keyId,
     );
   }
 
@@ -206,7 +208,8 @@ function parseApproval(text: string): Approval | null {
   const [, network = '', name = '', keyId = ''] = /^(\S+) (\S+) ([0-9a-f]{32})$/.exec(text) ?? [];
   if (!createValidatorFromParser(parseRoutedNetwork)(network)) return null;
   if (!createValidatorFromParser(parsePeerName)(name)) return null;
-  const [cidr, gateway] = [parseRoutedNetwork(network), parsePeerName(name)];
+  const cidr = parseRoutedNetwork(network);
+  const gateway = parsePeerName(name);
   const isCanonical = formatCidr(cidr) === network && formatPeerName(gateway) === name;
   return isCanonical ? { network, cidr, gateway, keyId } : null;
 }

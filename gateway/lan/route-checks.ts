@@ -66,7 +66,8 @@ export const describeLanRouteStatus = (status: LanRouteStatus): string =>
 /** Returns the problems of a route that are known without sending a probe. */
 export function findRouteProblems(status: LanRouteStatus, isForwarding: boolean): Problem[] {
   const { network, otherSites, kind } = status;
-  const [subject, text] = [subjectOf(network), describeLanRouteStatus(status)];
+  const subject = subjectOf(network);
+  const text = describeLanRouteStatus(status);
   if (kind === 'no-address')
     return [
       createWarning('route-needs-address', subject, text, fixByRunning('weave expose --closed')),
@@ -109,7 +110,8 @@ async function probeRoute(
   { network, gateway, via, probeTargets, returnRoute }: LanRouteStatus & RoutedStatus,
   host: RouteCheckHost,
 ): Promise<RouteCheck> {
-  const [cidr, subject] = [parseRoutedNetwork(network), subjectOf(network)];
+  const cidr = parseRoutedNetwork(network);
+  const subject = subjectOf(network);
   // Skip addresses that are covered by one of the host's own routes. Those routes are meant to take
   // precedence over the route through the gateway.
   const isRouted = (address: Ip): boolean =>

@@ -4,7 +4,7 @@
  * replies to a LAN machine would otherwise leave through the wrong interface.
  *
  * The next hop of each route is this host, which forwards the traffic to the LAN's gateway. The
- * routes are in a separate routing table (see ../linux/lan-routes.ts), so they do not affect the
+ * routes are in a separate routing table (see host/linux/lan-routes.ts), so they do not affect the
  * workload's own routes or its replies on published ports.
  */
 
@@ -55,7 +55,9 @@ export class WorkloadLanRoutes {
     if (networks.length === 0 && !this.#mayHaveRoutes) return;
     const { host, hostDeps, env } = this.#deps;
     const { ip, netns } = hostDeps;
-    const ports = ip.links(netns.host).filter((one) => one.master === this.#bridge && one.carrier);
+    const ports = ip
+      .links(netns.host)
+      .filter((link) => link.master === this.#bridge && link.carrier);
     const portStates = ports.map(({ index, name }) => [index, readCarrierChanges(name)]);
     const inputs = JSON.stringify([networks, exposed, portStates]);
     if (inputs === this.#lastInputs && ++this.#idleSyncs < MAX_IDLE_SYNCS) return;
@@ -116,7 +118,7 @@ function planRoutes(
   const specific = ownRoutes.filter(({ destination }) => destination.prefixLength > 1);
   const routes = networks.flatMap((network) => {
     const own = specific.filter(({ destination }) => cidrsOverlap(destination, network));
-    const isCovered = own.some((one) => one.destination.prefixLength <= network.prefixLength);
+    const isCovered = own.some((route) => route.destination.prefixLength <= network.prefixLength);
     return isCovered ? [] : [{ destination: network, gateway, device }, ...own];
   });
   return { routes, sources: [subnet] };

@@ -284,8 +284,8 @@ export class NftRuleEnforcer<State> {
    * `handleReadFailed`.
    */
   pollAction(nowMs: number): NftEnforcerAction | null {
-    const due = this.nextTimeout();
-    if (due === null || due.atMs > nowMs) return null;
+    const deadline = this.nextTimeout();
+    if (deadline === null || deadline.atMs > nowMs) return null;
     const touchedMs = this.#touchedMs;
     this.#touchedMs = null;
     const isFromPreviousRun = this.#phase === 'waiting' && this.#kernel === null;
@@ -296,7 +296,7 @@ export class NftRuleEnforcer<State> {
       if (this.#kernel !== null) this.#noteDamage(touchedMs, nowMs);
       return this.pollAction(nowMs);
     }
-    if (touchedMs !== null || due.reason === 'check') {
+    if (touchedMs !== null || deadline.reason === 'check') {
       this.#inFlight = { noticedMs: touchedMs ?? nowMs };
       return { kind: 'read' };
     }

@@ -95,7 +95,8 @@ export function selectThirdPartyFilterChains(
   chains: readonly NftChainInfo[],
 ): ThirdPartyNftChain[] {
   return chains.flatMap((chain) => {
-    const [place, hook] = [toThirdPartyChainRef(chain), HOOKS.get(chain.hook?.number as 1)];
+    const place = toThirdPartyChainRef(chain);
+    const hook = HOOKS.get(chain.hook?.number as 1);
     if (place === null || hook === undefined || chain.hook?.type !== 'filter') return [];
     if (place.family !== 'inet' && place.table === NFT_TABLE) return [];
     return [{ ...place, hook, dropsByDefault: chain.hook.dropsByDefault }];
@@ -339,7 +340,7 @@ function forwardRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): stri
   const ipv6 = chain.family === 'ip' ? [] : networks.filter(isIpv6Network);
   // If the host has no IPv6 overlay address, it routes no IPv6 traffic to or from the overlay.
   if (chain.family === 'ip6' && ipv6.length === 0) return [bridged];
-  const ipv4 = chain.family === 'ip6' ? [] : networks.filter((one) => !isIpv6Network(one));
+  const ipv4 = chain.family === 'ip6' ? [] : networks.filter((network) => !isIpv6Network(network));
   const rules = [
     bridged,
     // These rules cannot select replies and DNAT connections, because iptables could not list them.

@@ -244,7 +244,8 @@ export class ForeignChainManager {
         ),
       ];
     }
-    const [forward, toHost] = ['FORWARD', 'INPUT'].map((chain) => `iptables-legacy -I ${chain}`);
+    const forward = 'iptables-legacy -I FORWARD';
+    const toHost = 'iptables-legacy -I INPUT';
     const port = this.dnsPort;
     const isOpen = input.openPorts.some(
       ({ from, first, last }) =>
@@ -333,7 +334,7 @@ export class ForeignChainManager {
   ): Promise<boolean> {
     const { key } = getAcceptChainRef(this.#bridge, chain);
     this.#applied.delete(chain.key);
-    const acceptChain = listed.find((one) => toThirdPartyChainRef(one)?.key === key);
+    const acceptChain = listed.find((info) => toThirdPartyChainRef(info)?.key === key);
     if (acceptChain === undefined) return false;
     await removeAcceptChain(acceptChain, listed, this.#deps);
     return true;

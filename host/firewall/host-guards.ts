@@ -34,7 +34,9 @@ export function renderForgedIcmpDropRules(
     return [`${errors} @th,256,128 { ${list} } ${fromWorkloads} counter drop`];
   }
   const toNeighbour = `@th,192,32 { ${list} }`;
-  const [code, mtu, protocol] = ['@th,8,8', '@th,48,16', '@th,136,8'];
+  const code = '@th,8,8';
+  const mtu = '@th,48,16';
+  const protocol = '@th,136,8';
   const isMtuTooSmall = `${code} 4 ${mtu} < ${MIN_PATH_MTU} ${protocol} != 6`;
   return [
     `icmp type { destination-unreachable, redirect } ${toNeighbour} ${fromWorkloads} counter drop`,

@@ -207,7 +207,8 @@ export const nftTool: NftTool = {
   listChains: (netns) => runInsideNetns(netns, listNftablesChains),
 
   async describeRule(netns, { family: number, table, chain, handle }) {
-    const family = Object.entries(FAMILIES).find(([, one]) => one === number)?.[0] ?? `${number}`;
+    const family =
+      Object.entries(FAMILIES).find(([, value]) => value === number)?.[0] ?? `${number}`;
     const place = `${family} ${table} ${chain}`;
     if (handle === null) return { chain: place, rule: null };
     // List the whole ruleset with `--terse`, which omits set elements. This is faster than listing

@@ -143,22 +143,30 @@ export function decodePodBridgePorts(
   // have a timeout, because those are temporary blocks for exceeding a traffic limit.
   const waiting = list('closed').filter(({ expires }) => !expires);
   const closed = new Set(waiting.map(nameIn));
-  const macs = new Map(list('macs').map((one) => [nameIn(one), one.key.readUIntBE(NAME_BYTES, 6)]));
+  const macs = new Map(
+    list('macs').map((element) => [nameIn(element), element.key.readUIntBE(NAME_BYTES, 6)]),
+  );
   const addresses = new Map<string, Ip[]>();
   const found = [
-    ...list('ipv4').map((one) => ({ one, bytes: one.key.subarray(MAC_END, MAC_END + 4) })),
-    ...list('ipv6').map((one) => ({ one, bytes: one.key.subarray(MAC_END, MAC_END + 16) })),
+    ...list('ipv4').map((element) => ({
+      element,
+      bytes: element.key.subarray(MAC_END, MAC_END + 4),
+    })),
+    ...list('ipv6').map((element) => ({
+      element,
+      bytes: element.key.subarray(MAC_END, MAC_END + 16),
+    })),
   ];
-  for (const { one, bytes } of found) {
+  for (const { element, bytes } of found) {
     const address = ipFromBytes(bytes);
-    const portAddresses = addresses.get(nameIn(one)) ?? [];
-    if (!isLinkLocal({ address })) addresses.set(nameIn(one), [...portAddresses, address]);
+    const portAddresses = addresses.get(nameIn(element)) ?? [];
+    if (!isLinkLocal({ address })) addresses.set(nameIn(element), [...portAddresses, address]);
   }
-  return list('pods').map((one) => {
-    const name = nameIn(one);
+  return list('pods').map((element) => {
+    const name = nameIn(element);
     return {
       name,
-      pod: one.comment,
+      pod: element.comment,
       isClosed: closed.has(name),
       mac: (macs.get(name) ?? 0) as Mac,
       addresses: addresses.get(name) ?? [],
@@ -181,13 +189,14 @@ export interface DeviceSeenOnBridgePort {
 export const decodeDevicesSeenOnBridgePorts = (
   elements: readonly NftSetElementInfo[],
 ): DeviceSeenOnBridgePort[] =>
-  elements.map((one) => ({
-    port: one.key.readUInt32LE(0),
-    mac: one.key.readUIntBE(4, 6) as Mac,
-    address: ipFromBytes(one.key.subarray(12, 16)),
+  elements.map((element) => ({
+    port: element.key.readUInt32LE(0),
+    mac: element.key.readUIntBE(4, 6) as Mac,
+    address: ipFromBytes(element.key.subarray(12, 16)),
   }));
 
 /** Returns the packet counters of an nftables set, keyed by bridge port name. */
 export const decodePacketCountsByPort = (
   elements: readonly NftSetElementInfo[],
-): ReadonlyMap<string, number> => new Map(elements.map((one) => [nameIn(one), one.packets]));
+): ReadonlyMap<string, number> =>
+  new Map(elements.map((element) => [nameIn(element), element.packets]));

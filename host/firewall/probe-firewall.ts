@@ -121,7 +121,7 @@ async function probe(
   // Also discard a UDP probe from this host, because the remote Weave router would treat it as an
   // invalid datagram.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
-    const passage = await follow(
+    const passage = await traceProbe(
       entry,
       buildFirewallProbePacket(flow, PROBE_PACKET_IP_IDS.stops),
       deps,
@@ -134,14 +134,14 @@ async function probe(
   // Corrupt the checksum so that the remote host ignores the probe. A real reply would race with
   // the simulated reply.
   if (entry.device === null) corruptTcpChecksum(first);
-  const request = await follow(entry, first, deps);
+  const request = await traceProbe(entry, first, deps);
   if (request.end === null) return toVerdict(request, false, deps);
   const reply = buildFirewallProbePacket(
     deriveReplyFlow(request.end, protocol),
     PROBE_PACKET_IP_IDS.stops,
     true,
   );
-  const back = await follow({ device: outer.name, destination: outer.mac }, reply, deps);
+  const back = await traceProbe({ device: outer.name, destination: outer.mac }, reply, deps);
   return back.end === null ? toVerdict(back, true, deps) : toVerdict(request, false, deps);
 }
 
@@ -161,7 +161,7 @@ class Host {
   addressFor(text: string | null, other: string | null, ports: RouteLookupPorts): Ip {
     if (text !== null) return parseIp(text);
     const address = parseIp(other ?? '127.0.0.1');
-    const matching = this.linkTo(address, ports)?.addresses.map((one) => one.address) ?? [];
+    const matching = this.linkTo(address, ports)?.addresses.map((cidr) => cidr.address) ?? [];
     const ofFamily = matching.filter((ip) => ipFamily(ip) === ipFamily(address));
     const global = ofFamily.find((ip) => !isLinkLocal({ address: ip }));
     return global ?? ofFamily[0] ?? address;
@@ -180,7 +180,7 @@ class Host {
 
   has(address: Ip): boolean {
     const { links } = this.#topology;
-    return links.some(({ addresses }) => addresses.some((one) => one.address === address));
+    return links.some(({ addresses }) => addresses.some((cidr) => cidr.address === address));
   }
 
   /**
@@ -195,9 +195,9 @@ class Host {
       return { device: null, destination: '', egress };
     }
     const { bridge, links, workloads } = this.#topology;
-    const receiver = workloads.find(({ cidrs }) => cidrs.some((one) => hasAddress(one, to)));
+    const receiver = workloads.find(({ cidrs }) => cidrs.some((cidr) => hasAddress(cidr, to)));
     const sender = workloads.find(({ cidrs }) =>
-      cidrs.some((one) => hasAddress(one, from) && cidrContains(networkOf(parseCidr(one)), to)),
+      cidrs.some((cidr) => hasAddress(cidr, from) && cidrContains(networkOf(parseCidr(cidr)), to)),
     );
     if (this.has(to) || (receiver === undefined && sender === undefined && !isWithinSubnet)) {
       const link = this.linkTo(from, this.has(to) ? replyPorts(flow) : undefined);
@@ -236,7 +236,7 @@ interface TraceResult {
   readonly isRouted: boolean;
 }
 
-async function follow(
+async function traceProbe(
   { device, egress, destination, source = PROBE_PLACEHOLDER_MAC }: InjectionPoint,
   packet: Uint8Array,
   { packets, netns }: HostDeps,

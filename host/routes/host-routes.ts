@@ -77,7 +77,9 @@ export class HostRouteManager {
 
   /** The peers that the router has dialled on a port other than the default, in a stable order. */
   get peerEndpoints(): readonly Endpoint[] {
-    return [...this.#peerEndpoints].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, one]) => one);
+    return [...this.#peerEndpoints]
+      .sort(([a], [b]) => (a < b ? -1 : 1))
+      .map(([, endpoint]) => endpoint);
   }
 
   /** Records that the router is about to dial a peer. */
@@ -228,7 +230,7 @@ export class HostRouteManager {
       .links(netns.host)
       .find(
         (link) =>
-          link.name !== this.#bridge && link.addresses.some((one) => one.address === address),
+          link.name !== this.#bridge && link.addresses.some((cidr) => cidr.address === address),
       );
     if (local !== undefined) return `this host (interface "${local.name}")`;
     return neighbours().includes(address) ? 'another host in the mesh' : null;

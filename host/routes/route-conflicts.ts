@@ -47,7 +47,8 @@ export function describeAddressConflicts(cidr: Cidr, otherRoutes: readonly Route
   return otherRoutes
     .filter((route) => !isDefaultRoute(route) && cidrContains(route.destination, cidr.address))
     .map(({ destination, device }) => {
-      const [address, network] = [formatCidr(cidr), formatRouteDestination(destination)];
+      const address = formatCidr(cidr);
+      const network = formatRouteDestination(destination);
       return device === ''
         ? `address ${address} is in ${network}, which this host treats as unreachable`
         : `address ${address} is in ${network}, which this host reaches over "${device}"`;

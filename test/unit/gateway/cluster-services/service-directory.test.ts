@@ -47,7 +47,8 @@ function createFixture(clusterServices: SavedServices | null = null) {
     flush: async () => {},
     saveError: null,
   };
-  const [down, left] = [new Set<number>(), new Set<number>()];
+  const down = new Set<number>();
+  const left = new Set<number>();
   const workers = new Set([WORKER]);
   const clock = { nowMs: 0 };
   let subscriber: RecordSubscriber<unknown>;

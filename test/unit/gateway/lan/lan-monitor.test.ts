@@ -27,12 +27,13 @@ class TestGateway {
     this.#id = id;
     const asked: Ip[] = [];
     this.monitor = new LanMonitor({
-      neighbours: () => this.arpCache.map((one) => ({ address: addressOf(one), isResolved: true })),
+      neighbours: () =>
+        this.arpCache.map((machine) => ({ address: addressOf(machine), isResolved: true })),
       openArp: () => ({
         probe: (address) => void asked.push(address),
         receive: () =>
           asked.splice(0).flatMap((address) => {
-            const mac = this.reaches.find((one) => addressOf(one) === address);
+            const mac = this.reaches.find((machine) => addressOf(machine) === address);
             return mac === undefined ? [] : { address, mac: mac as Mac };
           }),
         close: () => {},
@@ -66,7 +67,8 @@ class TestGateway {
 
 /** Returns two gateways that have found each other. Only the first knows machine 9. */
 function setUp() {
-  const [active, standby] = [new TestGateway(1), new TestGateway(2)];
+  const active = new TestGateway(1);
+  const standby = new TestGateway(2);
   const run = (rounds: number) => {
     for (let round = 0; round < rounds; round++) {
       active.poll(standby);

@@ -71,7 +71,8 @@ test("a new host that reuses a removed gateway's peer name does not inherit its 
 });
 
 test('a worker can neither approve nor revoke a route', () => {
-  const [admin, worker] = [createAdmin(1), createAdmin(2)];
+  const admin = createAdmin(1);
+  const worker = createAdmin(2);
   shareRecords(admin, worker);
   open(authorityOf(admin)).approvals.approve(LAN, 'host2');
   admin.prepareRotation().apply();
@@ -87,7 +88,8 @@ test('after the network password is replaced, traffic to a routed subnet is bloc
   const before = open(authorityOf(adminWithWorker().admin));
   before.approvals.approve(LAN, 'host2');
   const password = encodeUtf8('another password of the policy tests');
-  const [admin, gateway] = [createAdmin(1, password), createAdmin(2, password)];
+  const admin = createAdmin(1, password);
+  const gateway = createAdmin(2, password);
   shareRecords(admin, gateway);
   const { approvals, health } = open(authorityOf(admin), before.store);
   assert.deepEqual([approvals.has(LAN, GATEWAY), approvals.networks()], [false, [LAN]]);

@@ -116,14 +116,16 @@ test('updating a third-party firewall replaces only the Weave Net chain and the 
 });
 
 test('the jump to the Weave Net chain is inserted once, after DOCKER-USER and before the default drop rule', () => {
-  const [ours, guard, drop] = [rule('jump weave/F'), rule('jump DOCKER-USER'), rule('drop')];
-  const one = rule('meta', '== eth0', 'drop');
+  const ours = rule('jump weave/F');
+  const guard = rule('jump DOCKER-USER');
+  const drop = rule('drop');
+  const unrelated = rule('meta', '== eth0', 'drop');
   const block = rule('payload', 'cmp', 'drop');
   for (const [rules, isRight] of [
     [[ours], true],
-    [[one, guard, one, ours, drop], true],
+    [[unrelated, guard, unrelated, ours, drop], true],
     [[ours, drop, guard], true],
-    [[one, drop], false],
+    [[unrelated, drop], false],
     [[ours, { ...ours }], false],
     [[ours, guard], false],
     [[drop, ours], false],

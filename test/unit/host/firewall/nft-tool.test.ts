@@ -51,7 +51,8 @@ test("a workload's multicast filter accepts only traffic from the workload's own
 
 test('a workload with a multicast filter still receives IGMP queries', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
-  const [host, workload] = [addNetns(t, 'h'), addNetns(t, 'w')];
+  const host = addNetns(t, 'h');
+  const workload = addNetns(t, 'w');
   addVethPair(host, 'port', null, workload, 'ethwe', '10.2.1.1/24');
   nftTool.guardMulticast(
     handleOf(workload.path),

@@ -27,7 +27,8 @@ const pod = (number: number) => ({
   addresses: [parseIp(`10.32.0.${number}`)],
   pod: `default/pod-${number}`,
 });
-const [FIRST, SECOND] = [pod(1), pod(2)];
+const FIRST = pod(1);
+const SECOND = pod(2);
 const BOTH = new Set([FIRST.name, SECOND.name]);
 
 class Fixture {

@@ -15,8 +15,10 @@ const handle = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {}
 
 test("a workload's veth pair, addresses and routes can be created and removed", async (t) => {
   if (!requireNetns(t)) return;
-  const [host, pod] = [addNetns(t, 'h'), addNetns(t, 'p')];
-  const [outside, inside] = [handle(host.path), handle(pod.path)];
+  const host = addNetns(t, 'h');
+  const pod = addNetns(t, 'p');
+  const outside = handle(host.path);
+  const inside = handle(pod.path);
   const ip = createIpConfigurator(outside);
   ip.change(outside, [
     { addBridge: 'br0', mac: '82:00:00:00:00:01', mtu: 1400 },

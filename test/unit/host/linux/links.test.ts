@@ -18,7 +18,8 @@ function find(links: readonly LinkState[], name: string): LinkState {
 
 test('readLinks returns the attributes of a bridge, its ports and their veth peers', (t) => {
   if (!requireNetns(t)) return;
-  const [host, pod] = [addNetns(t, 'h'), addNetns(t, 'p')];
+  const host = addNetns(t, 'h');
+  const pod = addNetns(t, 'p');
   host.ip('link', 'add', 'br0', 'type', 'bridge', 'stp_state', '0', 'mcast_snooping', '1');
   host.ip(
     'link',
