@@ -8,7 +8,7 @@
 
 import type { PacketVerdict, ProbePacket } from '../api/packet-filter.js';
 import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
-import { parseInterfaceCidr } from '../core/host-cidr.js';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { formatMac, type Mac, parseMac } from '../core/mac.js';
@@ -258,12 +258,15 @@ export class HostNetwork {
   ): Promise<void> {
     return this.#queue.run(async () => {
       const existing = this.#exposures.list().find((exposure) => exposure.cidr === cidr);
-      const isNew = existing === undefined;
+      if (automatic && existing !== undefined) return;
       const address = parseInterfaceCidr(cidr);
+      // A saved address is missing from the bridge if it was withheld because of a conflict.
+      const isAssigned =
+        existing !== undefined &&
+        cidrListIncludesCidr(this.#bridge.require().bridge.addresses, address);
       const wider = automatic ? this.routes.widerRouteConflict(address) : null;
-      const problem = isNew ? (this.routes.addressCheck()(address) ?? wider) : null;
+      const problem = isAssigned ? null : (this.routes.addressCheck()(address) ?? wider);
       if (problem !== null) throw new RequestError('network-taken', problem, 409);
-      if (automatic && !isNew) return;
       const options = { masquerade, automatic, open: open ?? existing?.open ?? false };
       await this.#exposures.expose(cidr, options, () => this.#firewall.apply());
       this.routes.check();

@@ -168,7 +168,7 @@ export class ExposedAddressManager {
     try {
       // The rules come first, because the address's route lets other machines into the overlay.
       await applyFirewall();
-      this.#add(bridge, this.#missing(bridge, cidr));
+      this.#addAllOrNone(bridge, this.#missing(bridge, cidr));
     } catch (error) {
       if (before === undefined) this.#exposures.delete(key);
       else this.#exposures.set(key, before);
@@ -272,6 +272,21 @@ export class ExposedAddressManager {
       netns.host,
       addresses.map((cidr) => ({ addAddress: cidr, dev: name })),
     );
+  }
+
+  #addAllOrNone(bridge: LinkState, addresses: readonly Cidr[]): void {
+    const { ip, netns } = this.#deps;
+    try {
+      this.#add(bridge, addresses);
+    } catch (error) {
+      const present = ip.link(netns.host, bridge.name)?.addresses ?? [];
+      const added = addresses.filter((cidr) => cidrListIncludesCidr(present, cidr));
+      ip.change(
+        netns.host,
+        added.map((cidr) => ({ deleteAddress: cidr, dev: bridge.name })),
+      );
+      throw error;
+    }
   }
 
   #updateHealth(): void {

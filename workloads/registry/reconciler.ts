@@ -9,7 +9,7 @@
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import { isContainerId } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
-import { errorText } from '../../core/errors.js';
+import { errorCode, errorText } from '../../core/errors.js';
 import type { ResolverConfig } from '../../core/io/netns-resolver.js';
 import {
   type Cidr,
@@ -211,7 +211,11 @@ export class WorkloadReconciler {
       const isUsed = ipv6Mapping
         .withDerived([parseCidr(cidr)])
         .some(({ address }) => used.has(address));
-      if (automatic && isUsed) await host.expose(cidr, { masquerade: true });
+      if (!automatic || !isUsed) continue;
+      await host.expose(cidr, { masquerade: true }).catch((error: unknown) => {
+        // The host already warns about an address that it withholds because of a conflict.
+        if (errorCode(error) !== 'network-taken') throw error;
+      });
     }
   }
 
