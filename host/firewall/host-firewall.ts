@@ -6,7 +6,7 @@
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
-import { errorText } from '../../core/errors.js';
+import { errorCode, errorText, isResourceExhaustion } from '../../core/errors.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import { createWarning } from '../../core/problem.js';
@@ -36,6 +36,12 @@ import { TransitFilter } from './transit-filter.js';
  * traffic is not masqueraded.
  */
 const GLOBAL_IPV6 = parseCidr('2000::/3');
+
+/** Returns whether `nft` failed to run or ran out of memory, which says nothing about the rules. */
+const isTransient = (error: unknown): boolean =>
+  errorCode(error).startsWith('tool-') ||
+  isResourceExhaustion(error) ||
+  /memory|No buffer space/i.test(errorText(error));
 
 export interface HostFirewallOptions {
   readonly bridge: string;
@@ -210,6 +216,7 @@ export class HostFirewall {
    * which case the caller should retry.
    */
   #disableDnsRedirect(error: unknown): boolean {
+    if (isTransient(error)) return false;
     const hadRedirect = this.#hasDnsRedirect;
     this.#dnsRedirectError = hadRedirect ? errorText(error) : null;
     return hadRedirect;

@@ -158,8 +158,10 @@ export class ManagedNftTables<State> {
     this.#isRunning = false;
     clearTimeout(this.#timer);
     for (const { reject } of this.#waiters.splice(0)) reject(stopping());
+    // `start` may replace the watch while the script finishes.
+    const endWatch = this.#endWatch;
     await this.#pendingScript;
-    await this.#endWatch?.();
+    await endWatch?.();
   }
 
   #tablesExist(): boolean {

@@ -64,7 +64,8 @@ export interface HostTopology {
 
 /**
  * Traces a probe for each query through the firewall, and returns the verdicts.
- * @throws {RequestError} `packet-filter-unknown` if the kernel cannot trace packets.
+ * @throws {RequestError} `packet-filter-unknown` if the kernel cannot trace packets, or
+ *   `probe-invalid` if a query mixes IPv4 and IPv6.
  */
 export async function probeFirewall(
   queries: readonly ProbePacket[],
@@ -72,6 +73,11 @@ export async function probeFirewall(
   deps: HostDeps,
 ): Promise<PacketVerdict[]> {
   const { nft, netns } = deps;
+  for (const { from, to } of queries) {
+    if (from !== null && to !== null && ipFamily(parseIp(from)) !== ipFamily(parseIp(to))) {
+      throw new RequestError('probe-invalid', `${from} and ${to} have different address families`);
+    }
+  }
   const verdicts: PacketVerdict[] = [];
   const families = [...new Set(queries.map(queryFamily))];
   try {
