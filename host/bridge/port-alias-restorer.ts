@@ -8,15 +8,15 @@ import type { NetworkConfigChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
 
 export class PortAliasRestorer {
-  /** The original alias of each bridge port, keyed by interface index. */
+  /** The first non-empty alias of each bridge port, keyed by interface index. */
   #known: ReadonlyMap<number, string> = new Map();
 
   planRepairs(bridge: string, links: readonly LinkState[]): NetworkConfigChange[] {
     const ports = links.filter(
-      ({ master, name, alias }) => master === bridge && isWorkloadBridgePort(name) && alias !== '',
+      ({ master, name }) => master === bridge && isWorkloadBridgePort(name),
     );
     const known = new Map(
-      ports.map(({ index, alias }) => [index, this.#known.get(index) ?? alias] as const),
+      ports.map(({ index, alias }) => [index, this.#known.get(index) || alias] as const),
     );
     this.#known = known;
     return ports.flatMap(({ index, name, alias }) => {

@@ -1,5 +1,5 @@
 /** Types that describe the state of interfaces and routes. links.ts reads them from the kernel. */
-import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
+import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
 
 /** The largest MTU of a TAP device: 65,535 minus the Ethernet header. */
 export const MAX_BRIDGE_MTU = 65521;
@@ -84,6 +84,8 @@ export interface RouteState {
 export const isDefaultRoute = ({ destination }: RouteState): boolean =>
   destination.prefixLength === 0;
 
-/** Formats a destination as `ip route` does, omitting a /32 prefix length. */
+/** Formats a destination as `ip route` does, omitting an IPv4 prefix length of 32. */
 export const formatRouteDestination = (destination: Cidr): string =>
-  formatCidr(destination).replace(/\/32$/, '');
+  isIpv6(destination.address) || destination.prefixLength < 32
+    ? formatCidr(destination)
+    : destination.address;

@@ -37,6 +37,8 @@ const MAX_ROUTES = 20_000;
 const MAX_PEER_PORTS = 16;
 /** Maximum number of remembered peer endpoints. With an exit node, each needs a routing rule. */
 const MAX_PEER_ENDPOINTS = 256;
+/** The kernel rejects a routing rule for this port. */
+const UNMATCHABLE_PORT = 65_535;
 
 export interface HostRouteManagerDeps
   extends Pick<HostDeps, 'ip' | 'netns' | 'ipv6Mapping' | 'env'> {
@@ -71,7 +73,8 @@ export class HostRouteManager {
   /** Sets the remote ports used to dial peers, and updates the routing rules if they changed. */
   setPeerPorts(ports: readonly number[]): void {
     const before = `${this.#peerPorts}`;
-    this.#peerPorts = [...new Set(ports)].sort((a, b) => a - b).slice(0, MAX_PEER_PORTS);
+    const matchable = ports.filter((port) => port !== UNMATCHABLE_PORT);
+    this.#peerPorts = [...new Set(matchable)].sort((a, b) => a - b).slice(0, MAX_PEER_PORTS);
     if (`${this.#peerPorts}` !== before) this.check();
   }
 
@@ -84,8 +87,7 @@ export class HostRouteManager {
 
   /** Records that the router is about to dial a peer. */
   handleDial(endpoint: Endpoint): void {
-    // The kernel rejects a routing rule for port 65535.
-    if (endpoint.port === DEFAULT_MESH_PORT || endpoint.port === 65_535) return;
+    if (endpoint.port === DEFAULT_MESH_PORT || endpoint.port === UNMATCHABLE_PORT) return;
     const key = formatEndpoint(endpoint);
     const isKnown = this.#peerEndpoints.has(key);
     this.#peerEndpoints.set(key, endpoint);

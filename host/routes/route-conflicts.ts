@@ -1,6 +1,14 @@
 /** Finds conflicts between overlay addresses and the host's other routes. */
 
-import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, networkOf } from '../../core/ip.js';
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  getAddressBitLength,
+  type Ip,
+  isIpv6,
+  networkOf,
+} from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../core/ipv4.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import { formatRouteDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
@@ -76,6 +84,7 @@ export function findSubnetConflict(
   const refuse = (why: string): string =>
     `${formatCidr(cidr)}: ${why}, so this address would break existing connections. Choose an address in a different subnet`;
   const same = otherRoutes.find(({ destination }) => isSame(destination, network));
+  if (same?.device === '') return refuse(`this host treats ${shown} as unreachable`);
   if (same !== undefined) return refuse(`this host reaches ${shown} over "${same.device}"`);
   for (const { gateway, device } of otherRoutes.filter(isDefaultRoute)) {
     if (gateway === null || !cidrContains(network, gateway)) continue;
@@ -89,7 +98,7 @@ export function findSubnetConflict(
       ({ destination, gateway: next }) =>
         next === null &&
         destination.prefixLength > network.prefixLength &&
-        (destination.prefixLength < 32 || !hasNeighbours) &&
+        (destination.prefixLength < getAddressBitLength(gateway) || !hasNeighbours) &&
         cidrContains(destination, gateway),
     );
     if (isSafe) continue;

@@ -90,3 +90,20 @@ test('a conflicting blackhole route is described without an interface name', () 
     'address 10.42.7.65/12 is in 10.42.7.64/26, which this host treats as unreachable',
   );
 });
+
+test('a subnet that has a blackhole route is refused without an interface name', () => {
+  const conflict = findSubnetConflict(parseCidr('10.42.7.65/26'), routes('10.42.7.64/26'));
+  assert.match(conflict ?? '', /this host treats 10\.42\.7\.64\/26 as unreachable/);
+});
+
+test('an IPv6 subnet may contain the LAN, whose more specific route keeps the gateway reachable', () => {
+  const lan = routes('::/0 eth0 fd00:0:0:1::1', 'fd00:0:0:1::/64 eth0');
+  const own = [parseCidr('fd00:0:0:1::7/64')];
+  assert.equal(findSubnetConflict(parseCidr('fd00::1/48'), lan, own), null);
+});
+
+test('an IPv6 route is described with its prefix length, even if that is 32', () => {
+  assert.deepEqual(describeOverlappingRoutes(parseCidr('fd00::/64'), routes('fd00::/32 eth0')), [
+    'fd00::/32 over "eth0"',
+  ]);
+});

@@ -1,0 +1,149 @@
+/** Tests how the host's addresses and firewall survive failures, against the real kernel. */
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import { WeaveError } from '../../../core/errors.js';
+import { parseCidr } from '../../../core/ip.js';
+import { parseMac } from '../../../core/mac.js';
+import { createHostDeps } from '../../../host/create-host-deps.js';
+import { HostNetwork } from '../../../host/host-network.js';
+import type { HostDeps } from '../../../host/linux/host-deps.js';
+import type { ExposedAddressRecord } from '../../../host/routes/exposures.js';
+import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
+import { newHealth, testEnv } from '../../support/env.js';
+import { problemLines } from '../../support/problems.js';
+import { requireNetns } from '../../support/requirements.js';
+import { addNetns } from '../sys/netns-lab.js';
+
+const EXPOSED = '10.2.1.100/24';
+
+/** Creates a host. Tests inject failures by replacing the methods of `nft` and `ip`. */
+function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = []) {
+  const netns = addNetns(t, 'h');
+  const health = newHealth();
+  const real = createHostDeps(
+    {
+      hostNetnsPath: netns.path,
+      engines: createContainerEngines([]),
+      ipv6Range: parseCidr('fd00:1:2::/64'),
+    },
+    testEnv({ health }),
+  );
+  const deps: HostDeps = { ...real, nft: { ...real.nft }, ip: { ...real.ip } };
+  const network = new HostNetwork(
+    {
+      bridge: 'weave',
+      tapName: 'vethwe-tap',
+      mtu: null,
+      peerMac: parseMac('82:00:00:00:00:01'),
+      apiPorts: [],
+      meshPort: 6783,
+      dnsPort: null,
+      exposureStore: { read: () => stored, write: () => {} },
+      externalPortStore: { read: () => [], write: () => {} },
+      portSecurity: { checksPods: false, expectNpc: false },
+      filtersBridge: false,
+    },
+    deps,
+  );
+  t.after(async () => {
+    await network.filter.stop();
+    real.netns.host.close();
+  });
+  return { netns, health, real, deps, network };
+}
+
+test('exposing an address again does not add it while another interface uses its subnet', async (t) => {
+  if (!requireNetns(t)) return;
+  const stored = { cidr: EXPOSED, masquerade: true, automatic: false, open: false };
+  const { netns, network } = createHost(t, [stored]);
+  netns.ip('link', 'add', 'site', 'up', 'type', 'veth', 'peer', 'name', 'cable');
+  netns.ip('addr', 'add', '10.2.1.7/24', 'dev', 'site');
+  await network.setUp();
+  await assert.rejects(network.expose(EXPOSED, { masquerade: false }), { code: 'network-taken' });
+  assert.deepEqual((await network.bridgeState()).cidrs, []);
+  assert.deepEqual(network.exposures(), [stored]);
+});
+
+test('a failure to add the derived IPv6 address removes the IPv4 address too', async (t) => {
+  if (!requireNetns(t)) return;
+  const { real, deps, network } = createHost(t);
+  if (real.ipv6Mapping.range === null) return t.skip('IPv6 is disabled');
+  await network.setUp();
+  deps.ip.change = (netns, changes) => {
+    for (const change of changes) {
+      if ('addAddress' in change && change.addAddress.address.includes(':')) {
+        throw new WeaveError('ip-failed', 'EACCES');
+      }
+      real.ip.change(netns, [change]);
+    }
+  };
+  await assert.rejects(network.expose(EXPOSED, { masquerade: true }), { code: 'ip-failed' });
+  assert.deepEqual((await network.bridgeState()).cidrs, []);
+});
+
+test('the DNS redirect is given up only if the kernel refuses it', async (t) => {
+  if (!requireNetns(t)) return;
+  const { real, deps, health, network } = createHost(t);
+  await network.setUp();
+  const redirect = (port: number) =>
+    network.setNameServer({ addresses: ['10.2.1.100'], port, clientPort: 53 });
+  const hasRedirect = (): boolean =>
+    real.nft.listChains(real.netns.host).some(({ name }) => name === 'names-output');
+
+  // The incremental update and the replacement that follows it both fail.
+  let failures = 2;
+  deps.nft.apply = async (netns, script) => {
+    if (failures-- > 0) throw new WeaveError('tool-failed', '"nft" was killed by SIGKILL');
+    await real.nft.apply(netns, script);
+  };
+  await redirect(5353).catch(() => {});
+  await network.reconcile();
+  assert.equal(hasRedirect(), true);
+
+  deps.nft.apply = (netns, script) =>
+    real.nft.apply(netns, script.replaceAll(/dnat to :\d+/g, 'jump missing'));
+  await redirect(5354);
+  assert.equal(hasRedirect(), false);
+  assert.match(problemLines(health).join(), /rejected the rule that redirects port 53/);
+});
+
+test('tables that are started again while they are stopping are still watched', async (t) => {
+  if (!requireNetns(t)) return;
+  const { deps, network } = createHost(t);
+  const watches = new Set<object>();
+  deps.nft.watch = () => {
+    const watch = {};
+    watches.add(watch);
+    return async () => void watches.delete(watch);
+  };
+  const rules = { start: () => 0, compile: () => 0, renderAll: () => '', renderChange: () => null };
+  const tables = network.filter.keep({ tables: [], rules });
+  tables.start();
+  const [first = {}] = watches;
+  const stopped = tables.stop();
+  tables.start();
+  await stopped;
+  assert.deepEqual([watches.size, watches.has(first)], [1, false]);
+});
+
+test('a firewall probe between an IPv4 and an IPv6 address is rejected', async (t) => {
+  if (!requireNetns(t)) return;
+  const { network } = createHost(t);
+  await network.setUp();
+  const ports = { fromPort: 1024, toPort: 80, protocol: 'tcp' } as const;
+  await assert.rejects(
+    network.probeFirewall([{ from: '10.2.1.1', to: 'fd00::1', ...ports }]),
+    /different address families/,
+  );
+});
+
+test('a peer on port 65535 does not prevent the underlay routing rules', async (t) => {
+  if (!requireNetns(t)) return;
+  const { netns, health, network } = createHost(t);
+  await network.setUp();
+  await network.expose(EXPOSED, { masquerade: false });
+  netns.ip('route', 'add', 'default', 'via', '10.2.1.1');
+  network.routes.setPeerPorts([443, 65_535]);
+  assert.match(netns.ip('rule'), /dport 443 /);
+  assert.doesNotMatch(problemLines(health).join(), /failed to install routing rules/);
+});
