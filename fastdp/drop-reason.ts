@@ -97,7 +97,7 @@ export const DropReason = {
   unknownFlood: 37,
   /**
    * The frame appears to be in a forwarding loop, because an identical frame recently arrived on
-   * another link. See inbound/loop-detector.ts.
+   * another link. See loop-detector.ts.
    */
   looping: 38,
   /**
