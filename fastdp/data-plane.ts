@@ -383,7 +383,7 @@ export class DataPlane {
       return;
     }
     const dispatcher = this.#dispatcher;
-    dispatcher.endRun();
+    dispatcher.invalidateFlowCache();
     this.#counters.drop(
       dispatcher.handleForwarded(
         buffer,
@@ -622,8 +622,8 @@ export class DataPlane {
    * a peer, route or link changes.
    */
   #invalidateFlowCaches(): void {
-    this.#dispatcher.endRun();
-    this.#outbound.endRun();
+    this.#dispatcher.invalidateFlowCache();
+    this.#outbound.invalidateFlowCache();
   }
 
   /**

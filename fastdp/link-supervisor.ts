@@ -285,7 +285,7 @@ export class LinkSupervisor {
       link.path.watch(nowMs);
       // A slow link may be idle only because it is avoided, so keep measuring its RTT.
       if (link.isActive || this.#quality.isCostly(link)) {
-        link.meter.hasten(nowMs + this.#probeIntervalMs);
+        link.meter.probeNoLaterThan(nowMs + this.#probeIntervalMs);
       }
       this.markDirty(link);
     }

@@ -31,7 +31,7 @@ const SCAN_MS = 60_000;
 /**
  * After a frame arrives from another host, its source MAC address is not relearnt as local for this
  * long. The local bridge sometimes reflects such a frame within milliseconds, and the reflection
- * must not be mistaken for the address moving to this host. See also `#hasMoved` in pipeline.ts.
+ * must not be mistaken for the address moving to this host. See also outbound/pipeline.ts.
  */
 export const MAC_MOVE_HOLD_DOWN_MS = 2_000;
 /**

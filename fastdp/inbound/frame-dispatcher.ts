@@ -92,22 +92,22 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     return this.#linkTouched;
   }
 
-  /** Invalidates the flow cache. Call this before peers or addresses change. */
-  endRun(): void {
+  /** Call this before peers or addresses change. */
+  invalidateFlowCache(): void {
     this.#flowCache.end();
   }
 
   handleRecord(buffer: Uint8Array, offset: number, frameBytes: number): void {
     const { counters, macs } = this.#deps;
-    const run = this.#flowCache;
-    if (run.continues(buffer, offset, frameBytes, this.#datagram, macs.changes)) {
+    const cache = this.#flowCache;
+    if (cache.continues(buffer, offset, frameBytes, this.#datagram, macs.changes)) {
       const link = this.#datagram.link as Link;
       link.traffic.framesReceived += 1;
       link.traffic.bytesReceived += frameBytes;
       writeToBridge(this.#deps, buffer, offset, frameBytes, link.partialChecksums);
       return;
     }
-    run.end();
+    cache.end();
     counters.drop(this.#handle(buffer, offset, frameBytes));
   }
 
@@ -293,7 +293,8 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     this.#linkTouched = true;
     const { from, nowMs } = this.#datagram;
     if (from === TCP_SOURCE) return DropReason.specialMisdirected;
-    const [uidHigh, uidLow] = [readU32(buffer, offset + 14), readU32(buffer, offset + 18)];
+    const uidHigh = readU32(buffer, offset + 14);
+    const uidLow = readU32(buffer, offset + 18);
     const isAccepted = link.path.handleContact(frameBytes, uidHigh, uidLow, from, nowMs);
     return isAccepted ? DropReason.none : DropReason.heartbeatMismatch;
   }

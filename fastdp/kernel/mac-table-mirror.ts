@@ -50,7 +50,7 @@ export class BpfMacTableMirror {
     for (const [peer, shortId] of shortIds) if (before.get(peer) !== shortId) changed.add(peer);
     for (const peer of before.keys()) if (!shortIds.has(peer)) changed.add(peer);
     if (changed.size === 0) return;
-    for (const [mac, peer] of this.#known) if (changed.has(peer)) this.#enter(mac, peer);
+    for (const [mac, peer] of this.#known) if (changed.has(peer)) this.#writeEntry(mac, peer);
   }
 
   /** Records that a MAC address is now hosted by `peer`. */
@@ -62,7 +62,7 @@ export class BpfMacTableMirror {
       return;
     }
     this.#known.set(mac, peer);
-    this.#enter(mac, peer);
+    this.#writeEntry(mac, peer);
   }
 
   /** Removes an address that has left the data plane's MAC table. */
@@ -101,7 +101,7 @@ export class BpfMacTableMirror {
     this.#scanAtMs = this.#orphaned.size > 0 ? nowMs + SCAN_MS : null;
   }
 
-  #enter(mac: number, peer: PeerName): void {
+  #writeEntry(mac: number, peer: PeerName): void {
     const shortId = this.#shortIds.get(peer);
     // If the peer's short ID is unknown, keep the existing map entry. The peer's router may only be
     // restarting.

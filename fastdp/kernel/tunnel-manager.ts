@@ -283,7 +283,7 @@ export class VxlanTunnelManager {
     if (path === undefined || path.confirmedMs !== null) return;
     path.confirmedMs = nowMs;
     this.#deps.tables.expectHeartbeats(path.uid);
-    this.#begin(path, nowMs);
+    this.#startHeartbeats(path, nowMs);
   }
 
   /** Handles a fastdp control message from the neighbour. The payload is untrusted. */
@@ -345,7 +345,7 @@ export class VxlanTunnelManager {
     this.#unicast = unicast;
     for (const path of this.#paths.values()) {
       const { peer, lifecycle } = path;
-      this.#begin(path, nowMs);
+      this.#startHeartbeats(path, nowMs);
       if (this.#avoided.has(peer)) continue;
       if (before.get(peer) !== peer || (unicast.get(peer) ?? peer) === peer) continue;
       lifecycle.giveUp('the user-space (sleeve) link to the peer is also down', nowMs);
@@ -424,7 +424,7 @@ export class VxlanTunnelManager {
    * Starts sending heartbeats on a path. Does nothing until the connection is confirmed and the
    * short IDs of both peers are known, because the VNI is built from those IDs.
    */
-  #begin(path: Path, nowMs: number): void {
+  #startHeartbeats(path: Path, nowMs: number): void {
     if (path.confirmedMs === null || this.#pairTo(path) === null) return;
     path.lifecycle.confirm(nowMs);
     this.#pollAtMs ??= nowMs + FAST_POLL_MS;
@@ -434,7 +434,8 @@ export class VxlanTunnelManager {
     if (path.lifecycle.state === 'prepared') return;
     const { tables } = this.#deps;
     const shortId = this.#shortIds.get(path.peer);
-    const [before, now] = [path.frames, shortId === undefined ? null : tables.traffic(shortId)];
+    const before = path.frames;
+    const now = shortId === undefined ? null : tables.traffic(shortId);
     path.frames = now;
     if (before !== null && now !== null) {
       const hasSent = now.framesSent !== before.framesSent;

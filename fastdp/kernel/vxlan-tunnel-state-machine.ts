@@ -183,16 +183,16 @@ export class VxlanTunnelStateMachine {
       nowMs >= this.#lastProbeMs + COUNTER_POLL_INTERVAL_MS / 2
     ) {
       this.#lastProbeMs = nowMs;
-      this.#sendShort(LIVENESS_PROBE_FRAME_BYTES.question, isFirst ? 1 : COPIES);
+      this.#sendLivenessProbe(LIVENESS_PROBE_FRAME_BYTES.question, isFirst ? 1 : COPIES);
     }
-    if (hasReceived) this.#expectHeartbeat(nowMs);
+    if (hasReceived) this.#checkHeartbeatOverdue(nowMs);
   }
 
   /**
    * Checks whether the peer's heartbeat is overdue. If so, schedules a request for a heartbeat and
    * sets the deadline for receiving it. Call this when traffic arrives from the peer.
    */
-  #expectHeartbeat(nowMs: number): void {
+  #checkHeartbeatOverdue(nowMs: number): void {
     const inbound = this.#inbound;
     if (inbound.name === 'missing' || nowMs < inbound.lastReceivedMs + DUE_MS) return;
     inbound.requestAtMs ??= nowMs + OVERDUE_RETRY_MS;
@@ -203,7 +203,7 @@ export class VxlanTunnelStateMachine {
   handleHeartbeat(remoteIp: Ip, frameBytes: number, isV3Peer: boolean, nowMs: number): void {
     if (this.#state === 'prepared') return;
     this.#isV3Peer = isV3Peer;
-    if (isV3Peer && this.#handleShort(frameBytes, nowMs)) return;
+    if (isV3Peer && this.#handleLivenessProbe(frameBytes, nowMs)) return;
     const previous = this.#inbound;
     const hasMoved = remoteIp !== this.#remoteIp;
     if (previous.name === 'missing' || hasMoved) {
@@ -339,16 +339,16 @@ export class VxlanTunnelStateMachine {
    * This host does not reply to probes while it is sending data frames, because those frames
    * already show that the path works.
    */
-  #handleShort(frameBytes: number, nowMs: number): boolean {
-    if (frameBytes === LIVENESS_PROBE_FRAME_BYTES.question) this.#expectHeartbeat(nowMs);
+  #handleLivenessProbe(frameBytes: number, nowMs: number): boolean {
+    if (frameBytes === LIVENESS_PROBE_FRAME_BYTES.question) this.#checkHeartbeatOverdue(nowMs);
     if (frameBytes === LIVENESS_PROBE_FRAME_BYTES.answer) this.#replyMonitor.handleAnswer();
     else if (this.#state === 'in-use' && !this.#isSending) {
-      this.#sendShort(LIVENESS_PROBE_FRAME_BYTES.answer, COPIES);
+      this.#sendLivenessProbe(LIVENESS_PROBE_FRAME_BYTES.answer, COPIES);
     }
     return frameBytes <= LIVENESS_PROBE_FRAME_BYTES.question;
   }
 
-  #sendShort(frameBytes: number, copies: number): void {
+  #sendLivenessProbe(frameBytes: number, copies: number): void {
     for (let i = 0; i < copies; i++) this.#actions.push({ type: 'send-heartbeat', frameBytes });
   }
 

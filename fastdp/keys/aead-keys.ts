@@ -234,10 +234,8 @@ export class ReceiveKeys {
     }
     if (count < 2) return;
     const counters = offset + AEAD_NONCE_COUNTER_OFFSET;
-    const [full, last] = [
-      stride - AEAD_NONCE_COUNTER_OFFSET,
-      lastBytes - AEAD_NONCE_COUNTER_OFFSET,
-    ];
+    const full = stride - AEAD_NONCE_COUNTER_OFFSET;
+    const last = lastBytes - AEAD_NONCE_COUNTER_OFFSET;
     epoch.opener.openBatch(buffer, counters, count, stride, full, last, results);
     for (let i = 0; i < count; i++) {
       results[i] = results[i] === 1 ? DecryptResult.genuine : DecryptResult.forged;

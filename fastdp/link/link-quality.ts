@@ -333,7 +333,8 @@ export class LinkQuality {
   }
 
   #updateCost(): void {
-    const [before, now] = [this.#cost, this.#computeCost()];
+    const before = this.#cost;
+    const now = this.#computeCost();
     const isSimilar =
       before !== null &&
       now !== null &&

@@ -87,7 +87,7 @@ export class LinkQualityMonitor {
     this.#history.set(link.remotePeer, quality);
     const monitored = { quality, counters: { ...link.traffic }, reportedCost: null };
     this.#links.set(link, monitored);
-    this.#settle(link, monitored, nowMs);
+    this.#reportCost(link, monitored, nowMs);
   }
 
   /** Stops monitoring a link that has failed, and counts an outage if it had been established. */
@@ -126,7 +126,7 @@ export class LinkQualityMonitor {
     const { isHostLoaded, isPeerLoaded } = link.meter;
     if (isHostLoaded || isPeerLoaded) monitored.quality.noteHostLoad(nowMs);
     monitored.quality.handleRoundTrip(roundTripMs, nowMs);
-    this.#settle(link, monitored, nowMs);
+    this.#reportCost(link, monitored, nowMs);
   }
 
   /** Handles the reply to a ping. Returns false if this monitor did not send the ping. */
@@ -166,7 +166,7 @@ export class LinkQualityMonitor {
       for (const probe of quality.tick(stride, fastStride, nowMs)) {
         this.#deps.ping(link, -probe.number, chooseProbeBytes(link, probe));
       }
-      this.#settle(link, monitored, nowMs);
+      this.#reportCost(link, monitored, nowMs);
     }
     const isLoaded = this.#hostBytes > LOAD_THRESHOLD_BYTES_PER_MS * QUALITY_TICK_MS;
     this.#hostBytes = 0;
@@ -176,7 +176,7 @@ export class LinkQualityMonitor {
   }
 
   /** Reports the link's cost if it has changed, and starts the timer if the link needs probing. */
-  #settle({ connId }: Link, monitored: MonitoredLink, nowMs: number): void {
+  #reportCost({ connId }: Link, monitored: MonitoredLink, nowMs: number): void {
     const { quality } = monitored;
     if (quality.needsTicks(nowMs)) this.wake(nowMs);
     if (quality.cost === monitored.reportedCost) return;

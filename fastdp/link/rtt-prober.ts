@@ -174,7 +174,7 @@ export class RttProber {
   /**
    * Reschedules the next periodic probe to `atMs` if it is currently scheduled for a later time.
    */
-  hasten(atMs: number): void {
+  probeNoLaterThan(atMs: number): void {
     if (this.#probeAtMs !== null) this.#probeAtMs = Math.min(this.#probeAtMs, atMs);
   }
 
@@ -218,7 +218,8 @@ export class RttProber {
   }
 
   nextTimeout(): TimerDeadline | null {
-    const [probeAtMs, groupAtMs] = [this.#probeAtMs, this.#gsoTest.nextTimeoutMs()];
+    const probeAtMs = this.#probeAtMs;
+    const groupAtMs = this.#gsoTest.nextTimeoutMs();
     const probe = probeAtMs === null ? null : { atMs: probeAtMs, reason: 'round-trip' };
     return earliestTimeout(
       probe,

@@ -95,11 +95,11 @@ export class UdpGsoLossDetector {
       return this.#send('grouped', nowMs);
     }
     if (this.#state === 'grouped') {
-      if (isComplete) return this.#rest(nowMs + TRUST_MS);
+      if (isComplete) return this.#idleUntil(nowMs + TRUST_MS);
       this.#lost &= ~this.#answers;
-      return this.#lost === 0 ? this.#rest(nowMs + RETRY_MS) : this.#send('singly', nowMs);
+      return this.#lost === 0 ? this.#idleUntil(nowMs + RETRY_MS) : this.#send('singly', nowMs);
     }
-    if (!isComplete) return this.#rest(nowMs + RETRY_MS);
+    if (!isComplete) return this.#idleUntil(nowMs + RETRY_MS);
     this.#failedRounds += 1;
     if (this.#failedRounds < ROUNDS) return this.#send('grouped', nowMs);
     this.#state = 'broken';
@@ -119,7 +119,7 @@ export class UdpGsoLossDetector {
     return { firstNumber: this.#firstNumber, isGrouped: state === 'grouped' };
   }
 
-  #rest(untilMs: number): null {
+  #idleUntil(untilMs: number): null {
     this.#state = 'idle';
     this.#hasLargeTraffic = false;
     this.#atMs = untilMs;

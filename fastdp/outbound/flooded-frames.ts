@@ -66,11 +66,11 @@ export class FloodedFrames {
   take({ buffer, offset }: FrameBytes, peer: PeerName, nowMs: number): Frame | null {
     const id = readU32(buffer, offset + REQUEST.id);
     const mac = readU48(buffer, offset + REQUEST.mac);
-    for (const one of this.#frames) {
-      if (one.id !== id || one.mac !== mac) continue;
-      if (nowMs >= one.untilMs || one.resentTo.includes(peer)) continue;
-      one.resentTo.push(peer);
-      const frame = parseFrame(new Frame(), one.bytes, 0, one.bytes.length);
+    for (const flooded of this.#frames) {
+      if (flooded.id !== id || flooded.mac !== mac) continue;
+      if (nowMs >= flooded.untilMs || flooded.resentTo.includes(peer)) continue;
+      flooded.resentTo.push(peer);
+      const frame = parseFrame(new Frame(), flooded.bytes, 0, flooded.bytes.length);
       frame.mayBePartial = true;
       return frame;
     }

@@ -48,8 +48,8 @@ export class OutboundPipeline {
     this.#loops = deps.loops;
   }
 
-  /** Invalidates the flow cache. Call this before peers or addresses change. */
-  endRun(): void {
+  /** Call this before peers or addresses change. */
+  invalidateFlowCache(): void {
     this.#flowCache.end();
   }
 

@@ -190,7 +190,8 @@ export class LaneTransport implements OverlayTransport {
     const usable = [...newest.values()].filter(
       (link) => isLinkUsable(link) && this.#direct.has(link.peer),
     );
-    const [before, now] = [this.#steered, new Set(usable.map(({ peer }) => peer))];
+    const before = this.#steered;
+    const now = new Set(usable.map(({ peer }) => peer));
     this.#steered = now;
     for (const peer of new Set([...before, ...now])) {
       if (before.has(peer) === now.has(peer)) continue;

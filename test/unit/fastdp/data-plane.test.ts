@@ -114,8 +114,8 @@ test('the data plane rate-limits the flooding of unknown unicast frames', () => 
   const { network, a, b } = here;
   exchangeArp(here);
   b.tap.frames.length = 0;
-  const one = udp(100, true, MAC_A, MAC_C);
-  for (let round = 0; round < 12; round++) network.capture(a, ...new Array(1000).fill(one));
+  const frame = udp(100, true, MAC_A, MAC_C);
+  for (let round = 0; round < 12; round++) network.capture(a, ...new Array(1000).fill(frame));
   assert.equal(network.drops(a)['unknown-flood'], 2000);
   // Frames to known MACs and frames from other senders are not affected.
   assert.deepEqual(network.capture(a, udp(100, true, MAC_A, MAC_B)), [0]);

@@ -57,10 +57,10 @@ function countersOf(network: DataPlaneNetwork, node: DataPlaneNode): string {
   return [
     list.map(([name, count]) => `${name} ${count}`).join(', '),
     `macs ${table.sort().join(' ')}`,
-    ...contestedMacs.map((one) => `contested ${JSON.stringify(one)}`),
-    ...traffic.map((one) => JSON.stringify(one)),
-    ...links.map((one) => JSON.stringify(one)),
-    ...streams.map((one) => JSON.stringify(one)),
+    ...contestedMacs.map((entry) => `contested ${JSON.stringify(entry)}`),
+    ...traffic.map((entry) => JSON.stringify(entry)),
+    ...links.map((entry) => JSON.stringify(entry)),
+    ...streams.map((entry) => JSON.stringify(entry)),
   ].join('\n  ');
 }
 
@@ -309,7 +309,8 @@ test('the handling of valid, misaddressed and truncated datagrams matches the go
       if (frame.length + change < 0) continue;
       const datagram = new Uint8Array(6 + 14 + frame.length + change);
       writeU48(datagram, 0, NAME_A);
-      const [from, to] = [source as PeerName, destination as PeerName];
+      const from = source as PeerName;
+      const to = destination as PeerName;
       writeEncapsulationHeader(datagram, 6, from, to, frame.length);
       datagram.set(frame.subarray(0, frame.length + Math.min(change, 0)), 20);
       const before = network.drops(b);
@@ -408,7 +409,7 @@ test('MAC learning, moves, flapping and ageing match the golden transcript', () 
     network.run(10);
     const writes = network.journal.filter((line) => /writes|active/.test(line));
     lines.push(`${what}: ${reasons.join()} | ${writes.join(' | ')}`);
-    for (const one of nodes) lines.push(`  ${countersOf(network, one).split('\n')[1]?.trim()}`);
+    for (const node of nodes) lines.push(`  ${countersOf(network, node).split('\n')[1]?.trim()}`);
   };
   recordStep('a appears', a, arp(MAC_A));
   recordStep('b answers', b, udp(60, false, MAC_B, MAC_A));

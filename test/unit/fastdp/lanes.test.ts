@@ -14,7 +14,9 @@ import { aead, DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.j
 import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.js';
 import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
 
-const [A, B, C] = [NAME_A, NAME_B, NAME_C] as PeerName[] as [PeerName, PeerName, PeerName];
+const A = NAME_A as PeerName;
+const B = NAME_B as PeerName;
+const C = NAME_C as PeerName;
 
 for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
   test(`each data plane thread encrypts a connection's traffic with a different key (${cipher})`, () => {
@@ -56,7 +58,8 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
 test('NaCl and unencrypted connections do not use lanes', () => {
   for (const key of [KEY, null]) {
     const network = new DataPlaneNetwork();
-    const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
+    const a = network.addNode(A, { lane: 1 });
+    const b = network.addNode(B, { lane: 1 });
     const [connId] = network.connect(a, b, key);
     network.run(400);
     assert.equal(a.failed.get(connId), 'no-lane');
@@ -66,7 +69,9 @@ test('NaCl and unencrypted connections do not use lanes', () => {
 
 test('a lane accepts only unicast frames that a neighbour addressed to this host', () => {
   const network = new DataPlaneNetwork();
-  const [a, b, c] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 }), C];
+  const a = network.addNode(A, { lane: 1 });
+  const b = network.addNode(B, { lane: 1 });
+  const c = C;
   const peers = new Set([A, B, c]);
   const unicast = new Map([B, c].map((peer) => [peer, B]));
   a.plane.setForwarding({ peers, unicast, broadcast: new Map([[A, [B]]]) });
@@ -83,7 +88,8 @@ test('a lane accepts only unicast frames that a neighbour addressed to this host
 
 test('a data plane thread whose UDP port is blocked sends two probes per minute until the port opens', () => {
   const network = new DataPlaneNetwork();
-  const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
+  const a = network.addNode(A, { lane: 1 });
+  const b = network.addNode(B, { lane: 1 });
   network.underlay.loss = 1;
   const [connId] = network.connect(a, b, KEY, 'aes-256-gcm');
   network.run(60_000);

@@ -29,7 +29,7 @@ function exchange({ network, a, b }: DataPlanePair, count: number): number[] {
 const states = ({ network }: DataPlanePair): string[] =>
   ['a', 'b'].map((end) => {
     const report = new RegExp(`^\\d+ ${end} (established|held)`);
-    const line = network.journal.filter((one) => report.test(one)).at(-1) ?? 'held';
+    const line = network.journal.filter((entry) => report.test(entry)).at(-1) ?? 'held';
     if (line.includes('held')) return 'held';
     return line.includes('UDP') ? 'tcp' : 'udp';
   });

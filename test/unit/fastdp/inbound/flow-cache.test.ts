@@ -8,7 +8,8 @@ import { ReceivedDatagram } from '../../../../fastdp/inbound/received-datagram.j
 import type { Link } from '../../../../fastdp/link/link.js';
 import { FLOW_CACHE_TTL_MS } from '../../../../fastdp/mac-table.js';
 
-const [LINK, OTHER] = [{}, {}] as [Link, Link];
+const LINK = {} as Link;
+const OTHER = {} as Link;
 const NOW = 1000;
 
 const SENDERS = [0, 1, 2].map((number) => new SocketAddress(4, 6783, number));

@@ -70,7 +70,9 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
     const requestId = reports.length;
     // This iteration also reads frames, so those frames appear only in the next status report.
     step({ type: 'status', requestId });
-    const report = reports.findLast((one) => one.type === 'status' && one.requestId === requestId);
+    const report = reports.findLast(
+      (message) => message.type === 'status' && message.requestId === requestId,
+    );
     assert.ok(report?.type === 'status');
     return report.status;
   };

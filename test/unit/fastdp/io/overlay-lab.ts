@@ -65,7 +65,8 @@ export async function addPair(
   cipher: DataCipher = 'nacl',
   options: PairOptions = {},
 ): Promise<readonly [LabHost, LabHost]> {
-  const [h1, h2] = [addNetns(t, 'h1'), addNetns(t, 'h2')];
+  const h1 = addNetns(t, 'h1');
+  const h2 = addNetns(t, 'h2');
   const [prefix, length] = options.underlay === 6 ? ['fd08::', 64] : ['10.8.0.', 24];
   addVethPair(h1, 'eth0', `${prefix}1/${length}`, h2, 'eth0', `${prefix}2/${length}`);
   const pair = [await addHost(t, 1, h1, options), await addHost(t, 2, h2, options)] as const;
@@ -74,7 +75,8 @@ export async function addPair(
     [1, 0],
   ] as const) {
     const { overlay, events } = pair[own];
-    const [self, peer] = [(own + 1) as PeerName, (other + 1) as PeerName];
+    const self = (own + 1) as PeerName;
+    const peer = (other + 1) as PeerName;
     overlay.onEvent = (event) => {
       events.push(event);
       if (event.type === 'control') {

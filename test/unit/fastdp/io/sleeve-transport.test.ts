@@ -168,7 +168,8 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
       }
       await transferred;
     } while (changesKeys && epoch < 6);
-    const [left, right] = [await a.overlay.status(), await b.overlay.status()];
+    const left = await a.overlay.status();
+    const right = await b.overlay.status();
     for (const status of [left, right]) {
       assert.equal(status.io.loopErrors, 0);
       assert.equal(status.io.tapMalformed, 0);

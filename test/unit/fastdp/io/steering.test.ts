@@ -18,7 +18,8 @@ import {
 import { arp, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { requireBpf } from '../../../support/requirements.js';
 
-const [A, B] = [NAME_A as PeerName, NAME_B as PeerName];
+const A = NAME_A as PeerName;
+const B = NAME_B as PeerName;
 const FLOWS = 240;
 
 function setUp(t: TestContext) {

@@ -41,7 +41,8 @@ test('interleaved datagrams to IPv4 and IPv6 hosts are sent as one ordered batch
   assert.deepEqual([port.count('datagrams'), port.count('messages')], [48, 4]);
   for (const { plainFd } of hosts) {
     const got: number[] = [];
-    const [poll, batch] = [new PollSet([plainFd]), new ReceiveBatch(plainFd, 16)];
+    const poll = new PollSet([plainFd]);
+    const batch = new ReceiveBatch(plainFd, 16);
     while (got.length < 12 && poll.wait(1_000) > 0) {
       batch.receive((buffer, offset) => got.push(buffer[offset] as number));
     }
@@ -54,7 +55,8 @@ test('interleaved datagrams to IPv4 and IPv6 hosts are sent as one ordered batch
 
 test('an oversized datagram is reported as EMSGSIZE with the path MTU of its route', (t) => {
   if (!requireNetns(t) || !requireIpv6(t)) return;
-  const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
+  const left = addNetns(t, 'l');
+  const right = addNetns(t, 'r');
   addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24', 1400);
   left.ip('addr', 'add', 'fd08::1/64', 'dev', 'e0', 'nodad');
   left.ip('route', 'add', 'fd09::/64', 'via', 'fd08::2', 'mtu', '1300');

@@ -95,7 +95,8 @@ function addSide(t: TestContext, role: string, number: number, family: Family = 
 }
 
 function twoSides(t: TestContext, family: Family = 4): [Side, Side] {
-  const [a, b] = [addSide(t, 'a', 1, family), addSide(t, 'b', 2, family)] as const;
+  const a = addSide(t, 'a', 1, family);
+  const b = addSide(t, 'b', 2, family);
   addVethPair(a.host, 'eth0', null, b.host, 'eth0', null);
   for (const { host, ip } of [a, b]) addUnderlayAddress(host, ip);
   a.pod.ip('neigh', 'add', '10.40.0.2', 'lladdr', '02:00:00:00:00:02', 'dev', 'eth0');
@@ -296,9 +297,10 @@ for (const [family, header] of [
     a.addresses.setAddress(2 * 2 ** 40 + 2, SHORT_B);
     a.pod.ip('neigh', 'add', '10.40.0.2', 'lladdr', '02:00:00:00:00:02', 'dev', 'eth0');
     pings(a, 2);
-    const [ipBytes, udpBytes] = [family === 4 ? 20 : 40, 8];
+    const ipBytes = family === 4 ? 20 : 40;
+    const udpBytes = 8;
     const packets = readFrames({ tap: nic }).map((frame) => Buffer.from(frame.subarray(14)));
-    const packet = packets.find((one) => one.readUInt16BE(ipBytes + 2) === PORT) as Buffer;
+    const packet = packets.find((bytes) => bytes.readUInt16BE(ipBytes + 2) === PORT) as Buffer;
     assert.match(packet.toString('hex', 0, ipBytes), header);
     const datagram = packet.subarray(ipBytes);
     const payload = datagram.subarray(udpBytes);

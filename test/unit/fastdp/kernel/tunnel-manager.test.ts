@@ -418,7 +418,7 @@ test('the kernel data path keeps working when the control connection drops and t
   const { a, b } = network;
   const first = network.connect();
   network.run(1_000);
-  const [before] = [routeTo(b)];
+  const before = routeTo(b);
   a.paths.stop(first, network.nowMs);
   b.paths = network.makePaths(b);
   b.paths.inherit(new Map(b.tables.routes), [{ remoteIp: ipOf(C), vni: 7 }], network.nowMs);

@@ -96,7 +96,8 @@ test('datagrams encrypted with the first three keys of a connection match an ind
 
 test('datagrams in flight during a rekey can still be decrypted', () => {
   const ends = new KeyEndpoints();
-  const [late, early] = [ends.seal('late'), ends.seal('early')];
+  const late = ends.seal('late');
+  const early = ends.seal('early');
   ends.addKey();
   const between = ends.seal('between');
   assert.equal(readU16(between, 6), 1, 'the other end may not have the new key yet');

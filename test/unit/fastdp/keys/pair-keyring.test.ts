@@ -20,7 +20,8 @@ const SEALED = [
 ];
 const AES = { cipher: 'aes-256-gcm' } as const;
 const FRAME = Uint8Array.from({ length: 60 }, (_, i) => i);
-const [A, B] = [NAME_A as PeerName, NAME_B as PeerName];
+const A = NAME_A as PeerName;
+const B = NAME_B as PeerName;
 
 function ends(factory: AeadFactory = aead): [PairKeyring, PairKeyring] {
   const deps = { aead: factory };

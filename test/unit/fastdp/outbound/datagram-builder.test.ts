@@ -163,7 +163,8 @@ test('discard() drops only the frames queued for the given link', () => {
     { localPeer: LOCAL },
     { datagrams, secretbox: plainSecretbox, counters },
   );
-  const [a, b] = [linkTo(1, true, 'none', counters), linkTo(2, true, 'none', counters)];
+  const a = linkTo(1, true, 'none', counters);
+  const b = linkTo(2, true, 'none', counters);
   const frame = new Uint8Array(100);
   for (const link of [a, b, a]) {
     sealer.append(routeOf(link), true, { buffer: frame, offset: 0, bytes: 100 });

@@ -116,8 +116,8 @@ test('snooped IGMP messages are passed to the control plane through a bounded qu
   const { plane } = nodes[0] as DataPlaneNode;
   const drainMessages = (): unknown[] => {
     const messages: unknown[] = [];
-    for (let one = plane.pollGroupMessage(); one !== null; one = plane.pollGroupMessage()) {
-      messages.push(one);
+    for (let next = plane.pollGroupMessage(); next !== null; next = plane.pollGroupMessage()) {
+      messages.push(next);
     }
     return messages;
   };
@@ -144,9 +144,9 @@ test('the data plane counts multicast traffic per workload and group', () => {
   a.plane.setGroups(b.name, [GROUP as Mac]);
   a.plane.setGroups(c.name, []);
   for (let i = 0; i < 300; i++) reached(stream());
-  const [one, ...more] = a.plane.status(network.nowMs).streams;
+  const [first, ...more] = a.plane.status(network.nowMs).streams;
   assert.deepEqual(more, []);
-  assert.deepEqual(one, {
+  assert.deepEqual(first, {
     mac: MAC_A,
     group: '239.1.2.3',
     framesPerSecond: 200,

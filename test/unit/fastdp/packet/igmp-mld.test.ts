@@ -65,7 +65,8 @@ test('parses membership reports of IGMP v1 to v3 and MLD v1 and v2', () => {
 });
 
 test('finds an MLD report after any chain of IPv6 extension headers', () => {
-  const [head, icmp] = [MLD_HEAD.slice(0, 108), '8300000000000000ff15'.padEnd(48, '0')];
+  const head = MLD_HEAD.slice(0, 108);
+  const icmp = '8300000000000000ff15'.padEnd(48, '0');
   const behind = (first: string, headers: string): string =>
     `${head.slice(0, 40)}${first}${head.slice(42)}${headers}${icmp}`;
   assert.deepEqual(describeReports(behind('3a', '')), ['joins ff15::']);
