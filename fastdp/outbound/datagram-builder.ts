@@ -205,6 +205,7 @@ export class OutboundDatagramBuilder {
     const names = this.#recordHeaderWords;
     const { headerBytes } = frame;
     const keys = link.sendKeys;
+    const keepsPartial = link.partialChecksums && frame.allowsPartialChecksum;
     let recordBytes = 0;
     let at = start;
     for (let index = first; index < last; index++) {
@@ -218,7 +219,7 @@ export class OutboundDatagramBuilder {
       frame.writeHeader(view, frameAt, index, payload);
       const from = frame.payloadOffsetOf(index);
       this.#copier.copy(frame.buffer, from, arena, frameAt + headerBytes, payload);
-      if (!link.partialChecksums) frame.complete(view, frameAt, payload);
+      if (!keepsPartial) frame.complete(view, frameAt, payload);
       recordBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + payload;
       if (keys === null) this.#sealInPlace(link, df, at, recordBytes);
       else this.#writeSender(at);

@@ -16,6 +16,8 @@ const TCP_CWR = 0x80;
  * which leaves room for extension headers.
  */
 const MAX_HEADER_BYTES = 256;
+/** Offset of the IP header after two VLAN tags. */
+const MAX_IP_OFFSET = 22;
 const EMPTY = new Uint8Array(0);
 
 /** A parsed GSO frame, filled in by `describe`. The payload is not copied. */
@@ -30,6 +32,11 @@ export class GsoFrame {
   payloadBytes = 0;
   count = 0;
   transport: TransportProtocol = TCP;
+  /**
+   * Whether the segments may keep partial checksums. They may not if `PartialChecksum` would fail to
+   * recognise them later, because of IPv6 extension headers or more than two VLAN tags.
+   */
+  allowsPartialChecksum = true;
   readonly #header = new Uint8Array(MAX_HEADER_BYTES);
   readonly #headerView = new DataView(this.#header.buffer);
   /** A 32-bit view of the header in host byte order (little-endian), for fast copying. */
@@ -77,6 +84,7 @@ export class GsoFrame {
     this.payloadBytes = frameBytes - headerBytes;
     this.count = Math.max(1, Math.ceil(this.payloadBytes / segmentBytes));
     this.transport = transport;
+    this.allowsPartialChecksum = ip <= MAX_IP_OFFSET && (!isIpv6 || start === ip + 40);
     this.#ip = ip;
     this.#start = start;
     this.#isIpv6 = isIpv6;

@@ -83,11 +83,12 @@ export class GsoFrameSegmenter {
 
   #segment(view: DataView, sink: FrameSink): number {
     const gsoFrame = this.#gsoFrame;
-    const { buffer, headerBytes, count } = gsoFrame;
+    const { buffer, headerBytes, count, allowsPartialChecksum } = gsoFrame;
     for (let index = 0; index < count; index++) {
       const payload = gsoFrame.payloadBytesOf(index);
       const start = gsoFrame.payloadOffsetOf(index) - headerBytes;
       gsoFrame.writeHeader(view, start, index, payload);
+      if (!allowsPartialChecksum) gsoFrame.complete(view, start, payload);
       if (!sink(buffer, start, headerBytes + payload)) return index + 1;
     }
     return count;

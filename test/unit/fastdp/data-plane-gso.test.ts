@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
+import { GsoFrameSegmenter } from '../../../fastdp/io/offload/gso-frame-segmenter.js';
 import { PartialChecksum } from '../../../fastdp/packet/partial-checksum.js';
 import { DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
 import { MAC_B } from '../../sim/world/frames.js';
@@ -181,4 +182,35 @@ test('the data plane completes a partial checksum before fragmenting the packet'
   const expected = fragmentsOf(whole);
   assert.equal(expected.length, 3);
   assert.deepEqual(fragmentsOf(open), expected);
+});
+
+test('segments with an IPv6 extension header get complete checksums, because receivers cannot complete them', () => {
+  const shape = { ipv6: true, payload: payloadOf(3_000), segmentBytes: 1_000 };
+  const withOptions = (frame: Uint8Array): Uint8Array => {
+    const options = [6, 0, 1, 4, 0, 0, 0, 0];
+    const out = Uint8Array.of(...frame.subarray(0, 54), ...options, ...frame.subarray(54));
+    new DataView(out.buffer).setUint16(18, out.length - 54);
+    out[20] = 60;
+    return out;
+  };
+  const expected = hexList(segmentsOf(shape).map(withOptions));
+  // The vnet header describes TCP over IPv6, with 1,000-byte segments and the TCP header at 62.
+  const vnet = [1, 4, 0, 0, 0xe8, 3, 62, 0, 16, 0];
+  for (const isSentWhole of [true, false]) {
+    const here = pair('aes-256-gcm');
+    exchangeArp(here);
+    const { network, a, b } = here;
+    b.tap.frames.length = 0;
+    const input = Uint8Array.of(...vnet, ...withOptions(buildIpFrame(shape).bytes));
+    new GsoFrameSegmenter().split(
+      input,
+      new DataView(input.buffer),
+      input.length,
+      (buffer, offset, bytes) => a.plane.handleFrame(buffer, offset, bytes, network.nowMs) === 0,
+      (frame) => (isSentWhole ? a.plane.handleGsoFrame(frame, network.nowMs) : 0),
+    );
+    network.capture(a);
+    network.run(5);
+    assert.deepEqual(hexList(b.tap.frames.map(completed)), expected);
+  }
 });
