@@ -84,6 +84,7 @@ export function verifyTapOffloads(
   exchanges: TapOffloadSelfTestIo,
 ): void {
   if (!offloads.enabled('tap-checksum')) return;
+  let isSegmentationTested = true;
   for (const isIpv6 of [false, true]) {
     const family = isIpv6 ? 'IPv6' : 'IPv4';
     const open = [makeTestFrame(isIpv6, UDP, 1, true)];
@@ -103,6 +104,7 @@ export function verifyTapOffloads(
       offloads.fail('tap-join', `self-test failed over ${family}: ${coalescingMismatch}`);
       // Segmentation cannot be tested if coalescing is broken, because there are no valid GSO
       // frames to read.
+      isSegmentationTested = false;
       continue;
     }
     if (!offloads.enabled('tap-segmentation')) continue;
@@ -110,9 +112,8 @@ export function verifyTapOffloads(
     if (segmentationMismatch !== null)
       offloads.fail('tap-segmentation', `self-test failed over ${family}: ${segmentationMismatch}`);
   }
-  for (const name of ['tap-checksum', 'tap-join', 'tap-segmentation', 'tap-udp'] as const) {
-    offloads.pass(name);
-  }
+  for (const name of ['tap-checksum', 'tap-join', 'tap-udp'] as const) offloads.pass(name);
+  if (isSegmentationTested) offloads.pass('tap-segmentation');
 }
 
 /**

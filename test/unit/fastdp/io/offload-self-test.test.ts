@@ -181,3 +181,13 @@ test('on Linux 6.1, TAP UDP segmentation offload is reported as unsupported rath
   assert.ok(output.includes('tap-join false passed the self-test\n'), output);
   assert.ok(output.includes('tap-udp false requires Linux 6.2 or later\n'), output);
 });
+
+test('segmentation is not reported as tested if broken coalescing prevented its test', () => {
+  const offloads = new OffloadStateTracker();
+  const toPlain = (sent: readonly TestPacket[]): TestPacket[] =>
+    isSingle(sent) || isUdp(sent) ? completed(sent) : flipped(sent);
+  verifyTapOffloads(offloads, { toPlain, toCutting: completed });
+  const passed = offloads.status().flatMap(({ name, passed }) => (passed ? name : []));
+  assert.deepEqual(passed, ['tap-checksum', 'tap-udp']);
+  assert.deepEqual(off(offloads), ['tap-join']);
+});
