@@ -335,7 +335,9 @@ export class VxlanTunnelManager {
       this.#lingering.set(shortId, { peer, localShortId, ...used, sinceMs: nowMs });
     }
     this.#syncMaps(nowMs);
-    if (!mayLinger) this.#refuseRetired(({ remoteIp }) => remoteIp === path.admitted?.remoteIp);
+    if (mayLinger) return;
+    this.#endLingering((earlier, id) => this.#isPeer(peer, earlier, id), nowMs);
+    this.#refuseRetired(({ remoteIp }) => remoteIp === path.lifecycle.remoteIp);
   }
 
   setForwarding({ shortIds, unicast, avoided }: ForwardingTables, nowMs: number): void {
@@ -592,7 +594,11 @@ export class VxlanTunnelManager {
     const over = this.#retired.filter(({ pair, untilMs }) => isOver(pair, untilMs));
     if (over.length === 0) return;
     this.#retired = this.#retired.filter((old) => !over.includes(old));
-    for (const { pair } of over) this.#deps.tables.refuse(pair);
+    // Two peers at one address share the sender with ANY_VNI, so the other peer may still need it.
+    const allowed = [...this.#entries.values()].flatMap(({ pairs }) => pairs);
+    for (const { pair } of over) {
+      if (!allowed.some((other) => isSamePair(pair, other))) this.#deps.tables.refuse(pair);
+    }
   }
 
   #pollLingering(path: Lingering, shortId: number, nowMs: number): void {

@@ -502,3 +502,35 @@ test('a stale route to a restarting router does not end one-way traffic on the k
   network.run(VXLAN_ROUTE_REPLACEMENT_DELAY_MS * 2);
   assert.ok(routeTo(a));
 });
+
+test('forgetting a peer also removes the path that lingers from its previous connection', () => {
+  const network = new Network();
+  const { a, b } = network;
+  const first = network.connect();
+  network.run(1_000);
+  network.stop(first);
+  b.maxDeliveredBytes = 0;
+  const second = network.connect();
+  assert.ok(routeTo(a));
+  a.paths.stop(second, network.nowMs, true);
+  assert.deepEqual([a.tables.routes.size, a.tables.pairs.size], [0, 0]);
+});
+
+test('a legacy host that returns under a new name may still relay after its old connection closes', () => {
+  const network = new Network();
+  const { a, b } = network;
+  b.isLegacy = true;
+  const old = network.connect();
+  network.run(1_000);
+  const connId = 100;
+  const addresses = { localIp: ipOf(A), remoteIp: ipOf(B), remotePort: 6783 };
+  const peering = { connId, localPeer: A, remotePeer: C, connectionUid: 100n, outbound: true };
+  a.paths.prepare({ ...peering, ...addresses, cipher: 'none', sessionKey: null }, network.nowMs);
+  a.paths.confirm(connId, network.nowMs);
+  const rest = Uint8Array.of(5, 110, 0, 0, 0, 0, 0, 0);
+  a.tables.noted.set(100n, { count: 1, remoteIp: ipOf(B), rest });
+  a.paths.handleTimeout(network.nowMs);
+  a.paths.stop(old, network.nowMs);
+  a.paths.handleTimeout(network.nowMs + 20_000);
+  assert.ok(a.tables.pairs.has(`${ipOf(B)} ${0xffff_ffff}`));
+});
