@@ -79,10 +79,7 @@ export class VxlanTransport implements OverlayTransport {
   readonly #traffic = new Map<PeerName, { shortId: number; before: KernelTrafficCounters }>();
   /** Each neighbour's total frame count when this host last checked for activity. */
   #framesSeen = new Map<PeerName, number>();
-  readonly #activityTimer = setInterval(
-    () => this.#reportActive(),
-    PEER_ACTIVITY_REPORT_INTERVAL_MS,
-  ).unref();
+  readonly #activityTimer: NodeJS.Timeout;
   #timer: NodeJS.Timeout | null = null;
   #isClosed = false;
   #isAbandoned = false;
@@ -117,6 +114,11 @@ export class VxlanTransport implements OverlayTransport {
     this.#paths.inherit(inherited, this.#tables.pairs(), performance.now());
     const [first] = inherited.values();
     this.inheritedShortId = first === undefined ? null : getSourcePeerIdFromVni(first.vni);
+    // Start the timer last, so that it does not outlive a constructor that throws.
+    this.#activityTimer = setInterval(
+      () => this.#reportActive(),
+      PEER_ACTIVITY_REPORT_INTERVAL_MS,
+    ).unref();
   }
 
   /**
