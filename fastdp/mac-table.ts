@@ -153,9 +153,7 @@ export class MacTable {
 
   /** Returns the addresses that have recently been flapping between two peers. */
   contested(nowMs: number): readonly FlappingMac[] {
-    for (const [mac, { atMs }] of this.#contested) {
-      if (nowMs - atMs > CONTEST_MS) this.#contested.delete(mac);
-    }
+    this.#expireContested(nowMs);
     return [...this.#contested.values()].map(({ mac, peers }) => ({ mac, peers }));
   }
 
@@ -326,9 +324,16 @@ export class MacTable {
     const isVirtual = VIRTUAL_ROUTERS.includes(Math.floor(entry.mac / 256));
     if (entry.moves < CONTESTED_MOVES || isVirtual) return;
     const mac = entry.mac as Mac;
+    if (!this.#contested.has(mac)) this.#expireContested(nowMs);
     if (this.#contested.size >= MAX_CONTESTED && !this.#contested.has(mac)) return;
     const [first, second] = [entry.peer, to].sort((a, b) => a - b) as [PeerName, PeerName];
     this.#contested.set(mac, { mac, peers: [first, second], atMs: nowMs });
+  }
+
+  #expireContested(nowMs: number): void {
+    for (const [mac, { atMs }] of this.#contested) {
+      if (nowMs - atMs > CONTEST_MS) this.#contested.delete(mac);
+    }
   }
 
   #makeRoom(peer: PeerName): void {

@@ -61,6 +61,8 @@ export class BpfMacTableMirror {
       this.#table.deleteAddress(mac);
       return;
     }
+    // The entry of an address that has moved is wrong, even if it cannot be replaced yet.
+    if (this.#known.has(mac) && !this.#shortIds.has(peer)) this.#table.deleteAddress(mac);
     this.#known.set(mac, peer);
     this.#writeEntry(mac, peer);
   }

@@ -3,6 +3,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import type { PeerName } from '../../../core/peer-name.js';
+import {
+  type BpfMacMapOperations,
+  BpfMacTableMirror,
+} from '../../../fastdp/kernel/mac-table-mirror.js';
 import { MAC_MOVE_HOLD_DOWN_MS, MacTable } from '../../../fastdp/mac-table.js';
 import { MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.js';
 
@@ -173,4 +177,35 @@ test('the MAC table stays consistent and within its limits for any sequence of o
       assert.equal(table.size, 0);
     }),
   );
+});
+
+test('addresses that stopped flapping long ago do not hide a new duplicate', () => {
+  const table = new MacTable({ localPeer: LOCAL });
+  const flap = (mac: number, nowMs: number): void => {
+    for (let i = 0; i < 8; i++) table.learnRemote(mac, i % 2 === 0 ? P : Q, nowMs);
+  };
+  for (let mac = 1; mac <= 8; mac++) flap(mac, 0);
+  flap(MAC_A, 3_600_000);
+  assert.deepEqual(table.contested(3_600_000), [{ mac: MAC_A, peers: [P, Q] }]);
+});
+
+test('the kernel stops using the old host of an address that moved to a peer without a short ID', () => {
+  const entries = new Map<number, number>();
+  const map: BpfMacMapOperations = {
+    setAddress: (mac, shortId) => entries.set(mac, shortId).has(mac),
+    deleteAddress: (mac) => void entries.delete(mac),
+    takeSeen: () => false,
+    addresses: () => [...entries.keys()],
+  };
+  entries.set(MAC_B, 7);
+  const mirror = new BpfMacTableMirror(LOCAL, map, 0);
+  mirror.setShortIds(new Map([[P, 5]]));
+  const table = new MacTable({ localPeer: LOCAL });
+  table.addObserver(mirror);
+  table.learnRemote(MAC_A, P, 0);
+  assert.equal(entries.get(MAC_A), 5);
+  table.learnRemote(MAC_A, Q, 1);
+  assert.equal(entries.get(MAC_A), undefined);
+  table.learnRemote(MAC_B, Q, 1);
+  assert.equal(entries.get(MAC_B), 7, 'an inherited entry is kept until the short ID is known');
 });
