@@ -132,10 +132,12 @@ function hostsOf(
   const [cidr] =
     attachments.find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)?.cidrs ?? [];
   const holders = extras?.Members?.Hosts.filter(({ Status }) => Status !== 'shadowed');
-  const fingerprints = new Map(holders?.map((one) => [one.Peer, one.Fingerprint]));
+  const fingerprints = new Map(holders?.map((holder) => [holder.Peer, holder.Fingerprint]));
   const owners = new Map((extras?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
-  const routers = new Map(extras?.Routers?.map((one) => [one.Peer, one]));
-  const traffic = new Map((extras?.DataPlane?.Traffic ?? []).map((one) => [one.Peer, one]));
+  const routers = new Map(extras?.Routers?.map((router) => [router.Peer, router]));
+  const traffic = new Map(
+    (extras?.DataPlane?.Traffic ?? []).map((totals) => [totals.Peer, totals]),
+  );
   return classified.map(({ name, nickname, state, problem, connection }, index) => {
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
@@ -286,7 +288,7 @@ function workloadsOf(
   const withIpv4 = new Set(live.filter(({ Address }) => !Address.includes(':')).map(keyOf));
   // A workload's IPv6 address is normally derived from its IPv4 address and adds no information.
   // List the IPv6 address only if the workload has no IPv4 address.
-  const named = live.filter((one) => !one.Address.includes(':') || !withIpv4.has(keyOf(one)));
+  const named = live.filter((entry) => !entry.Address.includes(':') || !withIpv4.has(keyOf(entry)));
   const known = new Set(live.map(({ Address }) => Address));
   const workloads = attachments.filter(({ target }) => target !== EXPOSE_PSEUDO_CONTAINER_ID);
   const here = workloads.flatMap(({ target, container, cidrs }) => {

@@ -50,7 +50,8 @@ export class LinkHistory {
         const levels = read('level').map((at) =>
           at === null ? null : (HEALTH_LEVELS[at] as HealthLevel),
         );
-        const [milliseconds, lossPercent] = [read('milliseconds'), read('lossPercent')];
+        const milliseconds = read('milliseconds');
+        const lossPercent = read('lossPercent');
         return [name, { levels, milliseconds, lossPercent, bytes: read('bytes') }];
       }),
     );

@@ -78,7 +78,7 @@ type Add = (
 ) => void;
 
 export class NetworkEventLog {
-  #list: readonly NetworkEvent[];
+  #events: readonly NetworkEvent[];
   /** The known hosts, by peer name. The map has one entry per host in the network. */
   readonly #hosts = new Map<string, KnownHost>();
   /**
@@ -93,7 +93,7 @@ export class NetworkEventLog {
 
   constructor({ events, hostNicknames, routerVersion, localHost }: StoredEventLog, nowMs: number) {
     this.#localHost = localHost;
-    this.#list = events;
+    this.#events = events;
     this.#previousVersion = routerVersion;
     const fresh = { seenMs: nowMs, underlay: null, state: '', loggedState: null, version: null };
     for (const [name, nickname] of Object.entries(hostNicknames)) {
@@ -103,13 +103,13 @@ export class NetworkEventLog {
 
   /** The events, newest first. */
   get list(): readonly NetworkEvent[] {
-    return this.#list;
+    return this.#events;
   }
 
   get snapshot(): StoredEventLog {
     const hosts = [...this.#hosts].map(([name, { nickname }]) => [name, nickname]);
     return {
-      events: this.#list,
+      events: this.#events,
       hostNicknames: Object.fromEntries(hosts),
       routerVersion: this.#previousVersion,
       ...(this.#localHost && { localHost: this.#localHost }),
@@ -157,7 +157,7 @@ export class NetworkEventLog {
       if (!hasJoined && !this.#hosts.has(name)) continue;
       if (!this.#hosts.has(name)) newcomers.push(host.nickname);
       const nickname = (!hasNickname(host) && this.#hosts.get(name)?.nickname) || host.nickname;
-      this.#hosts.set(name, this.#compare({ ...host, nickname }, now, nowMs, add));
+      this.#hosts.set(name, this.#logHostChanges({ ...host, nickname }, now, nowMs, add));
     }
     if (newcomers.length > MAX_JOIN_EVENTS) {
       add('ok', localNickname, `discovered ${newcomers.length} hosts`);
@@ -172,41 +172,46 @@ export class NetworkEventLog {
       add(levelOf({ problem }), localNickname, formatProblem(problem));
     this.append(found);
     // A change can arrive before its author's nickname does.
-    this.#useNicknames(new Map(now.hosts.filter(hasNickname).map((one) => [one.name, one])));
+    this.#useNicknames(new Map(now.hosts.filter(hasNickname).map((host) => [host.name, host])));
     return found;
   }
 
   /** Adds events, which must be ordered oldest first. */
   append(events: readonly NetworkEvent[]): void {
-    this.#list = [...events.toReversed(), ...this.#list].slice(0, MAX_EVENTS);
+    this.#events = [...events.toReversed(), ...this.#events].slice(0, MAX_EVENTS);
     this.#useNicknames(this.#hosts);
   }
 
   /** Gives a nickname to the events that identify their host only by its peer name. */
   #useNicknames(hosts: ReadonlyMap<string | null, { readonly nickname: string }>): void {
-    this.#list = this.#list.map((event) => {
+    this.#events = this.#events.map((event) => {
       const nickname = hosts.get(event.host)?.nickname;
       return nickname === undefined ? event : { ...event, host: nickname };
     });
   }
 
   /** Logs a rename, a reboot or a restart of a remote host's router. */
-  #compareRun(known: KnownHost, host: HostStatusSummary, run: HostRun, add: Add): void {
+  #logRunChanges(known: KnownHost, host: HostStatusSummary, run: HostRun, add: Add): void {
     const hasRebooted = compareIdentity(known, host, run.bootId, add);
     const hasRestarted = known.uid !== null && run.uid !== known.uid;
     // An upgrade and an outage have their own events, and a crash loop is logged once.
     const isExplained = hasRebooted || host.version !== known.version || Boolean(known.loggedState);
     const isRepeated =
-      this.#list.find((event) => event.host === host.nickname)?.kind === 'restarted';
+      this.#events.find((event) => event.host === host.nickname)?.kind === 'restarted';
     if (hasRestarted && !isExplained && !isRepeated)
       add('ok', host.nickname, 'had its router restarted', 'restarted');
   }
 
-  #compare(host: HostStatusSummary, snapshot: NetworkSnapshot, nowMs: number, add: Add): KnownHost {
+  #logHostChanges(
+    host: HostStatusSummary,
+    snapshot: NetworkSnapshot,
+    nowMs: number,
+    add: Add,
+  ): KnownHost {
     const known = this.#hosts.get(host.name ?? '');
     const hasDirectFailed = snapshot.relayedPeers.has(host.name);
     const run = snapshot.runs.get(host.name);
-    if (known !== undefined && run !== undefined) this.#compareRun(known, host, run, add);
+    if (known !== undefined && run !== undefined) this.#logRunChanges(known, host, run, add);
     const { nickname, level, problem: fault, path } = host;
     const underlay = path?.underlay ?? null;
     const before = known?.underlay ?? null;
@@ -255,7 +260,7 @@ export class NetworkEventLog {
    * check stops the router from logging the same event again after it restarts.
    */
   #isAlreadyLogged({ level, host, kind }: Omit<NetworkEvent, 'atSeconds' | 'text'>): boolean {
-    const last = this.#list.find((event) => event.host === host);
+    const last = this.#events.find((event) => event.host === host);
     if (kind !== undefined) return last?.kind === kind;
     return (last?.level ?? 'ok') === level && last?.kind !== 'stopped';
   }

@@ -9,7 +9,8 @@ import { isIsolated } from './problem-list.js';
 
 const MAX_HEADLINE_AREAS = 3;
 /** The headline names at most this many hosts, and shortens their nicknames to this length. */
-const [MAX_HEADLINE_HOSTS, MAX_HEADLINE_NAME_CHARS] = [2, 32];
+const MAX_HEADLINE_HOSTS = 2;
+const MAX_HEADLINE_NAME_CHARS = 32;
 
 /**
  * Returns a short sentence that names the hosts with the most severe problem, and the areas of the
@@ -25,10 +26,10 @@ export function summarizeHealth(
     hosts.flatMap(({ problem }) => (problem === null ? [] : identifyProblem(problem))),
   );
   const others = problems.filter(
-    (one) => one.code !== 'not-ready' && !ofHosts.has(identifyProblem(one)),
+    (problem) => problem.code !== 'not-ready' && !ofHosts.has(identifyProblem(problem)),
   );
   const areas = new Set(
-    others.map((one) => (areaOf(one) === HOST_AREA ? 'connections' : areaOf(one))),
+    others.map((problem) => (areaOf(problem) === HOST_AREA ? 'connections' : areaOf(problem))),
   );
   const suffix =
     areas.size === 0

@@ -40,7 +40,8 @@ export function computeMapLayout(count: number, widthPx: number, labelWidthPx: n
   const start = count === 2 ? -Math.PI : -Math.PI / 2;
   const places = Array.from({ length: count }, (_, index): MapHostPosition => {
     const angle = start + (2 * Math.PI * index) / count;
-    const [x, y] = [round(radius * Math.cos(angle)), round(radius * Math.sin(angle))];
+    const x = round(radius * Math.cos(angle));
+    const y = round(radius * Math.sin(angle));
     if (Math.abs(x) < 1) return { x, y, label: { x: 0, y: y < 0 ? -32 : 24, anchor: 'middle' } };
     const side = x < 0 ? -1 : 1;
     return { x, y, label: { x: side * LABEL_GAP_PX, y: -2, anchor: side < 0 ? 'end' : 'start' } };

@@ -136,7 +136,8 @@ function Links(props: {
 }) {
   const { network, places, selected } = props;
   return listLinks(network).map(({ from, to, kind }) => {
-    const [a, b] = [places[from], places[to]] as [MapHostPosition, MapHostPosition];
+    const a = places[from] as MapHostPosition;
+    const b = places[to] as MapHostPosition;
     const { sent = 0, received = 0 } =
       network.rates.get(network.hosts[from + to]?.name ?? null) ?? {};
     const load = from === 0 || to === 0 ? sent + received : 0;

@@ -140,7 +140,8 @@ function PairDetails({ network, pair }: { network: Network; pair: Pair }) {
 /** Returns a one-line description of the path between two hosts. */
 function describe(network: Network, [from, to]: Pair): string {
   const { hosts, rtts } = network;
-  const [a, b] = [hosts[from], hosts[to]];
+  const a = hosts[from];
+  const b = hosts[to];
   if (from === to) return `${a?.nickname}: ${HOST_STATE_LABELS[a?.state ?? 'self']}`;
   const title = `${a?.nickname} – ${b?.nickname}`;
   const gone = [a, b].find((host) => host?.level === 'fault');
@@ -201,10 +202,12 @@ function paint(
   // Snap to device pixels, because fractional edges would cause a moiré pattern.
   const snap = (pixels: number): number => Math.round(pixels * scale) / scale;
   const fill = (row: number, column: number, columns = 1, least = 0): void => {
-    const [x, y] = [snap(left + column * cell), snap(topOf(row))];
+    const x = snap(left + column * cell);
+    const y = snap(topOf(row));
     const wide = snap(left + (column + columns) * cell) - x - gap;
     const tall = snap(topOf(row + 1)) - y - gap;
-    const [moreX, moreY] = [Math.max(0, least - wide), Math.max(0, least - tall)];
+    const moreX = Math.max(0, least - wide);
+    const moreY = Math.max(0, least - tall);
     context.fillRect(snap(x - moreX / 2), snap(y - moreY / 2), wide + moreX, tall + moreY);
   };
   context.fillStyle = palette.ok;

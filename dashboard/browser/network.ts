@@ -70,7 +70,10 @@ async function fetchNetwork(previous: Network | null): Promise<Network> {
   }
   const history = await fetchJson(OverviewEndpoints.history);
   const published = new Map(
-    Object.entries(history.roundTrips).map(([from, one]) => [from, decodeRoundTripTimes(one)]),
+    Object.entries(history.roundTrips).map(([from, encoded]) => [
+      from,
+      decodeRoundTripTimes(encoded),
+    ]),
   );
   return { ...current, history, historyFetchedAtMs: nowMs, rtts: new RttTable(hosts, published) };
 }
@@ -98,7 +101,7 @@ export const hostId = ({ name, nickname }: HostStatusSummary): string => name ??
 
 /** Returns whether a host is healthy now but had a problem in the last hour. */
 export const hasRecovered = ({ history }: Network, { name, level }: HostStatusSummary): boolean =>
-  level === 'ok' && (history.hosts[name ?? '']?.levels ?? []).some((one) => one && one !== 'ok');
+  level === 'ok' && (history.hosts[name ?? '']?.levels ?? []).some((past) => past && past !== 'ok');
 
 /** Returns each router version with the number of hosts that run it, most common first. */
 export function countVersions({ hosts }: Network): (readonly [string, number])[] {

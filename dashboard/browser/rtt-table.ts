@@ -52,7 +52,8 @@ export class RttTable {
   between(from: number, to: number): number | null {
     if (from === to) return null;
     const localRttMs = from === 0 || to === 0 ? this.#hosts[from + to]?.path?.milliseconds : null;
-    const [a, b] = [this.#hosts[from]?.name ?? '', this.#hosts[to]?.name ?? ''];
+    const a = this.#hosts[from]?.name ?? '';
+    const b = this.#hosts[to]?.name ?? '';
     return localRttMs ?? this.published.get(a)?.get(b) ?? this.published.get(b)?.get(a) ?? null;
   }
 }

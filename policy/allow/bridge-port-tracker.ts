@@ -101,17 +101,17 @@ export class BridgePortTracker {
         };
       });
     const foreign = links.filter(({ name }) => !isWeaveBridgePort(name));
-    const vms = this.#machines(sources, foreign, evaluator);
+    const vms = this.#identifyVms(sources, foreign, evaluator);
     const others = foreign.map(({ index }): BridgePort => {
       const portVms = vms.filter(({ port }) => port === index);
-      const addresses = portVms.flatMap((one) => one.addresses);
-      const labels = portVms.flatMap((one) => one.labels);
+      const addresses = portVms.flatMap((vm) => vm.addresses);
+      const labels = portVms.flatMap((vm) => vm.labels);
       return { index, kind: 'foreign', addresses, labels, isShared: portVms.length > 1 };
     });
     return { ports: [...workloads, ...others], vms };
   }
 
-  #machines(
+  #identifyVms(
     sources: BridgePortIdentitySources,
     foreign: readonly LinkState[],
     evaluator: RuleEvaluator,
@@ -133,7 +133,9 @@ export class BridgePortTracker {
     return vms.map(({ mac, cidrs }) => ({
       port: this.#nicPorts.get(mac),
       labels: vmLabelsOf(mac),
-      addresses: cidrs.map((cidr) => parseCidr(cidr).address).filter((one) => !taken.has(one)),
+      addresses: cidrs
+        .map((cidr) => parseCidr(cidr).address)
+        .filter((address) => !taken.has(address)),
     }));
   }
 }

@@ -40,7 +40,7 @@ export function compileLanAntiSpoofingRules(
   );
   // Include overlapping routes too, because a subnet of a LAN may have its own gateways.
   const related = routes.filter(({ network }) =>
-    checked.some((one) => cidrsOverlap(one.network, network)),
+    checked.some((route) => cidrsOverlap(route.network, network)),
   );
   // `meta protocol` also matches IP packets in VLAN-tagged frames.
   const match = ({ network }: RoutedNetwork): string =>
@@ -57,6 +57,8 @@ export function compileLanAntiSpoofingRules(
     fromGateways: related.flatMap((route) =>
       route.gatewayMacs.map((mac) => `${match(route)} ether saddr ${mac} ${fromOverlay} accept`),
     ),
-    fromOwnLans: related.filter(({ isServed }) => isServed).map((one) => `${match(one)} accept`),
+    fromOwnLans: related
+      .filter(({ isServed }) => isServed)
+      .map((route) => `${match(route)} accept`),
   };
 }

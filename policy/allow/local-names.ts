@@ -193,7 +193,7 @@ export class LocalNames {
     this.hostLabels = [...new Set([...saved, ...current.filter(hasRules)])];
     const [listed = label] = namesOf(HOST_DNS_PSEUDO_CONTAINER_ID, context);
     if (!isIgnored) this.#addUnlisted(chosen, [listed], addresses.slice(0, 1), evaluator);
-    for (const name of this.hostLabels.filter((one) => !current.includes(one)))
+    for (const name of this.hostLabels.filter((saved) => !current.includes(saved)))
       this.warnings.push({ code: 'former-host', holder: label, name, address });
     if (isIgnored) this.warnings.push({ code: 'host-renamed', name: label, address });
   }
@@ -223,7 +223,8 @@ export class LocalNames {
       }
       this.#formerWorkloadNames.set(keyOf(workload), former);
       const holder = isContainerId(id) ? id.slice(0, 12) : toSafeWord(id, MAX_NAME_HOLDER_CHARS);
-      for (const name of isRunning ? former : [])
+      if (!isRunning) continue;
+      for (const name of former)
         this.warnings.push({ code: 'former-workload', holder, name, address: addresses[0] });
     }
     evictAbsent(this.#workloads, present);
@@ -232,7 +233,7 @@ export class LocalNames {
   #updateVms(vms: LocalSubjects['vms'], context: LocalNamesContext): void {
     const { evaluator } = context;
     const targetsOf = (label: string | null, id: string): string[] =>
-      label === null ? [] : withSuffix(label, id).flatMap((one) => evaluator.targetsNamed(one));
+      label === null ? [] : withSuffix(label, id).flatMap((name) => evaluator.targetsNamed(name));
     const present = new Set(vms.map(({ id }) => id));
     for (const [id, label] of this.#vms) {
       if (!present.has(id) && targetsOf(label, id).length === 0) this.#vms.delete(id);
@@ -296,12 +297,12 @@ export class LocalNames {
     const lanTargets = [...evaluator.namedAddresses.keys()]
       .filter((address) => !isIpv6(address))
       .map((address) => ({ address, addresses: [address], labels: [] }))
-      .filter((one) => evaluator.match(one).ignored.size > 0)
+      .filter((target) => evaluator.match(target).ignored.size > 0)
       .filter(({ address }) => publishers.gatewaysOf(address).includes(publishers.self));
     for (const identity of [
       { ...host, labels: this.hostLabels },
-      ...workloads.map((one) => ({ ...one, labels: this.formerNamesOf(one) })),
-      ...vms.map((one) => ({ ...one, labels: this.vmLabelsOf(one.id) })),
+      ...workloads.map((workload) => ({ ...workload, labels: this.formerNamesOf(workload) })),
+      ...vms.map((vm) => ({ ...vm, labels: this.vmLabelsOf(vm.id) })),
       ...lanTargets,
     ]) {
       for (const name of evaluator.match(identity).ignored)

@@ -259,7 +259,7 @@ export class AllowRuleEnforcer {
         .map((link) => {
           const { index } = link;
           const id = workloadId(link, idsByPort);
-          const port = this.#lastPorts.find((one) => one.index === index);
+          const port = this.#lastPorts.find((known) => known.index === index);
           return {
             id,
             index,
@@ -286,7 +286,8 @@ export class AllowRuleEnforcer {
 
   #compile(): readonly NftTableSpec[] {
     const { host, hostDeps, env } = this.#deps;
-    const [identities, links] = [this.#identities, this.#links()];
+    const identities = this.#identities;
+    const links = this.#links();
     if (identities !== null) this.#updateNames(identities, links);
     const evaluator = this.#createEvaluator();
     const self = this.self();

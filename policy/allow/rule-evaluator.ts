@@ -113,7 +113,7 @@ export class RuleEvaluator {
   /** Returns the A and AAAA records for a name, following CNAMEs. */
   entriesOf(name: string): readonly DnsNameEntry[] {
     return this.sourceNamesOf(name)
-      .flatMap((one) => this.#lookUp(one, false))
+      .flatMap((alias) => this.#lookUp(alias, false))
       .filter(isAddressRecord);
   }
 
@@ -139,7 +139,7 @@ export class RuleEvaluator {
       this.#lookUp(name, true)
         .filter(isAddressRecord)
         .flatMap((entry) => {
-          const rankOf = (one: DnsNameEntry) => this.#policy.rankOf(one, entry.data as Ip);
+          const rankOf = (record: DnsNameEntry) => this.#policy.rankOf(record, entry.data as Ip);
           const rank = rankOf(entry);
           if (rank === UNTRUSTED_NAME_RANK) return [];
           const pathRank =
@@ -161,7 +161,7 @@ export class RuleEvaluator {
         .filter(isNamedEndpoint)
         .flatMap((target) =>
           [...this.#followAliases(target, rankOf, true)].map(
-            ([one, rank]) => [one, { target, rank }] as const,
+            ([name, rank]) => [name, { target, rank }] as const,
           ),
         ),
     );
@@ -202,8 +202,8 @@ export class RuleEvaluator {
     const saved = includesSaved ? this.#policy.savedRecordsOf(name) : [];
     // A local workload stays protected even if its name has been certified for a host.
     const hidden = [...table.lookUpWithHidden(`${name}.${domain}`)].filter(
-      (one) =>
-        includesSaved && one.origin === table.localPeer && table.guard?.allows(one) === false,
+      (entry) =>
+        includesSaved && entry.origin === table.localPeer && table.guard?.allows(entry) === false,
     );
     return [...table.lookUp(`${name}.${domain}`), ...hidden, ...saved];
   }
@@ -222,8 +222,8 @@ export class RuleEvaluator {
     const { domain } = this.#names;
     const found = new Map([[name, OWN_NAME_RANK]]);
     // Iterating over a Map also visits the entries that are added during the loop.
-    for (const [one, pathRank] of found) {
-      for (const alias of this.#lookUp(one, includesSaved)) {
+    for (const [current, pathRank] of found) {
+      for (const alias of this.#lookUp(current, includesSaved)) {
         if (alias.type !== 'CNAME' || found.size > maxAliases) continue;
         if (!alias.data.toLowerCase().endsWith(`.${domain}`)) continue;
         const next = stripDnsDomain(alias.data, domain);
@@ -258,7 +258,7 @@ export class RuleEvaluator {
       this.#trustedAddresses.get(name) ??
       new Set(
         this.addressesOf(
-          this.sourceNamesOf(name).flatMap((one) => this.#policy.sourceRecordsOf(one)),
+          this.sourceNamesOf(name).flatMap((alias) => this.#policy.sourceRecordsOf(alias)),
         ),
       );
     this.#trustedAddresses.set(name, addresses);
@@ -336,7 +336,7 @@ export class RuleEvaluator {
       .filter((entry) => !isDnsNameChosenByVm(entry) && !entry.containerId.startsWith('weave:'))
       .flatMap(({ origin, containerId }) =>
         [...this.#names.table.entriesOf(origin)].filter(
-          (one) => one.containerId === containerId && one.tombstone === 0,
+          (entry) => entry.containerId === containerId && entry.tombstone === 0,
         ),
       );
     const selfAssigned = siblings.length > 0 ? [] : entries.filter(isDnsNameChosenByVm);
@@ -351,8 +351,8 @@ export class RuleEvaluator {
    * the address itself.
    */
   displayName(address: Ip): string {
-    const names = this.#entriesAt(address).map((one) =>
-      stripDnsDomain(one.hostname, this.#names.domain),
+    const names = this.#entriesAt(address).map((entry) =>
+      stripDnsDomain(entry.hostname, this.#names.domain),
     );
     return names.find((name) => this.targets.includes(name)) ?? names[0] ?? address;
   }

@@ -220,17 +220,17 @@ export class RuleNames {
       (hostname === undefined || stripDnsDomain(hostname, domain) === name) &&
       (id === containerId || (isAnyHolder && (data === undefined || values.includes(data))));
     state.local.release(matches);
-    const deleted = state.records.list().filter((one) => {
+    const deleted = state.records.list().filter((saved) => {
       // Saved records have no container ID, so look it up in the matching DNS table entries.
-      const ids = this.#findLive(one).map((entry) => entry.containerId);
+      const ids = this.#findLive(saved).map((entry) => entry.containerId);
       const isHolder = isAnyHolder || ids.includes(containerId);
       return (
         isHolder &&
-        (data ?? one.data) === one.data &&
-        matches(one.name, containerId ?? '', [one.data])
+        (data ?? saved.data) === saved.data &&
+        matches(saved.name, containerId ?? '', [saved.data])
       );
     });
-    const deletions = deleted.map((one) => ({ name: one.name, data: one.data }));
+    const deletions = deleted.map((saved) => ({ name: saved.name, data: saved.data }));
     state.deletions = [...state.deletions, ...deletions].slice(-MAX_SAVED_RECORDS);
     this.#save();
     this.#network.onChange();
@@ -263,16 +263,16 @@ export class RuleNames {
       return targets.some((to) => ignored.has(to)) && !targets.some((to) => applied.has(to));
     };
     const { records } = this.#state;
-    const ends = (one: SavedRecord) => sourcesOf(one).some(({ origin }) => hosts.has(origin));
+    const ends = (record: SavedRecord) => sourcesOf(record).some(({ origin }) => hosts.has(origin));
     const warnings = records
       .list()
-      .filter((one) => ends(one) && !isOutranked(one))
-      .filter((one) =>
-        records.named(one.name).every((copy) => copy.data !== one.data || ends(copy)),
+      .filter((record) => ends(record) && !isOutranked(record))
+      .filter((record) =>
+        records.named(record.name).every((copy) => copy.data !== record.data || ends(copy)),
       )
       .map(
-        (one) =>
-          `the rules for ${one.name} will stop applying to ${one.data}, which may leave it open; if that name is legitimate, first run '${formatDnsCommand('add', one, this.#names.domain)}' on this host`,
+        (record) =>
+          `the rules for ${record.name} will stop applying to ${record.data}, which may leave it open; if that name is legitimate, first run '${formatDnsCommand('add', record, this.#names.domain)}' on this host`,
       );
     const reserved = this.#state.sources.state
       .filter(([, owner]) => owner !== null && hosts.has(owner))
@@ -338,7 +338,7 @@ export class RuleNames {
       savedRecordsOf: (name) =>
         this.#state.records
           .named(name)
-          .map((one) => ({ ...toNameEntry(one, names.domain), isSavedCopy: true })),
+          .map((record) => ({ ...toNameEntry(record, names.domain), isSavedCopy: true })),
       sourceRecordsOf: (name) => this.#state.sources.recordsOf(name, names),
     };
   }
@@ -353,11 +353,11 @@ export class RuleNames {
       ...policy,
       savedRecordsOf: (name) => [
         ...policy.savedRecordsOf(name),
-        ...former.filter((one) => one.name === name).map(({ entry }) => entry),
+        ...former.filter((formerName) => formerName.name === name).map(({ entry }) => entry),
       ],
       rankOf: (entry, address) => {
         const isOwn =
-          former.some((one) => one.entry === entry) ||
+          former.some((formerName) => formerName.entry === entry) ||
           (!isSavedCopy(entry) && this.#guessEnforcers(address).includes(entry.origin));
         return isOwn ? OWN_NAME_RANK : this.#rankAsRemote(entry, address);
       },
@@ -409,16 +409,16 @@ export class RuleNames {
     );
     // If a deleted DNS record has been added again, remove it from the list of deletions.
     state.deletions = state.deletions.filter(
-      (one) =>
-        !this.#findLive(one).some(
-          ({ origin }) => origin === self || hasRole(origin, parseIpOrNull(one.data)),
+      (deletion) =>
+        !this.#findLive(deletion).some(
+          ({ origin }) => origin === self || hasRole(origin, parseIpOrNull(deletion.data)),
         ),
     );
     const deletersByRecord = new Map<string, PeerName[]>();
     const keyOf = ({ name, data }: StaticRecord): string => `${name} ${data}`;
     for (const { host, deleted } of [
       ...notices,
-      ...state.deletions.map((one) => ({ host: self, deleted: one })),
+      ...state.deletions.map((deletion) => ({ host: self, deleted: deletion })),
     ]) {
       if (deleted === undefined) continue;
       deletersByRecord.set(keyOf(deleted), [...(deletersByRecord.get(keyOf(deleted)) ?? []), host]);
@@ -436,7 +436,7 @@ export class RuleNames {
         : [],
     );
     state.records = new SavedRecords(
-      [...state.records.list(), ...relayed].filter((one) => !hasEnded(one)),
+      [...state.records.list(), ...relayed].filter((record) => !hasEnded(record)),
     );
 
     // Resolve every rule target, and collect the trusted `weave dns-add` records in order to save

@@ -120,7 +120,8 @@ const RULE_FORMAT: PolicyFormat = {
   subjectOf: (text) => parseCanonicalRule(text)?.to ?? null,
   describeUnsigned: ({ text, status }) => {
     const rule = parseCanonicalRule(text) as AllowRule;
-    const [shown, args] = [formatAllowRule(rule), formatRuleArguments(rule)];
+    const shown = formatAllowRule(rule);
+    const args = formatRuleArguments(rule);
     const problem =
       status === 'lost'
         ? `the rule ${shown} was lost when the network password changed, and is no longer enforced`

@@ -148,7 +148,7 @@ function addressSets(name: string, all: Iterable<Ip>): Sets {
       `${name}${family}`,
       {
         declaration: `type ipv${family}_addr;`,
-        elements: addresses.filter((one) => ipFamily(one) === family),
+        elements: addresses.filter((address) => ipFamily(address) === family),
       },
     ]),
   );
@@ -167,7 +167,7 @@ export function compileAllowTables(
   const sets: Sets = Object.assign(
     addressSets('protected', [
       ...sourceAddresses,
-      ...[...protectedPorts, ...protectedHost].flatMap((one) => one.addresses),
+      ...[...protectedPorts, ...protectedHost].flatMap((target) => target.addresses),
     ]),
     ...sources.map((name) =>
       addressSets(`from-${shortHash(name)}-`, evaluator.trustedAddresses(name)),
@@ -227,7 +227,7 @@ function remoteVmAddresses(
 ): Ip[] {
   return evaluator
     .addressesOf(evaluator.entriesOf(to).filter(isDnsNameChosenByVm))
-    .filter((address) => !vms.some((one) => one.addresses.includes(address)))
+    .filter((address) => !vms.some((vm) => vm.addresses.includes(address)))
     .filter((address) => evaluator.targetsOf({ addresses: [address], labels: [] }).length === 0);
 }
 
@@ -242,8 +242,8 @@ const matchNetwork = (network: Cidr): string =>
 function sharedChains(evaluator: RuleEvaluator): Chains {
   const allowChains = evaluator.targets.map((to) => {
     const rules = evaluator.rules
-      .filter((one) => one.to === to)
-      .flatMap((one) => compile(one, evaluator));
+      .filter((rule) => rule.to === to)
+      .flatMap((rule) => compile(rule, evaluator));
     const chain = { kind: 'policy', direction: 'ingress', policy: to, rules } as const;
     return [`allow-${shortHash(to)}`, { rules: renderChainRules(chain) }];
   });
@@ -339,8 +339,10 @@ function hostTable(
   const { bridge, self, dnsPort, hasLabels } = state;
   const isReply = replyMatches(hasLabels);
   const probeLabels = hasLabels ? [`ct direction reply ct label set ${PROBE_LABEL}`] : [];
-  const [from, to] = [`iifname "${bridge}"`, `oifname "${bridge}"`];
-  const [notFrom, notTo] = [`iifname != "${bridge}"`, `oifname != "${bridge}"`];
+  const from = `iifname "${bridge}"`;
+  const to = `oifname "${bridge}"`;
+  const notFrom = `iifname != "${bridge}"`;
+  const notTo = `oifname != "${bridge}"`;
   const targets = self === null ? [] : evaluator.targetsOf(self);
   const isClosed = self === null || targets.length > 0;
   const ownedAddresses = self?.addresses ?? [];
@@ -459,7 +461,9 @@ function portTable(
   const verdicts = known.map((port) => `${port.index} : ${verdictOf(port)}`);
   const ownedAddresses = FAMILIES.map((family) => {
     const elements = ports.flatMap(({ index, addresses }) =>
-      addresses.filter((one) => ipFamily(one) === family).map((one) => `${index} . ${one}`),
+      addresses
+        .filter((address) => ipFamily(address) === family)
+        .map((address) => `${index} . ${address}`),
     );
     return [
       `port-addresses${family}`,

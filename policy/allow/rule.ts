@@ -61,7 +61,8 @@ export const parseEndpointCidr = (endpoint: string): Cidr | null =>
 export function parseRule(source: string, target: string, domain = ROOT_DOMAIN): AllowRule {
   const [, host = target, port] =
     /^\[(.*)\](?::(.*))?$/.exec(target) ?? /^([^:]*):([^:]*)$/.exec(target) ?? [];
-  const [from, to] = [parseRuleEndpoint(source, domain), parseRuleEndpoint(host, domain)];
+  const from = parseRuleEndpoint(source, domain);
+  const to = parseRuleEndpoint(host, domain);
   if (to === ANY_SOURCE_KEYWORD || to === DENY_ALL_SOURCE_KEYWORD) {
     throw invalid(`"${to}" can't be a target: name the workload, host or network to protect`);
   }
@@ -107,7 +108,8 @@ export function stripDnsDomain(name: string, domain: string): string {
 function parsePorts(text: string, target: string): AllowRule['ports'] {
   const [, low, high = low, protocol = 'tcp'] =
     /^(\d{1,5})(?:-(\d{1,5}))?(?:\/(tcp|udp|sctp))?$/i.exec(text) ?? [];
-  const [first, last] = [Number(low), Number(high)];
+  const first = Number(low);
+  const last = Number(high);
   if (first > 0 && first <= last && last < 65_536) {
     return { protocol: protocol.toUpperCase() as Protocol, first, last };
   }

@@ -138,9 +138,11 @@ export class SavedRecords {
    */
   positionOf(record: StaticRecord, origin: PeerName, address: Ip | null): number | null {
     const position = this.#positionsByName.get(record.name)?.find((at) => {
-      const one = this.#all[at] as SavedRecord;
+      const saved = this.#all[at] as SavedRecord;
       return (
-        one.data === record.data && one.origin === origin && (one.scope ?? address) === address
+        saved.data === record.data &&
+        saved.origin === origin &&
+        (saved.scope ?? address) === address
       );
     });
     return position ?? null;

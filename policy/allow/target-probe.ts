@@ -56,7 +56,8 @@ const OTHER_PORTS = [9, 65_535];
 const EXTERNAL_SOURCES = ['203.0.113.1', '2001:db8::1'] as Ip[];
 /** A locally administered MAC address that no interface has. */
 const UNKNOWN_MAC = '02:57:4e:00:00:02';
-const [SELECT_CHAIN, REACHED_CHAIN] = ['select-target', 'target-reached'];
+const SELECT_CHAIN = 'select-target';
+const REACHED_CHAIN = 'target-reached';
 const TABLES = [
   { family: 'inet', name: FIREWALL_PROBE_NFT_TABLE },
   { family: 'bridge', name: FIREWALL_PROBE_NFT_TABLE },
@@ -100,8 +101,8 @@ export function chooseProbeSources(exposed: readonly Cidr[], mapping: Ipv4ToIpv6
         [251, 123, 5, 2, 1].map((offset) => ({ ...subnet, address: addressAt(subnet, offset) })),
       ),
     )
-    .filter((one) => one.address !== networkOf(one).address)
-    .filter((one) => own.every(({ address }) => address !== one.address));
+    .filter((neighbour) => neighbour.address !== networkOf(neighbour).address)
+    .filter((neighbour) => own.every(({ address }) => address !== neighbour.address));
   return [...neighbours.map(({ address }) => address), ...EXTERNAL_SOURCES];
 }
 
@@ -116,7 +117,11 @@ export function listLanTargets(lans: readonly Cidr[], evaluator: RuleEvaluator):
         .map((network) => addressAt(network.prefixLength > lan.prefixLength ? network : lan, 1)),
     ]),
   );
-  return [...new Set(addresses)].map((one) => ({ addresses: [one], labels: [], portIndex: null }));
+  return [...new Set(addresses)].map((address) => ({
+    addresses: [address],
+    labels: [],
+    portIndex: null,
+  }));
 }
 
 /**
@@ -141,12 +146,16 @@ export function planTargetProbes(
     const ports = [...new Set([...rulePorts, ...OTHER_PORTS])].filter(
       (port) => !exemptPorts.includes(port),
     );
-    const onePerFamily = new Map(addresses.toReversed().map((one) => [ipFamily(one), one]));
+    const onePerFamily = new Map(
+      addresses.toReversed().map((address) => [ipFamily(address), address]),
+    );
     return [...onePerFamily].flatMap(([family, to]) => {
       const denied = sources
         .filter((from) => ipFamily(from) === family && from !== to)
         .flatMap((from) => ports.map((port) => ({ from, port })))
-        .find((one) => !evaluator.evaluate(identity, { ...one, protocol: 'TCP' }).isAllowed);
+        .find(
+          (attempt) => !evaluator.evaluate(identity, { ...attempt, protocol: 'TCP' }).isAllowed,
+        );
       return denied === undefined ? [] : { ...denied, to, portIndex, target: names.join(', ') };
     });
   });

@@ -9,7 +9,8 @@ import type { NetnsManager } from '../../host/linux/host-deps.js';
 import { runInsideNetns } from '../../host/linux/inside-netns.js';
 
 const FILES = ['tcp', 'tcp6'].map((name) => `/proc/thread-self/net/${name}`);
-const [ESTABLISHED, LISTENING] = ['01', '0A'];
+const ESTABLISHED = '01';
+const LISTENING = '0A';
 
 /**
  * Returns the established connections to listening ports in a network namespace.

@@ -185,7 +185,8 @@ export class ClusterState {
   /** Replaces all objects of one kind with the result of a list request to the API server. */
   replaceAll<K extends ClusterObjectKind>(kind: K, objects: Iterable<ClusterObjectTypes[K]>): void {
     const all: Map<string, ClusterObjectTypes[K]> = this.#objects[kind];
-    const [before, pods] = [[...all.values()], [...this.#apiPods.values()]];
+    const before = [...all.values()];
+    const pods = [...this.#apiPods.values()];
     for (const object of before) this.#remove(kind, object);
     for (const object of objects) this.#put(kind, object);
     if (kind === 'pods') for (const pod of pods) this.#keepPod(pod);

@@ -123,7 +123,10 @@ export class PolicyCompiler {
   readonly #node: string;
   readonly #options: CompileOptions;
   readonly #broadcastSet: NamedSet;
-  readonly #parts = new WeakMap<Policy, { readonly [D in Direction]: CompiledPolicy | null }>();
+  readonly #compiledPolicies = new WeakMap<
+    Policy,
+    { readonly [D in Direction]: CompiledPolicy | null }
+  >();
   /**
    * The cached compilation results for each namespace, keyed by namespace name. Like the other
    * caches in this class, it keeps only the entries that the last compilation used.
@@ -144,8 +147,8 @@ export class PolicyCompiler {
    * A cache of the namespace names that each label selector matches. It is cleared when any
    * namespace changes.
    */
-  #selected = new Map<string, readonly string[]>();
-  #selectedRevision = -1;
+  #namespacesBySelector = new Map<string, readonly string[]>();
+  #namespacesRevision = -1;
   /**
    * The cached elements of the nftables sets that contain node addresses, keyed by
    * `NftSetDefinition.hash`. The cache is cleared when any node changes.
@@ -163,15 +166,13 @@ export class PolicyCompiler {
 
   /** Compiles the ruleset for the current cluster state. */
   compile(): Ruleset {
-    this.#refresh();
+    this.#refreshNamespaces();
     const sources = new Map<string, NftSetDefinition>();
     const chains = new Map<string, Chain>();
     const groups = new Map<string, GroupChain>();
     const orphanedPorts = this.#orphanedPorts();
-    const [ingressPolicies, egressPolicies] = [
-      this.#collectPolicies('ingress', orphanedPorts, chains, sources),
-      this.#collectPolicies('egress', orphanedPorts, chains, sources),
-    ];
+    const ingressPolicies = this.#collectPolicies('ingress', orphanedPorts, chains, sources);
+    const egressPolicies = this.#collectPolicies('egress', orphanedPorts, chains, sources);
     const ingress = this.#group('ingress', ingressPolicies, chains, groups);
     const egress = this.#group('egress', egressPolicies, chains, groups);
     const hasClusterPolicies = this.#cluster.clusterPolicies.size > 0;
@@ -182,7 +183,7 @@ export class PolicyCompiler {
     this.#groupsByKey = this.#newGroups;
     this.#newGroups = new Map();
     const { allowMulticast } = this.#options;
-    const sets = this.#fill(sources);
+    const sets = this.#fillSets(sources);
     if (hasClusterPolicies) sets.set(BROADCAST_SET, this.#broadcastSet);
     const subjects = { ingress, egress, chains };
     const interfaces = this.#interfaces();
@@ -266,7 +267,8 @@ export class PolicyCompiler {
     }
     const select = (direction: Direction): PolicySelection =>
       selectClusterPolicies(clusterPolicies.values(), namespace, result.local, direction);
-    const [ingress, egress] = [select('ingress'), select('egress')];
+    const ingress = select('ingress');
+    const egress = select('egress');
     result.clusterPolicies = { namespace, clusterPoliciesRevision, ingress, egress };
     return result.clusterPolicies;
   }
@@ -295,9 +297,9 @@ export class PolicyCompiler {
       isolated: { ingress: new Set<string>(), egress: new Set<string>() },
       own: { 4: new Set<string>(), 6: new Set<string>() },
     };
-    for (const one of ports) {
-      const port = JSON.stringify(one.name);
-      const all = addressesOfPort(one);
+    for (const podPort of ports) {
+      const port = JSON.stringify(podPort.name);
+      const all = addressesOfPort(podPort);
       for (const direction of DIRECTIONS) {
         const isIsolated = all.some((address) => mayBeDenied(subjects, direction, address));
         if (isIsolated) rules.isolated[direction].add(port);
@@ -312,17 +314,17 @@ export class PolicyCompiler {
     return this.#previousPortRules;
   }
 
-  #refresh(): void {
+  #refreshNamespaces(): void {
     const results = new Map<string, NamespaceResult>();
     for (const [namespace, content] of this.#cluster.contents) {
       const cached = this.#results.get(namespace);
       const isSame = cached?.revision === content.revision;
-      results.set(namespace, isSame ? cached : this.#result(content, cached));
+      results.set(namespace, isSame ? cached : this.#compileNamespace(content, cached));
     }
     this.#results = results;
-    if (this.#selectedRevision === this.#cluster.namespacesRevision) return;
-    this.#selectedRevision = this.#cluster.namespacesRevision;
-    this.#selected = new Map();
+    if (this.#namespacesRevision === this.#cluster.namespacesRevision) return;
+    this.#namespacesRevision = this.#cluster.namespacesRevision;
+    this.#namespacesBySelector = new Map();
   }
 
   /**
@@ -330,7 +332,7 @@ export class PolicyCompiler {
    * the previous results (`before`) that the changed pods don't affect. This matters because a
    * namespace may have thousands of pods that change one at a time.
    */
-  #result(
+  #compileNamespace(
     { pods, policies, revision }: NamespacePodsAndPolicies,
     before?: NamespaceResult,
   ): NamespaceResult {
@@ -378,11 +380,11 @@ export class PolicyCompiler {
   }
 
   #compiledPolicy(policy: Policy): { readonly [D in Direction]: CompiledPolicy | null } {
-    const cached = this.#parts.get(policy);
+    const cached = this.#compiledPolicies.get(policy);
     if (cached !== undefined) return cached;
     const [ingress = null, egress = null] = DIRECTIONS.map((d) => compilePolicy(policy, d));
     const parts = { ingress, egress };
-    this.#parts.set(policy, parts);
+    this.#compiledPolicies.set(policy, parts);
     return parts;
   }
 
@@ -446,7 +448,7 @@ export class PolicyCompiler {
     ];
   }
 
-  #fill(sources: ReadonlyMap<string, NftSetDefinition>): Map<string, NamedSet> {
+  #fillSets(sources: ReadonlyMap<string, NftSetDefinition>): Map<string, NamedSet> {
     const cached = new Map<string, CachedSet>();
     const sets = new Map<string, NamedSet>();
     for (const [hash, source] of sources) {
@@ -488,12 +490,12 @@ export class PolicyCompiler {
 
   /** Returns the names of the known namespaces that match a selector. */
   #namespaceNames(namespaces: LabelSelector): readonly string[] {
-    const known = this.#selected.get(namespaces.key);
+    const known = this.#namespacesBySelector.get(namespaces.key);
     if (known !== undefined) return known;
     const names = [...this.#cluster.namespaces.values()]
       .filter(({ labels }) => selectorMatches(namespaces, labels))
       .map(({ name }) => name);
-    this.#selected.set(namespaces.key, names);
+    this.#namespacesBySelector.set(namespaces.key, names);
     return names;
   }
 

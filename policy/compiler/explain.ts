@@ -30,7 +30,8 @@ export function explainConnection(
   attempt: ConnectionAttempt,
 ): PolicyExplanation {
   const { from, to, protocol, port } = attempt;
-  const [source, target] = [podAt(cluster, from), podAt(cluster, to)];
+  const source = podAt(cluster, from);
+  const target = podAt(cluster, to);
   const lines = [
     `${describeEndpoint(from, source)} to ${describeEndpoint(to, target)}, ${protocol} port ${port}`,
   ];

@@ -121,7 +121,8 @@ export function parseClusterPolicy(raw: unknown): ObjectParseResult<ClusterPolic
       if (!canOnlyDeny) return rules;
       return rules.flatMap((rule) => (rule.action === 'Accept' ? [] : { ...rule, action: 'Deny' }));
     };
-    const [ingress, egress] = [rulesOf('ingress'), rulesOf('egress')];
+    const ingress = rulesOf('ingress');
+    const egress = rulesOf('egress');
     const { name, uid } = metadata;
     return { name, uid: uid ?? '', tier, priority, ...subject, ingress, egress, warnings };
   });

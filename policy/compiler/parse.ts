@@ -362,7 +362,7 @@ function rule(
     context,
   );
   if (peers?.length === 0 || ports?.length === 0) return [];
-  const parts = (peers ?? []).map((one) => (one.kind === 'block' ? 1 + one.except.length : 1));
+  const parts = (peers ?? []).map((item) => (item.kind === 'block' ? 1 + item.except.length : 1));
   // Count the nftables port matches that this rule needs. Each protocol needs one match for all of
   // its port numbers, and another for all of its named ports.
   const kinds = new Set(ports?.map(({ protocol, port }) => `${protocol} ${typeof port}`));

@@ -242,7 +242,7 @@ function nodeSet(
     const [address] = getCidrBounds({ address: ip, prefixLength: getAddressBitLength(ip) });
     return spans.some(
       ({ span, except }) =>
-        contains(span, address) && !except.some((one) => contains(one, address)),
+        contains(span, address) && !except.some((excluded) => contains(excluded, address)),
     );
   };
   const source: NftSetDefinition = {
@@ -250,10 +250,12 @@ function nodeSet(
     type: 'address',
     namespaces: null,
     podsKey: `nodes ${hash}`,
-    nameOf: (one) => `${NODE_SET_NAME_PREFIX}${one}-${hash}`,
+    nameOf: (setFamily) => `${NODE_SET_NAME_PREFIX}${setFamily}-${hash}`,
     elementsOf: () => [],
-    elementsOfNode: ({ addresses, bridges }, one) =>
-      one === family && ofFamily(addresses, family).some(isIn) ? ofFamily(bridges, family) : [],
+    elementsOfNode: ({ addresses, bridges }, setFamily) =>
+      setFamily === family && ofFamily(addresses, family).some(isIn)
+        ? ofFamily(bridges, family)
+        : [],
   };
   sources.set(hash, source);
   return source.nameOf(family);
@@ -297,7 +299,7 @@ function mergeRanges(ranges: readonly (readonly [number, number])[]): [number, n
 function normaliseExceptions(cidr: Cidr, except: readonly Cidr[]): Cidr[] | null {
   const [first, last] = getCidrBounds(cidr);
   const same = except.filter(({ address }) => ipFamily(address) === ipFamily(cidr.address));
-  const spans = same.map((one) => ({ one, span: getCidrBounds(one) }));
+  const spans = same.map((exception) => ({ exception, span: getCidrBounds(exception) }));
   if (spans.some(({ span }) => span[0] <= first && span[1] >= last)) return null;
   const inside = spans.filter(({ span }) => span[0] >= first && span[1] <= last);
   // Sort by start address, and put the larger range first if two ranges start at the same address.
@@ -306,9 +308,9 @@ function normaliseExceptions(cidr: Cidr, except: readonly Cidr[]): Cidr[] | null
     a[0] < b[0] || (a[0] === b[0] && a[1] > b[1]) ? -1 : 1,
   );
   let end = -1n;
-  return inside.flatMap(({ one, span }) => {
+  return inside.flatMap(({ exception, span }) => {
     if (span[1] <= end) return [];
     end = span[1];
-    return [one];
+    return [exception];
   });
 }

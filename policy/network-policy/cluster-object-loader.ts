@@ -201,11 +201,11 @@ export class ClusterObjectLoader {
       this.#deps.counters.apiFailures += 1;
       this.#failing.set(kind, reason);
     }
-    const problems = this.failing().map((one) =>
+    const problems = this.failing().map((watch) =>
       createWarning(
         'watch-failed',
-        `policies/${one.kind}`,
-        `network policies are not being updated: failed to watch ${one.kind} on the API server: ${one.reason}`,
+        `policies/${watch.kind}`,
+        `network policies are not being updated: failed to watch ${watch.kind} on the API server: ${watch.reason}`,
       ),
     );
     this.#deps.env.health.set('API server', problems);

@@ -106,12 +106,12 @@ export class PolicyService {
   readonly #cluster = new ClusterState();
   readonly #counters = new NetworkPolicyCounters();
   readonly #enforcementDelays = createEnforcementDelayHistogram();
-  readonly #intake: ClusterObjectLoader;
+  readonly #loader: ClusterObjectLoader;
   readonly #warnings: PolicyWarningReporter;
   /** The policies of unsupported kinds that the last successful scan found. */
   #unenforced: readonly PolicyWarning[] = [];
   readonly #drops: DropLog;
-  readonly #dropWatch: DroppedPacketReader;
+  readonly #dropReader: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
   /** The host's networking services, or null until `start` is called. */
   #host: PolicyHostServices | null = null;
@@ -134,7 +134,7 @@ export class PolicyService {
     this.#options = options;
     this.#env = env;
     const sources = options.isSecond ? SECONDARY_NETWORK_RESOURCES : PRIMARY_NETWORK_RESOURCES;
-    this.#intake = new ClusterObjectLoader({
+    this.#loader = new ClusterObjectLoader({
       sources,
       cluster: this.#cluster,
       ipv6Mapping: options.ipv6Mapping,
@@ -144,12 +144,12 @@ export class PolicyService {
     });
     this.kinds = (Object.keys(sources) as ClusterObjectKind[]).flatMap((kind) => {
       const { path, isOptional = false } = sources[kind];
-      return path === null ? [] : { path, isOptional, sink: this.#intake.sink(kind) };
+      return path === null ? [] : { path, isOptional, sink: this.#loader.sink(kind) };
     });
     this.#warnings = new PolicyWarningReporter(options.nodeName, env);
     const explain = explainDrop.bind(null, this.#cluster);
     this.#drops = new DropLog({ log, explain }, clock.nowMs());
-    this.#dropWatch = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
+    this.#dropReader = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
       env,
       onPacket: ({ payload, prefix }) => this.#drops.handlePacket(payload, prefix, clock.nowMs()),
       onLost: (what) => this.#counters.addLost(what),
@@ -220,7 +220,7 @@ export class PolicyService {
    * watch has become synced, or if IPVS has been loaded or unloaded. Call this every second.
    */
   async check(): Promise<void> {
-    this.#dropWatch.poll();
+    this.#dropReader.poll();
     // The watch is shared with other features. If one of their resource kinds is the last to be
     // listed, the watch becomes synced without a change to any policy object.
     if (this.#isSynced && !this.#wasSynced) this.#handleChange();
@@ -253,7 +253,7 @@ export class PolicyService {
     this.#managedTables = null;
     this.#isEnforcing = false;
     if (this.#host !== null) this.#host.network.portSecurity.onPorts = () => {};
-    this.#dropWatch.close();
+    this.#dropReader.close();
     this.#conntrackFlusher.close();
   }
 
@@ -262,7 +262,7 @@ export class PolicyService {
    * message that explains why not.
    */
   fault(): string | null {
-    const [failure] = this.#intake.failing();
+    const [failure] = this.#loader.failing();
     return explainWhyNotEnforcing(
       { ...this.#state(), lastError: this.#lastError },
       failure?.reason,
@@ -297,7 +297,7 @@ export class PolicyService {
   }
 
   #policyWarnings(): PolicyWarning[] {
-    return [...this.#unenforced, ...this.#intake.policyWarnings()];
+    return [...this.#unenforced, ...this.#loader.policyWarnings()];
   }
 
   /**
@@ -324,7 +324,7 @@ export class PolicyService {
       this.#env.log.info('cluster state synced; enforcing network policies');
     }
     this.#isEnforcing = true;
-    this.#open(toOpen);
+    this.#openPorts(toOpen);
   }
 
   #updatePorts(): void {
@@ -335,8 +335,10 @@ export class PolicyService {
     this.#managedTables?.handleChange();
   }
 
-  #open(known: readonly PolicyPort[]): void {
-    const ports = [...this.#ports].flatMap(([port, one]) => (known.includes(one) ? [port] : []));
+  #openPorts(known: readonly PolicyPort[]): void {
+    const ports = [...this.#ports].flatMap(([port, converted]) =>
+      known.includes(converted) ? [port] : [],
+    );
     if (ports.length === 0) return;
     this.#conntrackFlusher.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
     this.#host?.network.portSecurity.open(ports);
@@ -403,7 +405,7 @@ export class PolicyService {
       },
       api: {
         server: this.#source?.client.server ?? '',
-        failing: this.#intake.failing(),
+        failing: this.#loader.failing(),
         failures: counters.apiFailures,
       },
       rules: {
@@ -413,7 +415,7 @@ export class PolicyService {
         failures: Object.fromEntries(counters.failures()),
         lastError: this.#lastError,
       },
-      problems: this.#intake.problems(),
+      problems: this.#loader.problems(),
       unenforced: this.#unenforced.map(({ message }) => message),
       problemsSinceStart: counters.objectProblems,
       blocked: this.#drops.blocked(),

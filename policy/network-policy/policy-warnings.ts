@@ -69,19 +69,21 @@ export class PolicyWarningReporter {
     for (const [key, sentMs] of this.#sentMs) {
       if (!current.has(key) || nowMs - sentMs >= REPEAT_MS) this.#sentMs.delete(key);
     }
-    const due = warnings.find((one) => one.object !== null && !this.#sentMs.has(warningKey(one)));
-    if (due?.object == null || nowMs < this.#retryAtMs) return;
-    const key = warningKey(due);
+    const unsent = warnings.find(
+      (warning) => warning.object !== null && !this.#sentMs.has(warningKey(warning)),
+    );
+    if (unsent?.object == null || nowMs < this.#retryAtMs) return;
+    const key = warningKey(unsent);
     // Mark the event as sent before the request, so that an event that keeps failing cannot block
     // the others.
     this.#sentMs.set(key, nowMs);
     try {
       await createEvent(client, {
         name: `weave-net.${createHash('sha256').update(key).digest('hex').slice(0, 32)}`,
-        object: due.object,
+        object: unsent.object,
         type: 'Warning',
         reason: 'PolicyNotEnforced',
-        message: due.message,
+        message: unsent.message,
         nodeName: this.#nodeName,
       });
     } catch (error) {

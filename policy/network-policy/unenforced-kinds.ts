@@ -51,12 +51,12 @@ async function findUnenforcedKinds(client: Client): Promise<ServedKind[]> {
   }
   // All versions of a resource show the same objects, so one version of each is enough.
   const isSupported = served.some(
-    (one) => one.apiVersion === supported && one.resource === enforced,
+    (kind) => kind.apiVersion === supported && kind.resource === enforced,
   );
   return served.filter(
     ({ resource }, index) =>
       !(isSupported && resource === enforced) &&
-      served.findIndex((one) => one.resource === resource) === index,
+      served.findIndex((other) => other.resource === resource) === index,
   );
 }
 

@@ -36,7 +36,8 @@ export function explainConnectionBetweenEndpoints(
   port: string,
   podSubnet?: Cidr,
 ): PolicyExplanation {
-  const [sources, targets] = [endpoint(cluster, from), endpoint(cluster, to)];
+  const sources = endpoint(cluster, from);
+  const targets = endpoint(cluster, to);
   const [pair, ...otherPairs] = sources.addresses.flatMap((source) =>
     targets.addresses
       .filter((target) => ipFamily(target) === ipFamily(source))
@@ -77,7 +78,7 @@ function explainAddressPair(
     const line = `${namespacedName(target)} runs on ${node.name}, and a node can always reach its own pods`;
     return { allowed: true, lines: [line, ...notes] };
   }
-  const bridge = node?.bridges.find((one) => ipFamily(one) === ipFamily(pair.source));
+  const bridge = node?.bridges.find((address) => ipFamily(address) === ipFamily(pair.source));
   if (bridge !== undefined && target !== null) {
     notes.push(`${node?.name} reaches pods on other nodes from its bridge address, ${bridge}`);
   }
@@ -136,7 +137,7 @@ function endpoint(cluster: ClusterState, text: string): Endpoint {
 
 function resolvePort(text: string, target: Pod | null): { protocol: Protocol; port: number } {
   const { number, name, protocol } = parsePort(text === '' ? '80' : text);
-  const named = target?.ports.find((one) => one.name === name && one.protocol === protocol);
+  const named = target?.ports.find((port) => port.name === name && port.protocol === protocol);
   const port = named?.number ?? number;
   if (port === null) throw invalidPortError(text);
   return { protocol, port };
@@ -151,7 +152,8 @@ export function explainDrop(
   flow: PacketFlow,
   prefix: string,
 ): DroppedFlowDetails {
-  const [from, to] = [podAt(cluster, flow.source), podAt(cluster, flow.destination)];
+  const from = podAt(cluster, flow.source);
+  const to = podAt(cluster, flow.destination);
   const [side, id] = prefix.split(' ');
   const direction = side === 'ingress' || side === 'egress' ? side : null;
   const isolated = direction === 'ingress' ? to : direction === 'egress' ? from : null;

@@ -16,8 +16,8 @@ test('a host republishes its RTT measurements only when they change significantl
   const pages: Uint8Array[] = [];
   let reader: RecordSubscriber<unknown> | null = null;
   const book: RecordPubSub = {
-    subscribe: (_subject, one) => {
-      reader = one as RecordSubscriber<unknown>;
+    subscribe: (_subject, subscriber) => {
+      reader = subscriber as RecordSubscriber<unknown>;
     },
     publish: (_subject, _number, content) => pages.push(content),
     isOrigin: () => true,

@@ -18,7 +18,7 @@ import {
 
 const POLL_INTERVAL_MS = 10_000;
 const EMPTY_RECORD: StoredEventLog = { events: [], hostNicknames: {}, routerVersion: '' };
-const [, one, two, three] = [0, 1, 2, 3].map(nicknameOf);
+const [, first, second, third] = [0, 1, 2, 3].map(nicknameOf);
 
 /** Returns a function that polls a simulated network several times and returns the new events. */
 function watcher(events: NetworkEventLog) {
@@ -29,31 +29,31 @@ function watcher(events: NetworkEventLog) {
       const glimpse = { ...buildNetworkSnapshot(syntheticReport(count, faults)), ...change };
       return events
         .update(glimpse, nowMs, 1000 + nowMs)
-        .map((one) => one.host + formatEventSuffix(one));
+        .map((event) => event.host + formatEventSuffix(event));
     }).flat();
 }
 
 test('the event log records one event whenever a host joins, fails, recovers or leaves', () => {
   const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
-  assert.deepEqual(see(3), [`${one} has joined`, `${two} has joined`]);
+  assert.deepEqual(see(3), [`${first} has joined`, `${second} has joined`]);
   assert.deepEqual(see(3, { lossy: 1 }, 1), [], 'a single lossy sample is ignored');
   assert.deepEqual(see(3), []);
-  assert.deepEqual(see(3, { lossy: 1 }, 5), [`${one}: 12 % packet loss`]);
-  assert.deepEqual(see(3), [`${one} has recovered`]);
+  assert.deepEqual(see(3, { lossy: 1 }, 5), [`${first}: 12 % packet loss`]);
+  assert.deepEqual(see(3), [`${first} has recovered`]);
   const [stopped] = see(3, { stopped: 2 });
   assert.match(
     stopped ?? '',
-    new RegExp(`^${two}: unreachable .*no router is running on that host$`),
+    new RegExp(`^${second}: unreachable .*no router is running on that host$`),
   );
-  assert.deepEqual(see(4), [`${three} has joined`, `${two} has recovered`]);
+  assert.deepEqual(see(4), [`${third} has joined`, `${second} has recovered`]);
   assert.deepEqual(see(3, {}, 11), [], 'no event while the host may still return');
-  assert.deepEqual(see(3, {}, 3), [`${three} has left`]);
+  assert.deepEqual(see(3, {}, 3), [`${third} has left`]);
   const removal = {
     atSeconds: 0,
     level: 'ok',
     host: 'x by y',
-    text: `was removed by ${one}`,
+    text: `was removed by ${first}`,
   } as const;
   events.append([removal]);
   assert.deepEqual(events.list[0], removal, 'newest first');
@@ -77,9 +77,9 @@ test('the event log records that a host joined once it has exchanged data, even 
       const events = new NetworkEventLog(EMPTY_RECORD, 0);
       if (wasInTopology) events.noteDeparture(other.name);
       const hosts = [self, { ...other, state, level: 'warning', problem: state }];
-      const [first] = watcher(events)(2, {}, 2, { hosts });
-      const expected = isPresent[state] || wasInTopology ? `${one} has joined` : undefined;
-      assert.equal(first, expected, `${state}, was in the topology: ${wasInTopology}`);
+      const [event] = watcher(events)(2, {}, 2, { hosts });
+      const expected = isPresent[state] || wasInTopology ? `${first} has joined` : undefined;
+      assert.equal(event, expected, `${state}, was in the topology: ${wasInTopology}`);
     }
   }
 });
@@ -91,7 +91,9 @@ test('the event log records both a join and a failure for a host that joins and 
   events.noteDeparture('7a:00:00:00:00:03');
   assert.match(
     see(3, { stopped: 2 }).join('\n'),
-    new RegExp(`^${two} has joined\n${two}: unreachable .*no router is running on that host$`),
+    new RegExp(
+      `^${second} has joined\n${second}: unreachable .*no router is running on that host$`,
+    ),
   );
 });
 
@@ -114,7 +116,7 @@ test('the event log survives a router restart without duplicates and records a v
   const later = new NetworkEventLog(stored, 0);
   const see = watcher(later);
   assert.deepEqual(see(3, { stopped: 2 }, 3), [], 'the host was already stopped');
-  assert.deepEqual(see(3), [`${two} has recovered`]);
+  assert.deepEqual(see(3), [`${second} has recovered`]);
   assert.deepEqual(see(3, {}, 2, { version: '3.1.0' }), [`${nicknameOf(0)} was updated to 3.1.0`]);
   assert.equal(later.list.length, 5);
 });
@@ -123,9 +125,9 @@ test('the event log records a host as relayed only if its direct connection has 
   const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
   see(3);
   assert.deepEqual(see(3, { relayed: 1 }, 3, { relayedPeers: new Set() }), []);
-  assert.deepEqual(see(3, { relayed: 1 }, 3), [`${one} is relayed through other hosts`]);
+  assert.deepEqual(see(3, { relayed: 1 }, 3), [`${first} is relayed through other hosts`]);
   assert.deepEqual(see(3, { relayed: 1 }, 3, { relayedPeers: new Set() }), [], 'between attempts');
-  assert.deepEqual(see(3), [`${one} is connected directly`]);
+  assert.deepEqual(see(3), [`${first} is connected directly`]);
 });
 
 test('the dashboard keeps one hour of history per connection, storing the worst sample of each minute', () => {
@@ -162,7 +164,7 @@ test('the event log does not record that a removed host has left', () => {
   const see = watcher(events);
   see(3);
   const removedPeers = new Set(Object.keys(events.snapshot.hostNicknames).slice(-1));
-  assert.deepEqual(see(1, {}, 14, { removedPeers }), [`${one} has left`]);
+  assert.deepEqual(see(1, {}, 14, { removedPeers }), [`${first} has left`]);
 });
 
 test('a large network keeps history only for hosts with a direct link or a problem', () => {
@@ -221,5 +223,5 @@ test('an event names its host by nickname, even if the nickname is learnt later 
     [],
   );
   events.append([change]);
-  assert.deepEqual([...new Set(events.list.map(({ host }) => host))], [one]);
+  assert.deepEqual([...new Set(events.list.map(({ host }) => host))], [first]);
 });

@@ -7,7 +7,8 @@ import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { NameChangeBatcher } from '../../../../policy/allow/name-change-batcher.js';
 
-const [LOCAL, REMOTE] = [1, 2] as [PeerName, PeerName];
+const LOCAL = 1 as PeerName;
+const REMOTE = 2 as PeerName;
 const WEB: DnsNameEntry = {
   hostname: 'web.weave.local.',
   origin: REMOTE,
@@ -19,7 +20,8 @@ const WEB: DnsNameEntry = {
 };
 
 test('during a burst of DNS updates, rule updates are deferred for new remote workloads, but never for changes that restrict access', () => {
-  const [table, batcher] = [new DnsNameTable(LOCAL), new NameChangeBatcher()];
+  const table = new DnsNameTable(LOCAL);
+  const batcher = new NameChangeBatcher();
   let isPostponed = false;
   table.onChange = (added) => {
     isPostponed = batcher.postpone(added, LOCAL);

@@ -19,9 +19,14 @@ import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../policy/allo
 import { isTargetMatched } from '../../../../policy/allow/unmatched-rules.js';
 import { MemoryState } from '../../../support/policy-authority.js';
 
-const [SELF, ADMIN, WORKER] = [1, 2, 3] as [PeerName, PeerName, PeerName];
-const [DB, OTHER] = ['10.32.0.5', '10.32.0.6'] as [Ip, Ip];
-const [EXTERN, HOST, CONTAINER] = ['weave:extern', 'weave:host', 'c'.repeat(64)];
+const SELF = 1 as PeerName;
+const ADMIN = 2 as PeerName;
+const WORKER = 3 as PeerName;
+const DB = '10.32.0.5' as Ip;
+const OTHER = '10.32.0.6' as Ip;
+const EXTERN = 'weave:extern';
+const HOST = 'weave:host';
+const CONTAINER = 'c'.repeat(64);
 const VM = 'mac:52:54:00:00:00:01';
 const domain = 'weave.local.';
 
@@ -264,7 +269,8 @@ test("a router that starts without saved rules keeps the previous router's table
 });
 
 test('the preview of a removal lists a VM that keeps a name that it did not ask for', () => {
-  const [router, other] = [new Router(), new Router(WORKER)];
+  const router = new Router();
+  const other = new Router(WORKER);
   router.publish(ADMIN, 'public', DB, VM);
   router.targetsOfVm('db');
   other.receiveFrom(router);
@@ -309,14 +315,16 @@ test('a warning from a peer is shown only if it has a known code and valid param
 });
 
 test('updates to the cached DNS records that access rules use are accepted only from admin hosts', () => {
-  const [admin, worker, router] = [new Router(ADMIN), new Router(WORKER), new Router()];
+  const admin = new Router(ADMIN);
+  const worker = new Router(WORKER);
+  const router = new Router();
   const gone = 4 as PeerName;
   worker.admins.add(WORKER);
-  for (const one of [admin, worker]) {
-    one.admins.add(gone);
-    one.publish(gone, 'db', DB);
-    one.evaluator();
-    one.table.dropPeer(gone);
+  for (const host of [admin, worker]) {
+    host.admins.add(gone);
+    host.publish(gone, 'db', DB);
+    host.evaluator();
+    host.table.dropPeer(gone);
   }
   router.receiveFrom(worker);
   assert.deepEqual(router.targetsAt(DB), []);
@@ -331,10 +339,11 @@ test('updates to the cached DNS records that access rules use are accepted only 
 });
 
 test('a demoted admin host cannot make access rules trust a DNS name that it had deleted', () => {
-  const [admin, router] = [new Router(ADMIN), new Router()];
-  for (const one of [admin, router]) {
-    one.publish(ADMIN, 'public', DB);
-    assert.deepEqual(one.targetsAt(DB), ['public']);
+  const admin = new Router(ADMIN);
+  const router = new Router();
+  for (const host of [admin, router]) {
+    host.publish(ADMIN, 'public', DB);
+    assert.deepEqual(host.targetsAt(DB), ['public']);
   }
   admin.remove('public', DB);
   router.publish(ADMIN, 'public', DB, EXTERN, 1);
@@ -433,7 +442,8 @@ for (const [taker, id] of Object.entries({ host: HOST, container: CONTAINER })) 
 }
 
 test('other hosts learn that a host with a suffix is protected under the name that it asked for', () => {
-  const [host, admin] = [new Router(), new Router(ADMIN)];
+  const host = new Router();
+  const admin = new Router(ADMIN);
   assert.deepEqual(host.targetsOfHost(`db-${nameSuffixOf(formatPeerName(SELF))}`), ['db']);
   admin.receiveFrom(host);
   assert.deepEqual(admin.names.listFormerNames(), [{ name: 'db', address: DB, origin: SELF }]);
@@ -455,7 +465,8 @@ test('every host predicts the rules of a VM or host whose DNS name has a suffix'
     ['db-525400000001', VM],
     [hostName, HOST],
   ] as const) {
-    const [host, admin] = [new Router(), new Router(ADMIN)];
+    const host = new Router();
+    const admin = new Router(ADMIN);
     for (const router of [host, admin]) router.publish(SELF, name, DB, id);
     assert.deepEqual(id === VM ? host.targetsOfVm('db') : host.targetsOfHost('db'), ['db']);
     admin.receiveFrom(host);

@@ -18,7 +18,9 @@ import { clusterFor } from '../../../support/policies/model/clusters.js';
 import type { PolicyText } from '../../../support/policies/model/specification.js';
 
 const OPTIONS = { allowMulticast: false };
-const [CLIENT, SERVER, NODE] = ['10.1.0.1', '10.1.0.2', '192.0.2.1'];
+const CLIENT = '10.1.0.1';
+const SERVER = '10.1.0.2';
+const NODE = '192.0.2.1';
 const ALL_PODS = { namespaces: {} };
 const DENY_ALL_PODS = { action: 'Deny', from: [ALL_PODS] };
 const UNKNOWN_SELECTOR = { matchExpressions: [{ key: 'x', operator: 'Near' }] };

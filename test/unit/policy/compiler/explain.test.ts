@@ -8,19 +8,19 @@ import { clusterOf, policyCases } from '../../../support/policies/model/clusters
 
 test('policy explanations give the expected verdict for every test vector', () => {
   let count = 0;
-  for (const one of policyCases) {
-    if (one.group === 'host') continue;
-    const cluster = clusterOf(one, () => 'n1');
-    const outside = new Map(one.externals.map(({ name, ip }) => [name, ip]));
+  for (const vector of policyCases) {
+    if (vector.group === 'host') continue;
+    const cluster = clusterOf(vector, () => 'n1');
+    const outside = new Map(vector.externals.map(({ name, ip }) => [name, ip]));
     const ipOf = (key: string): Ip =>
       cluster.pods.get(key)?.addresses[0] ?? parseIp(outside.get(key) ?? '');
-    for (const [probe, rows] of Object.entries(one.expected)) {
+    for (const [probe, rows] of Object.entries(vector.expected)) {
       const [protocol, port] = probe.split('/') as [Protocol, string];
       for (const [from, row] of Object.entries(rows)) {
         for (const [to, allowed] of Object.entries(row)) {
           const attempt = { from: ipOf(from), to: ipOf(to), protocol, port: Number(port) };
           const explanation = explainConnection(cluster, attempt);
-          assert.equal(explanation.allowed, allowed, `${one.id} ${probe} ${from} > ${to}`);
+          assert.equal(explanation.allowed, allowed, `${vector.id} ${probe} ${from} > ${to}`);
           count += 1;
         }
       }
@@ -30,10 +30,11 @@ test('policy explanations give the expected verdict for every test vector', () =
 });
 
 test('the explanation of a denial names the policy that isolates the pod', () => {
-  const one = policyCases.find(({ id }) => id === 'np-004');
-  assert.ok(one !== undefined);
-  const cluster = clusterOf(one, () => 'n1');
-  const [from, to] = [parseIp('10.32.1.1'), parseIp('10.32.2.1')];
+  const vector = policyCases.find(({ id }) => id === 'np-004');
+  assert.ok(vector !== undefined);
+  const cluster = clusterOf(vector, () => 'n1');
+  const from = parseIp('10.32.1.1');
+  const to = parseIp('10.32.2.1');
   assert.deepEqual(explainConnection(cluster, { from, to, protocol: 'TCP', port: 80 }).lines, [
     'x/a (10.32.1.1) to y/a (10.32.2.1), TCP port 80',
     'egress: policy x/deny isolates the pod and has no matching rule',

@@ -120,7 +120,7 @@ test("a new pod's traffic is unblocked once the network policy rules include the
   assert.deepEqual(compiler.compile().toOpen, closed.slice(0, 1), 'the pod on p2 is unknown');
   addPod(cluster, '?', '');
   assert.deepEqual(compiler.compile().toOpen, closed);
-  cluster.setPorts(closed.map((one) => ({ ...one, isClosed: false })));
+  cluster.setPorts(closed.map((port) => ({ ...port, isClosed: false })));
   assert.deepEqual(compiler.compile().toOpen, []);
 });
 

@@ -12,9 +12,9 @@ import { placements, policyCases, statesOf } from '../../../support/policies/mod
 for (const [placement, nodeOf] of placements) {
   test(`compiled policies give the expected verdict for every test vector (pod placement: ${placement})`, () => {
     let count = 0;
-    for (const one of policyCases) {
-      if (one.group === 'host' && placement !== 'one node') continue;
-      for (const { cluster, trips, title } of statesOf(one, nodeOf)) {
+    for (const vector of policyCases) {
+      if (vector.group === 'host' && placement !== 'one node') continue;
+      for (const { cluster, trips, title } of statesOf(vector, nodeOf)) {
         const rulesets = new Map(
           ['n1', 'n2'].map((node) => [
             node,
@@ -22,7 +22,8 @@ for (const [placement, nodeOf] of placements) {
           ]),
         );
         for (const { source, target, expected, ...attempt } of trips) {
-          const [from, to] = [cluster.pods.get(source), cluster.pods.get(target)];
+          const from = cluster.pods.get(source);
+          const to = cluster.pods.get(target);
           const isAllowed = (direction: 'ingress' | 'egress', pod: Pod | undefined): boolean => {
             const ruleset = rulesets.get(pod?.node ?? '');
             return ruleset === undefined || isConnectionAllowed(ruleset, direction, attempt);

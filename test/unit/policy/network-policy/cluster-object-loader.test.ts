@@ -90,7 +90,7 @@ test("network policies with the policy-for annotation are enforced on the pods' 
       pod('attacker', [ready], '198.18.0.7'),
       pod('refused', [buildPodNotConnectedCondition('198.18.0.7')]),
     ]);
-  const addresses = [...cluster.pods.values()].map((one) => [one.name, one.addresses.join()]);
+  const addresses = [...cluster.pods.values()].map((pod) => [pod.name, pod.addresses.join()]);
   assert.deepEqual(Object.fromEntries(addresses), {
     with: '198.18.0.7',
     without: '',

@@ -183,7 +183,7 @@ test('an unenforceable policy field produces one Kubernetes event, even if sever
     );
     assert.match(warnings, /^NetworkPolicy shop\/broken is not enforced as written/m);
   }
-  const posts = (): number => api.requests.filter((one) => one === 'post events').length;
+  const posts = (): number => api.requests.filter((request) => request === 'post events').length;
   assert.deepEqual([api.events.length, posts()], [2, 4]);
 
   // Events expire, so they are sent again.
