@@ -93,6 +93,8 @@ function parseRuleEndpoint(text: string, domain: string): string {
       `expected a name, an address or a network, got "${truncateForErrorMessage(text)}"`,
     );
   }
+  if (!isNamedEndpoint(name) && name !== stripDnsDomain(text, ROOT_DOMAIN))
+    throw invalid(`"${name}" is a keyword, so rules cannot refer to ${text}; use another name`);
   return name;
 }
 

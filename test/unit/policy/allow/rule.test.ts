@@ -29,6 +29,8 @@ test('normalises each allow rule to a canonical form', () => {
 test('rejects malformed or misleading allow rules', () => {
   for (const [typed, reason] of [
     ['web any', /can't be a target/],
+    ['any.weave.local db', /is a keyword/],
+    ['Nobody.weave.local. db', /is a keyword/],
     ['nobody db:22', /cannot block individual ports/],
     ['0.0.0.0/0 db', /use "any"/],
     ['web 10.1.2', /expected a name/],
