@@ -123,7 +123,9 @@ export class RuleDiagnostics {
     const evaluator = this.#createEvaluator();
     const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
     const { number, protocol } = parsePort(port);
-    const attempt = { from: source, protocol, port: number ?? 0 };
+    if (number === null)
+      return { allowed: null, lines: ['unknown: access rules need a port number, not a name'] };
+    const attempt = { from: source, protocol, port: number };
     const { rules, allowing, isAllowed } = evaluator.evaluate(evaluator.subjectAt(target), attempt);
     const name = evaluator.displayName(target);
     const service = `${protocol.toLowerCase()}/${number}`;

@@ -121,7 +121,8 @@ const RULE_FORMAT: PolicyFormat = {
   describeUnsigned: ({ text, status }) => {
     const rule = parseCanonicalRule(text) as AllowRule;
     const shown = formatAllowRule(rule);
-    const args = formatRuleArguments(rule);
+    // The advice puts each command in single quotes, which cannot be nested.
+    const args = formatRuleArguments(rule).replaceAll("'", '');
     const problem =
       status === 'lost'
         ? `the rule ${shown} was lost when the network password changed, and is no longer enforced`

@@ -1,0 +1,48 @@
+/** Tests the explanations and the advice about access rules. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { encodeUtf8 } from '../../../../core/bytes.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { DnsNameTable } from '../../../../dns/name-table.js';
+import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
+import { parseRule } from '../../../../policy/allow/rule.js';
+import {
+  RuleDiagnostics,
+  type RuleDiagnosticsDeps,
+} from '../../../../policy/allow/rule-diagnostics.js';
+import { RuleNames } from '../../../../policy/allow/rule-names.js';
+import { createRuleSource } from '../../../../policy/allow/rule-source.js';
+import { allowRulesStateSchema } from '../../../../policy/allow/state.js';
+import { testEnv } from '../../../support/env.js';
+import { authorityOf, createAdmin, MemoryState } from '../../../support/policy-authority.js';
+
+const createStore = () => new MemoryState(allowRulesStateSchema.parse({}));
+
+test('a named port gets no verdict, because access rules know only port numbers', () => {
+  const names = new RuleNames({
+    store: createStore(),
+    health: testEnv().health,
+    ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
+  });
+  const diagnostics = new RuleDiagnostics({
+    enforcement: { names, rules: [parseRule('any', '10.32.0.5:80')] },
+    identities: { names: { table: new DnsNameTable() } },
+    source: { hasUnparsableRules: false },
+    faults: { listUnenforced: () => [] },
+  } as unknown as RuleDiagnosticsDeps);
+  const verdictFor = (port: string) => diagnostics.explain('10.32.0.1', '10.32.0.5', port)?.allowed;
+  assert.deepEqual(['80', '81', 'http'].map(verdictFor), [true, false, null]);
+});
+
+test('the advice for an unsigned rule with an IPv6 target quotes whole commands', () => {
+  const store = createStore();
+  const env = testEnv();
+  const start = (admin: NetworkMembership) =>
+    createRuleSource({ authority: authorityOf(admin), store, env, onChange: () => {} });
+  start(createAdmin(1)).set([{ text: 'web [fd00::/64]:80/TCP', isActive: true }]);
+  start(createAdmin(1, encodeUtf8('another password of the policy tests'))).check();
+  assert.deepEqual(env.health.all[0]?.fix?.text.match(/'[^']*'/g), [
+    "'weave allow web [fd00::/64]:80'",
+    "'weave allow --remove web [fd00::/64]:80'",
+  ]);
+});
