@@ -92,7 +92,7 @@ const podSchema = z.object({
 
 const nodeSchema = z.object({
   metadata: metadataSchema.extend({
-    annotations: z.object({ [BRIDGE_ADDRESS_ANNOTATION]: shortStringSchema.optional() }).nullish(),
+    annotations: z.object({ [BRIDGE_ADDRESS_ANNOTATION]: z.string().optional() }).nullish(),
   }),
   status: z
     .object({
@@ -278,7 +278,7 @@ export function parsePolicy(raw: unknown): ObjectParseResult<Policy> {
 const POLICY_FOR = 'k8s.v1.cni.cncf.io/policy-for';
 const multiPolicySchema = z.object({
   metadata: z.object({
-    annotations: z.object({ [POLICY_FOR]: shortStringSchema.optional() }).nullish(),
+    annotations: z.object({ [POLICY_FOR]: z.string().optional() }).nullish(),
   }),
 });
 

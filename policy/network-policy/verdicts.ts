@@ -129,6 +129,12 @@ function endpoint(cluster: ClusterState, text: string): Endpoint {
   if (pod === undefined) {
     throw new RequestError('pod-unknown', `there is no pod "${text.slice(0, 300)}" in the cluster`);
   }
+  if (pod.finished) {
+    throw new RequestError(
+      'pod-without-address',
+      `the pod ${text} has finished, so it has no address`,
+    );
+  }
   if (pod.addresses.length === 0) {
     throw new RequestError('pod-without-address', `the pod ${text} has no address yet`);
   }

@@ -7,10 +7,17 @@ import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../kubernetes/client/bridge-address.js';
+import { NETWORK_NAME } from '../../../../kubernetes/client/second-network-annotation.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
 import { isConnectionAllowed } from '../../../../policy/compiler/evaluate-connection.js';
-import { parseNode, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
+import {
+  isPolicyForSecondNetwork,
+  parseMultiNetworkPolicy,
+  parseNode,
+  parsePod,
+  parsePolicy,
+} from '../../../../policy/compiler/parse.js';
 import { renderRulesetChange } from '../../../../policy/compiler/render.js';
 import {
   explainConnectionBetweenEndpoints,
@@ -117,4 +124,34 @@ test('an IPv6 ipBlock matches a node by its IPv6 bridge address', () => {
   );
   assert.ok(allowed);
   assert.equal(lines.at(-1), 'n2 reaches pods on other nodes from its bridge address, fd00::a24:1');
+});
+
+test('a node cannot hide from policies with a long bridge address annotation', () => {
+  const cluster = new ClusterState();
+  putNode(cluster, 'n2', '192.0.2.2', 'x'.repeat(1000));
+  assert.deepEqual(cluster.nodes.get('/n2')?.addresses, ['192.0.2.2']);
+});
+
+test('a MultiNetworkPolicy may list many networks', () => {
+  const others = Array.from({ length: 50 }, (_, at) => `production/vlan-${at}`);
+  const policyFor = (networks: readonly string[]) => ({
+    metadata: { name: 'p', annotations: { 'k8s.v1.cni.cncf.io/policy-for': networks.join(',') } },
+    spec: {},
+  });
+  assert.ok(parseMultiNetworkPolicy(policyFor([...others, NETWORK_NAME])).ok);
+  assert.ok(!isPolicyForSecondNetwork(policyFor(others)));
+});
+
+test('a finished pod gets no verdict, because its address may belong to another pod', () => {
+  const cluster = clusterWith({ cidr: '192.0.2.0/24' });
+  const job = parsePod({
+    metadata: { namespace: 'x', name: 'job' },
+    status: { phase: 'Succeeded', podIP: '10.32.5.6' },
+  });
+  assert.ok(job.ok);
+  cluster.set('pods', job.value);
+  assert.throws(
+    () => explainConnectionBetweenEndpoints(cluster, '198.51.100.1', 'x/job', '80'),
+    /x\/job has finished/,
+  );
 });
