@@ -6,7 +6,7 @@
 
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client';
 import { buildLabelledSamples, type CollectorFactory } from '../../core/metrics.js';
-import type { NetworkPolicyReport } from './report.js';
+import { explainWhyNotEnforcing, type NetworkPolicyReport } from './report.js';
 
 /** Series that make the counter exist before the first connection is blocked. */
 const NOTHING_BLOCKED = ['tcp', 'udp'].map((protocol) => ({ protocol, port: 'other', count: 0 }));
@@ -41,7 +41,10 @@ export function registerPolicyMetrics(
     name: 'weavenpc_enforcing',
     help: 'Whether network policies are being enforced (1) or not (0).',
     registers,
-    collect: fromReport(({ phase, error: fault }) => phase === 'enforcing' && fault === null),
+    collect: fromReport(
+      ({ phase, error, rules: { lastError } }) =>
+        explainWhyNotEnforcing({ phase, error, lastError }) === null,
+    ),
   });
   new Gauge({
     name: 'weavenpc_pods_awaiting_policy',

@@ -62,6 +62,14 @@ test('the network policy metrics include all those that Weave Net 2 exported', a
   }
 });
 
+test('policies do not count as enforced while the kernel rejects their rules', async () => {
+  const text = await scrapeReport<NetworkPolicyReport>(
+    { ...REPORT, rules: { ...REPORT.rules, lastError: 'nft failed' } },
+    registerPolicyMetrics,
+  );
+  assert.match(text, /^weavenpc_enforcing 0$/m);
+});
+
 test('the counter of blocked connections exists before a connection is blocked', async () => {
   const text = await scrapeReport<NetworkPolicyReport>(
     { ...REPORT, blocked: [] },
