@@ -42,5 +42,6 @@ export class ConntrackFlusher {
   close(): void {
     this.#conntrack?.close();
     this.#conntrack = null;
+    this.#env.health.set('conntrack flush', null);
   }
 }

@@ -58,6 +58,7 @@ export class DroppedPacketReader {
   close(): void {
     this.#packets?.close();
     this.#packets = null;
+    this.#deps.env.health.set('drop log', null);
   }
 
   /**

@@ -10,7 +10,6 @@ import {
   type NftSetSpec,
   type NftSets,
   type NftTableSpec,
-  renderDeleteTablesScript,
   renderTableDiffScript,
   renderTablesScript,
 } from '../../host/firewall/table-change.js';
@@ -31,8 +30,6 @@ import type {
 
 const MAIN_TABLE = { family: 'inet', name: NPC_NFT_TABLE } as const;
 export const NETWORK_POLICY_TABLES = [MAIN_TABLE, BRIDGE_FILTER_TABLE] as const;
-/** A script that deletes both tables, and succeeds even if they don't exist. */
-export const DELETE_POLICY_TABLES_SCRIPT = renderDeleteTablesScript(NETWORK_POLICY_TABLES);
 /** The NFLOG group for dropped packets. Weave Net 2 used the same group. */
 export const DROP_NFLOG_GROUP = 86;
 

@@ -3,16 +3,18 @@
  * host that doesn't enforce policies doesn't spend memory on it.
  */
 import type { RouterFeature } from '../../api/feature.js';
-import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
 import type { Cidr } from '../../core/ip.js';
+import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
-import { DELETE_POLICY_TABLES_SCRIPT } from '../compiler/render.js';
+import { NETWORK_POLICY_TABLES } from '../compiler/render.js';
 import { createPolicyRoutes, type EndpointResolver } from './http-routes.js';
 import type { PolicyClusterWatch, PolicyHostServices, PolicyService } from './policy-service.js';
 
 /** How often to look for policy kinds that Weave Net does not enforce. */
 const SCAN_INTERVAL_MS = 15_000;
+/** The kernel's numbers for the nftables families (`NFPROTO_*`). */
+const FAMILY_NUMBERS = { inet: 1, bridge: 7 } as const;
 
 export interface NetworkPolicyFeatureConfig {
   readonly expectNpc: boolean;
@@ -91,6 +93,10 @@ export async function createNetworkPolicyFeature(
  * they would remain until the next reboot, and would apply to new pods that reuse old addresses.
  */
 async function removeLeftoverRules({ nft, netns }: HostDeps): Promise<void> {
-  const exists = nft.listChains(netns.host).some(({ table }) => table === NPC_NFT_TABLE);
-  if (exists) await nft.apply(netns.host, DELETE_POLICY_TABLES_SCRIPT);
+  const chains = nft.listChains(netns.host);
+  // Naming a table of a family that the kernel lacks would fail the whole transaction.
+  const tables = NETWORK_POLICY_TABLES.filter(({ family, name }) =>
+    chains.some((chain) => chain.table === name && chain.family === FAMILY_NUMBERS[family]),
+  );
+  if (tables.length > 0) await nft.apply(netns.host, renderDeleteTablesScript(tables));
 }

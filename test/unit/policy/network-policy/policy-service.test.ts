@@ -1,8 +1,16 @@
-/** Tests how the policy service starts. */
+/** Tests how the policy service starts and stops. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import type { Ip } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../policy/compiler/frame-rules.js';
+import { ConntrackFlusher } from '../../../../policy/conntrack-flusher.js';
+import { DroppedPacketReader } from '../../../../policy/dropped-packet-reader.js';
+import {
+  createNetworkPolicyFeature,
+  type NetworkPolicyFeatureConfig,
+  type NetworkPolicyFeatureDeps,
+} from '../../../../policy/network-policy/index.js';
 import {
   type PolicyHostServices,
   PolicyService,
@@ -74,4 +82,38 @@ test("policies are applied when another feature's resource kind is the last to b
   await service.check();
   await service.stop();
   assert.equal(syncCount, 1);
+});
+
+test('disabling policies deletes only the tables that exist, because the kernel may lack the bridge family', async () => {
+  const deletedTables = async (...families: number[]) => {
+    let script = '';
+    const nft = {
+      listChains: () => families.map((family) => ({ family, table: 'weave-npc' })),
+      apply: async (_netns: unknown, text: string) => {
+        script += text;
+      },
+    };
+    await createNetworkPolicyFeature(
+      { expectNpc: false } as NetworkPolicyFeatureConfig,
+      { hostDeps: { nft, netns: {} } } as unknown as NetworkPolicyFeatureDeps,
+    );
+    return script.match(/(?<=delete table )\w+/g);
+  };
+  assert.deepEqual(await deletedTables(), null);
+  assert.deepEqual(await deletedTables(1), ['inet']);
+  assert.deepEqual(await deletedTables(1, 7), ['inet', 'bridge']);
+});
+
+test('the warnings about the drop log and conntrack end when enforcement ends', () => {
+  const env = testEnv();
+  const deps = { env, onPacket: () => {}, onLost: () => {} };
+  // Only one socket can read a group, so at least the second reader fails.
+  const readers = [1, 2].map(() => new DroppedPacketReader(60_086, 160, deps));
+  for (const reader of readers) reader.poll();
+  const flusher = new ConntrackFlusher(env);
+  flusher.flush(null as unknown as Set<Ip>);
+  const codes = env.health.all.map(({ code }) => code);
+  for (const part of [...readers, flusher]) part.close();
+  assert.deepEqual(codes, ['drop-log-failed', 'conntrack-flush-failed']);
+  assert.deepEqual(env.health.all, []);
 });
