@@ -15,7 +15,7 @@ import {
 import type { MembershipReport, PeerStatusReport, RouterStatusReport } from '../api/report.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/workloads.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/containers.js';
-import { areaOf, type Problem } from '../core/problem.js';
+import { areaOf, identifyProblem, type Problem } from '../core/problem.js';
 import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-descriptions.js';
 import {
   assessHostHealth,
@@ -50,12 +50,20 @@ export function buildDashboardOverview(
   const bySubject = new Map(
     classified.map(({ nickname }, index) => [`${HOST_AREA}/${nickname}`, index]),
   );
+  // Nicknames are not always unique, so prefer the host that has this very problem.
+  const hostOf = (problem: Problem): number => {
+    const id = identifyProblem(problem);
+    const index = classified.findIndex(
+      (host) => host.problem !== null && identifyProblem(host.problem) === id,
+    );
+    return index >= 0 ? index : (bySubject.get(problem.subject) ?? 0);
+  };
   return {
     version: report.Version,
     summary: summarizeHealth(classified, problems),
     problems: problems
       .slice(0, MAX_PROBLEMS)
-      .map((problem) => ({ ...problem, host: bySubject.get(problem.subject) ?? 0 })),
+      .map((problem) => ({ ...problem, host: hostOf(problem) })),
     hosts: hostsOf(report, classified, counts, attachments, namedHosts(report)),
     links,
     removed: removedHosts(report),

@@ -2,6 +2,7 @@
 import { useLayoutEffect } from 'preact/hooks';
 import type { HostStatusSummary, OverviewProblem } from '../../api/overview.js';
 import { formatHostList, formatLatency } from '../../api/overview-format.js';
+import { splitAtQuotedCommands, splitFixAtCommands } from '../../health/split-commands.js';
 import { Command, HostButton, StatusIcon } from './controls.js';
 import { countVersions, formatHostCount, hasRecovered, hostId, type Network } from './network.js';
 
@@ -12,8 +13,6 @@ const NOT_RESPONDING: Network['summary'] = {
   level: 'fault',
   text: 'The router is not responding; the data below is out of date',
 };
-/** Matches a command in single quotes, but not an apostrophe inside a word. */
-const QUOTED = /(?<!\w)'([^']+)'(?!\w)/;
 
 /** Shows the network's health in the heading, and in the title and icon of the browser tab. */
 export function Headline({ network, isStale }: { network: Network | null; isStale: boolean }) {
@@ -106,19 +105,13 @@ function ProblemItem(props: { problem: OverviewProblem; host: HostStatusSummary 
           <strong>
             <HostButton host={props.host} />:
           </strong>{' '}
-          {withCommands(message)}
+          {withCopyButtons(splitAtQuotedCommands(message))}
         </p>
-        {fix && (
-          <p class="fix">
-            {/* A fix without any quotes is a bare command. */}
-            {QUOTED.test(fix.text) ? withCommands(fix.text) : <Command text={fix.text} />}
-          </p>
-        )}
+        {fix && <p class="fix">{withCopyButtons(splitFixAtCommands(fix))}</p>}
       </div>
     </li>
   );
 }
 
-/** Turns each command in single quotes into a button that copies it. */
-const withCommands = (text: string) =>
-  text.split(QUOTED).map((part, index) => (index % 2 === 1 ? <Command text={part} /> : part));
+const withCopyButtons = (parts: readonly string[]) =>
+  parts.map((part, index) => (index % 2 === 1 ? <Command text={part} /> : part));

@@ -153,3 +153,15 @@ test('the dashboard of a large network omits healthy links but shows the address
     [nicknameOf(5), '10.32.0.6', `${nicknameOf(5)}.weave.local`, 3],
   );
 });
+
+test('a problem points to the affected host even if another host has the same nickname', () => {
+  for (const lossy of [1, 2]) {
+    const text = JSON.stringify(syntheticReport(3, { lossy }));
+    const report = withProblems(JSON.parse(text.replaceAll(nicknameOf(2), nicknameOf(1))));
+    const { problems, hosts } = buildDashboardOverview(report, []);
+    assert.deepEqual(
+      problems.map(({ host }) => hosts[host]?.state),
+      ['lossy'],
+    );
+  }
+});
