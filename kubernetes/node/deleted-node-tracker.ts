@@ -76,8 +76,12 @@ export class DeletedNodeTracker {
       const isGone = !nodes.has(node) && isMember(peer);
       if (isGone && !this.#gone.has(peer)) this.#gone.set(peer, { node, sinceMs: nowMs });
     }
+    // A machine keeps its peer name when it registers under a new node name.
+    const present = new Set(
+      record.peers.flatMap(({ peer, node }) => (nodes.has(node) ? peer : [])),
+    );
     for (const [peer, { node }] of this.#gone) {
-      if (nodes.has(node) || !isMember(peer)) this.#gone.delete(peer);
+      if (nodes.has(node) || present.has(peer) || !isMember(peer)) this.#gone.delete(peer);
     }
     const readyPeers = record.peers.filter(
       ({ peer, node }) => nodes.has(node) && isReady(node) && isMember(peer),

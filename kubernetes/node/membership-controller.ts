@@ -187,6 +187,8 @@ export class ClusterMembershipController {
   leave(): void {
     this.#router = null;
     this.#reclaim = null;
+    // The next router starts with the peers from the pod's start.
+    this.#targets = null;
     clearTimeout(this.#timer);
     clearTimeout(this.#targetsTimer);
     this.#targetsTimer = undefined;

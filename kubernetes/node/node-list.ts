@@ -12,6 +12,7 @@ import type { ReflectorSink } from '../client/reflector.js';
 const nodeSchema = z.object({
   metadata: z.object({
     name: z.string().min(1),
+    uid: z.string().nullish(),
     labels: z.record(z.string(), z.unknown()).nullish(),
     annotations: z.object({ [BRIDGE_ADDRESS_ANNOTATION]: z.string().optional() }).nullish(),
   }),
@@ -54,6 +55,8 @@ interface KnownNode {
  * the `changed` callback, because kubelets update their status frequently.
  */
 export interface NodeState {
+  /** The object's UID, which changes if the node is deleted and registers again. */
+  readonly uid: string | null;
   /** The IP families of the node's addresses, which its pods also use. Empty if unknown. */
   readonly families: readonly Family[];
   /** The node's InternalIP addresses. Empty if unknown. */
@@ -233,6 +236,7 @@ function parseNodeState({
   const networkUnavailable = findTrueCondition('NetworkUnavailable');
   const kubelet = conditions.find(({ type }) => type === 'Ready')?.message ?? '';
   return {
+    uid: metadata.uid ?? null,
     isReady: findTrueCondition('Ready') !== undefined,
     networkUnavailableReason: networkUnavailable
       ? [networkUnavailable.reason, networkUnavailable.message].filter(Boolean).join(': ')

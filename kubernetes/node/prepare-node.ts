@@ -123,7 +123,10 @@ export async function prepareNode(
     assertNoClusterOverlap(config.ipam.universe, { ...member.ranges(), services });
   }
   const second = kubernetes.isSecond
-    ? new SecondNetworkController({ nodeName, procPath: config.procPath }, { client, env })
+    ? new SecondNetworkController(
+        { nodeName, procPath: config.procPath },
+        { client, env, nodeUid: () => member.ownNode()?.uid ?? null },
+      )
     : null;
   second?.listen();
   const variables: Record<string, string> = { WEAVE_PASSWORD: password };

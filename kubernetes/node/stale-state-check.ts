@@ -85,10 +85,11 @@ export class StaleStateCheck {
     // Save the registration immediately, and add the cluster ID in a second write, because fetching
     // the ID can be slow. Until the registration is on disk, this node cannot detect at its next
     // start that it was removed from the cluster.
-    await host.saveRegistration({ peerName, configMapUid, clusterId: this.#unverifiedCluster });
+    const savedId = (await host.loadRegistration())?.clusterId ?? null;
+    await host.saveRegistration({ peerName, configMapUid, clusterId: savedId });
     if (this.#unverifiedCluster !== null) return;
     const clusterId = await api.clusterId().catch(() => null);
-    await host.saveRegistration({ peerName, configMapUid, clusterId });
+    if (clusterId !== null) await host.saveRegistration({ peerName, configMapUid, clusterId });
   }
 
   /** Reports whether the node has moved to another cluster, for example after `kubeadm reset`. */

@@ -58,6 +58,8 @@ export class NriClient {
     this.#socket = socket;
     let session: NriSession | null = null;
     const drive = (input: (nowMs: number) => void): void => {
+      // An answer can arrive after the connection has closed, and must not cancel the reconnection.
+      if (socket.destroyed) return;
       input(clock.nowMs());
       for (let action = session?.pollAction(); action; action = session?.pollAction()) {
         this.#perform(action, socket, (call, refusal) =>

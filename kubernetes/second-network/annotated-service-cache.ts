@@ -39,6 +39,7 @@ export class AnnotatedServiceCache implements ReflectorSink {
   readonly #onChange: () => void;
   /** The annotated Services, keyed by UID. The size is limited by the reflector's MAX_OBJECTS. */
   #services = new Map<string, AnnotatedService>();
+  #isComplete = false;
   readonly failing: ReflectorSink['failing'];
 
   constructor(onChange: () => void, failing: ReflectorSink['failing']) {
@@ -50,14 +51,19 @@ export class AnnotatedServiceCache implements ReflectorSink {
     return [...this.#services.values()];
   }
 
+  /** Whether the initial list of Services has been received. */
+  get isComplete(): boolean {
+    return this.#isComplete;
+  }
+
   trim(object: unknown): unknown {
     return serviceSchema.safeParse(object).data ?? null;
   }
 
   replaceAll(objects: readonly unknown[]): void {
-    const before = this.#services.size;
+    this.#isComplete = true;
     this.#services = new Map(objects.flatMap(parseService).map((one) => [one.uid, one]));
-    if (before + this.#services.size > 0) this.#onChange();
+    this.#onChange();
   }
 
   set(object: unknown): void {

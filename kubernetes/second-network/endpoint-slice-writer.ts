@@ -10,8 +10,8 @@ import { MAX_CONCURRENT_API_REQUESTS } from './pod-api.js';
 
 const GROUP = '/apis/discovery.k8s.io/v1';
 const NOT_FOUND = 404;
+const UNKNOWN_CONTENT = '';
 
-const nodeSchema = z.object({ metadata: z.object({ uid: z.string() }) });
 const listSchema = z.object({
   items: z.array(z.object({ metadata: z.object({ namespace: z.string(), name: z.string() }) })),
 });
@@ -31,19 +31,10 @@ export class EndpointSliceWriter {
    * been listed.
    */
   #written: Map<string, string> | null = null;
-  #nodeUid: string | null = null;
 
   constructor(client: Pick<KubernetesClient, 'json'>, nodeName: string) {
     this.#client = client;
     this.#nodeName = nodeName;
-  }
-
-  async node(): Promise<{ readonly name: string; readonly uid: string }> {
-    const path = `/api/v1/nodes/${encodeURIComponent(this.#nodeName)}`;
-    this.#nodeUid ??= nodeSchema.parse(
-      await this.#client.json({ method: 'GET', path, permission: 'get nodes' }),
-    ).metadata.uid;
-    return { name: this.#nodeName, uid: this.#nodeUid };
   }
 
   /**
@@ -57,10 +48,16 @@ export class EndpointSliceWriter {
     const paths = [...new Set([...wanted.keys(), ...written.keys()])];
     await runWithConcurrencyLimit(paths, MAX_CONCURRENT_API_REQUESTS, async (path) => {
       const value = wanted.get(path);
-      if (value === undefined) await this.#delete(path);
-      else if (written.get(path) !== JSON.stringify(value)) await this.#apply(path, value);
-      if (value === undefined) written.delete(path);
-      else written.set(path, JSON.stringify(value));
+      if (value !== undefined && written.get(path) === JSON.stringify(value)) return;
+      // A request that fails may still have taken effect.
+      written.set(path, UNKNOWN_CONTENT);
+      if (value === undefined) {
+        await this.#delete(path);
+        written.delete(path);
+      } else {
+        await this.#apply(path, value);
+        written.set(path, JSON.stringify(value));
+      }
     });
   }
 
@@ -90,7 +87,7 @@ export class EndpointSliceWriter {
       query: new URLSearchParams({ labelSelector: formatEndpointSliceNodeLabel(this.#nodeName) }),
     });
     const paths = listSchema.parse(found).items.map(({ metadata }) => slicePath(metadata));
-    this.#written = new Map(paths.map((path) => [path, '']));
+    this.#written = new Map(paths.map((path) => [path, UNKNOWN_CONTENT]));
     return this.#written;
   }
 }

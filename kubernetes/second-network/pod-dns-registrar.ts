@@ -2,8 +2,11 @@
  * Registers pods in Weave Net's DNS as `POD.NAMESPACE.weave.local`, so that hosts and VMs on the
  * network can resolve them.
  */
+import { parseHostName } from '../../core/domain-name.js';
+import { createValidatorFromParser } from '../../core/text.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import type { DnsNameOperations } from '../../workloads/names/names-control.js';
+import { runWithConcurrencyLimit } from './concurrency-limit.js';
 import type { LocalPodWithInterfaces } from './pod-reconciler.js';
 
 /**
@@ -30,23 +33,28 @@ export class PodDnsRegistrar {
   }
 
   async update(pods: readonly LocalPodWithInterfaces[]): Promise<void> {
-    const wanted = new Map(pods.map((one) => [one.pod.uid, one]));
+    const wanted = new Set(pods.map(({ pod }) => pod.uid));
     for (const uid of this.#registered.keys()) {
       if (wanted.has(uid)) continue;
       await this.#names.remove({ containerId: PREFIX + uid });
       this.#registered.delete(uid);
     }
-    for (const [uid, { pod, interfaces }] of wanted) {
-      const ips = interfaces.flatMap((one) => one.ips);
-      const text = ips.join();
-      if (this.#registered.get(uid) === text) continue;
-      await this.#names.remove({ containerId: PREFIX + uid });
-      const hostname = `${pod.name}.${pod.namespace}.${this.#names.domain}`;
-      for (const data of ips) {
-        const record = parseAddressRecord(data);
-        await this.#names.add(PREFIX + uid, record, hostname, { checkAlive: false });
-      }
-      this.#registered.set(uid, text);
+    await runWithConcurrencyLimit(pods, 1, (local) => this.#register(local));
+  }
+
+  async #register({ pod, interfaces }: LocalPodWithInterfaces): Promise<void> {
+    const ips = interfaces.flatMap((podInterface) => podInterface.ips);
+    const hostname = `${pod.name}.${pod.namespace}.${this.#names.domain}`;
+    if (this.#registered.get(pod.uid) === ips.join()) return;
+    // Kubernetes allows longer names than DNS does.
+    if (!createValidatorFromParser(parseHostName)(hostname)) return;
+    // Track the pod first, because a call that fails may still have added a record.
+    this.#registered.set(pod.uid, '');
+    await this.#names.remove({ containerId: PREFIX + pod.uid });
+    for (const data of ips) {
+      const record = parseAddressRecord(data);
+      await this.#names.add(PREFIX + pod.uid, record, hostname, { checkAlive: false });
     }
+    this.#registered.set(pod.uid, ips.join());
   }
 }

@@ -57,6 +57,8 @@ export interface SecondNetworkOptions {
 
 export interface SecondNetworkDeps {
   readonly client: KubernetesClient;
+  /** Returns the UID of this node's Node object, or null if there is none. */
+  readonly nodeUid: () => string | null;
   readonly env: Pick<Env, 'clock' | 'log' | 'health'>;
 }
 
@@ -249,9 +251,11 @@ export class SecondNetworkController implements NriListener {
   }
 
   async #writeEndpointSlices(pods: PodReconcilePlan['connected']): Promise<void> {
-    const services = this.#services.all;
-    const node = await this.#slices.node();
-    await this.#slices.write(buildEndpointSlices(services, pods, node));
+    const uid = this.#deps.nodeUid();
+    // An empty list of Services would delete the slices that were written before a restart.
+    if (uid === null || !this.#services.isComplete) return;
+    const node = { name: this.#options.nodeName, uid };
+    await this.#slices.write(buildEndpointSlices(this.#services.all, pods, node));
   }
 
   /**

@@ -74,3 +74,14 @@ test('a Weave Net 2 node is reported as uncertified, and is not chosen to remove
   tracker.due(mixed, 0);
   assert.equal(peersOf(tracker.due(mixed, MINUTE)), 'c');
 });
+
+test('a machine that has registered under a new node name is not removed from the network', () => {
+  const tracker = new DeletedNodeTracker('a');
+  const before = view(['a', 'b', 'd', 'new'], {});
+  tracker.due(before, 0);
+  const peers = before.record.peers.map((entry) =>
+    entry.peer === 'c' ? { ...entry, node: 'node-new' } : entry,
+  );
+  const renamed = { ...before, record: { ...before.record, peers } };
+  assert.equal(peersOf(tracker.due(renamed, MINUTE)), '');
+});

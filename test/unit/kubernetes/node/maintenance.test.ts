@@ -14,6 +14,7 @@ import { problemLines } from '../../../support/problems.js';
 const FORMER = '10.40.0.0/12';
 const NOW = '10.50.0.1/16';
 const HEALTHY: NodeState = {
+  uid: 'uid-1',
   families: [4],
   isReady: true,
   networkUnavailableReason: null,

@@ -3,10 +3,18 @@
  * reference implementation (containerd/nri `pkg/adaptation` 0.12.5 and 0.8.0).
  */
 import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { createServer } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
+import { systemClock } from '../../../../core/clock.js';
+import { silentLogger } from '../../../../core/log.js';
+import { NriClient } from '../../../../kubernetes/runtime/nri-client.js';
 import { type NriAction, NriSession } from '../../../../kubernetes/runtime/nri-session.js';
 import { encodeTtrpc, TtrpcMessageType } from '../../../../kubernetes/runtime/ttrpc.js';
+import { waitFor } from '../../../support/wait.js';
 
 const RUNTIME = {
   registered: '000000020000000a00000000000000010200',
@@ -206,4 +214,36 @@ test('splits long NRI messages into frames of at most 4,096 bytes', () => {
     lengths.push(Buffer.from(bytes).readUInt32BE(at + 4));
   }
   assert.deepEqual(lengths, [4096, 4096, 818]);
+});
+
+test('the client reconnects even if a pod is attached after the runtime has gone', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'nri-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const socketPath = join(folder, 'nri.sock');
+  let connections = 0;
+  const server = createServer((socket) => {
+    socket.on('error', () => {}).resume();
+    if (++connections > 1) return;
+    socket.end(fromHex(RUNTIME.registered + RUNTIME.configure + RUNTIME.synchronize + RUNTIME.run));
+  }).listen(socketPath);
+  t.after(() => server.close());
+  let finishAttach = (): void => {};
+  const info = (message: string): void => {
+    if (message.startsWith('lost')) finishAttach();
+  };
+  const client = new NriClient(
+    { name: 'weave-net', socketPath },
+    { clock: systemClock, log: { ...silentLogger, info } },
+    {
+      handlePods() {},
+      handleStop() {},
+      handleRun: () =>
+        new Promise((resolve) => {
+          finishAttach = resolve;
+        }),
+    },
+  );
+  t.after(() => client.stop());
+  client.start();
+  await waitFor('a second connection', 10_000, () => connections === 2);
 });

@@ -31,3 +31,28 @@ test('a rejected EndpointSlice in one namespace does not block other namespaces'
   await assert.rejects(write(), /exceeded quota/);
   assert.deepEqual(calls, ['PATCH /full/endpointslices/s'], 'the other slices are up to date');
 });
+
+test('a request whose response was lost is assumed to have taken effect', async () => {
+  const methods: string[] = [];
+  let isLost = true;
+  const client = {
+    json: async ({ method }: KubernetesApiRequest): Promise<unknown> => {
+      if (method === 'GET') return { items: [] };
+      methods.push(method);
+      if (isLost) throw new Error('timed out');
+      return {};
+    },
+  };
+  const writer = new EndpointSliceWriter(client, 'node-a');
+  const slices = [{ metadata: { namespace: 'x', name: 's' } }] as ServiceEndpointSlice[];
+  await assert.rejects(writer.write(slices));
+  isLost = false;
+  await writer.write([]);
+  assert.deepEqual(methods.splice(0), ['PATCH', 'DELETE']);
+  await writer.write(slices);
+  isLost = true;
+  await assert.rejects(writer.write([]));
+  isLost = false;
+  await writer.write(slices);
+  assert.deepEqual(methods, ['PATCH', 'DELETE', 'PATCH']);
+});

@@ -103,3 +103,33 @@ test('registers pods in DNS by name and namespace, and removes stale entries', a
   await pods.update([]);
   assert.deepEqual([...table], []);
 });
+
+/** Creates a registrar whose records for the pod `unsaved` are added, but then cause an error. */
+function createRegistrar() {
+  const hostnames = new Map<string, string | null>();
+  const registrar = new PodDnsRegistrar({
+    domain: 'weave.local.',
+    list: () => [],
+    add: async (containerId, _record, hostname) => {
+      hostnames.set(containerId, hostname);
+      if (containerId === 'pod:uid-unsaved') throw new Error('disk full');
+    },
+    remove: async ({ containerId = '' }) => void hostnames.delete(containerId),
+  });
+  return { registrar, hostnames };
+}
+
+test("a failure to register a pod's name neither blocks other pods nor leaks the name", async () => {
+  const { registrar, hostnames } = createRegistrar();
+  const pods = [connected('unsaved', ['198.18.0.1']), connected('b', ['198.18.0.2'])];
+  await assert.rejects(registrar.update(pods), /disk full/);
+  assert.equal(hostnames.get('pod:uid-b'), 'b.x.weave.local.');
+  await registrar.update([]);
+  assert.deepEqual([...hostnames], []);
+});
+
+test('a pod whose name is too long for DNS gets no record', async () => {
+  const { registrar, hostnames } = createRegistrar();
+  await registrar.update([connected('a'.repeat(64), ['198.18.0.1'])]);
+  assert.deepEqual([...hostnames], []);
+});

@@ -12,7 +12,9 @@ import type { AttachedPodInterface } from '../../../../cni/pod-network.js';
 import { systemClock } from '../../../../core/clock.js';
 import { Scheduler } from '../../../../core/io/scheduler.js';
 import { silentLogger } from '../../../../core/log.js';
+import type { KubernetesApiRequest } from '../../../../kubernetes/client/client.js';
 import { KubernetesClient } from '../../../../kubernetes/client/client.js';
+import type { ServiceEndpointSlice } from '../../../../kubernetes/second-network/annotated-service-cache.js';
 import type { PodCniOperations } from '../../../../kubernetes/second-network/pod-connector.js';
 import { SecondNetworkController } from '../../../../kubernetes/second-network/second-network.js';
 import { newHealth } from '../../../support/env.js';
@@ -60,6 +62,7 @@ async function start(t: TestContext, names: readonly string[]) {
     { nodeName: NODE, procPath: folder },
     {
       client: new KubernetesClient({ KUBE_API: api.url }),
+      nodeUid: () => 'uid-1',
       env: { clock: systemClock, log: silentLogger, health },
     },
   );
@@ -101,4 +104,58 @@ test('without per-port firewall rules, the router asks the container runtime whi
   await waitFor("the pod's network status", LIMIT_MS, () => patchBodies().includes('198.18.0.1'));
   await holdFor(1_500);
   assert.equal(api.events.length, 1, 'the interface was added only once');
+});
+
+/** Creates a controller with one attached pod, whose EndpointSlice exists from an earlier run. */
+function startWithSlice() {
+  const node = { uid: 'first' };
+  const requests: string[] = [];
+  const json = async ({ method, path, body }: KubernetesApiRequest): Promise<unknown> => {
+    if (method === 'GET') {
+      return { items: [{ metadata: { namespace: 'x', name: 'earlier' } }] };
+    }
+    const slice = body?.value as ServiceEndpointSlice | undefined;
+    if (path.includes('/endpointslices/'))
+      requests.push(`${method} ${slice?.metadata.ownerReferences[0]?.uid ?? ''}`.trim());
+    return {};
+  };
+  const deps = {
+    client: { json } as KubernetesClient,
+    nodeUid: () => node.uid,
+    env: { clock: systemClock, log: silentLogger, health: newHealth() },
+  };
+  const network = new SecondNetworkController({ nodeName: NODE, procPath: '/proc' }, deps);
+  const metadata = { name: 'a', namespace: 'x', uid: 'a' };
+  network.pods.replaceAll([{ metadata, spec: {} }]);
+  const cni = new Cni();
+  const given = { interface: 'net1', mac: '02:00:00:00:00:01', ips: ['198.18.0.1'] };
+  cni.pods.push({ network: 'weave', containerId: 'a', pod: 'a', ...given });
+  const tasks: (() => Promise<void>)[] = [];
+  const every = (_ms: number, _name: string, task: () => Promise<void>) => tasks.push(task);
+  network.begin(cni, null, { every } as unknown as Scheduler);
+  const service = { metadata: { ...metadata, annotations: { 'weave.works/network': 'true' } } };
+  return {
+    node,
+    listServices: () => network.kinds[1]?.sink.replaceAll([service]),
+    async reconcile(): Promise<string[]> {
+      network.handlePods();
+      for (const task of tasks) await task();
+      return requests.splice(0);
+    },
+  };
+}
+
+test('EndpointSlices are left alone until the Services have been listed', async () => {
+  const { listServices, reconcile } = startWithSlice();
+  assert.deepEqual(await reconcile(), []);
+  listServices();
+  assert.deepEqual(await reconcile(), ['PATCH first', 'DELETE']);
+});
+
+test('EndpointSlices are written again after the Node object has been recreated', async () => {
+  const { node, listServices, reconcile } = startWithSlice();
+  listServices();
+  await reconcile();
+  node.uid = 'second';
+  assert.deepEqual(await reconcile(), ['PATCH second']);
 });

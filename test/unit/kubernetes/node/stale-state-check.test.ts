@@ -1,0 +1,23 @@
+/** Tests what a node saves in order to notice later that it has moved to another cluster. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import type { SavedNodeRegistration } from '../../../../kubernetes/node/node-file-manager.js';
+import {
+  StaleStateCheck,
+  type StaleStateCheckDeps,
+} from '../../../../kubernetes/node/stale-state-check.js';
+
+test('the saved cluster ID survives a failure to read it from the API server', async () => {
+  let saved: SavedNodeRegistration = { peerName: 'a', configMapUid: 'old', clusterId: 'cluster' };
+  const host = Promise.resolve({
+    loadRegistration: async () => saved,
+    saveRegistration: async (registration: SavedNodeRegistration) => {
+      saved = registration;
+    },
+  });
+  const api = { clusterId: () => Promise.reject(new Error('timed out')) };
+  const deps = { host, api, log: silentLogger } as unknown as StaleStateCheckDeps;
+  await new StaleStateCheck('node-a', deps).saveRegistration('a', 'new');
+  assert.deepEqual(saved, { peerName: 'a', configMapUid: 'new', clusterId: 'cluster' });
+});
