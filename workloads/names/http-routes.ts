@@ -141,11 +141,11 @@ function recordOf(request: HttpRequest): DnsRecordData | undefined {
       () => `invalid IP Address: ${ip}`,
     );
   }
-  const [[type], [data = '']] = [
-    getParameterValues(request, 'type'),
-    getParameterValues(request, 'data'),
-  ];
-  return type === undefined ? undefined : checked(() => parseDnsRecordData(type, data));
+  const [type] = getParameterValues(request, 'type');
+  const [data] = getParameterValues(request, 'data');
+  if (type !== undefined) return checked(() => parseDnsRecordData(type, data ?? ''));
+  if (data === undefined) return undefined;
+  throw new RequestError('record-missing', 'the parameter data needs the parameter type');
 }
 
 function checked<T>(parse: () => T, text?: () => string): T {

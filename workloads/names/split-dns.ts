@@ -93,6 +93,8 @@ export class SplitDns {
     if (instance === null) return health.set(HEALTH_KEY, null);
     const wanted = `${instance} ${server} ${clusterDomains}`;
     if (wanted === this.#applied || clock.nowMs() < this.#retryAtMs) return;
+    // An attempt that fails halfway leaves neither the old nor the new settings.
+    this.#applied = null;
     this.#pending = this.#apply(server, clusterDomains).then(
       () => {
         this.#applied = wanted;

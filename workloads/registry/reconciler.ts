@@ -278,12 +278,13 @@ export class WorkloadReconciler {
  * workload's first address.
  */
 export function describeMissingGateway(workloadName: string, [first]: readonly string[]): Problem {
-  const network = first === undefined ? 'its subnet' : formatCidr(networkOf(parseCidr(first)));
+  const network = first === undefined ? null : formatCidr(networkOf(parseCidr(first)));
+  const command = `weave expose --closed${network === null ? '' : ` net:${network}`}`;
   return createWarning(
     'no-gateway',
     'workloads',
-    `${workloadName}: no default route or DNS server, because this host has no address in ${network}`,
-    fixByCommand('weave expose --closed', "to add one, run 'weave expose --closed'"),
+    `${workloadName}: no default route or DNS server, because this host has no address in ${network ?? 'its subnet'}`,
+    fixByCommand(command, `to add one, run '${command}'`),
   );
 }
 

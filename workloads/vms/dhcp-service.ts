@@ -391,7 +391,7 @@ export class DhcpService {
   async #claim(ident: string, address: Ip, signal: AbortSignal): Promise<boolean> {
     const { range } = this.#options;
     if (!cidrContains(range, address)) return false;
-    const cidr = { address, prefixLength: range.prefixLength };
+    const cidr = this.#deps.vms.cidrOf(address);
     // The claim is optimistic so that a VM keeps its address when it is restarted here after its
     // previous host has failed.
     const claimRequest = { ident, cidr, watched: false, optimistic: true };
@@ -409,7 +409,7 @@ export class DhcpService {
     // A client that sends DHCPINFORM has a static address, which may not have been reserved yet.
     const isStatic =
       message.type === DhcpMessageType.inform && address !== null && cidrContains(range, address);
-    const cidr = held ?? (isStatic ? { address, prefixLength: range.prefixLength } : undefined);
+    const cidr = held ?? (isStatic ? this.#deps.vms.cidrOf(address) : undefined);
     if (hostAddress === null || (address !== null && cidr === undefined)) return;
     const { routes, resolver } = cidr ? await configurationOf(cidr) : EMPTY_CONFIGURATION;
     const { mac, mtu } = this.#bridge();

@@ -92,6 +92,11 @@ export type VmAction =
  */
 const RETENTION_MS = 30 * 24 * 3600 * 1000;
 /**
+ * How long ago, at most, a VM counts as last seen if it was running when the registry was saved.
+ * The saved time can be months old, because the registry is only saved when something else changes.
+ */
+const MAX_ASSUMED_ABSENCE_MS = 3600 * 1000;
+/**
  * How long after a DHCPRELEASE to ignore reports that the address is in use. nftables keeps
  * reporting an address for 10 s after its last use.
  */
@@ -139,7 +144,11 @@ export class VmRegistry {
     this.#allocations = allocations;
     const known = new Map(stored.map((vm) => [vm.id, vm]));
     for (const id of new Set([...known.keys(), ...held.filter(isVmId)])) {
-      this.#entries.set(id, { ...UNKNOWN_VM, lastSeenMs: wallMs, ...known.get(id), ...UNBOUND });
+      const entry = { ...UNKNOWN_VM, lastSeenMs: wallMs, ...known.get(id), ...UNBOUND };
+      if (entry.portKey !== null) {
+        entry.lastSeenMs = Math.max(entry.lastSeenMs, wallMs - MAX_ASSUMED_ABSENCE_MS);
+      }
+      this.#entries.set(id, entry);
     }
   }
 

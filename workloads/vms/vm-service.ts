@@ -231,6 +231,13 @@ export class VmService {
     return this.#registry.releasedAddressOf(vmIdForMac(nicMac));
   }
 
+  /** Adds the prefix length to an address that a VM has chosen from the allocation range. */
+  cidrOf(address: Ip): Cidr {
+    const { subnet, range } = this.#options;
+    const { prefixLength } = cidrContains(subnet, address) ? subnet : range;
+    return { address, prefixLength };
+  }
+
   /** Returns the IPv4 addresses that are allocated to a VM. */
   addressesOf(nicMac: Mac): readonly Ip[] {
     return this.#held(vmIdForMac(nicMac)).map(({ address }) => address);
@@ -341,12 +348,10 @@ export class VmService {
 
   #perform(action: VmAction): void {
     const { ipam, names } = this.#deps;
-    const { subnet, range } = this.#options;
     switch (action.type) {
       case 'hold': {
         const { id, address } = action;
-        const { prefixLength } = cidrContains(subnet, address) ? subnet : range;
-        ipam.adopt(id, { address, prefixLength });
+        ipam.adopt(id, this.cidrOf(address));
         // Reuse the VM's existing name, in case it has migrated from another host.
         if (this.#registry.labelOf(id) === null) {
           this.#registry.amend(id, { label: names?.labelOf(id) ?? null });

@@ -115,3 +115,10 @@ test('the DNS API registers CNAME records and rejects unsupported record types',
   assert.equal((await send({ method: 'DELETE', path: '/name/c1', form })).status, 204);
   assert.deepEqual(names.live(), []);
 });
+
+test('a DELETE request with record data but no type is rejected, and removes nothing', async () => {
+  const { send, names } = start();
+  await send({ method: 'PUT', path: '/name/c1/10.32.0.1', form: { fqdn: 'web.weave.local' } });
+  assert.equal((await send({ method: 'DELETE', path: '/name?data=10.32.0.2' })).status, 400);
+  assert.equal(names.live().length, 1);
+});

@@ -78,3 +78,14 @@ test('Kubernetes domains are added to and removed from split DNS as they appear 
   assert.ok(added.includes('domain weave ~weave.local ~svc.cluster.local'));
   assert.ok((await check()).includes('domain weave ~weave.local'));
 });
+
+test('split DNS is configured again if a change that failed is withdrawn', async () => {
+  const { state, health, check } = createFixture();
+  const first = await check();
+  state.isBroken = true;
+  await check(['cluster.local']);
+  state.isBroken = false;
+  state.nowMs += 10_000;
+  assert.deepEqual(await check(), first);
+  assert.deepEqual(problemLines(health), []);
+});

@@ -7,6 +7,7 @@ import {
   computeDesiredNetworkConfig,
   DEFAULT_ROUTES,
 } from '../../../../workloads/registry/desired-config.js';
+import { describeMissingGateway } from '../../../../workloads/registry/reconciler.js';
 
 const cidrs = (texts: string) => texts.split(' ').filter(Boolean).map(parseCidr);
 
@@ -48,4 +49,9 @@ test('when the address range changes, derived IPv6 addresses are updated and oth
   assert.deepEqual(derivedAddressesFor('fd00::/96'), ['', '']);
   assert.deepEqual(derivedAddressesFor('fd11::/96'), ['fd11::a02:105/120', 'fd00::a02:105/120']);
   assert.deepEqual(derivedAddressesFor(null), ['', 'fd00::a02:105/120']);
+});
+
+test("the advice for a missing gateway exposes the host in the workload's own subnet", () => {
+  const { fix } = describeMissingGateway('blue', ['10.32.5.7/24']);
+  assert.equal(fix?.command, 'weave expose --closed net:10.32.5.0/24');
 });

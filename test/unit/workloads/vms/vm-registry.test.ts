@@ -209,3 +209,14 @@ test('a running VM keeps its name when the allocator loses its data', () => {
   assert.equal(fixture.machines.isOn(ID), true);
   assert.equal(fixture.machines.labelOf(ID), 'db');
 });
+
+test('a VM that ran for months without any change keeps its addresses when the host reboots', () => {
+  const saved = { id: ID, label: null, dnsLabel: null, lastSeenMs: 0, usesDhcp: false };
+  const afterReboot = (portKey: string | null): VmAction[] => {
+    const allocations = { findOwner: () => ID, countOf: () => 1 };
+    const registry = new VmRegistry(RANGE, [{ ...saved, portKey }], [ID], allocations, 90 * DAY_MS);
+    return registry.update(new Map(), [], 90 * DAY_MS);
+  };
+  assert.deepEqual(afterReboot('port 5'), []);
+  assert.deepEqual(afterReboot(null), [{ type: 'release', id: ID }], 'this VM was shut down');
+});
