@@ -232,7 +232,7 @@ export class AttachService implements AttachOperations {
     // A container that another tool attached to the bridge is detected both as a workload and as a
     // VM. List it only once.
     const known = new Set(machines.map((machine) => machine.mac));
-    const workloads = (await this.listWorkloads()).filter((one) => !known.has(one.mac));
+    const workloads = (await this.listWorkloads()).filter((workload) => !known.has(workload.mac));
     const hasContainers = workloads.some(({ container }) => container?.name != null);
     const allSidecars = hasContainers ? await this.#deps.hostDeps.engines.sidecars() : [];
     return [
@@ -306,7 +306,7 @@ export class AttachService implements AttachOperations {
     // An address that is still exposed with another prefix length keeps its DNS names.
     const kept = new Set(this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address));
     await this.#deps.names?.exposureChanged(
-      hidden.filter((one) => !kept.has(parseCidr(one).address)),
+      hidden.filter((cidr) => !kept.has(parseCidr(cidr).address)),
     );
     const problem = await this.reconciler.check();
     await this.#deps.store.flush();

@@ -25,7 +25,9 @@ export interface ServedResource {
  */
 export async function listApiVersions(client: Client, group: string): Promise<string[]> {
   const found = await discover(client, `/apis/${group}`);
-  return found === null ? [] : groupSchema.parse(found).versions.map((one) => one.groupVersion);
+  return found === null
+    ? []
+    : groupSchema.parse(found).versions.map((version) => version.groupVersion);
 }
 
 /**

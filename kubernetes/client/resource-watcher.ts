@@ -75,7 +75,9 @@ export class ResourceWatcher {
       `${path} ${fieldSelector} ${labelSelector}`;
     const byKey = new Map(kinds.map((kind) => [keyOf(kind), kind]));
     this.#loops = [...byKey].map(([key, kind]) => {
-      const sink = combineSinks(kinds.filter((one) => keyOf(one) === key).map((one) => one.sink));
+      const sink = combineSinks(
+        kinds.filter((other) => keyOf(other) === key).map((other) => other.sink),
+      );
       const reflector = new Reflector({ sink, random }, env.clock.nowMs());
       return { kind, reflector };
     });

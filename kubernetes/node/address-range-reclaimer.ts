@@ -433,7 +433,7 @@ export class AddressRangeReclaimer {
 
   #hasReservedTakeover(node: string): boolean {
     const { peers, reclaimers: takers } = this.#record;
-    return peers.some((one) => one.node === node && takers.get(one.peer) === this.self.peer);
+    return peers.some((entry) => entry.node === node && takers.get(entry.peer) === this.self.peer);
   }
 
   /**

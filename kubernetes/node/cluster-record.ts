@@ -112,7 +112,7 @@ export const addPeerToClusterRecord = (
 ): ClusterRecord => ({
   ...record,
   peers: [...record.peers.filter((entry) => entry.peer !== peer), { peer, node }],
-  removedPeers: new Map([...record.removedPeers].filter(([one]) => one !== peer)),
+  removedPeers: new Map([...record.removedPeers].filter(([removed]) => removed !== peer)),
 });
 
 export const reserveAddressRangeTakeover = (

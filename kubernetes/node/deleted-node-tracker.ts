@@ -64,7 +64,7 @@ export class DeletedNodeTracker {
    * deleted. Only one node in the cluster performs removals: the Ready member with the lowest peer
    * name. On all other nodes, the result is empty.
    */
-  due(
+  peersToRemove(
     { record, nodes, isReady, isMember }: ClusterMembershipSnapshot,
     nowMs: number,
   ): readonly PeerOfDeletedNode[] {

@@ -32,7 +32,7 @@ export interface NodeMaintenanceDeps {
      * that explains the problem if it won't. Returns null if it will, or if node setup has not
      * finished yet.
      */
-    overruled(): Promise<string | null>;
+    precedenceProblem(): Promise<string | null>;
     /**
      * Returns the name of an invalid CNI configuration file that sorts before Weave Net's file, or
      * null if there is none.
@@ -45,7 +45,7 @@ export interface NodeMaintenanceDeps {
      * bridge. The list includes addresses from before the router last restarted.
      */
     bridgeAddresses(): Promise<readonly string[]>;
-    noteBridgeAddresses(addresses: readonly string[]): Promise<void>;
+    saveBridgeAddresses(addresses: readonly string[]): Promise<void>;
   };
   readonly router: {
     /**
@@ -104,7 +104,7 @@ export class NodeMaintenance {
         });
       }
       this.#previouslyMissing = missing;
-      problem = await host.overruled();
+      problem = await host.precedenceProblem();
     } catch (error) {
       problem = `failed to restore the missing CNI files: ${errorText(error)}`;
     }
@@ -169,17 +169,17 @@ export class NodeMaintenance {
   async #checkAddresses(): Promise<void> {
     const { host, router, exposed, env } = this.#deps;
     const stored = await host.bridgeAddresses();
-    const former = stored.filter((one) => !exposed.includes(one));
+    const former = stored.filter((cidr) => !exposed.includes(cidr));
     const inUse = former.length === 0 ? [] : (await router.workloadAddresses()).map(networkText);
-    const stillNeeded = former.filter((one) => inUse.includes(networkText(one)));
-    for (const address of former.filter((one) => !stillNeeded.includes(one))) {
+    const stillNeeded = former.filter((cidr) => inUse.includes(networkText(cidr)));
+    for (const address of former.filter((cidr) => !stillNeeded.includes(cidr))) {
       await router.hide(address);
       env.log.info('removed an old bridge address because no pods remain in its subnet', {
         address,
       });
     }
     const now = [...exposed, ...stillNeeded];
-    if (now.join() !== stored.join()) await host.noteBridgeAddresses(now);
+    if (now.join() !== stored.join()) await host.saveBridgeAddresses(now);
   }
 }
 

@@ -97,7 +97,7 @@ export class ClusterMembershipController {
    * Checks whether this node has been added to the peer list in the `weave-net` ConfigMap. Returns
    * null if it has, or otherwise a message that explains why not.
    */
-  notListed(): string | null {
+  notListedReason(): string | null {
     if (this.#listedIn !== null) return null;
     return this.#reclaim?.problem ?? 'this node has not been added to the weave-net ConfigMap yet';
   }
@@ -106,7 +106,7 @@ export class ClusterMembershipController {
    * Checks whether another node has the same peer name as this node, which would cause duplicate
    * pod addresses. Returns an error message if so, or null otherwise.
    */
-  clash(): string | null {
+  nameConflict(): string | null {
     return this.#reclaim?.nameConflict ?? null;
   }
 
@@ -199,7 +199,7 @@ export class ClusterMembershipController {
    * node.
    */
   nodeOf(peer: string): string | null {
-    const found = this.#reclaim?.record.peers.find((one) => one.peer === peer);
+    const found = this.#reclaim?.record.peers.find((entry) => entry.peer === peer);
     return found !== undefined && this.#nodes.names.has(found.node) ? found.node : null;
   }
 
@@ -214,7 +214,8 @@ export class ClusterMembershipController {
   ): Promise<void> {
     const { api } = this.#deps;
     const { clock, log, health } = this.#deps.env;
-    const [deletedNodes, reclaim] = [this.#deleted, this.#reclaim];
+    const deletedNodes = this.#deleted;
+    const reclaim = this.#reclaim;
     if (deletedNodes === null || reclaim === null || !this.#nodes.isComplete) return;
     const view = {
       record: reclaim.record,
@@ -222,7 +223,7 @@ export class ClusterMembershipController {
       isReady: (node: string) => this.#nodes.stateOf(node)?.isReady ?? false,
       isMember: (peer: string) => members.isMember(peer),
     };
-    const due = deletedNodes.due(view, clock.nowMs());
+    const due = deletedNodes.peersToRemove(view, clock.nowMs());
     const warn = (reason: string | null): void => {
       const nodes = formatNodeNames(due.map(({ node }) => node));
       const text = `deleted nodes still have access to the network (${nodes}): ${reason}`;

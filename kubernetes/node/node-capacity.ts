@@ -55,7 +55,7 @@ function requestOf({ spec, status }: PodUsage, resource: string): number {
   const ofContainer = ({ name, resources }: z.infer<typeof containerSchema>): number =>
     Math.max(
       milliOf(resources?.requests, resource),
-      milliOf(statuses.find((one) => one.name === name)?.resources?.requests, resource),
+      milliOf(statuses.find((status) => status.name === name)?.resources?.requests, resource),
     );
   let running = 0;
   let initPeak = 0;
@@ -88,7 +88,9 @@ export function findShortages(
   allocatable: Quantities,
 ): readonly string[] {
   const requests = [pod.spec, ...allContainers(pod)].map(({ resources }) => resources?.requests);
-  const names = [pod.spec.overhead, ...requests].flatMap((one) => Object.keys(one ?? {}));
+  const names = [pod.spec.overhead, ...requests].flatMap((quantities) =>
+    Object.keys(quantities ?? {}),
+  );
   const isShort = (resource: string): boolean => {
     const wanted = requestOf(pod, resource);
     const used = residents.reduce((sum, resident) => sum + requestOf(resident, resource), 0);

@@ -237,7 +237,7 @@ export class NodeFileManager {
    * explains the problem if it won't. Returns null if it will, or if node setup has not finished
    * yet.
    */
-  async overruled(): Promise<string | null> {
+  async precedenceProblem(): Promise<string | null> {
     if (!existsSync(this.#configuredPath)) return null;
     if (!existsSync(this.#conflistPath)) {
       return `the CNI configuration file ${CONFLIST_FILE} was deleted; restart this node's Weave Net pod to recreate it`;
@@ -309,7 +309,7 @@ export class NodeFileManager {
     return this.#bridge.load() ?? [];
   }
 
-  async noteBridgeAddresses(addresses: readonly string[]): Promise<void> {
+  async saveBridgeAddresses(addresses: readonly string[]): Promise<void> {
     await this.#bridge.replace(addresses);
   }
 
@@ -347,13 +347,13 @@ export class NodeFileManager {
   clearBridge(): void {
     withRoutes((netlink) => {
       const bridge = netlink.links().find(({ name }) => name === DEFAULT_BRIDGE_NAME)?.index;
-      const isAutoconfigured = (one: Cidr): boolean => isIpv6(one.address) && isLinkLocal(one);
+      const isAutoconfigured = (cidr: Cidr): boolean => isIpv6(cidr.address) && isLinkLocal(cidr);
       const next = () =>
-        netlink.addresses().find((one) => one.device === bridge && !isAutoconfigured(one));
+        netlink.addresses().find((cidr) => cidr.device === bridge && !isAutoconfigured(cidr));
       // List the addresses again after each deletion, because deleting a primary address also
       // deletes its secondaries.
-      for (let one = next(); one !== undefined; one = next()) {
-        netlink.deleteAddress(one.device, one);
+      for (let cidr = next(); cidr !== undefined; cidr = next()) {
+        netlink.deleteAddress(cidr.device, cidr);
       }
     });
   }

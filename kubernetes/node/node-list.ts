@@ -220,7 +220,7 @@ export class NodeList implements ReflectorSink {
  * first address in each family is used, because further addresses may be floating IPs.
  */
 function nodeAddresses({ status }: NodeObject, type: 'InternalIP' | 'ExternalIP'): readonly Ip[] {
-  const reported = (status?.addresses ?? []).filter((one) => one.type === type);
+  const reported = (status?.addresses ?? []).filter((entry) => entry.type === type);
   const ips = reported.flatMap(({ address }) => parseIpOrNull(address) ?? []);
   return FAMILIES.flatMap((family) => ips.find((ip) => ipFamily(ip) === family) ?? []);
 }

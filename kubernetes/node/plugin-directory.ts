@@ -169,12 +169,14 @@ export class CniPluginDirectory {
    */
   async #installReferencePlugins(): Promise<void> {
     const source = join(dirname(this.#pluginPath), 'reference');
-    for (const name of existsSync(source) ? await readdir(source) : []) {
+    if (!existsSync(source)) return;
+    for (const name of await readdir(source)) {
       const target = await readlink(join(this.path, name)).catch(() => null);
       const isBundled = target?.startsWith(CNI_REFERENCE_PLUGIN_FILE_PREFIX) ?? false;
       if (!isBundled && existsSync(join(this.path, name))) continue;
       const fileName = `${CNI_REFERENCE_PLUGIN_FILE_PREFIX}${name}`;
-      const [path, content] = [join(this.path, fileName), await readFile(join(source, name))];
+      const path = join(this.path, fileName);
+      const content = await readFile(join(source, name));
       const installed = await readFile(path).catch(() => null);
       if (installed?.equals(content) !== true) await replaceFile(path, content, 0o755);
       await this.#link(name, fileName);

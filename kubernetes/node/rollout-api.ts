@@ -99,7 +99,7 @@ export function parseRolloutPod(object: unknown) {
     container: spec.containers[0],
     ephemeralContainers: (spec.ephemeralContainers ?? []).map(({ name }) => ({
       name,
-      ...status.ephemeralContainerStatuses?.find((one) => one.name === name)?.state,
+      ...status.ephemeralContainerStatuses?.find((trial) => trial.name === name)?.state,
     })),
     usage: podUsageSchema.parse(object),
   };

@@ -103,7 +103,7 @@ async function detach(
   };
   for (const { capabilities, ...plugin } of plugins.toReversed()) {
     const capabilityValues = Object.entries(capabilityArgs ?? {}).filter(
-      ([one]) => capabilities[one],
+      ([capability]) => capabilities[capability],
     );
     const runtimeConfig = Object.fromEntries(capabilityValues);
     const stdin = { ...plugin, cniVersion, name, runtimeConfig, prevResult: result };

@@ -31,7 +31,7 @@ export function findServiceRangeOverlap(
   const networks = new Ipv4ToIpv6Mapping(ipam.ipv6Range).withDerived([
     networkOf(ipam.defaultSubnet),
   ]);
-  const network = networks.find((one) => cidrContains(one, address));
+  const network = networks.find((cidr) => cidrContains(cidr, address));
   if (network === undefined || nodeAddresses.includes(address)) return null;
   return `pods would be unable to reach Services because the "kubernetes" Service address ${address} is inside the pod network ${formatCidr(network)}; set ${isIpv6(address) ? 'IPALLOC_RANGE6' : 'IPALLOC_RANGE'} to a different range on all nodes`;
 }

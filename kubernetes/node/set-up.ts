@@ -42,19 +42,19 @@ export interface NodeSetupDeps {
      * Checks whether the container runtime will attach new pods to Weave Net. Returns null if it
      * will, or otherwise a message that explains why not.
      */
-    overruled(): Promise<string | null>;
+    precedenceProblem(): Promise<string | null>;
   };
   readonly cluster: {
     /**
      * Checks whether this node has been added to the peer list in the `weave-net` ConfigMap.
      * Returns null if it has, or otherwise a message that explains why not.
      */
-    notListed(): string | null;
+    notListedReason(): string | null;
     /**
      * Checks whether another node has the same peer name as this node. Returns an error message if
      * so, or null otherwise.
      */
-    clash(): string | null;
+    nameConflict(): string | null;
     /** Clears the node's NetworkUnavailable condition and publishes its bridge address. */
     networkAvailable(bridgeAddress: string): Promise<void>;
   };
@@ -92,7 +92,7 @@ export async function setUpNode(
     host.writeConflist(),
   );
   log.info('CNI plugin installed', { configuration: isWritten ? 'written' : 'kept' });
-  await waitForCondition('new pods use Weave Net', deps, () => host.overruled());
+  await waitForCondition('new pods use Weave Net', deps, () => host.precedenceProblem());
   await retryStep('clear the NetworkUnavailable condition', deps, () =>
     cluster.networkAvailable(bridgeAddress),
   );
@@ -107,7 +107,7 @@ export async function setUpNode(
 export async function setUpSecondNetwork(
   deps: Pick<NodeSetupDeps, 'log' | 'sleep'> & {
     readonly router: Pick<NodeSetupDeps['router'], 'notReadyReason'>;
-    readonly cluster: Pick<NodeSetupDeps['cluster'], 'notListed' | 'clash'>;
+    readonly cluster: Pick<NodeSetupDeps['cluster'], 'notListedReason' | 'nameConflict'>;
   },
 ): Promise<void> {
   await waitUntilSafeToAllocate(deps);
@@ -137,13 +137,15 @@ async function waitUntilSafeToAllocate(
   await waitForCondition(
     'this node is listed in the weave-net ConfigMap',
     deps,
-    async () => cluster.notListed(),
+    async () => cluster.notListedReason(),
     {
       attempts: REGISTRATION_ATTEMPTS,
     },
   );
   // Two nodes with the same peer name would allocate the same addresses to their pods.
-  await waitForCondition('this node has a unique peer name', deps, async () => cluster.clash());
+  await waitForCondition('this node has a unique peer name', deps, async () =>
+    cluster.nameConflict(),
+  );
 }
 
 /**

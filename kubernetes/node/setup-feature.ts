@@ -122,8 +122,8 @@ export class SetupFeature {
       },
       host,
       cluster: {
-        notListed: () => member.notListed(),
-        clash: () => member.clash(),
+        notListedReason: () => member.notListedReason(),
+        nameConflict: () => member.nameConflict(),
         networkAvailable,
       },
       log,

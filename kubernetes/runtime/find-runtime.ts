@@ -49,7 +49,8 @@ export function findContainerRuntime(procPath: string): ContainerRuntimeLocation
  * /var/run, into this container's file system.
  */
 export function resolveInRoot(root: string, path: string): string {
-  let [at, rest] = ['/', path.split('/')];
+  let at = '/';
+  let rest = path.split('/');
   for (let links = 0; rest.length > 0; ) {
     const [name = '', ...next] = rest;
     const target = name === '..' ? null : readLinkOrNull(join(root, at, name));

@@ -74,7 +74,8 @@ export class TtrpcReader {
       const messages = this.#messages.get(stream)?.read(frame.subarray(FRAME_HEADER_BYTES)) ?? [];
       return messages.map((message) => {
         const reader = new ByteReader(message, 4);
-        const [call, type] = [reader.u32be(), reader.u8()];
+        const call = reader.u32be();
+        const type = reader.u8();
         return { stream, call, type, data: message.subarray(MESSAGE_HEADER_BYTES) };
       });
     });

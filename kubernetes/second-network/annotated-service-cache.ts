@@ -62,7 +62,9 @@ export class AnnotatedServiceCache implements ReflectorSink {
 
   replaceAll(objects: readonly unknown[]): void {
     this.#isComplete = true;
-    this.#services = new Map(objects.flatMap(parseService).map((one) => [one.uid, one]));
+    this.#services = new Map(
+      objects.flatMap(parseService).map((service) => [service.uid, service]),
+    );
     this.#onChange();
   }
 
@@ -138,7 +140,7 @@ function buildEndpoint(
   { pod, interfaces }: LocalPodWithInterfaces,
   family: 'IPv4' | 'IPv6',
 ) {
-  const ips = interfaces.flatMap((one) => one.ips);
+  const ips = interfaces.flatMap((podInterface) => podInterface.ips);
   const address = ips.find((ip) => ip.includes(':') === (family === 'IPv6'));
   if (address === undefined) return [];
   const { namespace, name, uid } = pod;

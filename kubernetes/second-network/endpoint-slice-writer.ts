@@ -44,7 +44,7 @@ export class EndpointSliceWriter {
    */
   async write(slices: readonly ServiceEndpointSlice[]): Promise<void> {
     const written = await this.#listOwn();
-    const wanted = new Map(slices.map((one) => [slicePath(one.metadata), one]));
+    const wanted = new Map(slices.map((slice) => [slicePath(slice.metadata), slice]));
     const paths = [...new Set([...wanted.keys(), ...written.keys()])];
     await runWithConcurrencyLimit(paths, MAX_CONCURRENT_API_REQUESTS, async (path) => {
       const value = wanted.get(path);

@@ -20,7 +20,11 @@ export class LeakedAttachmentTracker {
    * @param lost The IDs of the attachments that have no interface.
    * @param running The IDs of the running pod sandboxes.
    */
-  due(lost: readonly string[], running: ReadonlySet<string>, nowMs: number): readonly string[] {
+  findLeaked(
+    lost: readonly string[],
+    running: ReadonlySet<string>,
+    nowMs: number,
+  ): readonly string[] {
     const gone = lost.filter(
       (ident) => !running.has(parseCniAttachmentId(ident)?.containerId ?? ''),
     );

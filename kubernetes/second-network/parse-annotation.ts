@@ -34,7 +34,7 @@ export function parseNetworkAnnotation(annotation: string | undefined): PodInter
     if (field === null || found.has(field)) {
       const expected =
         'expected "true", or an IP address, a MAC address or an interface name (at most one of each)';
-      const shown = [...found.values(), token].map((one) => toSafeWord(one));
+      const shown = [...found.values(), token].map((word) => toSafeWord(word));
       throw new RequestError('annotation-invalid', `${expected}, got "${shown.join(', ')}"`);
     }
     found.set(field, token);

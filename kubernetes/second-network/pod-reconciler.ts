@@ -66,7 +66,7 @@ export class PodReconciler {
    * Compares this node's pods with the existing Weave Net interfaces. Returns a plan that lists the
    * pods to attach and the pod statuses to update.
    */
-  due(
+  plan(
     pods: readonly LocalPod[],
     ownedInterfaces: readonly PodInterfaceWithOwner[],
     nowMs: number,
@@ -85,7 +85,7 @@ export class PodReconciler {
     for (const pod of pods) {
       if (pod.isTerminating) continue;
       const names = [pod.runtimeUid, `${pod.namespace}/${pod.name}`];
-      const podInterfaces = ownedInterfaces.filter((one) => names.includes(one.pod));
+      const podInterfaces = ownedInterfaces.filter((owned) => names.includes(owned.pod));
       const [interfaceRequest, fault] =
         podInterfaces.length > 0 ? [null, null] : validateRequest(pod);
       if (podInterfaces.length > 0) {

@@ -213,7 +213,7 @@ export class SecondNetworkController implements NriListener {
     const nowMs = clock.nowMs();
     if (nowMs < this.#reconcileAtMs || this.#cni === null || !this.pods.isComplete) return;
     const ownedInterfaces = await this.#resolveOwners(this.#cni.connectedPods());
-    const tasks = this.#reconciler.due(this.pods.all, ownedInterfaces, nowMs);
+    const tasks = this.#reconciler.plan(this.pods.all, ownedInterfaces, nowMs);
     this.#waitingPods = tasks.waiting;
     this.#reconcileAtMs = nowMs + (tasks.waiting > 0 ? 0 : IDLE_INTERVAL_MS);
     const results = await Promise.allSettled([
@@ -222,7 +222,9 @@ export class SecondNetworkController implements NriListener {
       this.#names?.update(tasks.connected),
       this.#writeEndpointSlices(tasks.connected),
     ]);
-    const errors = results.flatMap((one) => (one.status === 'rejected' ? [one.reason] : []));
+    const errors = results.flatMap((result) =>
+      result.status === 'rejected' ? [result.reason] : [],
+    );
     const text = 'failed to update pod interfaces or names on the second network';
     health.set(
       'second network',
@@ -244,9 +246,9 @@ export class SecondNetworkController implements NriListener {
     if (connected.every(({ pod }) => pod !== '')) return connected;
     const sandboxes = await this.#findRuntime().sandboxes();
     const owners = new Map(sandboxes.map(({ id, uid }) => [id, uid]));
-    return connected.map((one) => ({
-      ...one,
-      pod: one.pod || (owners.get(one.containerId) ?? ''),
+    return connected.map((attached) => ({
+      ...attached,
+      pod: attached.pod || (owners.get(attached.containerId) ?? ''),
     }));
   }
 
@@ -266,7 +268,7 @@ export class SecondNetworkController implements NriListener {
     const due = tasks.filter(({ pod }) => !this.#connecting.has(pod.uid));
     if (due.length === 0) return;
     const runtime = this.#findRuntime();
-    const running = new Map((await runtime.sandboxes()).map((one) => [one.uid, one]));
+    const running = new Map((await runtime.sandboxes()).map((sandbox) => [sandbox.uid, sandbox]));
     for (const { pod, interfaceRequest } of due) {
       const found = running.get(pod.runtimeUid);
       // Skip a pod that the container runtime doesn't list yet, because its primary network is
@@ -350,7 +352,11 @@ export class SecondNetworkController implements NriListener {
     const lost = cni?.lost() ?? [];
     if (cni === null || lost.length === 0) return;
     const running = (await this.#findRuntime().sandboxes()).map(({ id }) => id);
-    for (const ident of this.#lost.due(lost, new Set(running), this.#deps.env.clock.nowMs())) {
+    for (const ident of this.#lost.findLeaked(
+      lost,
+      new Set(running),
+      this.#deps.env.clock.nowMs(),
+    )) {
       await cni.discard(ident);
       this.#deps.env.log.info('released the address of a terminated pod', {
         attachment: ident,

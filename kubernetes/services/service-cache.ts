@@ -19,7 +19,8 @@ import type { WatchedResource } from '../client/resource-watcher.js';
 
 const DNS_PORT = 53;
 /** Lower bounds for the encoded sizes of a Service port and of each of its endpoints. */
-const [PORT_BYTES, ENDPOINT_BYTES] = [80, 14];
+const PORT_BYTES = 80;
+const ENDPOINT_BYTES = 14;
 const MAX_TABLE_BYTES = SERVICE_SHARDS * MAX_RECORD_CONTENT_BYTES;
 
 const metadataSchema = z.object({
@@ -147,7 +148,7 @@ export class ServiceCache {
   #listRanges(): string[] {
     const declared = [...this.#ranges.values()].flatMap(({ spec }) => spec.cidrs);
     if (declared.length > 0)
-      return [...new Set(declared.filter((one) => !one.includes(':')))].sort();
+      return [...new Set(declared.filter((cidr) => !cidr.includes(':')))].sort();
     const all = [...this.#services.values()].flatMap(
       ({ spec }) => firstIpv4(spec.clusterIPs) ?? [],
     );

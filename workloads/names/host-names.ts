@@ -65,8 +65,8 @@ export class HostDnsNameRegistrar {
     const isCertified =
       hostname !== null && names.table.guard?.ownerOf(hostname) === this.#localPeer;
     if (present.length === 0 && !isCertified && !knowsOthers()) return;
-    const isRight = ({ hostname: one, data }: DnsNameEntry): boolean =>
-      canonicalizeDomainName(one) === hostname && addresses.includes(data);
+    const isRight = ({ hostname: registered, data }: DnsNameEntry): boolean =>
+      canonicalizeDomainName(registered) === hostname && addresses.includes(data);
     for (const { hostname: former, data } of present.filter((entry) => !isRight(entry))) {
       const record = parseAddressRecord(data);
       names.remove({ hostname: former, containerId: HOST_DNS_PSEUDO_CONTAINER_ID, record });

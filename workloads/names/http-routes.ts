@@ -120,7 +120,8 @@ const viewOf = (entry: DnsNameEntry) => ({
  */
 function filterOf(request: HttpRequest): DnsEntryFilter {
   const { container } = request.params as Path;
-  const [hostname, record] = [nameOf(request), recordOf(request)];
+  const hostname = nameOf(request);
+  const record = recordOf(request);
   return {
     ...(hostname === undefined ? {} : { hostname }),
     ...(container === undefined ? {} : { containerId: container }),

@@ -129,7 +129,8 @@ export class SplitDns {
 
   async #apply(server: string, clusterDomains: readonly string[]): Promise<void> {
     const { health, log } = this.#env;
-    const [bridge, domain] = [this.#bridge, this.#domain];
+    const bridge = this.#bridge;
+    const domain = this.#domain;
     if (await this.#isServedElsewhere()) {
       health.set(
         HEALTH_KEY,
@@ -145,7 +146,7 @@ export class SplitDns {
     // Set the DNS server address last, after the routing domains, so that systemd-resolved never
     // sends it queries for other domains.
     const settings = [
-      ['domain', ...[domain, ...clusterDomains].map((one) => `~${one.replace(/\.$/, '')}`)],
+      ['domain', ...[domain, ...clusterDomains].map((name) => `~${name.replace(/\.$/, '')}`)],
       ['default-route', 'no'],
       ['dnssec', 'no'],
       ['dnsovertls', 'no'],

@@ -39,7 +39,9 @@ export class VmDnsNameRegistrar {
     const entry =
       entries.find(isLiveNameEntry) ?? entries.sort((a, b) => b.tombstone - a.tombstone)[0];
     const label = entry?.hostname.split('.')[0] ?? '';
-    const suffix = [nameSuffixOf(id), longSuffixOf(id)].find((one) => label.endsWith(`-${one}`));
+    const suffix = [nameSuffixOf(id), longSuffixOf(id)].find((candidate) =>
+      label.endsWith(`-${candidate}`),
+    );
     return toDnsLabel(suffix === undefined ? label : label.slice(0, -suffix.length));
   }
 
@@ -90,7 +92,7 @@ export class VmDnsNameRegistrar {
     if (wanted === null) return null;
     const isKnown = (address: Ip): boolean =>
       present.some(({ hostname, data }) => hostname === wanted && data === address);
-    for (const address of addresses.filter((one) => !isKnown(one))) {
+    for (const address of addresses.filter((ip) => !isKnown(ip))) {
       names.register(wanted, id, parseAddressRecord(address));
     }
     return wanted.slice(0, wanted.indexOf('.'));
@@ -99,7 +101,7 @@ export class VmDnsNameRegistrar {
   /** Returns whether any host currently has a DNS record for the VM. */
   isRegistered(id: string): boolean {
     return [...this.#names.table.all()].some(
-      (one) => one.containerId === id && isLiveNameEntry(one),
+      (other) => other.containerId === id && isLiveNameEntry(other),
     );
   }
 
@@ -125,7 +127,7 @@ export class VmDnsNameRegistrar {
       containerId === id &&
       (hostname === present ||
         entriesOf(hostname).some(
-          (one) => one.containerId === id && addresses.includes(one.data as Ip),
+          (other) => other.containerId === id && addresses.includes(other.data as Ip),
         ));
     const longName = `${label.slice(0, MAX_PREFIX_CHARS)}-${longSuffixOf(id)}.${domain}`;
     // If the VM's DNS name had a suffix before the router restarted, keep the suffix. Otherwise,
@@ -145,8 +147,9 @@ export class VmDnsNameRegistrar {
           });
     // Check the suffixed names for conflicts too. A VM controls both its hostname and its MAC
     // address, so it could make them collide with an existing name.
-    const isFree = (one: string): boolean =>
-      !isReservedForHost(this.#names, one) && (one === present || entriesOf(one).every(isOwn));
+    const isFree = (hostname: string): boolean =>
+      !isReservedForHost(this.#names, hostname) &&
+      (hostname === present || entriesOf(hostname).every(isOwn));
     const plain = `${label}.${domain}`;
     if (mayDropSuffix && name !== plain && isFree(plain)) return plain;
     return [name, longName].find(isFree) ?? null;

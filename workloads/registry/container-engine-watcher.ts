@@ -66,8 +66,8 @@ export class ContainerEngineWatcher {
   stateOf(id: string, engine: string | null = null): ContainerState | null {
     const known = this.#engines.find(({ isRunning }) => isRunning?.has(id));
     if (known !== undefined) return known.isRunning?.get(id) === true ? 'running' : 'stopped';
-    const asked = this.#engines.filter((one) =>
-      engine === null ? one.isPresent() : one.socketPath === engine,
+    const asked = this.#engines.filter((candidate) =>
+      engine === null ? candidate.isPresent() : candidate.socketPath === engine,
     );
     return asked.length === 0 || asked.some(({ isRunning }) => isRunning === null) ? null : 'gone';
   }

@@ -14,7 +14,9 @@ import type { StoredWorkload, WorkloadRegistry } from './workload-registry.js';
 export function trackLostSettings(
   registry: Pick<WorkloadRegistry, 'attached' | 'isAttached' | 'getSpec'>,
 ): () => Problem[] {
-  let ids = registry.attached().flatMap((one) => (hasLostSettings(one) ? one.id : []));
+  let ids = registry
+    .attached()
+    .flatMap((workload) => (hasLostSettings(workload) ? workload.id : []));
   return () => {
     ids = ids.filter((id) => registry.isAttached(id) && registry.getSpec(id) === null);
     return ids.map((id) =>

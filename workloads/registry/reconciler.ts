@@ -112,7 +112,7 @@ export class WorkloadReconciler {
    * has no address in the workload's subnet.
    */
   gatewayOf(id: string): string | null {
-    const entry = this.#deps.workloads.registry.attached().find((one) => one.id === id);
+    const entry = this.#deps.workloads.registry.attached().find((workload) => workload.id === id);
     if (entry === undefined) return null;
     const { routes } = this.#desiredState(
       { ...entry, routes: DEFAULT_ROUTES },
@@ -139,16 +139,16 @@ export class WorkloadReconciler {
     const all = workloads.registry.attached().map((entry) => this.#desiredState(entry, state));
     const due = all.filter(({ entry, key }) => this.#done.get(entry.id) !== key);
     this.#done = new Map(
-      all.filter((one) => !due.includes(one)).map(({ entry, key }) => [entry.id, key]),
+      all.filter((desired) => !due.includes(desired)).map(({ entry, key }) => [entry.id, key]),
     );
     await this.#promoteGateways(all);
     const errors = new Map<string, Problem>();
     let attachments: readonly AttachedWorkload[] | null = null;
-    for (const one of due) {
-      const { entry, wanted, key } = one;
+    for (const desired of due) {
+      const { entry, wanted, key } = desired;
       try {
         if (!isNamespace(entry)) attachments ??= await host.attachments();
-        await this.#apply(one, attachments ?? []);
+        await this.#apply(desired, attachments ?? []);
         this.#done.set(entry.id, key);
         if (entry.routes.length > 0) workloads.setRoutes(entry.id, wanted.routes);
       } catch (error) {

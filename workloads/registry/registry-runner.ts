@@ -191,7 +191,10 @@ export class WorkloadRegistryRunner {
     // An address alone proves nothing, because a workload can put any address on its interface. A
     // port name alone is not enough either, because the kernel reuses namespace inode numbers.
     const id = this.#registry.ports().get(found.portName);
-    if (id !== undefined && found.addresses.some((one) => addresses?.findOwner(one.address) === id))
+    if (
+      id !== undefined &&
+      found.addresses.some((cidr) => addresses?.findOwner(cidr.address) === id)
+    )
       return { ...found, id };
     await this.#assertNameNotReused(found);
     return { ...found, id: found.ident };
@@ -204,7 +207,9 @@ export class WorkloadRegistryRunner {
   async #assertNameNotReused({ ident, portName }: WorkloadIdentity): Promise<void> {
     const port = this.#registry.list().find(({ id }) => id === ident)?.port ?? portName;
     if (port === portName || isContainerId(ident)) return;
-    const former = (await this.#deps.host.attachments()).find((one) => one.portName === port);
+    const former = (await this.#deps.host.attachments()).find(
+      (attachment) => attachment.portName === port,
+    );
     if (former === undefined) return;
     // The port may belong to another interface of the same namespace.
     const other = await this.#deps.weaveAttach.identify(former.netnsPath).catch(() => null);
@@ -244,8 +249,12 @@ export class WorkloadRegistryRunner {
     this.#drive((nowMs) => this.#registry.handleContainer({ kind: 'started', id }, nowMs));
     // Wait until no attach is in progress for this container. A failed attach can immediately start
     // a second attempt with different addresses.
-    for (let one = this.#attaching.get(id); one !== undefined; one = this.#attaching.get(id)) {
-      await one;
+    for (
+      let pending = this.#attaching.get(id);
+      pending !== undefined;
+      pending = this.#attaching.get(id)
+    ) {
+      await pending;
     }
   }
 

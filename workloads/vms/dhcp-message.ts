@@ -42,10 +42,13 @@ const Option = {
   end: 255,
 } as const;
 
-const [SERVER_PORT, CLIENT_PORT] = [67, 68];
+const SERVER_PORT = 67;
+const CLIENT_PORT = 68;
 const ETHERNET_IPV4 = 0x0800;
-const [UDP, TTL] = [17, 64];
-const [IP_BYTES, UDP_BYTES] = [20, 8];
+const UDP = 17;
+const TTL = 64;
+const IP_BYTES = 20;
+const UDP_BYTES = 8;
 const COOKIE = 0x6382_5363;
 /**
  * The combined size in bytes of the BOOTP fields `sname` (64) and `file` (128). This server does

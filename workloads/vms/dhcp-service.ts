@@ -194,8 +194,12 @@ export class DhcpService {
     if (this.#server.nextTimeout() !== null && this.#mayAllocate(nowMs)) {
       this.#server.handleTimeout(nowMs);
     }
-    for (let one = this.#server.pollAction(); one !== null; one = this.#server.pollAction()) {
-      void this.#perform(one).catch((error: unknown) => {
+    for (
+      let action = this.#server.pollAction();
+      action !== null;
+      action = this.#server.pollAction()
+    ) {
+      void this.#perform(action).catch((error: unknown) => {
         this.#deps.env.log.info('failed to assign a DHCP address to a VM', {
           error: errorText(error),
         });
@@ -405,7 +409,7 @@ export class DhcpService {
     const { configurationOf } = this.#deps;
     const hostAddress = this.#ownAddress();
     const { range } = this.#options;
-    const held = this.#held(vmIdForMac(message.clientMac)).find((one) => one.address === address);
+    const held = this.#held(vmIdForMac(message.clientMac)).find((cidr) => cidr.address === address);
     // A client that sends DHCPINFORM has a static address, which may not have been reserved yet.
     const isStatic =
       message.type === DhcpMessageType.inform && address !== null && cidrContains(range, address);

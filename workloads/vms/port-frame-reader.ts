@@ -38,7 +38,8 @@ export class PortFrameReader {
       for (let reads = 0; reads < MAX_READS; reads++) {
         const packets = this.#reader.take();
         if (packets === null) break;
-        for (const { ingress, payload } of packets === 'lost' ? [] : packets) {
+        if (packets === 'lost') continue;
+        for (const { ingress, payload } of packets) {
           if (ingress === undefined) continue;
           const frame = Buffer.concat([ingress.linkHeader, payload]);
           frames.push({ port: ingress.interfaceIndex, frame });

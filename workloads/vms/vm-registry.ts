@@ -193,7 +193,9 @@ export class VmRegistry {
 
   /** Returns the IDs of the VMs that are running behind a bridge port. */
   runningOn(port: number): string[] {
-    return [...this.#entries].flatMap(([id, one]) => (one.isOn && one.port === port ? id : []));
+    return [...this.#entries].flatMap(([id, entry]) =>
+      entry.isOn && entry.port === port ? id : [],
+    );
   }
 
   /** Returns the address that the VM gave up with DHCPRELEASE, or null. */
@@ -323,7 +325,8 @@ export class VmRegistry {
     // Record the ports of known VMs first, so that their existing addresses count towards the
     // per-port limit.
     for (const { port, mac } of nics) {
-      const [id, portInfo] = [vmIdForMac(mac), portsByIndex.get(port)];
+      const id = vmIdForMac(mac);
+      const portInfo = portsByIndex.get(port);
       if (portInfo?.isVm && portInfo.isOn && this.has(id) && this.mayUsePort(id, portInfo.index)) {
         this.#place(id, portInfo.index, wallMs);
       }

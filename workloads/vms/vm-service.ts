@@ -59,7 +59,7 @@ const MIGRATION_WINDOW_MS = 30_000;
  * The interval between checks for VM addresses that are also in use on another host. It is longer
  * than a typical live migration, during which a VM briefly appears on two hosts.
  */
-const REVIEW_MS = 10_000;
+const CONFLICT_CHECK_INTERVAL_MS = 10_000;
 /**
  * How long a VM's DNS name is kept after the VM disappears. If the VM has migrated, this gives its
  * new host time to register the name.
@@ -113,7 +113,9 @@ export class VmService {
     this.refreshPorts();
     workloadStore.keep('vms', () => [...this.#registry.list()]);
     scheduler.every(1000, 'VM poll', () => this.#poll());
-    scheduler.every(REVIEW_MS, 'VM address conflict check', () => this.#review());
+    scheduler.every(CONFLICT_CHECK_INTERVAL_MS, 'VM address conflict check', () =>
+      this.#checkConflicts(),
+    );
   }
 
   /**
@@ -147,7 +149,7 @@ export class VmService {
    * @throws {RequestError} `machine-on` if the VM is still running.
    */
   async release(target: string): Promise<readonly string[] | null> {
-    const matches = this.listByDnsName().filter((one) => [one.target, one.mac].includes(target));
+    const matches = this.listByDnsName().filter((vm) => [vm.target, vm.mac].includes(target));
     // A stopped VM is listed under the name that it asked for, which its replacement may now have.
     const found = matches.find(({ isOff }) => isOff) ?? matches[0];
     if (found === undefined) return null;
@@ -385,7 +387,7 @@ export class VmService {
       (this.#isFirst || nowMs - lastSeenMs < MIGRATION_WINDOW_MS);
     const gone = this.#registry.list().filter(isWanted);
     this.#isFirst = false;
-    const follow = async ({ id }: StoredVm): Promise<void> => {
+    const releaseIfMigrated = async ({ id }: StoredVm): Promise<void> => {
       const [first] = this.#held(id);
       const users = first === undefined ? [] : await probes.findAllOwners(first.address);
       const isElsewhere =
@@ -394,14 +396,14 @@ export class VmService {
       // The VM may have started again while the probe was in progress.
       if (isLeft && !this.#registry.isOn(id)) this.#perform(this.#registry.release(id));
     };
-    await Promise.all(gone.map(follow));
+    await Promise.all(gone.map(releaseIfMigrated));
   }
 
   /**
    * Checks for VM addresses that are also allocated on another host. An address is released if the
    * local VM no longer uses it. A health warning is raised if two running VMs share a MAC address.
    */
-  async #review(): Promise<void> {
+  async #checkConflicts(): Promise<void> {
     const { ipam, probes } = this.#deps;
     const { health } = this.#deps.env;
     const { moved, duplicates } = ipam.localConflicts();
@@ -424,7 +426,9 @@ export class VmService {
         ),
       ),
     );
-    for (const { ident, cidr } of duplicates.filter((one) => this.#registry.isOn(one.ident))) {
+    for (const { ident, cidr } of duplicates.filter((duplicate) =>
+      this.#registry.isOn(duplicate.ident),
+    )) {
       const address = formatIpv4(cidr.address);
       // Check whether the VM still uses the duplicate address, because it may since have obtained a
       // different address over DHCP.

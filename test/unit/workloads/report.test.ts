@@ -232,7 +232,7 @@ test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnin
     tombstone,
   }));
   assert.deepEqual(warningsOf({ ...dns, entries }), [], 'removed names cause no warning');
-  const others = entries.map((one) => ({ ...one, tombstone: 0 }));
+  const others = entries.map((entry) => ({ ...entry, tombstone: 0 }));
   const server = { ...dns.server, silent: ['192.0.2.53'], emptyResolvConf: '/etc/resolv.conf' };
   const [file, resolver, skew, domain, ...rest] = warningsOf({
     ...dns,

@@ -28,7 +28,8 @@ function tempFolder(t: TestContext): string {
 }
 
 function certificate(folder: string): { readonly key: string; readonly cert: string } {
-  const [key, cert] = [join(folder, 'key.pem'), join(folder, 'cert.pem')];
+  const key = join(folder, 'key.pem');
+  const cert = join(folder, 'cert.pem');
   const subject = ['-subj', '/CN=api', '-addext', 'subjectAltName=IP:127.0.0.1'];
   const form = ['-x509', '-newkey', 'rsa:2048', '-nodes', '-days', '2'];
   execFileSync('openssl', ['req', ...form, '-keyout', key, '-out', cert, ...subject], {
@@ -110,7 +111,7 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
     remove: (object: unknown) => seenByOther.delete(nameOf(object)),
     failing: () => {},
   };
-  const kinds = [sink, other].map((one) => ({ path: LIST_NODES.path, sink: one }));
+  const kinds = [sink, other].map((consumer) => ({ path: LIST_NODES.path, sink: consumer }));
   const follower = new ResourceWatcher(client, kinds, {
     clock: systemClock,
     random: { ...systemRandom, float: () => 0.5 },

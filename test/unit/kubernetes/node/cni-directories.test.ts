@@ -31,7 +31,8 @@ async function find(
 ): Promise<CniDirectories> {
   const folder = mkdtempSync(join(tmpdir(), 'runtime-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const [proc, host] = [join(folder, 'proc'), join(folder, 'host')];
+  const proc = join(folder, 'proc');
+  const host = join(folder, 'host');
   for (const path of ['usr/lib/cni', 'opt/cni/bin', 'etc/cni/net.d', 'run', 'var']) {
     mkdirSync(join(host, path), { recursive: true });
   }

@@ -30,40 +30,44 @@ const view = (
   isMember: (peer) => members.includes(peer),
 });
 
-const peersOf = (gone: ReturnType<DeletedNodeTracker['due']>): string =>
+const peersOf = (gone: ReturnType<DeletedNodeTracker['peersToRemove']>): string =>
   gone.map(({ peer }) => peer).join('');
 
 test('a deleted Kubernetes node is removed from the network by the first ready node after one minute', () => {
-  const [a, b] = [new DeletedNodeTracker('a'), new DeletedNodeTracker('b')];
+  const a = new DeletedNodeTracker('a');
+  const b = new DeletedNodeTracker('b');
   const now = view(['a', 'b', 'd'], {});
-  for (const one of [a, b]) assert.equal(peersOf(one.due(now, 0)), '');
-  assert.equal(peersOf(a.due(now, MINUTE - 1)), '');
-  assert.equal(peersOf(a.due(now, MINUTE)), 'c');
-  assert.equal(peersOf(b.due(now, MINUTE)), '');
-  assert.equal(peersOf(b.due(view(['a', 'b', 'd'], { ready: ['b', 'd'] }), MINUTE)), 'c');
+  for (const tracker of [a, b]) assert.equal(peersOf(tracker.peersToRemove(now, 0)), '');
+  assert.equal(peersOf(a.peersToRemove(now, MINUTE - 1)), '');
+  assert.equal(peersOf(a.peersToRemove(now, MINUTE)), 'c');
+  assert.equal(peersOf(b.peersToRemove(now, MINUTE)), '');
+  assert.equal(peersOf(b.peersToRemove(view(['a', 'b', 'd'], { ready: ['b', 'd'] }), MINUTE)), 'c');
 });
 
 test('rotates the password at most once every ten minutes when nodes are deleted one at a time', () => {
-  const one = new DeletedNodeTracker('a');
-  one.due(view(['a', 'b', 'd'], {}), 0);
-  assert.equal(peersOf(one.due(view(['a', 'b', 'd'], {}), MINUTE)), 'c');
-  one.handleRemoved(MINUTE);
+  const tracker = new DeletedNodeTracker('a');
+  tracker.peersToRemove(view(['a', 'b', 'd'], {}), 0);
+  assert.equal(peersOf(tracker.peersToRemove(view(['a', 'b', 'd'], {}), MINUTE)), 'c');
+  tracker.handleRemoved(MINUTE);
   const members = ['a', 'b', 'd'];
-  assert.equal(peersOf(one.due(view(['a', 'd'], { members }), 2 * MINUTE)), '');
+  assert.equal(peersOf(tracker.peersToRemove(view(['a', 'd'], { members }), 2 * MINUTE)), '');
   // In the meantime, peer b has been dropped from the ConfigMap.
   const later = { ...view(['a', 'd'], { members }), isReady: () => true };
   const record = { ...later.record, peers: later.record.peers.filter(({ peer }) => peer !== 'b') };
-  assert.equal(peersOf(one.due({ ...later, record }, 10 * MINUTE)), '');
-  assert.equal(peersOf(one.due({ ...later, record }, 11 * MINUTE)), 'b');
+  assert.equal(peersOf(tracker.peersToRemove({ ...later, record }, 10 * MINUTE)), '');
+  assert.equal(peersOf(tracker.peersToRemove({ ...later, record }, 11 * MINUTE)), 'b');
 });
 
 test('cleanup of deleted nodes does not remove a re-registered node or a host outside the cluster', () => {
-  const one = new DeletedNodeTracker('a');
-  one.due(view(['a', 'b', 'd'], { removedPeers: ['c'] }), 0);
-  one.due(view(['a', 'b', 'c', 'd'], { removedPeers: ['c'] }), MINUTE / 2);
-  assert.equal(peersOf(one.due(view(['a', 'b', 'd'], { removedPeers: ['c'] }), MINUTE)), '');
+  const tracker = new DeletedNodeTracker('a');
+  tracker.peersToRemove(view(['a', 'b', 'd'], { removedPeers: ['c'] }), 0);
+  tracker.peersToRemove(view(['a', 'b', 'c', 'd'], { removedPeers: ['c'] }), MINUTE / 2);
+  assert.equal(
+    peersOf(tracker.peersToRemove(view(['a', 'b', 'd'], { removedPeers: ['c'] }), MINUTE)),
+    '',
+  );
   const outside = view(['a', 'b', 'c', 'd'], { members: ['a', 'b', 'c', 'd', 'x'] });
-  assert.equal(peersOf(one.due(outside, 5 * MINUTE)), '');
+  assert.equal(peersOf(tracker.peersToRemove(outside, 5 * MINUTE)), '');
 });
 
 test('a Weave Net 2 node is reported as uncertified, and is not chosen to remove deleted nodes', () => {
@@ -71,17 +75,17 @@ test('a Weave Net 2 node is reported as uncertified, and is not chosen to remove
   assert.deepEqual(listUncertifiedNodes(mixed), ['node-a']);
   assert.deepEqual(listUncertifiedNodes(view(['b', 'd'], { members: ['b', 'c', 'd'] })), []);
   const tracker = new DeletedNodeTracker('b');
-  tracker.due(mixed, 0);
-  assert.equal(peersOf(tracker.due(mixed, MINUTE)), 'c');
+  tracker.peersToRemove(mixed, 0);
+  assert.equal(peersOf(tracker.peersToRemove(mixed, MINUTE)), 'c');
 });
 
 test('a machine that has registered under a new node name is not removed from the network', () => {
   const tracker = new DeletedNodeTracker('a');
   const before = view(['a', 'b', 'd', 'new'], {});
-  tracker.due(before, 0);
+  tracker.peersToRemove(before, 0);
   const peers = before.record.peers.map((entry) =>
     entry.peer === 'c' ? { ...entry, node: 'node-new' } : entry,
   );
   const renamed = { ...before, record: { ...before.record, peers } };
-  assert.equal(peersOf(tracker.due(renamed, MINUTE)), '');
+  assert.equal(peersOf(tracker.peersToRemove(renamed, MINUTE)), '');
 });

@@ -28,7 +28,7 @@ class FakeNode {
   missing: string[] = [];
   restored = 0;
   isReadOnly = false;
-  overruled: string | null = null;
+  precedenceProblem: string | null = null;
   invalid: string | null = null;
   conflistProblems: string | null = null;
   noted: readonly string[] = [NOW];
@@ -49,11 +49,11 @@ class FakeNode {
           this.restored += 1;
           this.missing = [];
         },
-        overruled: async () => this.overruled,
+        precedenceProblem: async () => this.precedenceProblem,
         invalidConfig: async () => this.invalid,
         conflistProblems: async () => this.conflistProblems,
         bridgeAddresses: async () => this.noted,
-        noteBridgeAddresses: async (addresses) => {
+        saveBridgeAddresses: async (addresses) => {
           if (this.isReadOnly) throw new Error('EROFS');
           this.noted = addresses;
         },
@@ -100,9 +100,9 @@ test('deleted CNI files are restored after the deletions have stopped', async ()
 
 test("shows a warning while another network's CNI configuration takes precedence", async () => {
   const node = new FakeNode();
-  node.overruled = 'the container runtime uses 10-flannel.conflist';
-  assert.equal(await node.look(), `new pods will not use Weave Net: ${node.overruled}`);
-  node.overruled = null;
+  node.precedenceProblem = 'the container runtime uses 10-flannel.conflist';
+  assert.equal(await node.look(), `new pods will not use Weave Net: ${node.precedenceProblem}`);
+  node.precedenceProblem = null;
   assert.equal(await node.look(), '');
 });
 

@@ -44,7 +44,8 @@ interface FakeHost {
 function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
   const root = mkdtempSync(join(tmpdir(), 'host-'));
   t.after(() => rmSync(root, { recursive: true }));
-  const [plugin, run] = [join(root, 'plugin'), join(root, 'run')];
+  const plugin = join(root, 'plugin');
+  const run = join(root, 'run');
   mkdirSync(join(root, 'state'));
   writeFileSync(plugin, 'first');
   const dbPrefix = join(root, 'state/weave-net');
@@ -209,9 +210,12 @@ test('the CNI configuration uses a specification version that old reference plug
 test('node setup reports a leftover CNI configuration from another network if it takes precedence', async (t) => {
   const { files, conflist } = fakeHost(t);
   await files.writeConflist();
-  assert.equal(await files.overruled(), null);
+  assert.equal(await files.precedenceProblem(), null);
   writeFileSync(join(conflist, '../10-flannel.conflist'), '{"plugins":[{"type":"flannel"}]}');
-  assert.match((await files.overruled()) ?? '', /uses 10-flannel\.conflist.*remove that file/);
+  assert.match(
+    (await files.precedenceProblem()) ?? '',
+    /uses 10-flannel\.conflist.*remove that file/,
+  );
 });
 
 test('when Weave Net is a secondary network, the CNI plugin is installed only if Multus is present', async (t) => {
@@ -247,14 +251,14 @@ test('the router detects when other software deletes its CNI files after node se
   }
   rmSync(conflist);
   assert.deepEqual(await files.missing(), ['weave-net', 'weave-ipam', '10-weave.conflist']);
-  assert.match((await files.overruled()) ?? '', /10-weave\.conflist was deleted/);
+  assert.match((await files.precedenceProblem()) ?? '', /10-weave\.conflist was deleted/);
   // If another network is configured, the administrator may have deleted the Weave Net
   // configuration on purpose.
   writeFileSync(join(conflist, '../20-other.conflist'), '{"plugins":[{"type":"bridge"}]}');
   assert.deepEqual(await files.missing(), ['weave-net', 'weave-ipam']);
   await files.remove();
   assert.deepEqual(await files.missing(), [], 'removed on purpose');
-  assert.equal(await files.overruled(), null);
+  assert.equal(await files.precedenceProblem(), null);
 });
 
 test('after a reboot, the node awaits setup unless pods are still attached', async (t) => {

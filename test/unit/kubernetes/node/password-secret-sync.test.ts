@@ -76,8 +76,8 @@ class TestCluster {
           ...(this.isRefused ? [{ state: 'failed', lastError } as const] : []),
         ],
         rotateTo: (next, removed) => {
-          const keepsMember = (one: { name: PeerName }) =>
-            !removed.includes(formatPeerName(one.name));
+          const keepsMember = (member: { name: PeerName }) =>
+            !removed.includes(formatPeerName(member.name));
           members.prepareRotation({ password: next, keepsMember }).apply();
         },
       }),
@@ -125,7 +125,8 @@ class TestCluster {
     for (let second = 0; second < seconds; second++) {
       this.#nowMs += 1000;
       const hosts = [this.outside, ...this.nodes.map(({ members }) => members)];
-      for (const from of this.deliversRecords ? hosts : []) {
+      for (const from of hosts) {
+        if (!this.deliversRecords) break;
         for (const to of hosts) to.receive([...from.store.records.values()], 'gossip');
       }
       for (const { sync } of this.nodes) await sync.poll();
@@ -351,7 +352,8 @@ test('a 1,000-node cluster polls the password Secret infrequently, but restores 
   const count = 1000;
   const admin = membersOf(parsePeerName(DELETED), encodeUtf8(FIRST_PASSWORD)) as NetworkMembership;
   const members = createNodeMembership({ members: admin, connections: () => [], rotateTo() {} });
-  let [nowMs, reads] = [0, 0];
+  let nowMs = 0;
+  let reads = 0;
   let password: string | null = FIRST_PASSWORD;
   const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
   const health = new HealthTracker({ clock, log: silentLogger });

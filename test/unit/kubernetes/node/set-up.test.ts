@@ -42,11 +42,13 @@ class FakeNode {
           this.#step('conflist');
           return true;
         },
-        overruled: async () => (this.#fails('overruled') ? 'another plugin comes first' : null),
+        precedenceProblem: async () =>
+          this.#fails('precedenceProblem') ? 'another plugin comes first' : null,
       },
       cluster: {
-        notListed: () => (this.#fails('listed') ? 'it was not written yet' : null),
-        clash: () => (this.#fails('clash') ? 'another node has this peer name' : null),
+        notListedReason: () => (this.#fails('listed') ? 'it was not written yet' : null),
+        nameConflict: () =>
+          this.#fails('nameConflict') ? 'another node has this peer name' : null,
         networkAvailable: async (address) => this.#step(`condition ${address}`),
       },
       log: { error: note, warn: note, info: note, debug: note },
@@ -71,7 +73,7 @@ class FakeNode {
 test("node setup runs its steps in order and updates the node's network condition last", async () => {
   const node = new FakeNode();
   await setUpNode(OPTIONS, node.deps);
-  const order = 'ready,listed,clash,expose,plugin,conflist,overruled,condition 10.32.0.1';
+  const order = 'ready,listed,nameConflict,expose,plugin,conflist,precedenceProblem,condition 10.32.0.1';
   assert.equal(node.calls.join(), order);
   assert.deepEqual(node.waits, []);
 });
@@ -80,7 +82,7 @@ test('node setup installs nothing before the router is ready', async () => {
   const node = new FakeNode({ ready: 3 });
   await setUpNode(OPTIONS, node.deps);
   const failed = ['ready failed', 'ready failed', 'ready failed'];
-  const ready = [...failed, 'ready', 'listed', 'clash', 'expose'];
+  const ready = [...failed, 'ready', 'listed', 'nameConflict', 'expose'];
   assert.deepEqual(node.calls.slice(0, 8), [...ready, 'plugin']);
   // Each reason is logged once, not on every poll.
   assert.equal(node.logged.filter((line) => line.includes('parts are starting')).length, 1);
@@ -97,7 +99,7 @@ test('node setup retries a failed API server request with exponential backoff', 
 });
 
 test('node setup pauses while another node has the same peer name', async () => {
-  const node = new FakeNode({ clash: 1000 });
+  const node = new FakeNode({ nameConflict: 1000 });
   await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.slice(0, node.calls.indexOf('expose')).length, 1003);
   assert.match(node.logged.join('\n'), /another node has this peer name/);

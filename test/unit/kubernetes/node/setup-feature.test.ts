@@ -21,7 +21,7 @@ async function listLateTasks(isSecond: boolean, isStopped: boolean): Promise<str
     }),
     second: isSecond ? { begin: () => started.push('attach pods'), end: () => {} } : null,
     kubernetes: { nodeName: 'node1', exposeCidr: null },
-    member: { notListed: () => null, clash: () => null },
+    member: { notListedReason: () => null, nameConflict: () => null },
     api: { networkAvailable: succeed },
     readyFile: { write: (reason: string | null) => started.push(reason ?? 'ready') },
     env: testEnv(),
@@ -39,7 +39,7 @@ async function listLateTasks(isSecond: boolean, isStopped: boolean): Promise<str
   await settle();
   started.length = 0;
   if (isStopped) setup.stop();
-  resolveHost({ installPlugin: succeed, writeConflist: succeed, overruled: succeed });
+  resolveHost({ installPlugin: succeed, writeConflist: succeed, precedenceProblem: succeed });
   await settle();
   return started;
 }

@@ -67,7 +67,9 @@ test("builds EndpointSlices with the secondary addresses of an annotated Service
   const slices = buildEndpointSlices(all, pods, NODE).map(
     ({ metadata, addressType, endpoints }) => [
       `${metadata.labels['kubernetes.io/service-name']} ${addressType}`,
-      endpoints.map((one) => [...one.addresses, one.hostname, one.conditions.ready].join(' ')),
+      endpoints.map((endpoint) =>
+        [...endpoint.addresses, endpoint.hostname, endpoint.conditions.ready].join(' '),
+      ),
     ],
   );
   const both = ['198.18.0.1 a1 true', '198.18.0.2 a2 false'];

@@ -37,7 +37,8 @@ class FakeCni implements PodCniOperations {
   lost = () => [];
   discard = async (ident: string): Promise<void> => {
     this.pods = this.pods.filter(
-      (one) => formatCniAttachmentId(one.network, one.containerId, one.interface) !== ident,
+      (attached) =>
+        formatCniAttachmentId(attached.network, attached.containerId, attached.interface) !== ident,
     );
   };
   run = async (request: CniRequest): Promise<CniReply> => {
@@ -58,7 +59,7 @@ test('concurrent requests to connect a pod create only one secondary interface',
   const calls = [1, 2, 3].map(() => connector.connect(SANDBOX, spec, signal));
   const results = await Promise.all(calls);
   assert.deepEqual(
-    results.map((all) => all.map((one) => `${one.interface} ${one.ips}`).join()),
+    results.map((all) => all.map((attached) => `${attached.interface} ${attached.ips}`).join()),
     ['net1 198.18.0.1', 'net1 198.18.0.1', 'net1 198.18.0.1'],
   );
   const [request, ...others] = cni.asked;
@@ -125,12 +126,12 @@ test('an address on the secondary network is released one minute after its pod a
     string,
     string,
   ];
-  assert.deepEqual(lost.due([a, b], new Set(['b']), 0), []);
+  assert.deepEqual(lost.findLeaked([a, b], new Set(['b']), 0), []);
   // Address a is no longer orphaned: its pod was still starting.
-  assert.deepEqual(lost.due([b], new Set(), 30_000), []);
-  assert.deepEqual(lost.due([a, b], new Set(), 60_000), []);
-  assert.deepEqual(lost.due([a, b], new Set(), 90_000), [b]);
-  assert.deepEqual(lost.due([a], new Set(), 120_000), [a]);
+  assert.deepEqual(lost.findLeaked([b], new Set(), 30_000), []);
+  assert.deepEqual(lost.findLeaked([a, b], new Set(), 60_000), []);
+  assert.deepEqual(lost.findLeaked([a, b], new Set(), 90_000), [b]);
+  assert.deepEqual(lost.findLeaked([a], new Set(), 120_000), [a]);
 });
 
 test('the secondary network rejects an address range that overlaps node, pod or Service addresses', () => {

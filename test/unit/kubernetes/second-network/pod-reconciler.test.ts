@@ -38,15 +38,15 @@ const podInterface = (owner: string, ip = '198.18.0.1'): PodInterfaceWithOwner =
 
 /** Returns the pending tasks, formatted as `connect NAME` or `tell NAME STATUS MESSAGE`. */
 function due(
-  review: PodReconciler,
+  reconciler: PodReconciler,
   pods: readonly LocalPod[],
   interfaces: readonly PodInterfaceWithOwner[] = [],
   nowMs = 0,
 ): string[] {
-  const { connect, statusUpdates: tell } = review.due(pods, interfaces, nowMs);
+  const { connect, statusUpdates } = reconciler.plan(pods, interfaces, nowMs);
   return [
-    ...connect.map((one) => `connect ${one.pod.name}`),
-    ...tell.map(({ pod: { name }, condition: { status, message } }) => {
+    ...connect.map((task) => `connect ${task.pod.name}`),
+    ...statusUpdates.map(({ pod: { name }, condition: { status, message } }) => {
       const text = message?.startsWith('[') ? JSON.parse(message)[0].ips[0] : message;
       return `tell ${name} ${status} ${text}`;
     }),
@@ -65,33 +65,40 @@ test('the secondary network attaches annotated pods that do not have a secondary
 });
 
 test("a pod's secondary network status is written only once, even if Multus connected the pod", () => {
-  const review = new PodReconciler();
-  const one = pod('a', { annotation: undefined });
-  assert.deepEqual(due(review, [one], [podInterface('a')]), ['tell a True 198.18.0.1']);
+  const reconciler = new PodReconciler();
+  const podA = pod('a', { annotation: undefined });
+  assert.deepEqual(due(reconciler, [podA], [podInterface('a')]), ['tell a True 198.18.0.1']);
   const condition = buildPodConnectedCondition([podInterface('a')]);
-  review.handleStatusWritten('a', condition, 0);
-  assert.deepEqual(due(review, [one], [podInterface('a')], 1000), []);
+  reconciler.handleStatusWritten('a', condition, 0);
+  assert.deepEqual(due(reconciler, [podA], [podInterface('a')], 1000), []);
   // After 10 seconds without seeing the update in the watch, the status is written again.
-  assert.deepEqual(due(review, [one], [podInterface('a')], 10_000), ['tell a True 198.18.0.1']);
-  assert.deepEqual(due(review, [{ ...one, condition }], [podInterface('a')], 10_000), []);
-  const other = due(review, [{ ...one, condition }], [podInterface('a', '198.18.0.9')], 10_000);
+  assert.deepEqual(due(reconciler, [podA], [podInterface('a')], 10_000), [
+    'tell a True 198.18.0.1',
+  ]);
+  assert.deepEqual(due(reconciler, [{ ...podA, condition }], [podInterface('a')], 10_000), []);
+  const other = due(
+    reconciler,
+    [{ ...podA, condition }],
+    [podInterface('a', '198.18.0.9')],
+    10_000,
+  );
   assert.deepEqual(other, ['tell a True 198.18.0.9']);
 });
 
 test("a failure to attach a pod to the secondary network is recorded in the pod's status and retried with backoff", () => {
-  const review = new PodReconciler();
-  assert.deepEqual(due(review, [pod('a')]), ['connect a']);
-  assert.ok(review.handleFailure('a', 'no free address', 0));
-  assert.deepEqual(due(review, [pod('a')], [], 999), ['tell a False no free address']);
+  const reconciler = new PodReconciler();
+  assert.deepEqual(due(reconciler, [pod('a')]), ['connect a']);
+  assert.ok(reconciler.handleFailure('a', 'no free address', 0));
+  assert.deepEqual(due(reconciler, [pod('a')], [], 999), ['tell a False no free address']);
   const condition = buildPodNotConnectedCondition('no free address');
-  assert.deepEqual(due(review, [pod('a', { condition })], [], 1000), ['connect a']);
+  assert.deepEqual(due(reconciler, [pod('a', { condition })], [], 1000), ['connect a']);
   assert.ok(
-    !review.handleFailure('a', 'no free address', 1000),
+    !reconciler.handleFailure('a', 'no free address', 1000),
     'the failure was already reported',
   );
-  assert.deepEqual(due(review, [pod('a', { condition })], [], 2999), []);
-  assert.deepEqual(due(review, [pod('a', { condition })], [], 3000), ['connect a']);
-  assert.deepEqual(due(review, [pod('a', { condition })], [podInterface('a')], 3000), [
+  assert.deepEqual(due(reconciler, [pod('a', { condition })], [], 2999), []);
+  assert.deepEqual(due(reconciler, [pod('a', { condition })], [], 3000), ['connect a']);
+  assert.deepEqual(due(reconciler, [pod('a', { condition })], [podInterface('a')], 3000), [
     'tell a True 198.18.0.1',
   ]);
 });

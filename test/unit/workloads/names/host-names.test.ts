@@ -40,7 +40,7 @@ class Mesh {
     return Object.assign(host, {
       names,
       check: () => own.check(),
-      name: () => own.list().find((one) => one.peer === peer)?.hostname ?? null,
+      name: () => own.list().find((entry) => entry.peer === peer)?.hostname ?? null,
       list: () => own.list().map(({ hostname, address }) => `${hostname} ${address}`),
     });
   }
@@ -93,7 +93,8 @@ test('a new host with a duplicate nickname gets a suffixed DNS name and keeps it
 
 test('hostnames that could inject entries into /etc/hosts are ignored', () => {
   const mesh = new Mesh();
-  const [honest, hostile] = [mesh.host(1, 'p1'), mesh.host(2, 'p2')];
+  const honest = mesh.host(1, 'p1');
+  const hostile = mesh.host(2, 'p2');
   honest.check();
   for (const label of ['a\nfe80::1\tlocalhost\t#', 'a localhost', 'www.bank', '']) {
     hostile.names.register(

@@ -6,8 +6,10 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { VmDnsNameRegistrar } from '../../../../workloads/names/vm-names.js';
 
-const [DB, OTHER] = ['mac:52:54:00:00:00:50', 'mac:52:54:00:00:00:01'];
-const [DB_ADDRESS, OTHER_ADDRESS] = [['10.32.0.7' as Ip], ['10.32.0.8' as Ip]];
+const DB = 'mac:52:54:00:00:00:50';
+const OTHER = 'mac:52:54:00:00:00:01';
+const DB_ADDRESS = ['10.32.0.7' as Ip];
+const OTHER_ADDRESS = ['10.32.0.8' as Ip];
 
 /**
  * Returns the registrar of a second host, after the VM `DB` has registered `label` on the first.

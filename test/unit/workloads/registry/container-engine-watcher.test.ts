@@ -115,7 +115,8 @@ test('watching containers does not start a socket-activated Docker engine', asyn
     mkdirSync(dirname(join(root, path)), { recursive: true });
     writeFileSync(join(root, path), text);
   };
-  const [docker, podman] = ['/run/docker.sock', '/run/podman/podman.sock'];
+  const docker = '/run/docker.sock';
+  const podman = '/run/podman/podman.sock';
   const isAwake = () => [
     isContainerEngineAvailable(docker, root),
     isContainerEngineAvailable(podman, root),

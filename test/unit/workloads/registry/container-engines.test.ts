@@ -7,38 +7,41 @@ import { type TestContext, test } from 'node:test';
 import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
 import { FakeEngine } from '../../../support/fakes/engine.js';
 
-const [A, B] = ['a'.repeat(64), 'b'.repeat(64)];
+const A = 'a'.repeat(64);
+const B = 'b'.repeat(64);
 
 async function rig(t: TestContext) {
   const folder = mkdtempSync(join(tmpdir(), 'engines-'));
-  const sockets = ['one', 'two', 'none'].map((name) => join(folder, name));
-  const [one, two] = await Promise.all(sockets.slice(0, 2).map((path) => FakeEngine.start(path)));
+  const sockets = ['first', 'second', 'none'].map((name) => join(folder, name));
+  const [first, second] = await Promise.all(
+    sockets.slice(0, 2).map((path) => FakeEngine.start(path)),
+  );
   t.after(() => {
-    one?.close();
-    two?.close();
+    first?.close();
+    second?.close();
     rmSync(folder, { recursive: true });
   });
   return {
-    one: one as FakeEngine,
-    two: two as FakeEngine,
+    first: first as FakeEngine,
+    second: second as FakeEngine,
     engines: createContainerEngines(sockets),
   };
 }
 
 test('a container is found by name or ID prefix in any configured engine', async (t) => {
-  const { one, two, engines } = await rig(t);
-  one.containers.push({ id: A, name: 'blue', pid: 11 });
-  two.containers.push({ id: B, name: 'green', pid: 12 });
+  const { first, second, engines } = await rig(t);
+  first.containers.push({ id: A, name: 'blue', pid: 11 });
+  second.containers.push({ id: B, name: 'green', pid: 12 });
   assert.deepEqual(await engines.find('green'), { id: B, pid: 12 });
   assert.deepEqual(await engines.find(A.slice(0, 12)), { id: A, pid: 11 });
   assert.equal(await engines.find('red'), null);
 });
 
 test('listing container names skips stopped containers and failing engines', async (t) => {
-  const { one, two, engines } = await rig(t);
-  one.containers.push({ id: A, name: 'blue', pid: 11, links: ['/other/alias'] });
-  two.containers.push({ id: B, name: 'green', pid: 0 });
+  const { first, second, engines } = await rig(t);
+  first.containers.push({ id: A, name: 'blue', pid: 11, links: ['/other/alias'] });
+  second.containers.push({ id: B, name: 'green', pid: 0 });
   assert.deepEqual([...(await engines.names())], [[A, 'blue']]);
-  one.failure = 500;
+  first.failure = 500;
   assert.deepEqual([...(await engines.names())], []);
 });

@@ -17,7 +17,8 @@ import { testEnv } from '../../../support/env.js';
 import { link } from '../../host/linux/links.js';
 
 const handle = (inode: number): NetnsHandle => ({ path: null, inode, close: () => {} });
-const [HOST, WORKLOAD] = [handle(1), handle(4026532177)];
+const HOST = handle(1);
+const WORKLOAD = handle(4026532177);
 
 function connector(inside: LinkState | null, port: LinkState | null): WorkloadConnector {
   const deps = {
@@ -89,7 +90,7 @@ test('each workload is attached in a separate event loop iteration', async () =>
       throw new Error('it has ended');
     },
   };
-  const one = new WorkloadConnector('weave', {
+  const connector = new WorkloadConnector('weave', {
     ip,
     env: testEnv(),
   } as unknown as WorkloadConnectorDeps);
@@ -105,7 +106,7 @@ test('each workload is attached in a separate event loop iteration', async () =>
     pod: null,
     guardsMulticast: false,
   };
-  const attaches = Array.from({ length: 50 }, () => assert.rejects(one.attach(plan)));
+  const attaches = Array.from({ length: 50 }, () => assert.rejects(connector.attach(plan)));
   const all = Promise.all(attaches).then(() => true);
   const next = (): Promise<boolean> => new Promise((resolve) => setImmediate(resolve, false));
   while (!(await Promise.race([all, next()]))) turn += 1;

@@ -38,9 +38,9 @@ function ask(
   };
   const actions: string[] = [];
   const listen = (moment: string): void => {
-    for (let one = server.pollAction(); one !== null; one = server.pollAction()) {
-      const about = one.type === 'obtain' ? one.wanted : one.address;
-      actions.push(`${moment}: ${one.type} ${about ?? 'none'}`);
+    for (let action = server.pollAction(); action !== null; action = server.pollAction()) {
+      const about = action.type === 'obtain' ? action.wanted : action.address;
+      actions.push(`${moment}: ${action.type} ${about ?? 'none'}`);
     }
   };
   server.handleMessage({ ...message, ...question }, isBeside, 0);

@@ -14,7 +14,8 @@ import {
 
 const DAY_MS = 24 * 3600 * 1000;
 const RANGE = parseCidr('10.32.0.0/12');
-const [VM, LAN] = [parseMac('52:54:00:00:00:01'), parseMac('00:11:22:33:44:55')];
+const VM = parseMac('52:54:00:00:00:01');
+const LAN = parseMac('00:11:22:33:44:55');
 const ID = 'mac:52:54:00:00:00:01';
 
 /** Maps addresses to their owners, and counts each owner's addresses without a scan. */
