@@ -282,9 +282,13 @@ test('a router has only the Kubernetes API write permissions that it needs for i
 
     const conditions = new PodApi(own.client, 'node-1');
     const writer = new EndpointSliceWriter(own.client, 'node-1');
-    const node = await writer.node();
+    const readNode = async (name: string) => {
+      const text = await cluster.kubectlOk('get', 'node', name, '-o', 'json');
+      return { name, uid: (JSON.parse(text) as { metadata: { uid: string } }).metadata.uid };
+    };
+    const node = await readNode('node-1');
     const foreignWriter = new EndpointSliceWriter(other.client, 'node-2');
-    const foreignNode = await foreignWriter.node();
+    const foreignNode = await readNode('node-2');
     const slices = (...members: ReturnType<typeof connected>[]): ServiceEndpointSlice[] =>
       buildEndpointSlices(services, members, node);
     const [slice] = slices(connected('mine', '10.32.0.5')) as [ServiceEndpointSlice];

@@ -73,7 +73,8 @@ class FakeNode {
 test("node setup runs its steps in order and updates the node's network condition last", async () => {
   const node = new FakeNode();
   await setUpNode(OPTIONS, node.deps);
-  const order = 'ready,listed,nameConflict,expose,plugin,conflist,precedenceProblem,condition 10.32.0.1';
+  const order =
+    'ready,listed,nameConflict,expose,plugin,conflist,precedenceProblem,condition 10.32.0.1';
   assert.equal(node.calls.join(), order);
   assert.deepEqual(node.waits, []);
 });

@@ -91,7 +91,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
     runtime: { plugins: '/none', pluginsOnHost: '/opt/cni/bin', configurations: '/none' },
   });
   await host.saveRegistration({ peerName: '', configMapUid: '', clusterId: null });
-  await host.noteBridgeAddresses([]);
+  await host.saveBridgeAddresses([]);
 }
 
 test('the router refuses to start, and changes nothing, if a state file has a newer schema version', async (t) => {
