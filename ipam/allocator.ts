@@ -4,7 +4,7 @@
  *
  *    requests ── allocation state (ring, space, owners) ── ring gossip <──> other peers
  *        │            │                 │                       │
- *    pause gate    election        departures           range handshakes
+ *    pause         election        departures           range handshakes
  *
  * Source: docs/reference/ipam.md.
  */
@@ -93,8 +93,8 @@ export class Allocator implements IpamStateMachine {
   readonly #local: LocalRanges;
   readonly #sender: IpamMessageSender;
   readonly #handshakes: RangeHandshakeManager;
-  readonly #gate: AllocationPauseTracker;
-  readonly #arrival = new AddressConflictCheck();
+  readonly #pause: AllocationPauseTracker;
+  readonly #conflictCheck = new AddressConflictCheck();
   readonly #unmanaged = new UnmanagedAddresses();
   readonly #tuning: IpamTuning;
   readonly #outbox: IpamActionQueue;
@@ -115,10 +115,10 @@ export class Allocator implements IpamStateMachine {
    * has been released since the last attempt.
    */
   #hasUpdates = false;
-  /** The last results of #exemptRange and #asksWhileHeld. */
-  #whileHeld: { range: AddressRange | null; asks: boolean } = { range: null, asks: false };
+  /** The last results of #exemptRange and #asksWhilePaused. */
+  #whilePaused: { range: AddressRange | null; asks: boolean } = { range: null, asks: false };
   /** The address conflict that was last logged, or null if there is none. */
-  #conflict: string | null = null;
+  #loggedConflict: string | null = null;
   /**
    * A string that summarises the last state written to disk, excluding the individual allocations.
    * It is compared with the current state to find out whether another write is needed.
@@ -146,7 +146,7 @@ export class Allocator implements IpamStateMachine {
     const signatures = new IpamSignatures(localPeer, deps);
     const peers = new IpamPeerTable(options, mesh);
     const claims = new ClaimTable(universe);
-    const gate = new AllocationPauseTracker(localPeer);
+    const pause = new AllocationPauseTracker(localPeer);
     const election = this.#makeElection();
     const allocationState = new AllocationState(
       { localPeer, universe, tuning },
@@ -194,9 +194,9 @@ export class Allocator implements IpamStateMachine {
       handshakes,
       random,
       election,
-      gate,
+      pause,
       exemptRange: () => this.#exemptRange(),
-      asksWhileHeld: () => this.#asksWhileHeld(),
+      asksWhilePaused: () => this.#asksWhilePaused(),
       hasEnded: deps.hasEnded ?? (() => false),
       count,
     });
@@ -211,13 +211,13 @@ export class Allocator implements IpamStateMachine {
       sender,
       departures,
       conflictReporter,
-      gate,
+      pause,
       tuning,
       onRingChanged: (nowMs, isDisputed) => this.#ringChanged(nowMs, isDisputed),
       count,
     });
     this.#peers = peers;
-    this.#gate = gate;
+    this.#pause = pause;
     this.#election = election;
     this.#allocationState = allocationState;
     this.#local = local;
@@ -252,8 +252,8 @@ export class Allocator implements IpamStateMachine {
     const restored = !this.#allocationState.ring.isEmpty;
     if (restored) this.#election.end();
     else if (init.mode === 'seed' && init.peers.length > 0) this.#createRing(init.peers);
-    this.#gate.start(nowMs);
-    if (restored) this.#gate.requireConfirmation(nowMs, this.#tuning.startHoldMs);
+    this.#pause.start(nowMs);
+    if (restored) this.#pause.requireConfirmation(nowMs, this.#tuning.startHoldMs);
     for (const { ident, cidr, watched } of preClaims) {
       this.#allocationState.adopt(ident ?? ANONYMOUS_OWNER_ID, cidr, watched);
     }
@@ -400,14 +400,14 @@ export class Allocator implements IpamStateMachine {
     this.#peers.refresh(owners, nowMs);
     this.#peers.prune(owners);
     this.#handshakes.updateTopology(this.#peers.known, nowMs);
-    this.#updateGate(nowMs);
+    this.#updatePause(nowMs);
   }
 
   handleStall(nowMs: number, isCertain: boolean): void {
     this.#nowMs = nowMs;
     this.#outbox.log('warn', 'process was stalled or suspended; reconfirming IP ranges with peers');
     const { stallHoldMs, startHoldMs } = this.#tuning;
-    this.#gate.requireConfirmation(nowMs, isCertain ? stallHoldMs : startHoldMs);
+    this.#pause.requireConfirmation(nowMs, isCertain ? stallHoldMs : startHoldMs);
     this.#handshakes.renew(nowMs);
     this.#finishInput(nowMs);
   }
@@ -442,7 +442,7 @@ export class Allocator implements IpamStateMachine {
     this.#requests.handleTimeout(nowMs);
     this.#election.handleTimeout(nowMs);
     this.#handshakes.handleTimeout(nowMs);
-    this.#updateGate(nowMs);
+    this.#updatePause(nowMs);
     if (nowMs < this.#tickAtMs) return;
     this.#tickAtMs = nowMs + IPAM_TICK_INTERVAL_MS;
     this.handlePeersChanged(nowMs);
@@ -461,7 +461,7 @@ export class Allocator implements IpamStateMachine {
     if (this.#tickAtMs === null) return null;
     const others = Math.min(this.#election.nextRepeatMs, this.#handshakes.nextTimeoutMs());
     const next = this.#requests.nextTimeout(Math.min(this.#tickAtMs, others));
-    return earliestTimeout(next, this.#arrival.nextTimeout());
+    return earliestTimeout(next, this.#conflictCheck.nextTimeout());
   }
 
   pollAction(): IpamAction | null {
@@ -482,7 +482,7 @@ export class Allocator implements IpamStateMachine {
 
   get isArriving(): boolean {
     const { owned, ring } = this.#allocationState;
-    return !this.#arrival.isOver && owned.heldWithin([ring.range]).length > 0;
+    return !this.#conflictCheck.isOver && owned.heldWithin([ring.range]).length > 0;
   }
 
   explain(nowMs: number): readonly Problem[] {
@@ -518,7 +518,7 @@ export class Allocator implements IpamStateMachine {
       allocationState: this.#allocationState,
       requests: this.#requests,
       election: this.#election,
-      hold: this.#gate,
+      pause: this.#pause,
       handshakes: this.#handshakes,
       unmanagedAddresses: this.#unmanaged,
     };
@@ -576,7 +576,7 @@ export class Allocator implements IpamStateMachine {
     this.#peers.prune(owners);
     if (isDisputed) this.#handshakes.renew(nowMs);
     else this.#handshakes.retry(nowMs);
-    this.#updateGate(nowMs);
+    this.#updatePause(nowMs);
     // The owners of stranded addresses must receive this host's claims before the conflict check
     // times out.
     if (isDisputed && this.#handshakes.isLargeNetwork) this.#requests.claimStranded(nowMs);
@@ -587,10 +587,10 @@ export class Allocator implements IpamStateMachine {
    * Re-evaluates whether allocation is paused. Call this after every timer, topology change, IPAM
    * ring change or message.
    */
-  #updateGate(nowMs: number): void {
+  #updatePause(nowMs: number): void {
     const peers = this.#peers;
     if (this.#handshakes.takeHasUpdates()) this.#hasUpdates = true;
-    const isChanged = this.#gate.update(
+    const isChanged = this.#pause.update(
       {
         isCloned: peers.isCloned(),
         owners: this.#allocationState.ring.owners(),
@@ -603,7 +603,7 @@ export class Allocator implements IpamStateMachine {
       },
       nowMs,
     );
-    const { reason } = this.#gate;
+    const { reason } = this.#pause;
     if (reason === null && this.#announcedReclaimMs !== peers.reclaimAfterMs) {
       this.#announcedReclaimMs = peers.reclaimAfterMs;
       this.#outbox.save();
@@ -622,19 +622,20 @@ export class Allocator implements IpamStateMachine {
       this.#ringGossip.answerRequests(nowMs);
       this.#requests.retry(nowMs);
     }
-    this.#serveWhileHeld(nowMs);
-    if (!this.#arrival.isOver || this.#peers.known.size === 1) this.#updateArrival(nowMs);
+    this.#serveWhilePaused(nowMs);
+    if (!this.#conflictCheck.isOver || this.#peers.known.size === 1)
+      this.#updateConflictCheck(nowMs);
   }
 
   /**
    * Retries pending requests while allocation is paused for handshakes, if a donated range has
    * become usable or this host may now ask for one.
    */
-  #serveWhileHeld(nowMs: number): void {
-    const before = this.#whileHeld;
+  #serveWhilePaused(nowMs: number): void {
+    const before = this.#whilePaused;
     const range = this.#exemptRange();
-    const asks = this.#asksWhileHeld();
-    this.#whileHeld = { range, asks };
+    const asks = this.#asksWhilePaused();
+    this.#whilePaused = { range, asks };
     if (this.#requests.size === 0) return;
     this.#handshakes.expedite(nowMs);
     if (range !== before.range || asks !== before.asks) this.#requests.retry(nowMs);
@@ -642,7 +643,7 @@ export class Allocator implements IpamStateMachine {
 
   /** Returns the donated range that is usable before all handshakes have finished, or null. */
   #exemptRange(): AddressRange | null {
-    return this.#gate.reason === 'checking' ? this.#handshakes.confirmedDonation : null;
+    return this.#pause.reason === 'checking' ? this.#handshakes.confirmedDonation : null;
   }
 
   /**
@@ -650,22 +651,22 @@ export class Allocator implements IpamStateMachine {
    * than keep waiting for all peers to confirm its stored ranges. Donations permanently add entries
    * to the IPAM ring, so a host takes only one, and only while the ring has plenty of room.
    */
-  #asksWhileHeld(): boolean {
+  #asksWhilePaused(): boolean {
     return (
       this.#handshakes.isLargeNetwork &&
-      this.#nowMs >= this.#gate.firstCheckSinceMs + this.#tuning.askInsteadAfterMs &&
+      this.#nowMs >= this.#pause.firstCheckSinceMs + this.#tuning.askInsteadAfterMs &&
       !this.#requests.hasReceivedSpace &&
       this.#allocationState.ring.entries.length < MAX_RING_ENTRIES / 4
     );
   }
 
-  #updateArrival(nowMs: number): void {
+  #updateConflictCheck(nowMs: number): void {
     const { owned, ring } = this.#allocationState;
     const shared = new Set(this.#handshakes.shared.list().map(({ address }) => address));
     const undecided = [...owned.stranded].filter(
       ([address, { duplicate }]) => !duplicate && !shared.has(address),
     );
-    const isOver = this.#arrival.update(
+    const isOver = this.#conflictCheck.update(
       {
         contacts: this.#peers.known.size - 1,
         isAgreed: () =>
@@ -684,8 +685,8 @@ export class Allocator implements IpamStateMachine {
   /** Logs an address conflict once when it starts and once when it ends. */
   #reportConflict(): void {
     const conflict = describeAddressConflict(this.#statusParts());
-    if ((conflict === null) === (this.#conflict === null)) return;
-    this.#conflict = conflict;
+    if ((conflict === null) === (this.#loggedConflict === null)) return;
+    this.#loggedConflict = conflict;
     if (conflict === null) this.#outbox.log('info', 'address conflict resolved');
     else this.#outbox.log('warn', 'address conflict detected', { reason: conflict });
   }
@@ -728,7 +729,7 @@ export class Allocator implements IpamStateMachine {
   }
 
   #finishInput(nowMs: number): void {
-    this.#updateGate(nowMs);
+    this.#updatePause(nowMs);
     if (!this.#local.isLeaving && this.#allocationState.reportFree(nowMs)) this.#outbox.save();
   }
 }

@@ -73,8 +73,8 @@ function explainVote(_inputs: IpamStatusInputs, { vote }: IpamStatus): Problem[]
   ];
 }
 
-function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatus): Problem[] {
-  switch (held) {
+function explainPause(inputs: IpamStatusInputs, { pauseReason }: IpamStatus): Problem[] {
+  switch (pauseReason) {
     case null:
       return [];
     case 'starting':
@@ -226,7 +226,8 @@ function explainClaims(
 ): Problem[] {
   return status.pendingClaims.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr }) => {
     const owner = allocationState.ring.ownerOf(cidr.address);
-    const [address, workload] = [formatIpv4Cidr(cidr), escapeUnprintable(ident)];
+    const address = formatIpv4Cidr(cidr);
+    const workload = escapeUnprintable(ident);
     const ownerName = escapeUnprintable(peers.describe(owner));
     const text = allocationState.ring.isEmpty
       ? `the claim of ${address} for ${workload} is pending: the allocation range has not been divided among peers yet`
@@ -285,12 +286,13 @@ function explainStranded({ peers }: IpamStatusInputs, status: IpamStatus): Probl
 }
 
 function explainDuplicates({ peers }: IpamStatusInputs, { duplicates }: IpamStatus): Problem[] {
-  const problems = duplicates.slice(0, MAX_PER_CATEGORY).map((one) => {
-    const [address, who] = [formatIpv4(one.cidr.address), peers.describe(one.peer)];
+  const problems = duplicates.slice(0, MAX_PER_CATEGORY).map((duplicate) => {
+    const address = formatIpv4(duplicate.cidr.address);
+    const who = peers.describe(duplicate.peer);
     return createFault(
       'used-twice',
       `addresses/${address}`,
-      `${address} is in use twice: here by ${escapeUnprintable(one.ident)}, and ${describeDuplicateAddressUser(one, who)}`,
+      `${address} is in use twice: here by ${escapeUnprintable(duplicate.ident)}, and ${describeDuplicateAddressUser(duplicate, who)}`,
       'detach one of the two workloads and reattach it to give it a new address',
     );
   });

@@ -43,7 +43,7 @@ export interface RingGossipDeps {
   readonly departures: PeerDepartureHandler;
   readonly conflictReporter: RingConflictReporter;
   /** While allocation is paused, no addresses may be given to other peers either. */
-  readonly gate: Pick<AllocationPauseTracker, 'reason'>;
+  readonly pause: Pick<AllocationPauseTracker, 'reason'>;
   readonly tuning: IpamTuning;
   /**
    * Called when the IPAM ring changes. If `isDisputed` is true, the connected peers must be asked
@@ -337,9 +337,9 @@ export class RingGossip {
   }
 
   #handleSpaceRequest(range: AddressRange, source: PeerName, nowMs: number): void {
-    const { allocationState, outbox, count, gate, handshakes } = this.#deps;
+    const { allocationState, outbox, count, pause, handshakes } = this.#deps;
     if (allocationState.ring.isEmpty || source === this.#localPeer) return;
-    if (gate.reason !== null) {
+    if (pause.reason !== null) {
       handshakes.defer(source, range, nowMs);
       return;
     }

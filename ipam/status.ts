@@ -32,7 +32,7 @@ export interface IpamStatusInputs {
   readonly allocationState: AllocationState;
   readonly requests: PendingAddressRequests;
   readonly election: InitialRingConsensus;
-  readonly hold: AllocationPauseTracker;
+  readonly pause: AllocationPauseTracker;
   readonly handshakes: RangeHandshakeManager;
   readonly unmanagedAddresses: UnmanagedAddresses;
 }
@@ -75,7 +75,7 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
     moved,
     unmanaged: listUnmanaged(inputs),
     conflict,
-    pauseReason: inputs.hold.reason,
+    pauseReason: inputs.pause.reason,
   };
 }
 
@@ -83,7 +83,7 @@ export function buildLocalConflictStatus(inputs: IpamStatusInputs): LocalConflic
   return {
     stranded: listLocalAddressesInPeerRanges(inputs.allocationState),
     duplicates: listDuplicates(inputs),
-    moved: listShared(inputs).filter((one) => isMigration(one, inputs)),
+    moved: listShared(inputs).filter((duplicate) => isMigration(duplicate, inputs)),
     conflict: describeAddressConflict(inputs),
   };
 }
@@ -114,9 +114,8 @@ export function buildIpamGauges(inputs: IpamStatusInputs): IpamGauges {
 }
 
 function summarize(inputs: IpamStatusInputs): string {
-  const { peers, allocationState, requests, election, hold } = inputs;
+  const { peers, allocationState, requests, election, pause } = inputs;
   const { ring } = allocationState;
-  const { reason: held } = hold;
   const conflict = describeAddressConflict(inputs);
   if (conflict !== null) return `${conflict} - see 'weave ipam check'`;
   if (!ring.isEmpty) {
@@ -125,7 +124,7 @@ function summarize(inputs: IpamStatusInputs): string {
     }
     // Allocation can be paused for several reasons, but the summary only mentions isolation from
     // other peers. That is the only pause that persists and needs an operator's attention.
-    if (held === 'isolated') return 'allocation paused: most range owners are unreachable';
+    if (pause.reason === 'isolated') return 'allocation paused: most range owners are unreachable';
     return requests.allocates.size > 0 ? 'waiting for IP(s) to become available' : 'ready';
   }
   if (!election.awaiting) return 'idle';
@@ -198,7 +197,7 @@ export function describeAddressConflict(inputs: IpamStatusInputs): string | null
 }
 
 const listDuplicates = (inputs: IpamStatusInputs): DuplicateAddressStatus[] =>
-  listShared(inputs).filter((one) => !isMigration(one, inputs));
+  listShared(inputs).filter((duplicate) => !isMigration(duplicate, inputs));
 
 /**
  * Returns whether a duplicate address is only the result of a VM migrating between two hosts. A
@@ -219,14 +218,14 @@ const isMigration = (
  * the address, whereas a legacy peer only reports that the address is in use.
  */
 function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
-  const { allocationState, handshakes, unmanagedAddresses: strangers } = inputs;
+  const { allocationState, handshakes, unmanagedAddresses } = inputs;
   const { owned, ring } = allocationState;
   const shared = handshakes.shared.list();
   const denied = [...owned.stranded]
     .filter(([, { duplicate }]) => duplicate)
     .map(([address]) => ({ address, peer: ring.ownerOf(address), ident: '' }));
   const known = new Set([...shared, ...denied].map(({ address }) => address));
-  const unknown = strangers.list
+  const unknown = unmanagedAddresses.list
     .filter(({ address }) => owned.findOwner(address) !== undefined && !known.has(address))
     .map(({ address, mac }) => ({ address, peer: UNKNOWN_PEER, ident: `MAC ${formatMac(mac)}` }));
   return [...shared, ...denied, ...unknown].map(({ address, peer, ident }) => ({
@@ -239,9 +238,9 @@ function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
 
 function listUnmanaged({
   allocationState,
-  unmanagedAddresses: strangers,
+  unmanagedAddresses,
 }: IpamStatusInputs): readonly UnmanagedAddressStatus[] {
-  return strangers.list.filter(
+  return unmanagedAddresses.list.filter(
     ({ address }) => allocationState.owned.findOwner(address) === undefined,
   );
 }

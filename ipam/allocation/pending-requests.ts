@@ -69,11 +69,11 @@ export interface PendingAddressRequestsDeps {
   readonly random: Random;
   /** The vote that divides the allocation range. It is started by the first request. */
   readonly election: Pick<InitialRingConsensus, 'start'>;
-  readonly gate: Pick<AllocationPauseTracker, 'reason'>;
+  readonly pause: Pick<AllocationPauseTracker, 'reason'>;
   /** Returns the range that may be allocated from although allocation is paused, or null. */
   readonly exemptRange: () => AddressRange | null;
   /** Returns whether to ask another peer for space although allocation is paused. */
-  readonly asksWhileHeld: () => boolean;
+  readonly asksWhilePaused: () => boolean;
   /** Returns whether the workload has exited and its addresses are about to be released. */
   readonly hasEnded: (ident: string) => boolean;
   readonly count: (event: string) => void;
@@ -260,7 +260,7 @@ export class PendingAddressRequests {
   }
 
   get #isPaused(): boolean {
-    return this.#deps.gate.reason !== null;
+    return this.#deps.pause.reason !== null;
   }
 
   #tryPrime(id: IpamRequestId): void {
@@ -294,14 +294,14 @@ export class PendingAddressRequests {
     // The election may have reached consensus synchronously and completed this request.
     if (!this.allocates.has(id)) return true;
     if (allocationState.ring.isEmpty) return false;
-    const isHeld = this.#isPaused;
+    const isPaused = this.#isPaused;
     const usable = this.#usablePart(cidrToHostRange(subnet));
     const cidr = usable && allocationState.allocate(request, usable, prefixLength);
     if (cidr === null) {
-      if (!isHeld || this.#deps.asksWhileHeld()) this.#search(cidrToRange(subnet), nowMs);
+      if (!isPaused || this.#deps.asksWhilePaused()) this.#search(cidrToRange(subnet), nowMs);
       return false;
     }
-    if (isHeld) this.#deps.count('ipam-allocations-confirmed-by-donor');
+    if (isPaused) this.#deps.count('ipam-allocations-confirmed-by-donor');
     outbox.save();
     this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: true });
     return true;
@@ -338,7 +338,7 @@ export class PendingAddressRequests {
     const { allocationState } = this.#deps;
     const { cidr, optimistic } = claim;
     const { address } = cidr;
-    if (this.#tryHeld(id, claim)) return;
+    if (this.#tryAlreadyAllocated(id, claim)) return;
     if (!allocationState.isInUniverse(address)) {
       this.#tryOutside(id, claim, nowMs);
       return;
@@ -409,7 +409,7 @@ export class PendingAddressRequests {
    * outside the allocation range and its workload has exited, this method releases the address and
    * also returns false.
    */
-  #tryHeld(id: IpamRequestId, { ident, cidr, watched }: PendingClaimRequest): boolean {
+  #tryAlreadyAllocated(id: IpamRequestId, { ident, cidr, watched }: PendingClaimRequest): boolean {
     const { allocationState } = this.#deps;
     const currentOwner = allocationState.owned.findOwner(cidr.address);
     if (currentOwner === undefined) return false;

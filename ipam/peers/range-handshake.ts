@@ -759,7 +759,7 @@ export class RangeHandshakeManager {
     const mayAskForRing =
       !this.isLargeNetwork || nowMs - this.#ringAskedMs >= HANDSHAKE_BACKOFF.firstMs;
     return {
-      shared: this.#shared.with(peer),
+      shared: this.#shared.findSharedWith(peer),
       confirms: isConfirmable(this.evidence, peer) ? this.#handshakeWith(peer).remoteEpoch : 0n,
       wantsRing: mayAskForRing && needsRingOf(this.evidence, peer, nowMs),
     };

@@ -53,7 +53,7 @@ export class RemoteAddressUsageTracker {
     const { claims } = this.#evidence;
     return [...claims.withForeignAddresses].flatMap((peer) => {
       const names = new Map(claims.of(peer).shared.map(({ address, ident }) => [address, ident]));
-      const found = this.with(peer, []);
+      const found = this.findSharedWith(peer, []);
       return found.map(({ address }) => ({ address, peer, ident: names.get(address) ?? '' }));
     });
   }
@@ -62,7 +62,10 @@ export class RemoteAddressUsageTracker {
    * Returns the addresses in use on this host that the peer also uses or wants.
    * @param wanted The addresses that the peer is about to use.
    */
-  with(peer: PeerName, wanted = this.#evidence.claims.of(peer).wanted): AddressWithOwnerId[] {
+  findSharedWith(
+    peer: PeerName,
+    wanted = this.#evidence.claims.of(peer).wanted,
+  ): AddressWithOwnerId[] {
     const { local, claims } = this.#evidence;
     const { uses, shared } = claims.of(peer);
     const found = new Map<Ipv4, string>();
@@ -99,7 +102,7 @@ export class RemoteAddressUsageTracker {
   /** Returns whether there are duplicate addresses that the peer has not reported itself. */
   hasNewDuplicates(peer: PeerName): boolean {
     const reported = new Set(this.#evidence.claims.of(peer).shared.map(({ address }) => address));
-    return this.with(peer).some(({ address }) => !reported.has(address));
+    return this.findSharedWith(peer).some(({ address }) => !reported.has(address));
   }
 
   /** Addresses outside the allocation range that this host is about to use. */

@@ -93,7 +93,7 @@ export class PeerDepartureHandler {
    * over.
    */
   mayConfirm(peer: PeerName): boolean {
-    return this.#takeOver.maySettle(peer);
+    return this.#takeOver.mayConfirm(peer);
   }
 
   handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {

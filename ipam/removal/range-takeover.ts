@@ -94,7 +94,7 @@ export class RangeTakeover {
    * If `force` is true, the takeover proceeds even if other peers are unreachable or do not reply.
    */
   begin(target: PeerName, request: IpamRequestId | null, force: boolean, nowMs: number): void {
-    const why = this.#objection(target, request !== null && !force);
+    const why = this.#findReasonNotToBegin(target, request !== null && !force);
     if (why !== null) {
       this.#deps.onRefused(target, request, why);
       return;
@@ -154,7 +154,7 @@ export class RangeTakeover {
    * Returns whether the local peer may confirm that `peer` owns its address ranges. Returns false
    * while a takeover of those ranges is in progress.
    */
-  maySettle(peer: PeerName): boolean {
+  mayConfirm(peer: PeerName): boolean {
     if (this.#attempts.has(peer)) return false;
     const promise = this.#promises.get(peer);
     if (promise === undefined) return true;
@@ -190,7 +190,7 @@ export class RangeTakeover {
 
   #vote(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
     const { step, target } = ballot;
-    const reason = this.#refusal(from, target, step === 'ask-if-gone', nowMs);
+    const reason = this.#findReasonToRefuse(from, target, step === 'ask-if-gone', nowMs);
     if (reason === null) {
       const ranges = this.#deps.ring.rangesOf(target);
       this.#promises.set(target, { candidate: from, atMs: nowMs, ranges });
@@ -203,7 +203,7 @@ export class RangeTakeover {
    * Decides whether to let the peer `from` take over the address ranges of `target`. Returns null
    * to agree. Otherwise, returns the reason for refusing, which is sent back to that peer.
    */
-  #refusal(
+  #findReasonToRefuse(
     from: PeerName,
     target: PeerName,
     ifGone: boolean,
@@ -240,7 +240,7 @@ export class RangeTakeover {
    * Checks whether this peer can start taking over the address ranges of `target`. Returns null if
    * it can, or otherwise a message that explains why not.
    */
-  #objection(target: PeerName, needsOwners: boolean): string | null {
+  #findReasonNotToBegin(target: PeerName, needsOwners: boolean): string | null {
     const { peers, ring } = this.#deps;
     if (peers.known.has(target)) {
       return `${peers.describe(target)} is alive and still connected; stop Weave Net on that host, or wait until it has left the mesh`;

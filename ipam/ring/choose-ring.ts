@@ -47,8 +47,10 @@ interface RingCriteria {
 
 function isBetter(a: bigint, b: bigint, { peers, legacyRings, readiness }: RingCriteria): boolean {
   if (legacyRings.has(a) !== legacyRings.has(b)) return legacyRings.has(a);
-  const [peersOfA, peersOfB] = [peers.get(a) ?? 0, peers.get(b) ?? 0];
+  const peersOfA = peers.get(a) ?? 0;
+  const peersOfB = peers.get(b) ?? 0;
   if (peersOfA !== peersOfB) return peersOfA > peersOfB;
-  const [readinessOfA, readinessOfB] = [readiness.get(a) ?? 0, readiness.get(b) ?? 0];
+  const readinessOfA = readiness.get(a) ?? 0;
+  const readinessOfB = readiness.get(b) ?? 0;
   return readinessOfA === readinessOfB ? a > b : readinessOfA < readinessOfB;
 }

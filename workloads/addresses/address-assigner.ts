@@ -111,7 +111,8 @@ export class AddressAssigner {
       // Read the workload's addresses again now that this task has reached the front of the queue.
       // An attach that was queued earlier may have changed them.
       const { addresses, isHalfAttached } = await workloads.identify(target);
-      for (const one of wanted) if (one.kind === 'exact') this.#assertNoOtherOwner(id, one.cidr);
+      for (const argument of wanted)
+        if (argument.kind === 'exact') this.#assertNoOtherOwner(id, argument.cidr);
       const chosen = this.#choose(wanted, addresses);
       const left = this.#leftOver(wanted, id, chosen);
       // Skip the detach if no address matched, because an empty list would remove all addresses and
@@ -253,7 +254,8 @@ export class AddressAssigner {
     }
     const { cidr } = argument;
     const anycast = options.anycast === true;
-    const isUnused = !anycast && !addresses.some((one) => this.#isSame(one.address, cidr.address));
+    const isUnused =
+      !anycast && !addresses.some((existing) => this.#isSame(existing.address, cidr.address));
     if (ipam === null) {
       if (isUnused) await probes.expectUnused(cidr);
       return { cidr, fresh: false };
@@ -286,7 +288,9 @@ export class AddressAssigner {
         // Compare addresses in their IPv4 form, so that a derived IPv6 address matches the IPv4
         // address that it was derived from.
         const name = formatCidr(ipv6Mapping.requireIpv4Cidr(argument.cidr));
-        const cidr = present.find((one) => formatCidr(ipv6Mapping.requireIpv4Cidr(one)) === name);
+        const cidr = present.find(
+          (existing) => formatCidr(ipv6Mapping.requireIpv4Cidr(existing)) === name,
+        );
         chosen.set(name, cidr ?? argument.cidr);
         continue;
       }

@@ -82,9 +82,9 @@ export class ArpAddressProber {
    * concurrent calls.
    */
   readonly #awaited = new Set<Ip>();
-  #ahead = MIN_AHEAD;
+  #lookahead = MIN_AHEAD;
   /** The number of lookups that were answered from the cache since the last ARP probe was sent. */
-  #used = 0;
+  #cacheHits = 0;
   /**
    * Called when an ARP reply arrives after the probe has timed out. The address may already have
    * been allocated by then.
@@ -112,15 +112,15 @@ export class ArpAddressProber {
     const { clock } = this.#deps.env;
     if (!this.#isKnown(address)) {
       const last = [...this.#probedMs.keys()].at(-1);
-      if (last === undefined || !this.#isKnown(last)) this.#ahead = MIN_AHEAD;
-      this.#probe([address, ...next(this.#ahead)]);
-    } else if (++this.#used >= this.#ahead / 4) {
+      if (last === undefined || !this.#isKnown(last)) this.#lookahead = MIN_AHEAD;
+      this.#probe([address, ...next(this.#lookahead)]);
+    } else if (++this.#cacheHits >= this.#lookahead / 4) {
       // Probe more candidates before the cached results run out, so that later allocations do not
       // wait.
-      this.#probe(next(this.#ahead).filter((one) => !this.#isKnown(one)));
+      this.#probe(next(this.#lookahead).filter((candidate) => !this.#isKnown(candidate)));
     }
     const untilMs = (this.#probedMs.get(address) ?? Number.NEGATIVE_INFINITY) + waitMs;
-    if (clock.nowMs() < untilMs) this.#ahead = Math.min(2 * this.#ahead, MAX_AHEAD);
+    if (clock.nowMs() < untilMs) this.#lookahead = Math.min(2 * this.#lookahead, MAX_AHEAD);
     this.#awaited.add(address);
     while (!this.#replies.has(address) && clock.nowMs() < untilMs) {
       await this.#sleep(POLL_MS);
@@ -226,7 +226,7 @@ export class ArpAddressProber {
 
   #probe(addresses: readonly Ip[]): void {
     const nowMs = this.#deps.env.clock.nowMs();
-    this.#used = 0;
+    this.#cacheHits = 0;
     for (const address of addresses) {
       this.forget(address);
       const isSent = this.#withSocket((socket) => {

@@ -75,7 +75,8 @@ function allocationRoutes(ipam: IpamOperations): Route[] {
     return await ask();
   };
   const allocate = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
-    const [owner, signal] = [parseOwner(request), createClientDisconnectSignal(reply)];
+    const owner = parseOwner(request);
+    const signal = createClientDisconnectSignal(reply);
     return await respondOrCancel(reply, async () => {
       const allocation = { ...owner, subnet };
       const { cidr } = await run(owner, () => ipam.client.allocate(allocation, { signal }));
@@ -97,7 +98,8 @@ function allocationRoutes(ipam: IpamOperations): Route[] {
       method: 'PUT',
       path: ApiPath.cidrOf,
       handle: async (request, reply) => {
-        const [owner, signal] = [parseOwner(request), createClientDisconnectSignal(reply)];
+        const owner = parseOwner(request);
+        const signal = createClientDisconnectSignal(reply);
         const optimistic = isParameterTrue(request, 'noErrorOnUnknown');
         const allocation = { ...owner, cidr: cidrOf(request), optimistic };
         return await respondOrCancel(reply, async () => {

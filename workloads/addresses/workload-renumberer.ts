@@ -77,7 +77,7 @@ export interface WorkloadRenumbererDeps {
 export class WorkloadRenumberer {
   readonly #deps: WorkloadRenumbererDeps;
   /** The most recent renumberings. Holds at most MAX_SHOWN entries. */
-  #done: RenumberedWorkload[] = [];
+  #history: RenumberedWorkload[] = [];
   #limitMs = LIMIT_MS;
 
   constructor(deps: WorkloadRenumbererDeps) {
@@ -86,7 +86,7 @@ export class WorkloadRenumberer {
 
   /** The workloads that were renumbered in the last ten minutes. */
   get recent(): readonly RenumberedWorkload[] {
-    return this.#done.filter(({ atMs }) => this.#deps.env.clock.nowMs() - atMs < SHOWN_MS);
+    return this.#history.filter(({ atMs }) => this.#deps.env.clock.nowMs() - atMs < SHOWN_MS);
   }
 
   /**
@@ -101,8 +101,8 @@ export class WorkloadRenumberer {
     const { log } = this.#deps.env;
     this.#limitMs = LIMIT_MS;
     // Renumber the host first, because it is the workloads' gateway.
-    const order = (one: AddressInPeerRangeStatus): number =>
-      one.ident === EXPOSED_HOST_OWNER_ID ? 0 : 1;
+    const order = (conflict: AddressInPeerRangeStatus): number =>
+      conflict.ident === EXPOSED_HOST_OWNER_ID ? 0 : 1;
     for (const conflict of [...stranded].sort((a, b) => order(a) - order(b))) {
       const address = formatIpv4(conflict.cidr.address);
       try {
@@ -126,7 +126,7 @@ export class WorkloadRenumberer {
       const ipv4 = ipv6Mapping.toIpv4Cidr(parseCidr(text));
       return ipv4?.address === address && ipv4.prefixLength === prefixLength;
     };
-    const exposure = host.exposures().find((one) => matches(one.cidr));
+    const exposure = host.exposures().find((exposed) => matches(exposed.cidr));
     if (exposure !== undefined) {
       this.#record('this host', exposure.cidr, await this.#renumberHost(conflict, exposure));
       return;
@@ -217,7 +217,7 @@ export class WorkloadRenumberer {
 
   #record(workload: string, before: string, after: string | null): void {
     const { clock, log } = this.#deps.env;
-    this.#done = [...this.#done, { workload, before, after, atMs: clock.nowMs() }].slice(
+    this.#history = [...this.#history, { workload, before, after, atMs: clock.nowMs() }].slice(
       -MAX_SHOWN,
     );
     const fields = { workload, before, after: after ?? 'none' };

@@ -286,7 +286,8 @@ export class AllocatorReplay {
     const status = allocator.status(this.#nowMs);
     const differences: string[] = [];
     const check = (what: string, actual: unknown, expected: unknown): void => {
-      const [a, b] = [JSON.stringify(actual), JSON.stringify(expected)];
+      const a = JSON.stringify(actual);
+      const b = JSON.stringify(expected);
       if (a !== b) differences.push(`${what}: ${a} instead of ${b}`);
     };
     check('error', failure, step['error']);

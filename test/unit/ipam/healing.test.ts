@@ -115,8 +115,8 @@ test('an IP range can be taken over even if its ring entry has the maximum versi
   );
   const { ring } = state;
   assert.ok(ring);
-  const entries = ring.entries.map((one) =>
-    one.peer === 1 ? { ...one, version: 2 ** 32 - 1 } : one,
+  const entries = ring.entries.map((entry) =>
+    entry.peer === 1 ? { ...entry, version: 2 ** 32 - 1 } : entry,
   );
   const payload = encodeIpamState({ ...state, ring: { ...ring, entries } });
   for (const peer of [2, 3]) {
@@ -477,7 +477,8 @@ test('an IP range that an attacker reassigned to a fake peer is returned to its 
   const rig = new IpamRig([1, 2, 3]);
   rig.pass(20_000);
   const before = rig.ringOf(2);
-  const [misled, victim] = [rig.get(1), rig.get(3)];
+  const misled = rig.get(1);
+  const victim = rig.get(3);
   const invented = 9 as PeerName;
   rig.invented.add(invented);
   rig.down.add(victim.name);

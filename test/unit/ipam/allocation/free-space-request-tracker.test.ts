@@ -6,7 +6,8 @@ import { FreeSpaceRequestTracker } from '../../../../ipam/allocation/free-space-
 import type { AddressRange } from '../../../../ipam/space/range.js';
 
 const RANGE: AddressRange = { start: 0x0a200000, end: 0x0a300000 };
-const [ONE, TWO] = [1, 2] as unknown as [PeerName, PeerName];
+const ONE = 1 as PeerName;
+const TWO = 2 as PeerName;
 
 function peersOf(...names: PeerName[]) {
   return { isReachable: (peer: PeerName) => names.includes(peer), rank: () => names };

@@ -121,7 +121,7 @@ export class ScriptedAllocator implements IpamStateMachine {
    */
   arrive(ident: string): void {
     const strays = this.#owned
-      .filter((one) => one.ident === ident)
+      .filter((allocation) => allocation.ident === ident)
       .flatMap(({ cidrs }) => cidrs.map((cidr) => ({ ident, cidr, owner: 2 as PeerName })));
     this.#actions.push({ type: 'arrived', strays });
     this.#persist();
@@ -130,7 +130,7 @@ export class ScriptedAllocator implements IpamStateMachine {
   free(ident: string, address: Ipv4): void {
     const before = this.#owned.length;
     this.#owned = this.#owned.filter(
-      (one) => one.ident !== ident || one.cidrs[0]?.address !== address,
+      (allocation) => allocation.ident !== ident || allocation.cidrs[0]?.address !== address,
     );
     if (this.#owned.length === before) {
       throw new RequestError('ipam-not-found', `Free: not found for ${ident}`);

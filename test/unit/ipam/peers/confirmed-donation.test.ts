@@ -10,7 +10,8 @@ import { RangeHandshakeManager } from '../../../../ipam/peers/range-handshake.js
 import { DEFAULT_IPAM_TUNING } from '../../../../ipam/tuning.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 
-const [SELF, DONOR] = [1, 2] as [PeerName, PeerName];
+const SELF = 1 as PeerName;
+const DONOR = 2 as PeerName;
 const universe = { start: 256, end: 512 };
 const transfer = { start: 384, end: 512 };
 

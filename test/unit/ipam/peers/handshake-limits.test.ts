@@ -85,7 +85,8 @@ test('a continuous stream of IPAM handshakes from unknown peers does not block a
 
 test('a forged IPAM handshake with the maximum sequence number does not lock out the real peer', () => {
   const rig = new IpamRig([1, 2]);
-  const [ours, theirs] = [rig.get(1), rig.get(2)];
+  const ours = rig.get(1);
+  const theirs = rig.get(2);
   rig.pass(20_000);
   theirs.allocator.handleStall(rig.nowMs, false);
   rig.drain(theirs);
@@ -106,7 +107,8 @@ test('a forged IPAM handshake with the maximum sequence number does not lock out
 
 test('a delayed IPAM handshake from an earlier epoch is ignored', () => {
   const rig = new IpamRig([1, 2]);
-  const [ours, theirs] = [rig.get(1), rig.get(2)];
+  const ours = rig.get(1);
+  const theirs = rig.get(2);
   const early = claim(rig, []);
   ours.allocator.onGossipUnicast(early, theirs.name, rig.nowMs);
   rig.pass(20_000);
@@ -119,7 +121,8 @@ test('a delayed IPAM handshake from an earlier epoch is ignored', () => {
 
 test('the IPAM handshake recovers after one peer briefly sees the other as unreachable', () => {
   const rig = new IpamRig([1, 2]);
-  const [{ allocator }, other] = [rig.get(1), rig.get(2)];
+  const { allocator } = rig.get(1);
+  const other = rig.get(2);
   // Each claim outside the allocation range sends a handshake to every peer.
   for (let i = 0; i < 40; i++) rig.claim(1, `c${i}`, `192.168.9.${i + 1}`);
   const used = rig.claim(2, 'theirs', '192.168.9.99');

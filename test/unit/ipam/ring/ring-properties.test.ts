@@ -55,8 +55,10 @@ function copiesAfter(events: readonly Event[], mayTake: boolean): Ring[] {
     return ring;
   });
   for (const { kind, from, to, at, size } of events) {
-    const [giver, taker] = [rings[from] as Ring, rings[to] as Ring];
-    const [own, other] = [PEERS[from] as PeerName, PEERS[to] as PeerName];
+    const giver = rings[from] as Ring;
+    const taker = rings[to] as Ring;
+    const own = PEERS[from] as PeerName;
+    const other = PEERS[to] as PeerName;
     if (kind === 'grant' && from !== to) {
       const range = giver.rangesOf(own).find(({ start, end }) => at >= start && at < end);
       if (range !== undefined)
