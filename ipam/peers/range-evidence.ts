@@ -1,6 +1,7 @@
 /**
  * Defines the read-only view from which claims are checked (claim-checks.ts), votes are counted
  * (ownership-votes.ts), a ring is chosen (ring-preference.ts) and a merge is planned.
+ * Two of its queries discard outdated state when they are called: `isV3Peer` and `mayConfirm`.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamMeshView } from '../interfaces.js';
