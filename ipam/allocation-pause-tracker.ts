@@ -82,9 +82,10 @@ export class AllocationPauseTracker {
   /**
    * Pauses allocation until another range owner confirms that this peer's address ranges have not
    * been taken over. `forMs` is the maximum duration of the pause if no other owner is reachable.
+   * A pause that is already in progress is never shortened.
    */
   requireConfirmation(nowMs: number, forMs: number): void {
-    this.#confirmDeadlineMs = nowMs + forMs;
+    this.#confirmDeadlineMs = Math.max(this.#confirmDeadlineMs ?? nowMs, nowMs + forMs);
   }
 
   /** Re-evaluates whether allocation is paused. Returns whether the pause reason changed. */

@@ -139,7 +139,7 @@ export class Allocator implements IpamStateMachine {
       takeChange: () => this.#takeChange(),
     });
     this.#tuning = tuning;
-    // Each component only depends on those that are constructed before it.
+    // Each component only calls those that are constructed before it, or this class's callbacks.
     const { random, mesh } = deps;
     const outbox = this.#outbox;
     const universe = cidrToRange(options.universe);
@@ -383,7 +383,7 @@ export class Allocator implements IpamStateMachine {
     this.#nowMs = nowMs;
     this.#local.markLeaving();
     this.#requests.cancelAll();
-    const successor = this.#departures.leave();
+    const successor = this.#departures.leave(nowMs);
     if (successor === null) return;
     this.#outbox.save();
     // Tell the successor which addresses are still in use before it learns of its new ranges.

@@ -1,7 +1,7 @@
 /** Lists every IPAM problem and blocked request, with its cause and a suggested fix. */
 
 import { formatDuration } from '../core/duration.js';
-import { formatIpv4, formatIpv4Cidr, type NumericIpv4Cidr } from '../core/ipv4.js';
+import { formatIpv4, formatIpv4Cidr, type Ipv4, type NumericIpv4Cidr } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { createFault, type Problem } from '../core/problem.js';
@@ -220,22 +220,26 @@ function describeDistribution(
   return places.slice(0, MAX_PER_CATEGORY).join('; ');
 }
 
-function explainClaims(
-  { allocationState, peers }: IpamStatusInputs,
-  status: IpamStatus,
-): Problem[] {
+function explainClaims(inputs: IpamStatusInputs, status: IpamStatus): Problem[] {
   return status.pendingClaims.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr }) => {
-    const owner = allocationState.ring.ownerOf(cidr.address);
     const address = formatIpv4Cidr(cidr);
-    const workload = escapeUnprintable(ident);
-    const ownerName = escapeUnprintable(peers.describe(owner));
-    const text = allocationState.ring.isEmpty
-      ? `the claim of ${address} for ${workload} is pending: the allocation range has not been divided among peers yet`
-      : peers.isReachable(owner)
-        ? `the claim of ${address} for ${workload} is pending: its owner ${ownerName} has not replied yet`
-        : `the claim of ${address} for ${workload} is pending: its owner ${ownerName} is unreachable`;
-    return delayed(address, text);
+    const reason = describeClaimDelay(inputs, cidr.address);
+    return delayed(
+      address,
+      `the claim of ${address} for ${escapeUnprintable(ident)} is pending: ${reason}`,
+    );
   });
+}
+
+function describeClaimDelay({ allocationState, peers }: IpamStatusInputs, address: Ipv4): string {
+  const { ring, space } = allocationState;
+  if (!allocationState.isInUniverse(address) || space.owns(address)) {
+    return 'other peers have yet to confirm that they are not using the address';
+  }
+  if (ring.isEmpty) return 'the allocation range has not been divided among peers yet';
+  const owner = ring.ownerOf(address);
+  const state = peers.isReachable(owner) ? 'has not replied yet' : 'is unreachable';
+  return `its owner ${escapeUnprintable(peers.describe(owner))} ${state}`;
 }
 
 function explainConflicts({ peers }: IpamStatusInputs, status: IpamStatus): Problem[] {

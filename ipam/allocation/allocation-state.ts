@@ -287,16 +287,15 @@ export class AllocationState {
     }
   }
 
+  /** Ranges with an ownership conflict, and addresses that other peers or devices are using. */
   get #blocked(): readonly AddressRange[] {
-    return [...this.#deps.claims.blocked, ...this.#deps.unmanaged.ranges];
+    const { claims, unmanaged } = this.#deps;
+    return [...this.conflicts.ranges, ...claims.blocked, ...unmanaged.ranges];
   }
 
-  /**
-   * Returns the parts of the range that are safe to allocate from. This excludes ranges with an
-   * ownership conflict, and addresses that other peers or devices are using.
-   */
+  /** Returns the parts of the range that are safe to allocate from. */
   #undisputed(range: AddressRange): readonly AddressRange[] {
-    const excluded = [...this.conflicts.ranges, ...this.#blocked];
+    const excluded = this.#blocked;
     return excluded.length === 0 ? [range] : subtractRanges([range], excluded);
   }
 

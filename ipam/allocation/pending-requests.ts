@@ -22,6 +22,7 @@ import { encodeIpamUnicast } from '../peers/codec.js';
 import type { InitialRingConsensus } from '../peers/initial-ring-consensus.js';
 import type { IpamPeerTable } from '../peers/peer-table.js';
 import type { RangeHandshakeManager } from '../peers/range-handshake.js';
+import { isAddressInRanges } from '../space/local-address-space.js';
 import {
   type AddressRange,
   cidrToHostRange,
@@ -285,7 +286,7 @@ export class PendingAddressRequests {
     const { prefixLength } = subnet;
     const known = allocationState.owned.find(ident, cidrToRange(subnet));
     if (ident !== ANONYMOUS_OWNER_ID && known !== undefined) {
-      if (watched) allocationState.owned.watch(ident);
+      if (watched) this.#watch(ident);
       const cidr = { address: known.address, prefixLength };
       this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: false });
       return true;
@@ -305,6 +306,13 @@ export class PendingAddressRequests {
     outbox.save();
     this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: true });
     return true;
+  }
+
+  #watch(ident: string): void {
+    const { allocationState, outbox } = this.#deps;
+    if (allocationState.owned.isWatched(ident)) return;
+    allocationState.owned.watch(ident);
+    outbox.save();
   }
 
   /** Returns the part of a range in which allocation is not paused, or null if there is none. */
@@ -372,6 +380,9 @@ export class PendingAddressRequests {
       if (claim.tries < MAX_CLAIM_TRIES) return;
       const text = `address ${formatIpv4Cidr(cidr)} already in use at ${peers.describe(user)}; detach it there first`;
       this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
+    } else if (!claim.optimistic && isAddressInRanges(allocationState.conflicts.ranges, address)) {
+      const text = `address ${formatIpv4Cidr(cidr)} is in a range that another peer also claims to own; see 'weave ipam check'`;
+      this.#complete(id, { status: 'failed', code: 'ipam-not-free', text });
     } else if (allocationState.claimLocal(claim, cidr)) {
       this.#completeClaim(id);
     } else {
@@ -416,7 +427,7 @@ export class PendingAddressRequests {
     const inside = allocationState.isInUniverse(cidr.address);
     const anonymous = currentOwner === formatIpv4(cidr.address);
     if (currentOwner === ident || ident === ANONYMOUS_OWNER_ID) {
-      if (watched && currentOwner === ident) allocationState.owned.watch(ident);
+      if (watched && currentOwner === ident) this.#watch(ident);
       this.#complete(id, { status: 'granted', request: 'claim', fresh: false });
       return true;
     }

@@ -105,7 +105,8 @@ export class PeerDepartureHandler {
   }
 
   /** Transfers this peer's address ranges to another peer. Returns that peer, or null for none. */
-  leave(): PeerName | null {
+  leave(nowMs: number): PeerName | null {
+    this.#takeOver.abandonAll(nowMs);
     const { localPeer } = this.#options;
     const { peers, allocationState } = this.#deps;
     const { ring } = allocationState;

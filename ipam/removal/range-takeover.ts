@@ -79,8 +79,8 @@ export class RangeTakeover {
    */
   readonly #promises = new Map<PeerName, Promised>();
   /**
-   * The earliest time of the next automatic takeover attempt, keyed by the peer being removed. The
-   * size is limited by the number of range owners.
+   * The earliest time of the next automatic takeover attempt, keyed by the peer being removed. An
+   * entry is deleted once that time has passed.
    */
   readonly #retryAtMs = new Map<PeerName, number>();
 
@@ -135,6 +135,13 @@ export class RangeTakeover {
     }
   }
 
+  /** Ends this peer's attempts, because it would take the ranges with it when it leaves. */
+  abandonAll(nowMs: number): void {
+    for (const target of this.#attempts.keys()) {
+      this.#fail(target, 'this host is leaving the network', nowMs);
+    }
+  }
+
   handleTick(nowMs: number): void {
     for (const [target, attempt] of this.#attempts) {
       if (nowMs < attempt.untilMs) continue;
@@ -147,6 +154,7 @@ export class RangeTakeover {
     for (const [target, { atMs }] of this.#promises) {
       if (nowMs - atMs > SPREAD_MS) this.#promises.delete(target);
     }
+    for (const [target, atMs] of this.#retryAtMs) if (atMs <= nowMs) this.#retryAtMs.delete(target);
     this.#reclaim(nowMs);
   }
 

@@ -7,8 +7,10 @@ import { test } from 'node:test';
 import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
 import type { Mac } from '../../../core/mac.js';
 import type { PeerName } from '../../../core/peer-name.js';
+import { AllocationState } from '../../../ipam/allocation/allocation-state.js';
 import { encodeIpamUnicast } from '../../../ipam/peers/codec.js';
 import { MAX_UNMANAGED_ADDRESSES } from '../../../ipam/space/unmanaged-addresses.js';
+import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { ipamCheckLines } from '../../support/ipam-advice.js';
 
@@ -410,4 +412,41 @@ test('a pending address claim fails if a newly connected peer is using the addre
   assert.equal(rig.resultOf(1, id), null);
   rig.pass(20 * SECOND);
   assert.equal(rig.resultOf(1, id), 'ipam-owned-by-peer');
+});
+
+test('a repeated request that turns on automatic release is saved to disk', () => {
+  const rig = new IpamRig([1]);
+  const peer = rig.get(1);
+  for (const ident of ['allocated', 'claimed']) {
+    peer.allocator.allocate({ ident, subnet: null, watched: false }, rig.nowMs);
+  }
+  rig.drain(peer);
+  const watchedOnDisk = () => peer.disk?.owned.map(({ watched }) => watched);
+  rig.allocate(1, 'allocated');
+  assert.deepEqual(watchedOnDisk(), [true, false]);
+  rig.claim(1, 'claimed', '10.0.0.2');
+  assert.deepEqual(watchedOnDisk(), [true, true]);
+});
+
+test('the block that is donated with a specific address excludes disputed addresses', () => {
+  const localPeer = 1 as PeerName;
+  const state = new AllocationState(
+    { localPeer, universe: { start: 0, end: 4096 }, tuning: DEFAULT_IPAM_TUNING },
+    { claims: { blocked: [] }, unmanaged: { ranges: [] }, outbox: { log() {} }, count() {} },
+  );
+  state.createRing([localPeer]);
+  const ours = { token: 0 as Ipv4, peer: localPeer, version: 0, free: 0 };
+  const theirs = { ...ours, token: 40 as Ipv4, peer: 3 as PeerName };
+  state.conflicts.note({ kind: 'inside', start: 40, end: 4096, ours, theirs, text: '' }, '', 0);
+  assert.deepEqual(state.donate({ start: 35, end: 36 }, 2 as PeerName), { start: 32, end: 40 });
+});
+
+test('weave ipam check does not blame an owner for a claim that no other peer owns', () => {
+  const rig = new IpamRig([1, 2]);
+  const { allocator } = rig.get(1);
+  allocator.handleStall(rig.nowMs, true);
+  for (const address of ['10.0.0.5', '192.168.7.5']) rig.claim(1, 'c1', address);
+  const lines = ipamCheckLines(allocator, rig.nowMs).filter((line) => line.includes('the claim'));
+  assert.equal(lines.length, 2);
+  assert.doesNotMatch(lines.join(), /its owner/);
 });

@@ -94,6 +94,9 @@ test('no addresses are allocated from a range that both this host and a legacy p
   const disputed = rig.addressesOf(2).filter((address) => parseIpv4(address) >= token);
   assert.deepEqual(disputed, ['10.0.0.200']);
   assert.equal(allocator.counters['ipam-conflicts-quarantined'], 1);
+  assert.equal(rig.resultOf(2, rig.claim(2, 'fixed', '10.0.0.250')), 'ipam-not-free');
+  // An address that is already on an interface must still be recorded.
+  assert.equal(rig.resultOf(2, rig.claim(2, 'found', '10.0.0.251', true)), 'granted');
 });
 
 test('an IPAM ring for a different allocation range is rejected without closing the connection', () => {
@@ -548,4 +551,18 @@ test('a host can still donate space after a forged update has exhausted the vers
   rig.gossip();
   assert.equal(rig.addressesOf(2).length, 1);
   assert.deepEqual(rig.ringOf(2), rig.ringOf(1));
+});
+
+test('a clock step after a suspend does not shorten the pause in allocation', () => {
+  const rig = new IpamRig([1, 2]);
+  rig.down.add(rig.get(2).name);
+  rig.introduce();
+  const { allocator } = rig.get(1);
+  allocator.handleStall(rig.nowMs, true);
+  rig.pass(20 * SECOND);
+  allocator.handleStall(rig.nowMs, false);
+  rig.pass(5 * MINUTE);
+  assert.equal(rig.allocate(1, 'c1'), null);
+  rig.pass(5 * MINUTE);
+  assert.deepEqual(rig.addressesOf(1), ['10.0.0.1']);
 });

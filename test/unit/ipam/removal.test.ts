@@ -100,3 +100,17 @@ test('weave rmpeer is refused on the minority side of a partition', () => {
     assert.match(remove(rig, 1, 'host3') ?? '', /can reach only 2 of \d range owners, and/);
   }
 });
+
+test('a host that leaves during a takeover does not keep the ranges that it asked for', () => {
+  const rig = new IpamRig([1, 2, 3]);
+  rig.gossip();
+  disconnect(rig, 3);
+  rig.pass(6 * MINUTE);
+  const { allocator } = rig.get(1);
+  const id = allocator.takeOver('host3', { force: false }, rig.nowMs);
+  allocator.leave(rig.nowMs);
+  rig.drain(rig.get(1));
+  rig.deliver();
+  assert.equal(rig.resultOf(1, id), 'ipam-take-over-refused');
+  assert.ok(!rig.ringOf(1).some((line) => line.endsWith(' 1')));
+});
