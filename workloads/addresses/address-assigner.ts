@@ -1,7 +1,7 @@
 /**
  * Assigns the requested addresses when a workload is attached or the host is exposed. This takes
  * two steps: allocating the addresses, and configuring them on an interface. If the second step
- * fails, the newly allocated addresses are released.
+ * fails, the newly allocated addresses are released, unless they are on the interface.
  *
  *    attach, expose: identify workload ─> allocate or claim ─> interface
  *    detach, hide:   identify workload ─> interface ─> release
@@ -43,6 +43,8 @@ interface AddressOwner {
   readonly watched: boolean;
   /** The addresses that the owner already has. */
   readonly addresses: readonly Cidr[];
+  /** Reads the owner's addresses again. */
+  readAddresses(): Promise<readonly Cidr[]>;
 }
 
 /** A workload and the addresses that were added to or removed from it. */
@@ -85,7 +87,12 @@ export class AddressAssigner {
     const { log } = this.#deps.env;
     const wanted = this.#parse(args);
     const { id, portName, addresses } = await workloads.identify(target);
-    const owner = { ident: id, watched: true, addresses };
+    const readAddresses = async (): Promise<readonly Cidr[]> => {
+      // The workload may have exited, and another one may have taken its name.
+      const found = await workloads.identify(target).catch(() => null);
+      return found?.id === id ? found.addresses : [];
+    };
+    const owner = { ident: id, watched: true, addresses, readAddresses };
     workloads.expect(id, addresses.length === 0 ? null : portName);
     const cidrs = await this.#withAddresses(wanted, owner, options, async (cidrs) => {
       const attached = await weaveAttach.attach(target, cidrs, options);
@@ -142,8 +149,12 @@ export class AddressAssigner {
   ): Promise<readonly string[]> {
     const { host } = this.#deps;
     const wanted = this.#parse(args);
-    const addresses = host.exposures().map(({ cidr }) => parseCidr(cidr));
-    const owner = { ident: EXPOSED_HOST_OWNER_ID, watched: false, addresses };
+    const owner = {
+      ident: EXPOSED_HOST_OWNER_ID,
+      watched: false,
+      addresses: this.#exposedAddresses(),
+      readAddresses: async () => this.#exposedAddresses(),
+    };
     return await this.#withAddresses(wanted, owner, options, async (cidrs) => {
       for (const cidr of cidrs) await host.expose(cidr, options);
       return cidrs;
@@ -159,7 +170,7 @@ export class AddressAssigner {
     const { host } = this.#deps;
     const wanted = this.#parse(args);
     return await this.#queue.run(EXPOSED_HOST_OWNER_ID, async () => {
-      const present = host.exposures().map(({ cidr }) => parseCidr(cidr));
+      const present = this.#exposedAddresses();
       const chosen = this.#choose(wanted, present);
       for (const cidr of chosen) {
         if (!present.includes(cidr)) this.#assertNoOtherOwner(EXPOSED_HOST_OWNER_ID, cidr);
@@ -169,6 +180,10 @@ export class AddressAssigner {
       await this.#release(EXPOSED_HOST_OWNER_ID, [...chosen, ...left], present);
       return [...chosen, ...left].map(formatCidr);
     });
+  }
+
+  #exposedAddresses(): Cidr[] {
+    return this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr));
   }
 
   #parse(args: readonly string[]): readonly AddressArgument[] {
@@ -191,8 +206,8 @@ export class AddressAssigner {
 
   /**
    * Allocates the requested addresses and calls `use` to configure them. If any step fails, the
-   * newly allocated addresses are released. The allocation happens outside the workload's queue, so
-   * that a slow allocation never delays a detach.
+   * new addresses are rolled back. The allocation happens outside the workload's queue, so that a
+   * slow allocation never delays a detach.
    */
   async #withAddresses(
     wanted: readonly AddressArgument[],
@@ -213,8 +228,20 @@ export class AddressAssigner {
         return use(cidrs.map(formatCidr));
       });
     } catch (error) {
-      for (const cidr of fresh) this.#deps.ipam?.client.rollBack(owner.ident, cidr);
+      if (fresh.length > 0) await this.#queue.run(owner.ident, () => this.#rollBack(owner, fresh));
       throw error;
+    }
+  }
+
+  /**
+   * Releases the new addresses of a failed request. An address is kept if it is on the interface,
+   * where an earlier step or a concurrent request may have put it.
+   */
+  async #rollBack(owner: AddressOwner, fresh: readonly Cidr[]): Promise<void> {
+    const configured = await owner.readAddresses();
+    for (const cidr of fresh) {
+      if (configured.some(({ address }) => this.#isSame(address, cidr.address))) continue;
+      this.#deps.ipam?.client.rollBack(owner.ident, cidr);
     }
   }
 
@@ -283,12 +310,14 @@ export class AddressAssigner {
   #choose(wanted: readonly AddressArgument[], present: readonly Cidr[]): Cidr[] {
     const { ipam, ipv6Mapping } = this.#deps;
     const chosen = new Map<string, Cidr>();
+    // A workload can configure an IPv6 prefix length that has no IPv4 form.
+    const candidates = present.filter((cidr) => ipv6Mapping.toIpv4Cidr(cidr) !== null);
     for (const argument of wanted) {
       if (argument.kind === 'exact') {
         // Compare addresses in their IPv4 form, so that a derived IPv6 address matches the IPv4
         // address that it was derived from.
         const name = formatCidr(ipv6Mapping.requireIpv4Cidr(argument.cidr));
-        const cidr = present.find(
+        const cidr = candidates.find(
           (existing) => formatCidr(ipv6Mapping.requireIpv4Cidr(existing)) === name,
         );
         chosen.set(name, cidr ?? argument.cidr);
@@ -296,7 +325,7 @@ export class AddressAssigner {
       }
       const subnet = argument.subnet ?? (ipam as AddressService).defaultSubnet;
       const range = cidrToHostRange(toIpv4Cidr(ipv6Mapping.requireIpv4Cidr(subnet)));
-      for (const cidr of present) {
+      for (const cidr of candidates) {
         const isHeld = ipam?.client.findOwner(cidr.address) != null;
         const ipv4 = ipv6Mapping.requireIpv4Cidr(cidr);
         if (isHeld && rangeContains(range, toIpv4(ipv4.address)))

@@ -15,7 +15,7 @@ import { existsSync, linkSync, readFileSync, renameSync, rmSync, statSync } from
 import { StateFileName } from '../../api/host-resources.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { DurableFile } from '../../core/io/durable-file.js';
-import { renameToBackup } from '../../core/io/move-aside.js';
+import { createBackupHardLink, renameToBackup } from '../../core/io/move-aside.js';
 import type { Logger } from '../../core/log.js';
 import type { IpamSnapshot, IpamStateDelta } from '../../ipam/interfaces.js';
 import type { IpamStore } from '../../ipam/io/runner.js';
@@ -64,9 +64,10 @@ export class IpamFileStore implements IpamStore {
     const stored = this.#file.load();
     if (stored === null) {
       const recovered = exists ? this.#loadPrevious() : null;
+      if (recovered !== null) this.#saveRecovered(recovered);
       // The journal cannot be applied without its snapshot. Rename it instead of deleting it, so
       // that an administrator can still inspect it.
-      this.#moveJournalAside('without-snapshot');
+      if (existsSync(this.#journalPath)) renameToBackup(this.#journalPath, 'without-snapshot');
       this.#merged = recovered;
       return recovered;
     }
@@ -84,7 +85,8 @@ export class IpamFileStore implements IpamStore {
       this.#log.error('IPAM journal is corrupt; using only the entries before the corruption', {
         code: 'state-damaged',
         file: this.#journalPath,
-        kept: this.#moveJournalAside('damaged'),
+        // The journal stays in place, because it has the only copy of its valid entries.
+        kept: createBackupHardLink(this.#journalPath, 'damaged'),
         changes,
         error: why,
       });
@@ -147,13 +149,13 @@ export class IpamFileStore implements IpamStore {
     try {
       const isFile = statSync(this.#journalPath, { throwIfNoEntry: false })?.isFile() === true;
       if (isFile) renameSync(this.#journalPath, previous(this.#journalPath));
-      const journal = await IpamJournal.create(this.#journalPath, id, previousId);
+      this.#journal = await IpamJournal.create(this.#journalPath, id, previousId);
       // The new snapshot already includes this change, but append it to the journal too. If the new
       // snapshot is later corrupted, the state can then be rebuilt from the previous snapshot and
       // the journals.
-      await journal.append(change);
-      this.#journal = journal;
+      await this.#journal.append(change);
     } catch (error) {
+      await this.close();
       // The snapshot was saved, so nothing is lost. The next change will also be written as a
       // snapshot.
       const fields = { file: this.#journalPath, error: errorText(error) };
@@ -202,14 +204,21 @@ export class IpamFileStore implements IpamStore {
     return reading.snapshot;
   }
 
+  /** Writes a recovered state as the current snapshot, because the next start needs one. */
+  #saveRecovered(snapshot: IpamSnapshot): void {
+    const id = randomUUID();
+    try {
+      this.#file.replaceSync({ ...snapshot, id });
+      this.#id = id;
+    } catch (error) {
+      // The router can still run, and the next change will be written as a snapshot.
+      this.#log.warn('failed to save the recovered IPAM state', { error: errorText(error) });
+    }
+  }
+
   #removePrevious(): void {
     for (const path of [this.#file.path, this.#journalPath])
       rmSync(previous(path), { force: true });
-  }
-
-  /** Renames the journal and returns its new path, or null if there is no journal. */
-  #moveJournalAside(suffix: string): string | null {
-    return existsSync(this.#journalPath) ? renameToBackup(this.#journalPath, suffix) : null;
   }
 }
 

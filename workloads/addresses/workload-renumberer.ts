@@ -91,7 +91,7 @@ export class WorkloadRenumberer {
 
   /**
    * Replaces each local address that is in another peer's range. Errors are logged rather than
-   * thrown.
+   * thrown. An address that could not be replaced stays allocated, so its conflict is reported.
    * @param taken The addresses that are known to be in use on another host.
    */
   async replace(
@@ -113,7 +113,6 @@ export class WorkloadRenumberer {
           ...fields,
           error: errorText(error),
         });
-        await this.#release(conflict);
       }
     }
   }

@@ -1,8 +1,8 @@
-/** Tests concurrent attach and detach requests for the same workload. */
+/** Tests concurrent and partly failed requests for the addresses of one workload or host. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr } from '../../../../core/ip.js';
+import { type Cidr, parseCidr } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import {
   AddressAssigner,
@@ -46,4 +46,78 @@ test('a workload keeps its interface when one address is attached while another 
   await attaching;
   assert.deepEqual(await detaching, { id: 'blue', cidrs: ['10.2.1.1/24'], isLast: false });
   assert.deepEqual(present, ['10.2.1.2/24']);
+});
+
+/** Creates an assigner for which 10.2.2.1/24 cannot be exposed, and `net:` requests wait. */
+function rigWithAllocator() {
+  const owners = new Map<string, string>();
+  const configured: string[] = [];
+  const waiting: ((error: Error) => void)[] = [];
+  const assigner = new AddressAssigner({
+    ipam: {
+      client: {
+        allocate: () => new Promise((_resolve, reject) => waiting.push(reject)),
+        claim: async ({ ident, cidr }: { ident: string; cidr: Cidr }) => {
+          const isFresh = !owners.has(cidr.address);
+          owners.set(cidr.address, ident);
+          return isFresh;
+        },
+        findOwner: (address: string) => owners.get(address) ?? null,
+        rollBack: (_ident: string, { address }: Cidr) => owners.delete(address),
+      },
+    },
+    host: {
+      routes: { conflicts: () => [] },
+      exposures: () => configured.map((cidr) => ({ cidr })),
+      expose: async (cidr: string) => {
+        if (cidr === '10.2.2.1/24') throw new Error('network taken');
+        configured.push(cidr);
+      },
+    },
+    env: testEnv(),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    workloads: {
+      expect: () => {},
+      identify: async () => ({ id: 'blue', portName: 'p1', addresses: configured.map(parseCidr) }),
+    },
+    weaveAttach: {
+      attach: async (_target: string, cidrs: readonly string[]) => {
+        configured.push(...cidrs);
+        return cidrs;
+      },
+    },
+  } as unknown as AddressAssignerDeps);
+  return { assigner, owners, waiting };
+}
+
+test('if weave expose fails halfway, the addresses that are on the bridge stay allocated', async () => {
+  const { assigner, owners } = rigWithAllocator();
+  const exposing = assigner.expose(['10.2.1.1/24', '10.2.2.1/24'], { masquerade: false });
+  await assert.rejects(exposing, /network taken/);
+  assert.deepEqual([...owners.keys()], ['10.2.1.1']);
+});
+
+test('a failed attach does not release an address that a concurrent attach has configured', async () => {
+  const { assigner, owners, waiting } = rigWithAllocator();
+  const options = { multicastRoute: false };
+  const slow = assigner.attach('blue', ['10.2.1.1/24', '10.2.3.1/24', 'net:default'], options);
+  await new Promise(setImmediate);
+  await assigner.attach('blue', ['10.2.1.1/24'], options);
+  for (const reject of waiting) reject(new Error('cancelled'));
+  await assert.rejects(slow, /cancelled/);
+  assert.deepEqual([...owners.keys()], ['10.2.1.1']);
+});
+
+test('a workload cannot prevent its detachment by configuring an IPv6 address with a short prefix', async () => {
+  const addresses = ['10.32.0.1/12', 'fd00::a20:9/64'].map(parseCidr);
+  const assigner = new AddressAssigner({
+    ipam: {
+      defaultSubnet: parseCidr('10.32.0.0/12'),
+      client: { findOwner: () => 'blue', lookup: () => [], freeIfOwnedBy: async () => {} },
+    },
+    ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
+    workloads: { identify: async () => ({ id: 'blue', addresses }) },
+    weaveAttach: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
+  } as unknown as AddressAssignerDeps);
+  assert.deepEqual((await assigner.detach('blue', [])).cidrs, ['10.32.0.1/12']);
 });

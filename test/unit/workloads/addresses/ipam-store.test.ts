@@ -259,8 +259,20 @@ test('a corrupt IPAM snapshot is recovered from the previous snapshot and the jo
   const third = rig.open();
   assert.equal(serialise(third.load()), serialise(rig.state()));
   assert.match(rig.lines.join(), /damaged.*,recovered IPAM state from the previous snapshot/);
-  // The next save writes a valid snapshot again.
+  assert.equal(serialise(rig.open().load()), serialise(rig.state()), 'after a second restart');
   await third.save(rig.change());
   await third.close();
   assert.equal(serialise(rig.open().load()), serialise(rig.state()));
+});
+
+test('the valid part of a corrupt IPAM journal survives a second restart', async (t) => {
+  const rig = new Rig(t);
+  await rig.hold('a', 0x0a000001);
+  await rig.hold('b', 0x0a000002);
+  const expected = serialise(rig.state());
+  await rig.hold('corrupted', 0x0a000003);
+  await rig.hold('d', 0x0a000004);
+  writeFileSync(rig.journal, readFileSync(rig.journal, 'utf8').replace('corrupted', 'x'));
+  assert.equal(serialise(rig.open().load()), expected);
+  assert.equal(serialise(rig.open().load()), expected);
 });

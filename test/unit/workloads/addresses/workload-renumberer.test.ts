@@ -23,7 +23,7 @@ interface Case {
   readonly attachment?: Partial<AttachedWorkload>;
   readonly isExposed?: boolean;
   readonly isTaken?: boolean;
-  readonly byEngine?: string;
+  readonly byEngine?: string | Error;
   readonly fails?: boolean;
   /** Number of identical workloads. Defaults to 1. */
   readonly count?: number;
@@ -73,7 +73,12 @@ async function replace(given: Case) {
     ipam: {
       freeIfOwnedBy: async (ident, address: Ip) => note(`free ${ident.slice(0, 5)} ${address}`),
     },
-    docker: { renumber: async () => given.byEngine ?? null },
+    docker: {
+      renumber: async () => {
+        if (given.byEngine instanceof Error) throw given.byEngine;
+        return given.byEngine ?? null;
+      },
+    },
     registry: {
       getSpec: (id) =>
         id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, cidrsWithoutDns: ['10.32.0.5/12'] } : null,
@@ -155,4 +160,9 @@ test('an IPv6-only workload stays IPv6-only after renumbering', async () => {
     'follow fd00::a20:5/108 10.40.0.3/12',
     'detach blue fd00::a20:5/108',
   ]);
+});
+
+test('an address that could not be replaced stays allocated, so that its conflict is still reported', async () => {
+  const byEngine = new Error('the engine is not responding');
+  assert.deepEqual((await replace({ ident: '10.32.0.5', attachment: {}, byEngine })).done, []);
 });
