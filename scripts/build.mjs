@@ -86,7 +86,8 @@ function runStep(program, args) {
 function linkPrograms() {
   const directory = join(projectRoot, 'node_modules/.bin');
   for (const [name, program] of Object.entries(PROGRAMS)) {
-    const [file, link] = [join(dist, program), join(directory, name)];
+    const file = join(dist, program);
+    const link = join(directory, name);
     // Only change the mode and the link if necessary. After `sudo npm start`, these files belong to
     // root and other users cannot modify them.
     if ((statSync(file).mode & 0o777) !== 0o755) chmodSync(file, 0o755);

@@ -28,7 +28,7 @@ const inCell = (text: string): string => text.replaceAll('|', '\\|');
 function commandRows(group: string): string[][] {
   const commands = COMMAND_GROUPS.find(([title]) => title === group)?.[1];
   if (commands === undefined) throw new Error(`unknown command group "${group}"`);
-  const rows = commands.map((one) => [`\`weave ${commandName(one)}\``, one.describe]);
+  const rows = commands.map((command) => [`\`weave ${commandName(command)}\``, command.describe]);
   return [['command', 'what it does'], ['---', '---'], ...rows];
 }
 

@@ -58,7 +58,8 @@ function renderChangelog(version: string): string {
 
 /** Returns the installed size, and the checksums that `dpkg --verify` reads. */
 function measure(tree: string): { kibibytes: number; md5sums: string } {
-  let [kibibytes, md5sums] = [0, ''];
+  let kibibytes = 0;
+  let md5sums = '';
   for (const file of readdirSync(tree, { recursive: true, encoding: 'utf8' }).sort()) {
     const path = join(tree, file);
     const stats = lstatSync(path);

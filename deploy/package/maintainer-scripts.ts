@@ -1,4 +1,5 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
+import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 
 /**
  * Returns shell code that looks for a `weave` script or systemd unit left over from Weave Net 2.
@@ -55,8 +56,6 @@ export const LEAVE_NETWORK_SCRIPT = `  /usr/bin/weave reset >/dev/null 2>&1 \\
     *) if [ -d /run/systemd/system ]; then systemctl disable --now weave.service || true; fi ;;
   esac
 `;
-
-import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 
 export const PRE_REMOVE_SCRIPT = `#!/bin/sh
 set -e

@@ -54,7 +54,7 @@ function commandEntry({ usage, summary, options, subcommands }: CommandDescripti
 export function renderWeaveManPage(version: string): string {
   const commands = COMMAND_GROUPS.map(
     ([title, group]) =>
-      `.SS ${title}\n${group.map((one) => commandEntry(describeCommand(one))).join('')}`,
+      `.SS ${title}\n${group.map((command) => commandEntry(describeCommand(command))).join('')}`,
   );
   const shared = describeOptions(GLOBAL_OPTIONS).map(argumentItem);
   return (

@@ -96,7 +96,8 @@ export function copyRuntimeFiles(root: string, lib: string, architecture: Archit
     filter: (source) => isNeeded(relative(dist, source)),
   });
   for (const needed of neededPackages(root)) {
-    const [from, to] = [join(root, needed), join(lib, needed)];
+    const from = join(root, needed);
+    const to = join(lib, needed);
     if (IN_DASHBOARD_BUNDLE.test(needed)) cpSync(join(from, 'LICENSE'), join(to, 'LICENSE'));
     else copyPackage(from, to, architecture);
   }

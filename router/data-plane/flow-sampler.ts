@@ -30,12 +30,12 @@ interface Source {
   readonly options: FrameSamplingSocketOptions;
   /** The sampling socket, or null while the device is unavailable. */
   samples: FrameSamplingSocket | null;
-  oneOf: number;
+  framesPerSample: number;
   /**
    * How long the sampling socket has been closed, as a multiple of READ_INTERVAL_MS. When this
    * count reaches REOPEN_AFTER, the sampler tries to reopen the socket.
    */
-  idle: number;
+  closedIntervals: number;
   /** The reason why the device cannot be sampled, or null if sampling works. */
   fault: Problem | null;
 }
@@ -55,8 +55,8 @@ export class FlowSampler {
     this.#sources = devices.map((options) => ({
       options,
       samples: null,
-      oneOf: 1,
-      idle: 0,
+      framesPerSample: 1,
+      closedIntervals: 0,
       fault: null,
     }));
   }
@@ -85,16 +85,17 @@ export class FlowSampler {
   #read(table: FlowTable): void {
     for (const source of this.#sources) {
       if (source.samples === null) {
-        if (++source.idle >= REOPEN_AFTER) this.#open(source);
+        if (++source.closedIntervals >= REOPEN_AFTER) this.#open(source);
         continue;
       }
       try {
-        const { oneOf } = source;
-        const count = source.samples.receive((head) => table.addSample(head, oneOf));
+        const { framesPerSample } = source;
+        const count = source.samples.receive((head) => table.addSample(head, framesPerSample));
         if (count > TARGET_SAMPLES)
-          source.oneOf *= 2 ** Math.ceil(Math.log2(count / TARGET_SAMPLES));
-        else if (count < TARGET_SAMPLES / 4 && oneOf > 1) source.oneOf /= 2;
-        if (source.oneOf !== oneOf) source.samples.setSamplingRate(source.oneOf);
+          source.framesPerSample *= 2 ** Math.ceil(Math.log2(count / TARGET_SAMPLES));
+        else if (count < TARGET_SAMPLES / 4 && framesPerSample > 1) source.framesPerSample /= 2;
+        if (source.framesPerSample !== framesPerSample)
+          source.samples.setSamplingRate(source.framesPerSample);
       } catch {
         // The interface is down or was deleted, which is logged elsewhere. Close the socket now,
         // and try to reopen it later.
@@ -105,8 +106,8 @@ export class FlowSampler {
   }
 
   #open(source: Source): void {
-    source.idle = 0;
-    source.oneOf = 1;
+    source.closedIntervals = 0;
+    source.framesPerSample = 1;
     try {
       source.samples = new FrameSamplingSocket(source.options);
       source.fault = null;

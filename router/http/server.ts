@@ -85,7 +85,7 @@ export class ApiServer {
   async close(): Promise<void> {
     const listening = this.#listening;
     this.#listening = [];
-    await Promise.all(listening.map((one) => one.close()));
+    await Promise.all(listening.map((listener) => listener.close()));
   }
 
   async #listen(

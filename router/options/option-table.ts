@@ -76,7 +76,7 @@ const localAddresses = createOptionSchema(
   (value) => {
     const texts = value === '' ? [] : value.split(',');
     const addresses = texts
-      .flatMap((one) => parseUnicastIpOrNull(one.trim()) ?? [])
+      .flatMap((text) => parseUnicastIpOrNull(text.trim()) ?? [])
       .filter((address) => !isIpv6(address) || !isLinkLocal({ address }));
     return new Set(addresses.map(ipFamily)).size === texts.length ? addresses : undefined;
   },

@@ -285,7 +285,7 @@ function loadConfig(
   // List the sources in increasing order of precedence, because the last setting wins.
   const settings = [...file.settings, ...env, ...argv.settings];
   const overrideWarnings = settingsWithoutEffect(file, [...env, ...argv.settings], argv);
-  const warnings = checkAbsentOptions(settings, errors);
+  const warnings = checkUnsupportedOptions(settings, errors);
   const values = parseValues(settings, errors);
   const peers = argv.peers.length > 0 ? argv.peers : file.peers;
   for (const peer of peers) {
@@ -436,17 +436,18 @@ function parseValues(
  * Checks for unsupported Weave Net 2 options. Returns a warning for each option that can be
  * ignored, and appends an error to `errors` for each option that cannot.
  */
-function checkAbsentOptions(
+function checkUnsupportedOptions(
   settings: readonly OptionValueWithSource[],
   errors: ConfigError[],
 ): string[] {
   const warnings = new Map<string, string>();
   for (const { option, value, field } of settings) {
-    const absent = unsupportedOptions.get(option);
+    const unsupported = unsupportedOptions.get(option);
     // An unsupported option that is empty or set to false has no effect, so it needs no warning.
-    if (absent === undefined || value === '' || (absent.switch && value === 'false')) continue;
-    if (absent.refuse) errors.push(new ConfigFault(field, absent.message));
-    else warnings.set(option, `${field}: ${absent.message}`);
+    if (unsupported === undefined || value === '' || (unsupported.switch && value === 'false'))
+      continue;
+    if (unsupported.refuse) errors.push(new ConfigFault(field, unsupported.message));
+    else warnings.set(option, `${field}: ${unsupported.message}`);
   }
   return [...warnings.values()];
 }

@@ -53,7 +53,7 @@ export class NatPmpPortMapper {
   readonly #port: number;
   readonly #deps: NatPmpPortMapperDeps;
   #isMapped = false;
-  #dueAtMs = 0;
+  #renewAtMs = 0;
 
   constructor(port: number, deps: NatPmpPortMapperDeps) {
     this.#port = port;
@@ -67,9 +67,9 @@ export class NatPmpPortMapper {
   async refresh(): Promise<void> {
     const { isBehindNat, gateway = defaultGateway } = this.#deps;
     const { clock, log } = this.#deps.env;
-    const router = clock.nowMs() >= this.#dueAtMs && isBehindNat() ? gateway() : null;
+    const router = clock.nowMs() >= this.#renewAtMs && isBehindNat() ? gateway() : null;
     if (router === null) return;
-    this.#dueAtMs = clock.nowMs() + RENEW_MS;
+    this.#renewAtMs = clock.nowMs() + RENEW_MS;
     const ports = await Promise.all([this.#map(router, 'tcp'), this.#map(router, 'udp')]);
     const isMapped = ports.every((port) => port === this.#port);
     // Delete the mappings unless both TCP and UDP got the requested external port. Peers only try

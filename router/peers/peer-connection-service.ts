@@ -98,7 +98,7 @@ export class PeerConnectionService {
   /** The evidence that this host is a clone. A network without a password needs none. */
   readonly #machine: MachineBinding | undefined;
   #isConnecting = false;
-  #heardAtMs = Infinity;
+  #syncDoneAtMs = Infinity;
 
   constructor(context: PeerManagementContext, deps: PeerConnectionServiceDeps) {
     this.#context = context;
@@ -136,8 +136,8 @@ export class PeerConnectionService {
     const isAlone = this.mesh.topology.peers.size === 1;
     const isExpecting = this.targetCount() + this.#context.store.state.neighbours.length > 0;
     const waitMs = isAlone ? (isExpecting ? FIRST_CONNECTION_WAIT_MS : 0) : RECORDS_WAIT_MS;
-    this.#heardAtMs = Math.min(this.#heardAtMs, nowMs + waitMs);
-    return nowMs >= this.#heardAtMs;
+    this.#syncDoneAtMs = Math.min(this.#syncDoneAtMs, nowMs + waitMs);
+    return nowMs >= this.#syncDoneAtMs;
   }
 
   async start(): Promise<void> {
@@ -327,7 +327,7 @@ export class PeerConnectionService {
     const { sleeve, lanes } = dataPlane;
     const fastdp = dataPlane.kernel.transport;
     const ipv6Range = hostDeps.ipv6Mapping.range;
-    const overlay = [config.ipam?.universe ?? null, ipv6Range].filter((one) => one !== null);
+    const overlay = [config.ipam?.universe ?? null, ipv6Range].filter((range) => range !== null);
     return new Mesh(
       {
         name,

@@ -52,7 +52,7 @@ export function sanitizePeersState(
 ): Pick<PeersState, 'peerName' | 'neighbours'> {
   return {
     peerName: isReadable(() => parsePeerName(peerName ?? '::0')) ? peerName : null,
-    neighbours: neighbours.filter((one) => isReadable(() => checkNeighbour(one))),
+    neighbours: neighbours.filter((neighbour) => isReadable(() => checkNeighbour(neighbour))),
   };
 }
 

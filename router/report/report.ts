@@ -307,7 +307,7 @@ function roundTripOf(
   { peer, overlay }: ConnectionStatus,
   dataPlane: DataPlaneStatus | null,
 ): RoundTripTimeReport | null {
-  const link = dataPlane?.links.find((one) => one.peer === peer?.name);
+  const link = dataPlane?.links.find((candidate) => candidate.peer === peer?.name);
   if (link === undefined || overlay === null) return null;
   const { roundTripMs, probes, lost } = link;
   return {

@@ -19,7 +19,7 @@ import { HealthProbeHandler } from './readiness.js';
 import { buildReport } from './report.js';
 import { mapInTimeSlices } from './time-slices.js';
 
-const REVIEW_INTERVAL_MS = 30_000;
+const WARNING_INTERVAL_MS = 30_000;
 
 export interface ReporterContext {
   readonly config: { readonly port: number };
@@ -76,7 +76,7 @@ export class Reporter {
     this.#metrics = new RouterMetrics(sources.features, () => this.#makeProbedReport(), log);
     // Update the health warnings periodically, so that problems are logged even if no client asks
     // for the router's status.
-    scheduler.every(REVIEW_INTERVAL_MS, 'router health', () => this.#review());
+    scheduler.every(WARNING_INTERVAL_MS, 'router health', () => this.#updateWarnings());
     this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
     this.health = new HealthProbeHandler({
       started: isReady,
@@ -95,7 +95,7 @@ export class Reporter {
     // Both calls below ask the forwarding threads for their status. Start them together, so that
     // the two requests are merged into one.
     const [{ status, mesh }, sections, readiness] = await Promise.all([
-      this.#review(),
+      this.#updateWarnings(),
       mapInTimeSlices(features, (feature) => feature.report?.() ?? {}),
       this.health.readyWithoutProbe(),
     ]);
@@ -115,7 +115,7 @@ export class Reporter {
   }
 
   /** Updates the warnings about the mesh and the data plane, and returns the status of both. */
-  async #review() {
+  async #updateWarnings() {
     const { dataPlane, peers } = this.#sources;
     const status = await dataPlane.status();
     const mesh = peers.checkMesh();

@@ -129,7 +129,7 @@ export class RouterTakeOver {
         'another router is running on this host with a different state directory; check --db-prefix';
       throw new WeaveError('state-elsewhere', text);
     }
-    if (hasLock || this.#willAsk) return;
+    if (hasLock || this.#canRequestHandOver) return;
     await this.#lock.acquire(ORDINARY_WAIT_MS);
   }
 
@@ -181,7 +181,7 @@ export class RouterTakeOver {
     this.#lock.release();
   }
 
-  get #willAsk(): boolean {
+  get #canRequestHandOver(): boolean {
     return this.#options.takeOver && this.#options.socketPath !== null;
   }
 

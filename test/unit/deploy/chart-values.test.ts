@@ -123,7 +123,8 @@ const EXAMPLES: Values = {
 
 chartTest('every value in the Helm chart schema affects the rendered manifests', (render) => {
   assert.deepEqual(Object.keys(EXAMPLES).sort(), pathsOf(SCHEMA, 'leaves').sort());
-  const [defaults, allObjects] = [render({}), render(ALL_OBJECTS)];
+  const defaults = render({});
+  const allObjects = render(ALL_OBJECTS);
   for (const [path, value] of Object.entries(EXAMPLES)) {
     const isOfOptionalObject = /^(enabled$|metrics\.(\w+\.|scrapeAnnotations))/.test(path);
     const rendered = render(withValue(isOfOptionalObject ? ALL_OBJECTS : {}, path, value));

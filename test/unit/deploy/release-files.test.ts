@@ -65,7 +65,8 @@ test('the verification commands in the release notes accept signed files and rej
 
 test('apt and dnf find the newest package for their architecture and reject tampered metadata', async (t) => {
   if (![...REPOSITORY_TOOLS, 'apt-get', 'dnf'].every((tool) => requireTool(t, tool))) return;
-  const [out, etc] = [folderOf(t), folderOf(t)];
+  const out = folderOf(t);
+  const etc = folderOf(t);
   await writeRepository(t, out);
   // Configure apt as install.sh does, but in a temporary directory.
   const installer = readFileSync(join(out, 'install.sh'), 'utf8');

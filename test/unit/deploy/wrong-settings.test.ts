@@ -15,7 +15,9 @@ import { projectRoot } from '../../support/vectors.js';
 const PARTS = ['containers', 'volumes', 'name', 'env', 'volumeMounts'];
 
 test('every setting in the manifest, Helm chart and documentation is tested with an invalid value', () => {
-  const objects = parseAllDocuments(manifestText('base/weave-net.yaml')).map((one) => one.toJS());
+  const objects = parseAllDocuments(manifestText('base/weave-net.yaml')).map((document) =>
+    document.toJS(),
+  );
   const spec: PodSpec = objects.find(({ kind }) => kind === 'DaemonSet').spec.template.spec;
   const [container = { env: [] }] = spec.containers;
   const manual = readFileSync(join(projectRoot, 'docs/kubernetes.md'), 'utf8');

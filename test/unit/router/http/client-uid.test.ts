@@ -19,7 +19,8 @@ const off = { status: null, metrics: null, socketPath: null };
 const NOBODY = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups', '--reset-env'];
 
 async function listen(t: TestContext, host: string, caller: ApiServerDeps['lookUpClientUid']) {
-  const [control, counters] = [new FakeRouter(), new ApiRejectionCounters()];
+  const control = new FakeRouter();
+  const counters = new ApiRejectionCounters();
   const deps = { routes: control.routes(), counters, lookUpClientUid: caller, log: silentLogger };
   const server = new ApiServer({ ...off, http: { kind: 'tcp', host, port: 0 } }, deps);
   await server.start();

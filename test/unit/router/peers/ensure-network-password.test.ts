@@ -13,7 +13,8 @@ import { systemRandom } from '../../../../sys/random.js';
 test('an empty password file is filled with a generated password unless the host has peers or is a member', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-password-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const [dbPrefix, passwordFile] = [join(folder, 'db-'), join(folder, 'password')];
+  const dbPrefix = join(folder, 'db-');
+  const passwordFile = join(folder, 'password');
   const start = (
     peers: string[],
     password: Uint8Array | null = null,

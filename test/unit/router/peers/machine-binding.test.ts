@@ -34,7 +34,8 @@ test('a host counts as a copy if an ID or all of its NICs have changed', () => {
 });
 
 test('a restored host adopts its machine after an hour in the network, across reboots', () => {
-  const [boot, changes] = [install(), { nics: ['x'] }];
+  const boot = install();
+  const changes = { nics: ['x'] };
   run(boot(changes), 600, false);
   run(boot(changes), 59, true);
   assert.equal(boot(changes).isCopied, true);

@@ -20,7 +20,8 @@ test('the IPv6 range is sent to a joining host only if it differs from the defau
 });
 
 test('Weave Net 2 peers are refused by default only in non-Kubernetes networks with a generated password', () => {
-  const [generated, chosen] = [new Uint8Array(16), new Uint8Array(16).fill(0xff)];
+  const generated = new Uint8Array(16);
+  const chosen = new Uint8Array(16).fill(0xff);
   const inherited = (psk: Uint8Array | null, changes = {}): string | undefined => {
     const defaults = { minProtocolVersion: null, maxProtocolVersion: 3, kubernetes: null };
     const config = { ipam: null, dns: null, ...defaults, ...changes } as unknown as RouterConfig;

@@ -78,8 +78,8 @@ test('weave status formats its version check, proxy and plugin sections', () => 
     /\(version 9.1 available - please upgrade!\)/,
   );
   assert.match(page({ VersionCheck: check }), /\(failed to check latest version - see logs; next/);
-  const one = { ...report.Router, ProtocolMinVersion: 2 };
-  assert.match(page({ Router: one }), /Protocol: weave 2\n/);
+  const singleVersion = { ...report.Router, ProtocolMinVersion: 2 };
+  assert.match(page({ Router: singleVersion }), /Protocol: weave 2\n/);
   const proxy = page({ Proxy: { Addresses: ['a', 'b'] } });
   assert.ok(proxy.endsWith('\n\n        Service: proxy\n        Address: a, b\n'));
   const plugin = page({ Plugin: { Config: {}, DriverName: 'weave' } });

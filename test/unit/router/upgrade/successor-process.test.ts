@@ -13,7 +13,8 @@ const DEADLINE_MS = 10_000;
 test('the router starts a newly installed version only once and passes it the same arguments', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'successor-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const [program, seen] = [join(folder, 'program.cjs'), join(folder, 'seen')];
+  const program = join(folder, 'program.cjs');
+  const seen = join(folder, 'seen');
   writeFileSync(
     program,
     `const { writeFileSync } = require('node:fs');
@@ -60,7 +61,8 @@ test('the router starts a newly installed version only once and passes it the sa
 test('the old router tells its replacement to reload if settings change while the replacement is starting', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'successor-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const [program, seen] = [join(folder, 'program.cjs'), join(folder, 'seen')];
+  const program = join(folder, 'program.cjs');
+  const seen = join(folder, 'seen');
   writeFileSync(
     program,
     `const { writeFileSync } = require('node:fs');

@@ -48,7 +48,7 @@ async function running(
   assert.ok(lock.tryAcquire());
   t.after(() => lock.release());
   const calls: string[] = [];
-  const Connections = connections.map((one) => ({ ...one, State: 'established' }));
+  const Connections = connections.map((connection) => ({ ...connection, State: 'established' }));
   const server = createServer((request, response) => {
     if (request.method === 'GET') {
       const isStatus = request.url?.startsWith('/status') === true;
