@@ -116,7 +116,8 @@ export function parseConfigFileSettings(text: string, path: string): OptionValue
   const yaml = createRequire(import.meta.url)('yaml') as typeof import('yaml');
   let root: unknown = null;
   try {
-    root = yaml.parse(text, { maxAliasCount: 0 });
+    // Numbers stay text, because converting them back would turn a name such as 007 into 7.
+    root = yaml.parse(text, { maxAliasCount: 0, schema: 'failsafe', customTags: ['bool', 'null'] });
   } catch (error) {
     // Keep only the first line of the parser's error, which gives the position. The remaining lines
     // quote the file's contents, which should not end up in the log.
@@ -137,10 +138,10 @@ export function parseConfigFileSettings(text: string, path: string): OptionValue
     const texts = items.map(scalarText);
     if (texts.includes(null)) fail(field, 'expected a string, a number, a boolean or a list');
     else if (key === 'peers') peers = splitPeers(texts as string[]);
-    else if (COMMAND_LINE_ONLY_OPTIONS[key] !== undefined)
-      fail(field, COMMAND_LINE_ONLY_OPTIONS[key]);
     else if (isSwitch(key) === undefined)
       fail(field, `unknown option; ${suggestSimilarOption(key, '')}`);
+    else if (COMMAND_LINE_ONLY_OPTIONS[key] !== undefined)
+      fail(field, COMMAND_LINE_ONLY_OPTIONS[key]);
     else settings.push({ option: key, value: texts.join(','), field });
   }
   return { settings, peers, peersField: `peers in ${path}`, errors, unknownFlag: null };
@@ -155,6 +156,6 @@ const splitPeers = (texts: readonly string[]): string[] =>
 
 function scalarText(value: unknown): string | null {
   if (typeof value === 'string') return value;
-  if (typeof value === 'number' || typeof value === 'boolean') return String(value);
+  if (typeof value === 'boolean') return String(value);
   return value === null ? '' : null;
 }

@@ -221,8 +221,10 @@ const BAD_INPUT_EXIT_CODE = 2;
 
 export function parseStartupAction(input: ConfigInput): StartupAction {
   const typed = parseCommandLineSettings(input.argv);
-  const asked = (option: OptionName): boolean =>
-    typed.settings.findLast((s) => s.option === option)?.value === 'true';
+  const asked = (option: OptionName): boolean => {
+    const value = typed.settings.findLast((setting) => setting.option === option)?.value;
+    return optionSpecs[option].schema.safeParse(value ?? 'false').data === true;
+  };
   const argv = asked('kubernetes')
     ? mergeManifestSettings(typed, input.env, parseCommandLineSettings)
     : typed;

@@ -4,18 +4,13 @@
  */
 import { createRequire } from 'node:module';
 import type { OptionValueWithSource } from '../../core/option-spec.js';
+import { COMMAND_LINE_ONLY_OPTIONS } from './option-sources.js';
 
 /**
  * The YAML comment appended to each setting that `weave launch` saves. `weave reset` removes the
  * lines that have this comment.
  */
 const LAUNCH_COMMENT = ' set by weave launch';
-
-/** Options that apply to a single invocation and are never saved. */
-const TRANSIENT_OPTIONS: ReadonlySet<string> = new Set([
-  ...['config', 'check-config', 'save-config', 'print-peer-name', 'version', 'help'],
-  ...['print-identity', 'take-over', 'resume'],
-]);
 
 export interface SettingsToSave {
   readonly settings: readonly OptionValueWithSource[];
@@ -33,9 +28,13 @@ export function mergeSettingsIntoYaml(
 ): string {
   const yaml = createRequire(import.meta.url)('yaml') as typeof import('yaml');
   const parsed = yaml.parseDocument(yamlText);
-  // A file that has only comments parses to null, so create a mapping and keep the comments.
-  const document = parsed.contents === null ? new yaml.Document({}) : parsed;
-  if (document !== parsed) document.commentBefore = parsed.commentBefore ?? parsed.comment;
+  // A file without settings parses to null, so create a mapping and keep the comments.
+  const document = yaml.isMap(parsed.contents) ? parsed : new yaml.Document({});
+  if (document !== parsed) {
+    const { commentBefore, contents, comment } = parsed;
+    const comments = [commentBefore, contents?.commentBefore, contents?.comment, comment];
+    document.commentBefore = comments.filter(Boolean).join('\n') || null;
+  }
   let isSame = true;
   const set = (name: string, value: unknown): void => {
     const present = document.get(name);
@@ -47,13 +46,13 @@ export function mergeSettingsIntoYaml(
     document.set(name, node);
   };
   for (const { option, value } of settings) {
-    if (TRANSIENT_OPTIONS.has(option)) continue;
-    // The only `password` value that gets here is the empty one (`--password=`), which disables
-    // encryption. The configuration file does not allow a `password` key, so save an empty
-    // `password-file` instead, which has the same effect.
-    if (option === 'password') set('password-file', '');
-    else set(option, plain(value));
+    const isTransient = option === 'resume' || option in COMMAND_LINE_ONLY_OPTIONS;
+    if (!isTransient) set(option, plain(value));
   }
+  // The only `password` value that gets here is the empty one (`--password=`), which disables
+  // encryption. The configuration file does not allow a `password` key, so save an empty
+  // `password-file` instead, which has the same effect.
+  if (settings.some(({ option }) => option === 'password')) set('password-file', '');
   if (peers.length > 0) set('peers', [...peers]);
   return isSame ? yamlText : document.toString({ lineWidth: 0, flowCollectionPadding: false });
 }

@@ -4,12 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { silentLogger } from '../../../../core/log.js';
+import { type Logger, silentLogger } from '../../../../core/log.js';
+import { ShutdownCoordinator } from '../../../../core/shutdown.js';
 import { lookUpClientUid } from '../../../../router/http/client-uid.js';
 import { ApiRejectionCounters } from '../../../../router/http/counters.js';
+import { createRouterHttpApi } from '../../../../router/http/index.js';
 import type { ApiServerDeps } from '../../../../router/http/request-handler.js';
 import { ApiServer } from '../../../../router/http/server.js';
+import { testEnv } from '../../../support/env.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
+import { loadRouterConfig } from '../../../support/load-router-config.js';
 import { requireRealRoot, requireTool } from '../../../support/requirements.js';
 import { run } from '../../../support/shell.js';
 import { waitFor } from '../../../support/wait.js';
@@ -78,8 +82,24 @@ test('the HTTP API treats a client as unprivileged if it disconnects before its 
   assert.deepEqual(control.peers.targets, []);
 });
 
-test('--http-changes=any lets unprivileged users make API changes', async (t) => {
+test('only --http-changes=any lets unprivileged users make API changes', async (t) => {
   if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
-  const { port } = await listen(t, '127.0.0.1', null);
-  assert.match(await request(NOBODY, '127.0.0.1', port, 'POST'), /^200 /);
+  const post = async (...options: string[]): Promise<string> => {
+    const loaded = loadRouterConfig(['--socket=', '--status-addr=', ...options]);
+    const config = { ...loaded.config, http: { kind: 'tcp', host: '127.0.0.1', port: 0 } as const };
+    let port = 0;
+    const log: Logger = {
+      ...silentLogger,
+      info: (_text, fields) => {
+        port = Number(String(fields?.['addresses']).split(':').at(-1));
+      },
+    };
+    const shutdown = new ShutdownCoordinator(log);
+    t.after(() => shutdown.run());
+    const api = createRouterHttpApi({ config, env: testEnv({ log }), shutdown });
+    await api.start(new FakeRouter().routes());
+    return await request(NOBODY, '127.0.0.1', port, 'POST');
+  };
+  assert.match(await post(), /^403 only root/);
+  assert.match(await post('--http-changes=any'), /^200 /);
 });

@@ -4,10 +4,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { isDeepStrictEqual } from 'node:util';
 import fc from 'fast-check';
 import { DEFAULT_PASSWORD_PATH } from '../../../../api/defaults.js';
 import { decodeUtf8 } from '../../../../core/bytes.js';
-import { parseCidr } from '../../../../core/ip.js';
+import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { LEGACY_VARIABLES } from '../../../../router/options/legacy-variables.js';
 import { unsupportedOptions } from '../../../../router/options/option-table.js';
@@ -130,6 +131,78 @@ test('uses the default configuration when no options are given', () => {
   assert.match(warnings.join(), /^no password is set, so traffic is not encrypted/);
 });
 
+test('each option changes its own configuration fields and no others', () => {
+  const defaults: Record<string, unknown> = loaded([]).config;
+  const cases: Record<string, Partial<LoadedConfig['config']>> = {
+    '--host=192.0.2.1': { host: [parseIp('192.0.2.1')] },
+    '--nickname=web': { nickname: 'web', followsHostName: false },
+    '--min-protocol-version=2': { minProtocolVersion: 2 },
+    '--max-protocol-version=2': { maxProtocolVersion: 2 },
+    '--lanes=2': { lanes: 2 },
+    '--no-fastdp': { fastdp: false },
+    '--sample-flows': { sampleFlows: true },
+    '--no-discovery': { discovery: false, mapsPorts: false },
+    '--no-port-mapping': { mapsPorts: false },
+    '--discovery=multicast': { lanDiscovery: true },
+    '--resume': { resume: true },
+    '--take-over': { takeOver: true },
+    '--conn-limit=7': { connLimit: 7 },
+    '--eager=8': { eager: 8 },
+    '--http-changes=any': { httpChanges: 'any' },
+    '--socket=/s': { socketPath: '/s' },
+    '--host-root=/h': { hostRoot: '/h' },
+    '--log-level=debug': { logLevel: 'debug' },
+    '--log-format=json': { logFormat: 'json' },
+  };
+  for (const [option, expected] of Object.entries(cases)) {
+    const changed = Object.entries(loaded([option]).config).filter(
+      ([field, value]) => !isDeepStrictEqual(value, defaults[field]),
+    );
+    assert.deepEqual(Object.fromEntries(changed), expected, option);
+  }
+  assert.equal(loaded(['--db-prefix=/d']).config.dbPrefix, '/d');
+});
+
+test('the arguments and options kept for a dry run or a reload contain no password', () => {
+  const given = { env: { WEAVE_MTU: '1300' }, files: { [YAML]: 'port: 1\neager: 9\n' } };
+  const argv = ['--port=2', '--password=hidden', '--password-file=/p', '-H=/proxy.sock', 'peer'];
+  const { args, options } = loaded(argv, given);
+  assert.deepEqual(args, ['--port=2', '--eager=9', '--mtu=1300', '-H=/proxy.sock']);
+  assert.deepEqual([options['port'], options['password']], [2, '']);
+});
+
+test('rejects two listeners on the same port or socket, and several proxy addresses', () => {
+  assert.match(refused(['--metrics-addr=:6784']), /^--http-addr: port 6784 is also used by --met/);
+  assert.match(refused(['--http-addr=/s', '--socket=/s']), /^--http-addr: \/s is also used by/);
+  loaded(['--metrics-addr=192.0.2.1:6784']);
+  assert.match(refused(['-H=/a.sock', '-H=/b.sock']), /^-H: give only one address/);
+});
+
+test('a Kubernetes node does not infer encryption from its stored membership', () => {
+  const given = { isMember: true, env: { HOSTNAME: 'node1' } };
+  assert.equal(loaded(['--kubernetes'], given).isMember, false);
+});
+
+test('an option that selects an action accepts every spelling of true and false', () => {
+  for (const value of ['1', 't', 'TRUE']) {
+    assert.equal(start([`--check-config=${value}`]).kind, 'exit', value);
+    assert.equal(start([`--save-config=${value}`]).kind, 'save-config', value);
+  }
+  assert.equal(start(['--check-config', '--check-config=0']).kind, 'run');
+});
+
+test('a value in the config file keeps its spelling even if it looks like a number', () => {
+  for (const nickname of ['007', '1e3', '1.10', '0x10']) {
+    const files = { [YAML]: `nickname: ${nickname}\nno-dns: True\nmetrics-addr: ~\n` };
+    const { config } = loaded([], { files });
+    assert.deepEqual([config.nickname, config.dns, config.metrics], [nickname, null, null]);
+  }
+});
+
+test('a key in the config file that names an Object method is an unknown option', () => {
+  assert.match(refused([], { files: { [YAML]: 'constructor: 1\n' } }), /: unknown option/);
+});
+
 test('the DNS domain may be any private domain, including a single label', () => {
   const labels = ['weave', 'lan', 'internal', 'local', 'corp', 'prod', 'docker', 'vm'];
   for (const domain of [...labels, 'home.arpa', 'net.lan', 'example.com', 'weave.co.uk']) {
@@ -228,7 +301,9 @@ test('the command line overrides the environment, which overrides the config fil
   assert.deepEqual([config.port, config.mtu, config.connLimit], [3, 2000, 5]);
   assert.deepEqual([config.peers, config.discovery], [['a', 'b'], false]);
   assert.deepEqual(loaded(['c', '--no-discovery=false'], { env, files }).config.peers, ['c']);
-  assert.ok(loaded([], { env: { WEAVE_NO_FASTDP: '0' } }));
+  assert.equal(loaded([], { env: { WEAVE_NO_FASTDP: '0' } }).config.fastdp, false);
+  assert.deepEqual(loaded([], { env }).config.http, loaded([]).config.http, 'empty means unset');
+  assert.equal(loaded(['--port=4', '--port=5']).config.port, 5);
   const named = loaded([], { env: { DOCKER_BRIDGE: 'mybr0,br1' } }).config;
   assert.deepEqual(named.dockerBridges, ['mybr0', 'br1']);
 });
@@ -344,6 +419,11 @@ test('warns about an open control API, and about trusted subnets without a passw
   const open = ['--http-addr=:6784', '--http-changes=any'];
   assert.match(loaded(open).warnings.join(), /anyone who can reach --http-addr controls/);
   assert.match(loaded(['--trusted-subnets=10.0.0.0/8']).warnings.join(), /no effect without/);
+  const env = { WEAVE_PASSWORD: 'gJ8mTq2ZrXw5VhLs9KdPcYb4' };
+  for (const option of [...open, '--trusted-subnets=10.0.0.0/8']) {
+    assert.deepEqual(loaded([option], { env }).warnings, [], option);
+  }
+  assert.deepEqual(loaded(['--trusted-subnets=10.0.0.0/8'], { isMember: true }).warnings, []);
 });
 
 test('valid IPAM options are parsed into the router configuration', () => {
@@ -553,7 +633,7 @@ test('option parsing never throws on arbitrary arguments or config files', () =>
   fc.assert(
     fc.property(fc.array(word, { maxLength: 6 }), fc.string(), (argv, yaml) => {
       const request = start(argv, { files: { [YAML]: yaml } });
-      assert.ok(['run', 'exit', 'print-peer-name'].includes(request.kind));
+      assert.ok(request.kind === 'run' || request.kind === 'exit');
     }),
     { numRuns: 500 },
   );

@@ -83,3 +83,20 @@ test('--check-config reports which source overrides a setting in the config file
   assert.doesNotMatch(check(['--mtu=1400', 'a']), /no effect/);
   assert.doesNotMatch(check(['--save-config', '--mtu=1300', 'b']), /no effect/);
 });
+
+test('--save-config fills in a file that has only a document marker and comments', () => {
+  for (const text of ['---\n', '# ours\n---\n', '---\n# ours\n', '# ours\n']) {
+    const saved = save(text, ['--mtu=1300']);
+    assert.match(saved, /^mtu: 1300 /m);
+    assert.equal(saved.includes('# ours'), text.includes('# ours'), saved);
+  }
+});
+
+test('--save-config keeps the precedence of --password over --password-file', () => {
+  const argv = ['--password=', '--password-file=/etc/weave/password'];
+  assert.match(save(null, argv), /^password-file: ""/);
+});
+
+test('--save-config does not save an option that the config file refuses', () => {
+  assert.doesNotMatch(save(null, ['--kubernetes=false', '--mtu=1300']), /kubernetes/);
+});
