@@ -67,6 +67,7 @@ import type {
   HostNetworkingComponents,
   RunningComponents,
 } from './started-parts.js';
+import { formatResetCommand } from './state/reset-command.js';
 import type { RouterTakeOver } from './upgrade/take-over.js';
 
 export class RouterInstance {
@@ -100,7 +101,8 @@ export class RouterInstance {
     this.#use('Docker plugin socket', pluginSocket);
     const takeOver = createRouterTakeOver(this, this.#deps.processEnv);
     await lockAndLoadState(this.context, takeOver, () => this.#isReset);
-    if (!this.context.members.isEncrypted) assertNoSavedRules(this.context.store.state);
+    const { config, members, store } = this.context;
+    if (!members.isEncrypted) assertNoSavedRules(store.state, formatResetCommand(config.dbPrefix));
     const { ipam, previousRange } = resolveAllocationRange(this.context.config, this.context);
     this.context = { ...this.context, config: { ...this.context.config, ipam } };
     this.host = this.#use('firewall', await inspectHost(this.context));

@@ -6,6 +6,7 @@ import type { RouterInstanceContext } from './run-context.js';
 import { findDamagedStateFiles, recordDeletedState } from './state/check-state-files.js';
 import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
 import { checkLegacyDatabase } from './state/legacy/newer-database.js';
+import { formatResetCommand } from './state/reset-command.js';
 import type { RouterTakeOver } from './upgrade/take-over.js';
 
 const FILE_POLL_MS = 5_000;
@@ -57,5 +58,5 @@ export async function lockAndLoadState(
   reportDamage();
   env.scheduler.every(FILE_POLL_MS, 'damaged state files', reportDamage);
   if (!takeOver.isPending) await adoptJoinedPeerName(dbPrefix, store);
-  assertNoPeerNameConflict(name, store.state.nameConflict);
+  assertNoPeerNameConflict(name, store.state.nameConflict, formatResetCommand(dbPrefix));
 }

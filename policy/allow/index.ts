@@ -51,13 +51,14 @@ export interface AllowRulesFeature
 
 /**
  * Checks that a router without a password has no saved rules, whose targets it would leave open.
+ * @param resetCommand The shell command that discards this host's state.
  * @throws {WeaveError} `rules-need-password`
  */
-export function assertNoSavedRules(state: AllowRulesState): void {
+export function assertNoSavedRules(state: AllowRulesState, resetCommand: string): void {
   if (listSavedRules(state).size === 0) return;
   throw new WeaveError(
     'rules-need-password',
-    "this host has saved access rules, which need a network password, but it has none; start it with the password, or discard the rules and the rest of its state with 'weave reset --force'",
+    `this host has saved access rules, which need a network password, but it has none; start it with the password, or discard the rules and the rest of its state with '${resetCommand}'`,
   );
 }
 

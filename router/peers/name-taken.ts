@@ -34,16 +34,18 @@ export function createPeerNameConflictError(nameOwner: PeerNameOwner): WeaveErro
  * Throws if `--name` is set to a peer name that this host previously gave up because another host
  * uses it. Without this check, this host could take the name back while the other host is
  * restarting.
+ * @param resetCommand The shell command that discards this host's state.
  * @throws {WeaveError} With code `name-taken`.
  */
 export function assertNoPeerNameConflict(
   configuredName: PeerName | null,
   lost: PeersState['nameConflict'],
+  resetCommand: string,
 ): void {
   if (configuredName === null || lost?.name !== formatPeerName(configuredName)) return;
   throw new WeaveError(
     'name-taken',
-    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.ownerDescription}. Remove the option to let this host choose its own name. If this host is a permanent replacement for the other one, run 'weave reset --force' and start again, or in a network with a password, join with a token from 'weave join-token --replace ${lost.name}'`,
+    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.ownerDescription}. Remove the option to let this host choose its own name. If this host is a permanent replacement for the other one, run '${resetCommand}' and start again, or in a network with a password, join with a token from 'weave join-token --replace ${lost.name}'`,
   );
 }
 

@@ -164,7 +164,7 @@ e2e(
     }
     const refused = h2.spawnRouter({ args: NAMED_ARGS });
     await waitFor('the refusal', 20_000, () =>
-      readFileSync(refused.logPath, 'utf8').includes("'weave reset --force'"),
+      readFileSync(refused.logPath, 'utf8').includes("'weave reset --force"),
     );
     assert.match(await state(), /weave-rules/);
 
