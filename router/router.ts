@@ -8,7 +8,7 @@ import { Scheduler } from '../core/io/scheduler.js';
 import { ShutdownCoordinator } from '../core/shutdown.js';
 import { type ConfiguredPassword, MembersStore } from '../membership/index.js';
 import { RouterInstance } from './compose.js';
-import type { LoadedConfig } from './options/router-config.js';
+import type { LoadedConfig, RouterConfig } from './options/router-config.js';
 import {
   discardHostKey,
   type IdentityChange,
@@ -105,19 +105,20 @@ export class Router {
    * @throws {WeaveError} If startup fails, for example because another router holds the state lock.
    */
   async resume(): Promise<void> {
-    const { config, store, members } = this.#context;
+    const { store, members } = this.#context;
     store.reopen();
     members.reopen();
-    this.#context = { ...this.#context, config: { ...config, takeOver: false } };
+    this.#updateConfig({ takeOver: false });
     this.#run = this.#makeRun();
     await this.start();
   }
 
   /**
    * Updates the list of peers that the router connects to, after the configured peers have changed.
-   * This has no effect until the router is ready.
+   * A router that is not ready uses them from its next restart.
    */
   async setPeers(peers: readonly string[]): Promise<void> {
+    this.#updateConfig({ peers });
     await this.#running?.peering.setPeers(peers);
   }
 
@@ -128,6 +129,7 @@ export class Router {
 
   /** Enables or disables flow sampling. */
   sampleFlows(enabled: boolean): void {
+    this.#updateConfig({ sampleFlows: enabled });
     if (enabled) this.#running?.flows.start();
     else this.#running?.flows.stop();
   }
@@ -145,6 +147,11 @@ export class Router {
    */
   reloading(isFinished: boolean): void {
     this.#running?.service.reloading(isFinished);
+  }
+
+  /** Changes the configuration of the instances that are created from now on. */
+  #updateConfig(changes: Partial<RouterConfig>): void {
+    this.#context = { ...this.#context, config: { ...this.#context.config, ...changes } };
   }
 
   #makeRun(): RouterInstance {

@@ -79,11 +79,13 @@ export class PeerCommands {
     const { targets: named, connections } = mesh.status();
     const dialled = connections.flatMap(({ address }) => [address, parseEndpointIp(address) ?? '']);
     const targets = new Set([...named, ...unresolved.texts, ...dialled]);
+    // The mesh saves the list, including the unresolved hostnames, so remove those first.
+    unresolved.forget(peers);
     mesh.forgetMutually(peers);
     // A peer that was added by hostname can be forgotten by its IP address. Find the hostnames that
     // were removed in this way, and stop their periodic DNS lookups too.
     const left = new Set(mesh.status().targets);
-    unresolved.forget([...peers, ...named.filter((text) => !left.has(text))]);
+    unresolved.forget(named.filter((text) => !left.has(text)));
     await store.flush();
     return peers.filter((peer) => !targets.has(normalizeTargetAddress(peer)));
   }

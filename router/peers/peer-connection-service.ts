@@ -389,8 +389,10 @@ export class PeerConnectionService {
         host.setNeighbours(ips);
         const dialled = [...texts, ...neighbours.map(({ address }) => address)];
         host.routes.setPeerPorts(dialled.flatMap((text) => parseTargetPort(text) ?? []));
+        // The mesh does not know the peers whose hostnames have not been resolved yet.
+        const targets = new Set([...texts, ...this.unresolved.texts]);
         store.update({
-          targets: texts.filter((text) => !isLanDiscoveredTarget(text)),
+          targets: [...targets].filter((text) => !isLanDiscoveredTarget(text)),
           neighbours: neighbours
             .filter(({ isForgotten }) => !isForgotten)
             .map(({ name, address }) => ({

@@ -115,7 +115,10 @@ export class PeerHostnameResolver {
    * periodically to detect address changes.
    */
   track(items: readonly ResolvedTarget[]): void {
-    for (const item of items) this.#recordAddresses(item);
+    for (const item of items) {
+      this.#waiting.delete(item.text);
+      this.#recordAddresses(item);
+    }
     if (this.#timer === null) this.#schedule(this.#retryMs);
   }
 

@@ -124,3 +124,12 @@ test('a hanging DNS lookup for one peer does not delay dialling the others', asy
   await settle();
   assert.deepEqual(late, ['host12']);
 });
+
+test('a hostname stops being reported as unresolved once weave connect has resolved it', async (t) => {
+  const resolve = () => Promise.reject(new Error('no such host'));
+  const targets = new PeerHostnameResolver({ log: silentLogger, onResolved: () => {}, resolve });
+  t.after(() => targets.stop());
+  await targets.add(['host2']);
+  targets.track([{ text: 'host2', ips: [parseIp('192.0.2.2')], port: null }]);
+  assert.deepEqual(targets.connections(), []);
+});

@@ -1,0 +1,49 @@
+/** Tests which connection targets the router saves for its next start. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parsePeerName } from '../../../../core/peer-name.js';
+import { ShutdownCoordinator } from '../../../../core/shutdown.js';
+import { PeerCommands, type PeerCommandsDeps } from '../../../../router/peers/peer-commands.js';
+import {
+  PeerConnectionService,
+  type PeerConnectionServiceDeps,
+  type PeerManagementContext,
+} from '../../../../router/peers/peer-connection-service.js';
+import { peersStateSchema } from '../../../../router/peers/state.js';
+import { testEnv } from '../../../support/env.js';
+import { loadRouterConfig } from '../../../support/load-router-config.js';
+
+test('a peer whose hostname does not resolve stays saved until it is forgotten', async (t) => {
+  const env = testEnv();
+  const state = peersStateSchema.parse({});
+  const store = { state, update: (change: object) => Object.assign(state, change), flush() {} };
+  const shutdown = new ShutdownCoordinator(env.log);
+  t.after(() => shutdown.run());
+  const { config } = loadRouterConfig(['host2', 'host3']);
+  const context = { config, env, store, shutdown, members: { members: null } };
+  const sleeve = { name: 'sleeve', setForwarding() {} };
+  const deps = {
+    name: parsePeerName('::1'),
+    host: { setNeighbours() {}, routes: { setPeerPorts() {} } },
+    hostDeps: { ipv6Mapping: { range: null } },
+    dataPlane: { sleeve, lanes: [], kernel: { transport: null } },
+  };
+  const service = new PeerConnectionService(
+    context as unknown as PeerManagementContext,
+    deps as unknown as PeerConnectionServiceDeps,
+  );
+  const { runner: mesh, unresolved } = service;
+  t.mock.method(unresolved, 'resolve', () => Promise.reject(new Error('no such host')));
+  await service.connect();
+  await service.connected;
+  assert.deepEqual(state.targets, ['host2', 'host3']);
+  const commands = new PeerCommands(6783, {
+    mesh,
+    unresolved,
+    store,
+  } as unknown as PeerCommandsDeps);
+  await commands.forget(['host2']);
+  assert.deepEqual(state.targets, ['host3']);
+  await mesh.stop();
+  assert.deepEqual(state.targets, ['host3']);
+});
