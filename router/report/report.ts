@@ -272,16 +272,16 @@ function retryText(at: number | null): string {
 }
 
 /** Explains why a direct connection to a peer failed, and how to fix it. */
-function relayReason(fault: HolePunchFailure, peerNickname: string): string {
+function relayReason(fault: HolePunchFailure, peerNickname: string, port: number): string {
   switch (fault) {
     case 'ports-here':
-      return 'the NAT in front of this host uses a different port for each destination; forward UDP and TCP port 6783 on that NAT';
+      return `the NAT in front of this host uses a different port for each destination; forward UDP and TCP port ${port} on that NAT`;
     case 'ports-there':
-      return `the NAT in front of ${peerNickname} uses a different port for each destination; forward UDP and TCP port 6783 on that NAT`;
+      return `the NAT in front of ${peerNickname} uses a different port for each destination; forward UDP and TCP port ${port} on that NAT`;
     case 'ports-both':
-      return `this host and ${peerNickname} are each behind a NAT that uses a different port for each destination; forward UDP and TCP port 6783 on one of the NATs`;
+      return `this host and ${peerNickname} are each behind a NAT that uses a different port for each destination; forward UDP and TCP port ${port} on one of the NATs`;
     case 'silent':
-      return `direct UDP traffic between this host and ${peerNickname} is blocked; forward UDP and TCP port 6783 to one of the two hosts`;
+      return `direct UDP traffic between this host and ${peerNickname} is blocked; forward UDP and TCP port ${port} to one of the two hosts`;
   }
 }
 
@@ -340,7 +340,7 @@ function buildExtras(input: ReportInput): ExtendedStatusReport {
     })),
     RelayedPeers: mesh.holePunchFailures.map(({ peer, fault }) => ({
       Peer: formatPeerName(peer),
-      Reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer)),
+      Reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer), input.port),
     })),
     AvoidedLinks: mesh.avoidedLinks.map(({ peer, reason }) => ({
       Peer: formatPeerName(peer),

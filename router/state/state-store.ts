@@ -78,14 +78,17 @@ export class StateStore implements StoredState<RouterState> {
    * @throws {WeaveError} `state-newer` if a newer version wrote the file.
    */
   load(): RouterState {
-    const stored = this.#file.load() ?? EMPTY;
-    this.#state = {
+    this.#state = this.#sanitize(this.#file.load() ?? EMPTY);
+    return this.#state;
+  }
+
+  #sanitize(stored: RouterState): RouterState {
+    return {
       ...stored,
       ...sanitizePeersState(stored, (check) => this.#isReadable(check)),
       ...sanitizeHostState(stored, (check) => this.#isReadable(check)),
       range: this.#isReadable(() => validateStoredRange(stored.range)) ? stored.range : null,
     };
-    return this.#state;
   }
 
   #isReadable(check: () => void): boolean {
@@ -104,7 +107,7 @@ export class StateStore implements StoredState<RouterState> {
    * read-only commands such as `--print-peer-name`.
    */
   peek(): RouterState {
-    return this.#file.peek() ?? EMPTY;
+    return this.#sanitize(this.#file.peek() ?? EMPTY);
   }
 
   /** Updates the state and schedules a write. A failed write is retried until it succeeds. */

@@ -93,10 +93,11 @@ export class SuccessorProcess {
       this.#isOutdated = true;
       return true;
     }
-    // This process may itself have been started with --take-over, so avoid passing it twice.
     const { argv: args, env } = movePasswordToEnvironment(given);
-    const options = args.filter((argument) => argument !== '--take-over');
-    const argv = [...process.execArgv, program, ...options, '--take-over'];
+    // The option comes first, because an argument after `--` is a peer. This process may itself
+    // have been started with it.
+    const options = args.filter((argument) => !/^--take-over(=|$)/.test(argument));
+    const argv = [...process.execArgv, program, '--take-over', ...options];
     const successor = spawn(process.execPath, argv, { stdio: 'inherit', env });
     this.#process = successor;
     const fail = (reason: string): void => {

@@ -54,11 +54,11 @@ export interface RouterTakeOverOptions {
   readonly port: number;
 }
 
-/** Returns the `ip:port` of each peer that is given as an IP address. Hostnames are skipped. */
+/** Returns the `ip:port` of each peer. Peers with a hostname or a service name are skipped. */
 const addressesOf = (given: readonly string[], localPort: number): readonly Neighbour[] =>
   given.flatMap((text) => {
     const { ip, port } = parseTargetAddress(text);
-    if (ip === null) return [];
+    if (ip === null || Number.isNaN(Number(port))) return [];
     return [{ address: formatEndpoint({ ip, port: Number(port ?? localPort) }), isDialable: true }];
   });
 

@@ -276,3 +276,11 @@ test('the process metrics cover the time before the first scrape', async () => {
   assert.match(text, /^nodejs_heap_size_used_bytes \d/m);
   assert.doesNotMatch(text, /^# TYPE \w+_total gauge$|nodejs_eventloop/m);
 });
+
+test('the advice for a relayed peer names the configured port', () => {
+  const faults = ['ports-here', 'ports-there', 'ports-both', 'silent'] as const;
+  const holePunchFailures = faults.map((fault) => ({ peer: HOST2_PEER, fault }));
+  const report = buildReport(sampleReportInput({ port: 443, mesh: mesh({ holePunchFailures }) }));
+  const ports = report.WeaveNet?.RelayedPeers?.map(({ Reason }) => /port (\d+)/.exec(Reason)?.[1]);
+  assert.deepEqual(ports, ['443', '443', '443', '443']);
+});

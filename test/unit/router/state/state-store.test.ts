@@ -127,3 +127,10 @@ test('retries a failed state write and shows a warning until it succeeds', async
   await store.flush();
   assert.deepEqual([reopen(store).load().targets, problemLines(tracker)], [['192.0.2.1'], []]);
 });
+
+test('peek ignores an invalid peer name, as load does', async (t) => {
+  const store = makeStore(t);
+  store.update({ peerName: 'edited by hand' });
+  await store.flush();
+  assert.equal(reopen(store).peek().peerName, null);
+});

@@ -25,7 +25,7 @@ test('the router starts a newly installed version only once and passes it the sa
   const errors: string[] = [];
   const log = { ...silentLogger, error: (message: string) => void errors.push(message) };
   const given = {
-    argv: ['--take-over', '--password', 'secret', '--port', '7000'],
+    argv: ['--take-over', '--password', 'secret', '--port', '7000', '--', 'peer'],
     env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen },
   };
   const make = (installed: string, env: Record<string, string> = given.env): SuccessorProcess =>
@@ -51,7 +51,7 @@ test('the router starts a newly installed version only once and passes it the sa
     () => existsSync(seen) && readFileSync(seen).length > 0,
   );
   // The password is passed in the environment, because any user can read the arguments.
-  const expected = ['secret', '--port', '7000', '--take-over'];
+  const expected = ['secret', '--take-over', '--port', '7000', '--', 'peer'];
   assert.deepEqual(JSON.parse(readFileSync(seen, 'utf8')), expected);
   await waitFor('the successor to exit', DEADLINE_MS, () => successor.pid === null);
   assert.match(errors.join(), /failed to start; the current process keeps running/);

@@ -133,7 +133,7 @@ test('a router take-over is aborted if none of the newly configured peers respon
     {
       ...deps,
       env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
-      newPeers: () => ['203.0.113.9', 'a.name'],
+      newPeers: () => ['203.0.113.9', 'a.name', '203.0.113.8:https'],
       probe: async (address) => {
         dialled.push(address);
         return { type: 'silent' };
@@ -143,6 +143,7 @@ test('a router take-over is aborted if none of the newly configured peers respon
   await next.begin();
   await assert.rejects(next.finish(), { message: /203\.0\.113\.9:6783: no response/ });
   assert.ok(dialled.includes('203.0.113.9:6783'));
+  assert.doesNotMatch(dialled.join(), /203\.0\.113\.8/);
   assert.deepEqual(calls, []);
 });
 
