@@ -202,8 +202,12 @@ Options:
 
 test/README.md has the details.`;
 
+const RELEASE_HELP = `npm run release
+  Tests, builds and signs all release artefacts in dist-release/. It takes no options.
+  docs/releasing.md has the details.`;
+
 /** Help texts that can be printed without installing or building anything. */
-const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP };
+const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP, release: RELEASE_HELP };
 
 const [name, ...others] = rest;
 const asksHelp = rest.some((arg) => arg === '--help' || arg === '-h');

@@ -45,8 +45,8 @@ const quiet = { ...context, stdout: () => {} };
  */
 function preparePasswordFile([peer]: readonly string[]): () => void {
   const isGiven = args.some((arg) => /^--password(-file)?(=|$)/.test(arg));
-  if (isGiven || process.env['WEAVE_PASSWORD'] || existsSync(DEFAULT_PASSWORD_PATH))
-    return () => {};
+  const isInEnvironment = process.env['WEAVE_PASSWORD'] || process.env['WEAVE_PASSWORD_FILE'];
+  if (isGiven || isInEnvironment || existsSync(DEFAULT_PASSWORD_PATH)) return () => {};
   // The user asked to connect to an existing network but gave no password. Fail here, because a
   // newly generated password would not match that network's password.
   if (peer !== undefined) {

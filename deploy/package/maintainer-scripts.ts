@@ -22,10 +22,10 @@ export function renderLegacyFileCheckScript(root = ''): string {
  * On an upgrade, it reloads the router without disturbing workloads. It does not create a password
  * file, because the host may belong to an unencrypted network.
  *
- * dpkg passes the arguments `configure OLD_VERSION`, and rpm passes the number of installed
- * versions.
+ * dpkg passes the arguments `configure OLD_VERSION`, or `abort-…` when it undoes a failed upgrade
+ * or removal. rpm passes the number of installed versions.
  */
-export const POST_INSTALL_SCRIPT = `case "$1:$2" in configure:?* | [2-9]*) is_update=1 ;; *) is_update= ;; esac
+export const POST_INSTALL_SCRIPT = `case "$1:$2" in configure:?* | abort-* | [2-9]*) is_update=1 ;; *) is_update= ;; esac
 if [ ! "$is_update" ] && [ ! -e /etc/weave/weave.yaml ] && [ ! -e ${DEFAULT_PASSWORD_PATH} ]; then
   mkdir -p /etc/weave
   (umask 077; : > ${DEFAULT_PASSWORD_PATH})

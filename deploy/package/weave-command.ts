@@ -59,7 +59,7 @@ then
   show_status "\${2-}" 2>/dev/null && exit
   exec 3>&-
 fi
-if [[ $1 == join && \${3-} == weave-* ]]; then
+if [[ $1 == join && \${2-} != -* && \${3-} == weave-* ]]; then
   # Pass the token on standard input, to keep it out of the process list while Node starts.
   exec ${program} join "$2" "\${@:4}" <<<"$3"
 fi

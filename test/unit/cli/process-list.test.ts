@@ -79,4 +79,6 @@ test('the packaged weave wrapper passes a join token through standard input', as
   assert.equal(stdout, `join h --mtu 9\n${TOKEN}\n`);
   const other = await run(['bash', '-c', script, 'weave', 'join', 'h', '--token-file', '/t']);
   assert.equal(other.stdout, 'join h --token-file /t\n');
+  const named = await run(['bash', '-c', script, 'weave', 'join', '--nickname', 'weave-1', 'h']);
+  assert.equal(named.stdout, 'join --nickname weave-1 h\n');
 });

@@ -52,5 +52,6 @@ test('a fresh install creates an empty password file, but an upgrade does not', 
     return execFileSync('unshare', argv, { encoding: 'utf8', stdio: ['ignore', 'pipe', 'ignore'] });
   };
   for (const args of [['configure', ''], ['1']]) assert.equal(install(...args), '0 600\n');
-  for (const args of [['configure', '3.0.0'], ['2']]) assert.equal(install(...args), '');
+  for (const args of [['configure', '3.0.0'], ['2'], ['abort-upgrade', '3.0.1'], ['abort-remove']])
+    assert.equal(install(...args), '');
 });

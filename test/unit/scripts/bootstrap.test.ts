@@ -17,14 +17,14 @@ function temporaryFolder(t: TestContext): string {
   return folder;
 }
 
-test('npm start and npm test print --help without installing or building anything', async (t) => {
+test('npm start, test and release print --help without installing or building anything', async (t) => {
   const folder = temporaryFolder(t);
   cpSync(scripts, join(folder, 'scripts'), { recursive: true });
-  for (const verb of ['start', 'test']) {
+  for (const verb of ['start', 'test', 'release']) {
     const argv = [process.execPath, join(folder, 'scripts/bootstrap.mjs'), verb, '--help'];
     const { code, stdout, stderr } = await run(argv);
     assert.deepEqual([code, stderr], [0, '']);
-    assert.match(stdout, new RegExp(`^npm ${verb} \\[-- `));
+    assert.match(stdout, new RegExp(`^npm (run )?${verb}\\s`));
   }
   assert.ok(!existsSync(join(folder, 'node_modules')) && !existsSync(join(folder, 'dist')));
 });
