@@ -146,12 +146,11 @@ export class NeighbourManager {
   /** Returns the sessions with the peers that the given hostnames or addresses refer to. */
   #sessionsAt(texts: readonly string[]): AdmittedSession[] {
     const targets = texts.map((text) => this.dialer.identify(text));
-    return [...this.#deps.sessions.table.admitted()].filter(({ remoteAddr, introduction }) => {
-      const ip = parseEndpointIp(remoteAddr) ?? remoteAddr;
-      return targets.some(
-        ({ ips, peers }) => ips.includes(ip) || peers.includes(introduction.name),
-      );
-    });
+    return [...this.#deps.sessions.table.admitted()].filter(({ remoteAddr, introduction }) =>
+      targets.some(
+        ({ matches, peers }) => matches(remoteAddr) || peers.includes(introduction.name),
+      ),
+    );
   }
 
   /**

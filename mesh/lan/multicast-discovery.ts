@@ -199,7 +199,11 @@ export class MulticastDiscovery {
   }
 
   #forget(neighbour: Neighbour): void {
-    if (neighbour.text !== null) this.#actions.push({ type: 'forget', text: neighbour.text });
+    const { text } = neighbour;
     neighbour.text = null;
+    // A router that has taken a new peer name is listed twice until its old name expires.
+    if (text === null || [...this.#neighbours.values()].some((other) => other.text === text))
+      return;
+    this.#actions.push({ type: 'forget', text });
   }
 }

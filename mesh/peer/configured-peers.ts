@@ -60,12 +60,11 @@ export class ConfiguredPeers {
   find(text: string): readonly ResolvedTarget[] {
     const exact = this.#items.get(text);
     if (exact !== undefined) return [exact];
-    const { ip, port } = parseEndpoint(text) ?? {
-      ip: parseIpOrNull(text),
-      port: DEFAULT_MESH_PORT,
-    };
+    const endpoint = parseEndpoint(text);
+    const ip = endpoint?.ip ?? parseIpOrNull(text);
+    const ports = endpoint === null ? [this.#ownPort, DEFAULT_MESH_PORT] : [endpoint.port];
     return this.all().filter(
-      (peer) => ip !== null && peer.ips.includes(ip) && (peer.port ?? this.#ownPort) === port,
+      (peer) => ip !== null && peer.ips.includes(ip) && ports.includes(peer.port ?? this.#ownPort),
     );
   }
 

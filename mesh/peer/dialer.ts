@@ -21,6 +21,7 @@ import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { normalizeTargetAddress } from '../../core/target-address.js';
+import { isLanDiscoveredTarget } from '../lan/multicast-discovery.js';
 import type { PeerState } from '../records/peer-state.js';
 import { listDiallableAddresses } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';
@@ -264,7 +265,9 @@ export class Dialer {
   forget(texts: readonly string[], nowMs: number): PeerName[] {
     const absent: PeerName[] = [];
     for (const text of texts.map(normalizeTargetAddress)) {
-      absent.push(...this.#known.forgetAt(this.identify(text).ips));
+      // The end of a neighbour's LAN announcements does not mean that it has left the network.
+      if (!isLanDiscoveredTarget(text))
+        absent.push(...this.#known.forgetAt(this.identify(text).matches));
       for (const peer of this.#directPeers.find(text)) this.#directPeers.delete(peer.text);
     }
     this.#scan(nowMs);
@@ -272,18 +275,28 @@ export class Dialer {
   }
 
   /**
-   * Returns the IP addresses of a target, and the peers that are known to answer there. A string
-   * that matches no configured peer is treated as the address of a discovered neighbour.
+   * Returns a test for the `ip:port` addresses of a target, and the peers that are known to answer
+   * there. A string that matches no configured peer is treated as the address of a discovered
+   * neighbour.
    */
-  identify(given: string): { ips: string[]; peers: PeerName[] } {
+  identify(given: string): { matches: (address: string) => boolean; peers: PeerName[] } {
     const text = normalizeTargetAddress(given);
-    const named = this.#directPeers.find(text);
+    const configured = this.#directPeers;
+    const texts = configured.find(text).map((peer) => peer.text);
+    const named = configured.all().filter((peer) => texts.includes(peer.text));
+    const ips: readonly string[] =
+      named.length > 0 ? named.flatMap((peer) => peer.ips) : [parseEndpointIp(text) ?? text];
+    // Ports are ignored, because an inbound connection can come from any port. However, hosts behind
+    // one NAT may be configured with the same IP address and different ports.
+    const isOtherTarget = (key: string): boolean =>
+      named.length > 0 &&
+      configured.targets().has(key) &&
+      !named.some(({ target }) => target === key);
     return {
-      ips: named.length > 0 ? named.flatMap(({ ips }) => ips) : [parseEndpointIp(text) ?? text],
-      peers: this.#directPeers
-        .all()
-        .filter((peer) => named.some((one) => one.text === peer.text))
-        .flatMap(({ target }) => this.#peerAt(target) ?? []),
+      matches: (address) =>
+        ips.includes(parseEndpointIp(address) ?? address) &&
+        !isOtherTarget(configured.targetOf(address)),
+      peers: named.flatMap(({ target }) => this.#peerAt(target) ?? []),
     };
   }
 
@@ -392,17 +405,19 @@ export class Dialer {
         target.state === 'attempting' &&
         (peer === null || reason.code === CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
       if (isUseless) target.useless.add(address);
-      // This router has connected to itself. Do not give up on the address, because an attacker on
-      // the path may have reflected the connection. Retry slowly instead.
-      if (reason.code === CLOSE_CODE_CONNECTED_TO_SELF) {
-        target.intervalMs = Math.max(target.intervalMs, SELF_DIAL_BACKOFF_MS);
-      }
       if (isUseless && this.#usableAddresses(key, target).length > 0) {
-        target.tryNow(nowMs);
+        // Try the next address at once, but keep the backoff for when all addresses have failed.
+        target.state = 'waiting';
+        target.tryAtMs = nowMs;
       } else if (nowMs > target.tryAtMs + BACKOFF_RESET_AFTER_MS) {
         target.lastError = { code: reason.code, text: reason.text };
         target.tryNow(nowMs);
       } else {
+        // This router has connected to itself. Do not give up on the address, because an attacker on
+        // the path may have reflected the connection. Retry slowly instead.
+        if (reason.code === CLOSE_CODE_CONNECTED_TO_SELF) {
+          target.intervalMs = Math.max(target.intervalMs, SELF_DIAL_BACKOFF_MS);
+        }
         target.retryLater(reason, this.#random.float(), nowMs, MAX_DIAL_BACKOFF_MS);
       }
       const { chosen, connectedPeers, isForgotten } = this.#view();

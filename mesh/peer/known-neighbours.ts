@@ -2,7 +2,6 @@
  * Remembers current and former neighbours and their addresses. The list survives restarts. This
  * lets a host that has lost all its connections redial its neighbours.
  */
-import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { PeerState } from '../records/peer-state.js';
 
@@ -129,11 +128,11 @@ export class KnownNeighbours {
     return left;
   }
 
-  /** Forgets the neighbours at these addresses, and returns those that were absent. */
-  forgetAt(ips: readonly string[]): PeerName[] {
+  /** Forgets the neighbours whose address matches, and returns those that were absent. */
+  forgetAt(matches: (address: string) => boolean): PeerName[] {
     const absent: PeerName[] = [];
     for (const [name, { address, isAbsent }] of this.#all) {
-      if (!ips.some((ip) => ip === parseEndpointIp(address))) continue;
+      if (!matches(address)) continue;
       this.#all.delete(name);
       if (isAbsent) absent.push(name);
     }

@@ -131,6 +131,19 @@ describe('LAN neighbour discovery', () => {
     assert.deepEqual(kinds, ['announce', 'forget']);
   });
 
+  it('LAN discovery keeps dialling an address at which a router has taken a new peer name', () => {
+    const fixture = new Fixture();
+    fixture.receive(OTHER, 1, 0);
+    fixture.receive(3 as PeerName, 2, 30_000);
+    fixture.actions();
+    const kindsAt = (nowMs: number): string[] => {
+      fixture.neighbours.handleTimeout(nowMs, nowMs);
+      return fixture.actions().map(({ type }) => type);
+    };
+    assert.deepEqual(kindsAt(40_000), ['announce']);
+    assert.deepEqual(kindsAt(70_000), ['announce', 'forget']);
+  });
+
   it('LAN discovery ignores its own announcements, replayed announcements and announcement floods', () => {
     const fixture = new Fixture();
     fixture.receive(SELF, 1, 0);

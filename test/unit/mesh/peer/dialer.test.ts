@@ -559,3 +559,48 @@ test('the peers of a well-connected neighbour are not dialled until their topolo
   dialer.refresh(100);
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783']);
 });
+
+test('the dial backoff also grows if a host with two addresses rejects the session on both', () => {
+  const { dialer } = setup();
+  const key = '[2001:db8::1]:6783';
+  const wrongPassword = { code: 'wrong-password', text: '' };
+  dialer.connect([item('a', '2001:db8::1 10.0.0.1')], false, 0);
+  let nowMs = 0;
+  let delayMs = 0;
+  for (let round = 0; round < 20; round++) {
+    for (const address of [key, '10.0.0.1:6783']) {
+      assert.equal(dials(dialer).length, 1);
+      dialer.handleEnded(key, wrongPassword, null, nowMs, address);
+    }
+    delayMs = dialer.nextTimeout()!.atMs - nowMs;
+    nowMs += delayMs;
+    dialer.handleTimeout(nowMs);
+  }
+  assert.ok(delayMs >= MAX_DIAL_BACKOFF_MS / 2, `${delayMs}`);
+});
+
+test('a hostname can be forgotten by its IP address if the router uses another port', () => {
+  const { dialer } = setup({ ownPort: 7000 });
+  dialer.connect([item('a', '10.0.0.1')], false, 0);
+  dialer.forget(['10.0.0.1'], 1);
+  assert.deepEqual(dialer.configuredTargets(), []);
+});
+
+test('forgetting a peer does not affect a configured peer on another port of the same NAT', () => {
+  const { dialer } = setup();
+  const staying = { name: 3 as PeerName, address: '192.0.2.1:7002' };
+  dialer.remember([{ name: OTHER, address: '192.0.2.1:7001' }, staying]);
+  dialer.connect([item('a:7001', '192.0.2.1', 7001), item('a:7002', '192.0.2.1', 7002)], false, 0);
+  assert.deepEqual(dialer.forget(['a:7001'], 1), [OTHER]);
+  assert.deepEqual(dialer.knownPeers(), [staying]);
+});
+
+test('a former neighbour is not given up when its LAN announcements stop', () => {
+  const { dialer } = setup();
+  const text = 'lan 10.0.0.2:6783';
+  dialer.remember([{ name: OTHER, address: '10.0.0.2:6783' }]);
+  dialer.connect([item(text, '10.0.0.2')], false, 0);
+  assert.deepEqual(dialer.forget([text], 1), []);
+  assert.deepEqual(dialer.configuredTargets(), []);
+  assert.ok(dialer.knows(OTHER));
+});
