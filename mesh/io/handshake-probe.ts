@@ -79,13 +79,14 @@ export function probeHandshake(
     const end = (answer: HandshakeProbeResult): void => {
       clearTimeout(timer);
       handshake.dispose();
-      socket.destroySoon();
+      // `destroySoon` would wait for a pending connection attempt, which can take minutes.
+      if (socket.connecting) socket.destroy();
+      else socket.destroySoon();
       resolve(answer);
     };
-    // Treat a timeout as success if a protocol version was agreed, because the router responded and
-    // did not refuse the probe. Such a timeout can occur with `--max-protocol-version 2`, where
-    // each end may wait for the other to authenticate first.
-    const giveUp = (): void => end({ type: handshake.version === null ? 'silent' : 'accepted' });
+    // With `--max-protocol-version 2`, each end may wait for the other to authenticate first. Treat
+    // that timeout as success, because the router responded and did not refuse the probe.
+    const giveUp = (): void => end({ type: handshake.awaitsProof ? 'accepted' : 'silent' });
     const timer = setTimeout(giveUp, LIMIT_MS);
     socket.once('connect', () => {
       handshake.start();

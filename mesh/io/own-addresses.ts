@@ -45,7 +45,13 @@ export function listInterfaceAddresses(): LocalIpv6Address[] {
  */
 export function listAdvertisedAddresses(configured: readonly Ip[], local: Ip): readonly Ip[] {
   if (configured.length > 0) return configured;
-  const all = listInterfaceAddresses();
+  let all: LocalIpv6Address[];
+  try {
+    all = listInterfaceAddresses();
+  } catch {
+    // The connection may have taken the last file descriptor. It works without these addresses.
+    return [];
+  }
   const device = all.find(({ ip }) => ip === local)?.device;
   const sameInterface = all.filter((own) => own.device === device).map(({ ip }) => ip);
   return [...new Set([...sameInterface, ...DEFAULT_ROUTE_PROBES.flatMap(sourceFor)])];

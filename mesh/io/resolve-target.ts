@@ -63,8 +63,8 @@ async function resolveHost(host: string, preferred: NameLookup | null): Promise<
 async function lookUp(host: string, preferred: NameLookup | null): Promise<readonly string[]> {
   const name = host.toLowerCase();
   const text = readRegularFileOrNull(HOSTS_FILE) ?? '';
-  const lines = text.includes(name) ? text.split('\n').filter((one) => one.includes(name)) : [];
-  const named = lines.filter((line) => parseHostsLineNames(line).includes(name));
+  const lines = text.toLowerCase().includes(name) ? text.split('\n') : [];
+  const named = lines.filter((line) => parseHostsLineNames(line.toLowerCase()).includes(name));
   const overlayAddresses = listManagedHostsLines(named.join('\n')).map(addressIn);
   const given = named.map(addressIn).filter((address) => !overlayAddresses.includes(address));
   const directly = async () =>

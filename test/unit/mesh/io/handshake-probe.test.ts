@@ -3,7 +3,8 @@
  * starting a session.
  */
 import assert from 'node:assert/strict';
-import { type AddressInfo, createServer } from 'node:net';
+import { once } from 'node:events';
+import { type AddressInfo, createServer, Socket } from 'node:net';
 import { type TestContext, test } from 'node:test';
 import { encodeUtf8 } from '../../../../core/bytes.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
@@ -94,4 +95,28 @@ test('a rejected handshake probe reports whether the password or the cipher did 
 test('a handshake probe to a closed port returns the result `silent`', async () => {
   const answer = await probeHandshake('127.0.0.1:1', OPTIONS, { random: systemRandom });
   assert.deepEqual(answer, { type: 'silent' });
+});
+
+test('a handshake probe does not report success if a v3 peer stalls after its header', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const header = Buffer.from('weave\x03\x03');
+  const server = createServer((socket) => {
+    socket.write(header);
+    // The probe sends more than its header once it has agreed on a version.
+    socket.on('data', () => socket.bytesRead > header.length && t.mock.timers.runAll());
+  });
+  t.after(() => server.close());
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const address = `127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const answer = await probeHandshake(address, OPTIONS, { random: systemRandom });
+  assert.deepEqual(answer, { type: 'silent' });
+});
+
+test('a handshake probe that times out while connecting closes its socket', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const destroy = t.mock.method(Socket.prototype, 'destroy');
+  const answer = probeHandshake('127.0.0.1:1', OPTIONS, { random: systemRandom });
+  t.mock.timers.runAll();
+  assert.equal(destroy.mock.callCount(), 1);
+  assert.deepEqual(await answer, { type: 'silent' });
 });

@@ -6,15 +6,20 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { lookup } from 'node:dns/promises';
 import { once } from 'node:events';
+import fs from 'node:fs';
+import { syncBuiltinESMExports } from 'node:module';
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
+import os from 'node:os';
 import { type TestContext, test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { encodeUtf8 } from '../../../../core/bytes.js';
 import { systemClock } from '../../../../core/clock.js';
 import { errorCode } from '../../../../core/errors.js';
+import { formatHostsLine, HOSTS_FILE } from '../../../../core/etc-hosts/host-entries.js';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
+import { listAdvertisedAddresses } from '../../../../mesh/io/own-addresses.js';
 import { resolveTarget, sortAddressesForDialling } from '../../../../mesh/io/resolve-target.js';
 import { MeshRunner } from '../../../../mesh/io/runner.js';
 import { TCP_MSS_BYTES, type TcpHandlers, TcpTransport } from '../../../../mesh/io/tcp.js';
@@ -401,4 +406,31 @@ test('resolved addresses are dialled in a stable order that alternates between I
   const ordered = ['2001:db8::2', '192.0.2.10', '192.0.2.9'];
   assert.deepEqual(sortAddressesForDialling(resolved), ordered);
   assert.deepEqual(sortAddressesForDialling(resolved.toReversed()), ordered);
+});
+
+/** Makes the test's mocks of built-in modules visible to named imports until the test ends. */
+function exportMocks(t: TestContext): void {
+  syncBuiltinESMExports();
+  t.after(() => {
+    t.mock.restoreAll();
+    syncBuiltinESMExports();
+  });
+}
+
+test('a connection that takes the last file descriptor advertises no addresses instead of throwing', (t) => {
+  t.mock.method(os, 'networkInterfaces', () => {
+    throw Object.assign(new Error('too many open files'), { code: 'EMFILE' });
+  });
+  exportMocks(t);
+  assert.deepEqual(listAdvertisedAddresses([], LOCAL), []);
+});
+
+test("a peer's underlay address in /etc/hosts is found whatever the case of its name", async (t) => {
+  const hosts = `192.0.2.5 Node1\n${formatHostsLine('10.32.0.1', 'node1')}\n`;
+  const { readFileSync } = fs;
+  t.mock.method(fs, 'readFileSync', (path: string, encoding: BufferEncoding) =>
+    path === HOSTS_FILE ? hosts : readFileSync(path, encoding),
+  );
+  exportMocks(t);
+  assert.deepEqual((await resolveTarget('Node1', async () => [])).ips, ['192.0.2.5']);
 });
