@@ -675,7 +675,7 @@ export class Mesh {
   handleCloned(nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.closeAfterClone(nowMs);
-    this.#relayed.direct?.review(() => false);
+    this.#relayed.handleCloned();
     this.#topology.renewSelf(nowMs);
     this.#nameConflicts.start(nowMs);
     this.#peerStates.publishState('here');

@@ -195,6 +195,13 @@ export class PairKeyExchange implements PartialGossipChannel {
     return revoked;
   }
 
+  /** Discards all exchanges, and returns their peers. */
+  forgetAll(): readonly PeerName[] {
+    const peers = [...this.#exchanges.keys()];
+    this.#exchanges.clear();
+    return peers;
+  }
+
   /** Notifies the source that a relayed frame exceeded the MTU of the next hop. */
   reportMtu(source: PeerName, destination: PeerName, mtu: number): void {
     this.sender.unicast(

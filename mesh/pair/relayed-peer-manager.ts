@@ -91,6 +91,12 @@ export class RelayedPeerManager {
     this.direct?.review((peer) => this.#options.members?.keyOf(peer) != null);
   }
 
+  /** Discards all direct links and end-to-end keys, because a clone has the same keys and nonces. */
+  handleCloned(): void {
+    this.direct?.review(() => false);
+    for (const peer of this.pairing?.forgetAll() ?? []) this.#deps.overlays.forgetPeer(peer);
+  }
+
   /**
    * Handles a neighbour's report of this host's public address, which can change when a NAT
    * restarts.

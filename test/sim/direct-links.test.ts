@@ -124,6 +124,18 @@ test('a direct link between two NATed hosts closes when either host stops or its
   });
 });
 
+test('a cloned VM discards its end-to-end keys, so that it does not reuse their nonces', (t) => {
+  forSeeds(1460, 1, (random) => {
+    const scenario = new NatScenario(random);
+    const [h1, , , h4] = scenario.hosts;
+    scenario.ping(5 * SECOND);
+    const forgetPeer = t.mock.method(h1.path.plane, 'forgetPeer');
+    h1.node.input((nowMs) => h1.node.mesh.handleCloned(nowMs));
+    assert.ok(forgetPeer.mock.calls.some((call) => call.arguments[0] === h4.node.name));
+    assert.ok(scenario.ping(10 * SECOND) < MAX_OUTAGE_MS);
+  });
+});
+
 test('a multicast stream is not interrupted when two hosts switch from a relay to a direct link', () => {
   forSeeds(1470, 2, (random) => {
     const scenario = new NatScenario(random);
