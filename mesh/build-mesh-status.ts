@@ -81,7 +81,7 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
     peers: [...topology.table.peers.values()].map(
       (entry) => new LazyPeerStatus(entry, topology.table),
     ),
-    connections: connectionStatuses(source).map((one) => withCertifiedName(one, options)),
+    connections: connectionStatuses(source).map((status) => withCertifiedName(status, options)),
     routes: routeStatus(options, source),
     avoidedLinks: [...source.avoided].map(([peer, reason]) => ({ peer, reason })),
     holePunchFailures: source.direct.flatMap(({ peer, fault }) =>

@@ -544,7 +544,7 @@ export class Mesh {
     this.#gossip.handleTimeout(nowMs);
     this.#relayed.direct?.handleTimeout(nowMs);
     this.records.handleTimeout(nowMs);
-    this.#neighbours.review(nowMs);
+    this.#neighbours.closeUnusedLinks(nowMs);
     if (this.#gossipAtMs !== null && nowMs >= this.#gossipAtMs) {
       this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
       this.#peerStates.noteReturns();
@@ -769,7 +769,7 @@ export class Mesh {
         if (!this.topology.peers.has(event.peer)) this.#forgetPeer(event.peer);
         break;
       case 'peer-states-changed':
-        this.#relayed.direct?.review((peer) => !this.isExpectedAbsent(peer));
+        this.#relayed.direct?.retainPeers((peer) => !this.isExpectedAbsent(peer));
         this.#neighbours.dialer.refreshSoon(nowMs);
         break;
       case 'avoided-links-changed':

@@ -231,7 +231,7 @@ export class NeighbourManager {
    * Closes the connections that neither end needs any more. Does nothing until the next periodic
    * check is due.
    */
-  review(nowMs: number): void {
+  closeUnusedLinks(nowMs: number): void {
     const { chosen, sessions, topology, count } = this.#deps;
     if (nowMs < (chosen.nextTimeout()?.atMs ?? Infinity)) return;
     const eagerOf = (peer: PeerName): number =>

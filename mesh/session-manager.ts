@@ -378,7 +378,9 @@ export class SessionManager {
         },
         // List the open connections in the handshake only if protocol 3 is enabled. With a lower
         // maximum version, this router must send the same features as Weave Net 2.
-        ...(outbound && maxVersion === 3 ? { latestFeatures: () => this.#connections() } : {}),
+        ...(outbound && maxVersion === 3
+          ? { latestFeatures: () => this.#openConnectionsFeature() }
+          : {}),
       },
       { random },
     );
@@ -412,7 +414,7 @@ export class SessionManager {
   }
 
   /** Returns the feature map entry that lists this router's open connections. */
-  #connections(): Record<string, string> {
+  #openConnectionsFeature(): Record<string, string> {
     const admitted = [...this.table.admitted()];
     return buildOpenConnectionsHandshakeField(
       admitted.map(({ introduction }) => introduction.connectionUid),
@@ -440,7 +442,7 @@ export class SessionManager {
           if (action.tag === CONTROL_TAG.members)
             this.admission.handleMembershipMessage(session, action.payload, nowMs);
           else if (action.tag === CONTROL_TAG.nameTaken)
-            this.#handleRefusal(session, action.payload, nowMs);
+            this.#handleNameTaken(session, action.payload, nowMs);
           else onEvent({ ...action, session });
           break;
         case 'renew-key':
@@ -496,7 +498,7 @@ export class SessionManager {
    * The message is ignored if the peer has not shown a certificate, or if the session has ever
    * carried data.
    */
-  #handleRefusal(session: Session, payload: Uint8Array, nowMs: number): void {
+  #handleNameTaken(session: Session, payload: Uint8Array, nowMs: number): void {
     if (session.establishedMs !== null || !this.admission.isTrusted(session)) return;
     try {
       this.#deps.names.handleRefusal(payload, nowMs);

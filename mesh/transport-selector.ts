@@ -523,7 +523,8 @@ function laneAttributes(candidates: readonly Candidate[]): OverlayAttributes {
     candidates.flatMap(({ overlay, state }) =>
       overlay.isLane === true && state === wanted ? overlay.name : [],
     );
-  const [{ length: lanes }, blocked] = [namesOf('established'), namesOf('held').join(',')];
+  const lanes = namesOf('established').length;
+  const blocked = namesOf('held').join(',');
   return { ...(lanes > 0 && { lanes }), ...(blocked !== '' && { blocked }) };
 }
 

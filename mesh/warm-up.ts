@@ -54,8 +54,10 @@ export function warmUpMesh({ ciphers }: Pick<MeshOptions, 'ciphers'>, deps: Warm
     };
     return new Mesh(options, { random, clock, log: silentLogger, overlays: [createIdleOverlay()] });
   };
-  const [initiator, responder] = [createMesh(1), createMesh(2)];
-  const [first, second] = ['192.0.2.1:1', '192.0.2.2:1'];
+  const initiator = createMesh(1);
+  const responder = createMesh(2);
+  const first = '192.0.2.1:1';
+  const second = '192.0.2.2:1';
   let nowMs = clock.nowMs();
   initiator.start(nowMs);
   responder.start(nowMs);

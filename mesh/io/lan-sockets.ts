@@ -122,7 +122,8 @@ export class LanDiscoverySockets {
   /** Opens and closes sockets to match the host's current addresses. */
   #syncSockets(): void {
     const addresses = this.#localAddresses();
-    const [ips, links6] = [new Set<Ip>(), new Set<string>()];
+    const ips = new Set<Ip>();
+    const links6 = new Set<string>();
     for (const { ip, device } of addresses) {
       ips.add(ip);
       if (isIpv6(ip)) links6.add(device);

@@ -73,7 +73,7 @@ async function lookUp(host: string, preferred: NameLookup | null): Promise<reado
     // Bypass getaddrinfo, which would return the overlay address that this router added to
     // /etc/hosts.
     const outside = (await directly().catch(() => [])).filter(
-      (one) => !overlayAddresses.includes(one),
+      (address) => !overlayAddresses.includes(address),
     );
     if (outside.length > 0) return outside;
     throw new Error(
@@ -115,9 +115,9 @@ async function searchDomains(host: string, query: NameLookup): Promise<string[]>
 async function queryNameServers(name: string): Promise<string[]> {
   const resolver = new Resolver({ timeout: LOOKUP_TIMEOUT_MS, tries: 2 });
   const answers = await Promise.allSettled([resolver.resolve6(name), resolver.resolve4(name)]);
-  const found = answers.flatMap((one) => (one.status === 'fulfilled' ? one.value : []));
+  const found = answers.flatMap((answer) => (answer.status === 'fulfilled' ? answer.value : []));
   if (found.length > 0) return found;
-  throw answers.find((one) => one.status === 'rejected')?.reason;
+  throw answers.find((answer) => answer.status === 'rejected')?.reason;
 }
 
 /**
@@ -128,7 +128,8 @@ async function queryNameServers(name: string): Promise<string[]> {
 export function sortAddressesForDialling(addresses: readonly string[]): readonly Ip[] {
   const found = new Set(addresses.map(parseIpOrNull).filter((ip) => ip !== null));
   const usable = [...found].filter((ip) => !isIpv6(ip) || !isLinkLocal({ address: ip })).sort();
-  const [ipv6, ipv4] = [usable.filter(isIpv6), usable.filter((ip) => !isIpv6(ip))];
+  const ipv6 = usable.filter(isIpv6);
+  const ipv4 = usable.filter((ip) => !isIpv6(ip));
   const turns = Array.from({ length: Math.max(ipv6.length, ipv4.length) }, (_, i) => i);
   return turns
     .flatMap((i) => [ipv6[i], ipv4[i]])

@@ -248,7 +248,7 @@ export class HolePunchManager implements PartialGossipChannel {
       return;
     }
     // The peer may already have opened the link that this attempt replaces.
-    this.#giveUp(pair);
+    this.#closeLink(pair);
     pair.fault = diagnoseNat(ours, theirs);
     pair.link = this.#prepare(paired, endpoints, nowMs);
     if (roundTripMs !== null) this.sender.unicast(peer, Uint8Array.of(KIND.go, epoch));
@@ -273,12 +273,12 @@ export class HolePunchManager implements PartialGossipChannel {
     if (pair === undefined) return;
     this.#pairs.delete(peer);
     const wasOpen = pair.link?.state === 'open';
-    this.#giveUp(pair);
+    this.#closeLink(pair);
     if (wasOpen) this.#deps.onChange();
   }
 
   /** Closes the links to all peers for which `shouldKeep` returns false. */
-  review(shouldKeep: (peer: PeerName) => boolean): void {
+  retainPeers(shouldKeep: (peer: PeerName) => boolean): void {
     for (const peer of [...this.#pairs.keys()]) if (!shouldKeep(peer)) this.forget(peer);
   }
 
@@ -423,7 +423,7 @@ export class HolePunchManager implements PartialGossipChannel {
     const pair = this.#pairs.get(link.peer);
     if (pair === undefined) return;
     const wasOpen = link.state === 'open';
-    this.#giveUp(pair);
+    this.#closeLink(pair);
     if (wasOpen) {
       // Retry immediately, because a NAT may have restarted and assigned a different port.
       pair.requestAtMs = nowMs;
@@ -442,7 +442,7 @@ export class HolePunchManager implements PartialGossipChannel {
    * Closes the link and notifies the peer. Without the notification, the peer would keep sending on
    * the link until a timeout.
    */
-  #giveUp(pair: Pair): void {
+  #closeLink(pair: Pair): void {
     const { link } = pair;
     if (link === null) return;
     this.#send(link, KIND.end, 0, new Uint8Array(0));
@@ -575,7 +575,8 @@ function diagnoseNat(
   ours: readonly NatCandidate[],
   theirs: readonly NatCandidate[],
 ): HolePunchFailure {
-  const [here, there] = [isSymmetricNat(ours), isSymmetricNat(theirs)];
+  const here = isSymmetricNat(ours);
+  const there = isSymmetricNat(theirs);
   if (here && there) return 'ports-both';
   return here ? 'ports-here' : there ? 'ports-there' : 'silent';
 }

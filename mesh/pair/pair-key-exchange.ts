@@ -330,7 +330,8 @@ export class PairKeyExchange implements PartialGossipChannel {
     });
     const linkKey = request.noise.export(KeyDerivationLabel.directLink);
     request.noise.dispose();
-    const [ours, roundTripMs] = [request.candidates, nowMs - request.sentMs];
+    const ours = request.candidates;
+    const roundTripMs = nowMs - request.sentMs;
     this.#deps.onPaired({ peer, linkKey, epoch, cipher, roundTripMs, ours, theirs }, nowMs);
   }
 

@@ -88,12 +88,12 @@ export class RelayedPeerManager {
       this.#deps.overlays.forgetPeer(peer);
     }
     this.#setForwarding();
-    this.direct?.review((peer) => this.#options.members?.keyOf(peer) != null);
+    this.direct?.retainPeers((peer) => this.#options.members?.keyOf(peer) != null);
   }
 
   /** Discards all direct links and end-to-end keys, because a clone has the same keys and nonces. */
   handleCloned(): void {
-    this.direct?.review(() => false);
+    this.direct?.retainPeers(() => false);
     for (const peer of this.pairing?.forgetAll() ?? []) this.#deps.overlays.forgetPeer(peer);
   }
 

@@ -572,7 +572,12 @@ export class Dialer {
 
   #forgetLeft(present: ReadonlySet<PeerName>, view: DialerMeshState, nowMs: number): void {
     const isAlone = view.connectionCount === 0;
-    for (const { name, address } of this.#known.review(present, isAlone, view.peerState, nowMs)) {
+    for (const { name, address } of this.#known.updatePresence(
+      present,
+      isAlone,
+      view.peerState,
+      nowMs,
+    )) {
       const target = this.#targets.get(this.#directPeers.targetOf(address));
       if (target !== undefined) target.peer = name;
     }

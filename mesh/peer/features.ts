@@ -224,7 +224,8 @@ export function describeRangeMismatch(
   peerFeatures: HandshakeFeatureMap,
 ): string | null {
   for (const key of [IPV4_RANGE_FEATURE_KEY, IPV6_RANGE_FEATURE_KEY]) {
-    const [localRange, peerRange] = [localFeatures[key], peerFeatures.get(key)];
+    const localRange = localFeatures[key];
+    const peerRange = peerFeatures.get(key);
     if (localRange === undefined || peerRange === undefined || localRange === peerRange) continue;
     return `address range mismatch: ${localRange} on this host, ${toSafeWord(peerRange)} on the peer`;
   }

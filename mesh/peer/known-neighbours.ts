@@ -44,7 +44,7 @@ export class KnownNeighbours {
   readonly #all = new Map<PeerName, Neighbour>();
   /**
    * The time at which the next absent neighbour is due to be forgotten, or Infinity if none is.
-   * `review` updates this value.
+   * `updatePresence` updates this value.
    */
   #forgetAtMs = Number.POSITIVE_INFINITY;
 
@@ -100,7 +100,7 @@ export class KnownNeighbours {
    * @param present The peers in the topology.
    * @param isAlone Whether this host has no connections.
    */
-  review(
+  updatePresence(
     present: ReadonlySet<PeerName>,
     isAlone: boolean,
     peerState: (peer: PeerName) => PeerState,

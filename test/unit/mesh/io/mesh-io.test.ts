@@ -138,11 +138,9 @@ test('control connections limit their TCP MSS so that they survive PMTU black ho
 test('three routers connected over real TCP sockets deliver a large broadcast and detect a stopped peer', async (t) => {
   const port = await freePort();
   const password = encodeUtf8('wfvAwt7sj');
-  const [a, b, c] = [
-    await router(t, { port, password }),
-    await router(t, { port, password }),
-    await router(t, { port, password }),
-  ];
+  const a = await router(t, { port, password });
+  const b = await router(t, { port, password });
+  const c = await router(t, { port, password });
   b.runner.connect([await resolveTarget(a.host)], false);
   c.runner.connect([await resolveTarget(`${a.host}:${port}`)], false);
   assert.deepEqual(c.targets, [[`${a.host}:${port}`]]);
@@ -202,11 +200,9 @@ test('after a process stall, pending socket data is read before timeouts fire', 
 
 test('an internal error closes only the connection whose message triggered it', async (t) => {
   const port = await freePort();
-  const [first, second, third] = [
-    await router(t, { port }),
-    await router(t, { port }),
-    await router(t, { port }),
-  ];
+  const first = await router(t, { port });
+  const second = await router(t, { port });
+  const third = await router(t, { port });
   first.runner.connect(
     [second, third].map(({ host }) => ({ text: host, ips: [parseIp(host)], port })),
     false,

@@ -141,7 +141,8 @@ test('the dial backoff grows to 6 minutes for a host that accepts TCP but reject
 
 test('former neighbours that have left the topology are redialled for one day', () => {
   const { dialer, world } = setup();
-  const [other, third] = [2 as PeerName, 3 as PeerName];
+  const other = 2 as PeerName;
+  const third = 3 as PeerName;
   const connections = linkMap([
     link(other, { remoteTcpAddr: '10.0.0.2:40000', outbound: false }),
     link(third, { remoteTcpAddr: '10.0.0.3:7000' }),
@@ -237,7 +238,8 @@ test("a peer's second address is not redialled until the connection to its first
 
 test('all addresses of a hostname are treated as a single peer to dial', () => {
   const { dialer, world } = setup();
-  const [both, ipv4] = ['[2001:db8::1]:6783,10.0.0.1:6783 direct', '10.0.0.1:6783'];
+  const both = '[2001:db8::1]:6783,10.0.0.1:6783 direct';
+  const ipv4 = '10.0.0.1:6783';
   dialer.connect([item('a', '2001:db8::1 10.0.0.1')], false, 0);
   assert.deepEqual(dials(dialer), [both]);
   const key = '[2001:db8::1]:6783';

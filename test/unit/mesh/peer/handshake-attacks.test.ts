@@ -98,7 +98,8 @@ function intercept(
 ): void {
   const counts = [0, 0];
   for (;;) {
-    const [fromA, fromB] = [a.writes.splice(0), b.writes.splice(0)];
+    const fromA = a.writes.splice(0);
+    const fromB = b.writes.splice(0);
     if (fromA.length + fromB.length === 0) return;
     for (const bytes of fromA) b.feed(alter(bytes, counts[0]!++));
     for (const bytes of fromB) a.feed(alter(bytes, counts[1]!++));
@@ -106,7 +107,8 @@ function intercept(
 }
 
 test('a man in the middle cannot downgrade two v3 routers to protocol 2', () => {
-  const [a, b] = [end(true), end(false)];
+  const a = end(true);
+  const b = end(false);
   let encrypted = 0;
   intercept(a, b, (bytes, index) => {
     if (index === 0) return header(1, 2);

@@ -96,7 +96,8 @@ test('replies to a flood of peer name claims are rate-limited', () => {
 
 test('a refused host reports whether the owner of its name has the same key', () => {
   for (const key of [ownKey, hostKeyOf(neighbour)]) {
-    const [owner, newcomer] = [host(5n, ownKey), host(7n, key, true)];
+    const owner = host(5n, ownKey);
+    const newcomer = host(7n, key, true);
     newcomer.claims.handleRefusal(encodePeerNameInUseMessage('', ask(owner, newcomer)), 2 * HOUR);
     assert.deepEqual(newcomer.conflicts, [key === ownKey ? 'own-key' : 'other-key']);
     assert.deepEqual(owner.conflicts, []);

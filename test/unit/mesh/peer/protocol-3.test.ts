@@ -143,12 +143,10 @@ test('rejects a replay of a recorded initiator handshake', () => {
 
 test('the handshake rejects low-order curve points in the initial greeting or the ephemeral key', () => {
   const zeros = new Uint8Array(32);
-  const [own, fresh] = [
-    connectAltered(PASSWORDS.own, (_, index) => (index === 1 ? zeros : null)),
-    connectAltered(PASSWORDS.made, (bytes, index) =>
-      index === 2 ? concatBytes(bytes.subarray(0, 2), zeros, bytes.subarray(34)) : null,
-    ),
-  ];
+  const own = connectAltered(PASSWORDS.own, (_, index) => (index === 1 ? zeros : null));
+  const fresh = connectAltered(PASSWORDS.made, (bytes, index) =>
+    index === 2 ? concatBytes(bytes.subarray(0, 2), zeros, bytes.subarray(34)) : null,
+  );
   assert.equal(own, 'public-key-invalid');
   assert.equal(fresh, 'wrong-password');
 });

@@ -15,7 +15,9 @@ import {
 } from '../../../../mesh/peer/session-rekeyer.js';
 import { systemRandom } from '../../../../sys/random.js';
 
-const [ASK, ANSWER, CONFIRM] = [0, 1, 2];
+const ASK = 0;
+const ANSWER = 1;
+const CONFIRM = 2;
 const INITIATOR_KEY = new X25519KeyPair(new Uint8Array(32).fill(1));
 const RESPONDER_KEY = new X25519KeyPair(new Uint8Array(32).fill(2));
 const firstCipher = (isInitiator: boolean): MessageCipher =>

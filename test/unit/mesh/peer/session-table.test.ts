@@ -33,8 +33,10 @@ function session(connId: number): Session & { readonly connection: { heldBytes: 
 
 test('when all sessions together exceed the memory limit, the session with the most buffered input is closed', () => {
   const table = new SessionTable();
-  const [a, b, c] = [session(1), session(2), session(3)];
-  for (const one of [a, b, c]) table.add(one);
+  const a = session(1);
+  const b = session(2);
+  const c = session(3);
+  for (const added of [a, b, c]) table.add(added);
   a.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES / 2;
   assert.equal(table.noteHeld(a), null);
   b.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES / 4;
