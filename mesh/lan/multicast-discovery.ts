@@ -8,7 +8,7 @@ import { errorCode } from '../../core/errors.js';
 import { formatEndpoint, type Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import type { ResolvedTarget } from '../peer/configured-peers.js';
+import { LAN_TARGET_PREFIX, type ResolvedTarget } from '../peer/configured-peers.js';
 import { decodeLanAnnouncement, encodeLanAnnouncement } from './lan-announcement.js';
 
 export interface MulticastDiscoveryOptions {
@@ -31,11 +31,6 @@ export type MulticastDiscoveryAction =
   /** Asks the caller to stop dialling the target that `text` identifies. */
   | { readonly type: 'forget'; readonly text: string };
 
-/**
- * Prefix that identifies dial targets found by LAN discovery. It cannot clash with a host name,
- * because it contains a space.
- */
-const PREFIX = 'lan ';
 const INTERVAL_MS = 10_000;
 /**
  * Interval between the first few announcements. It is shorter than the regular interval, so that a
@@ -77,7 +72,7 @@ interface Neighbour {
 }
 
 /** Returns true if a target came from multicast discovery. Such targets are not persisted. */
-export const isLanDiscoveredTarget = (text: string): boolean => text.startsWith(PREFIX);
+export const isLanDiscoveredTarget = (text: string): boolean => text.startsWith(LAN_TARGET_PREFIX);
 
 export class MulticastDiscovery {
   readonly #options: MulticastDiscoveryOptions;
@@ -168,7 +163,7 @@ export class MulticastDiscovery {
     else if (!isKnownIp) neighbour.ips = [source];
     const { ips } = neighbour;
     const first = formatEndpoint({ ip: ips[0] ?? source, port });
-    const text = this.#deps.isKnown(name) ? null : `${PREFIX}${first}`;
+    const text = this.#deps.isKnown(name) ? null : `${LAN_TARGET_PREFIX}${first}`;
     if (neighbour.text !== null && neighbour.text !== text) this.#forget(neighbour);
     if (text === null || (neighbour.text === text && !isAdditionalAddress)) return;
     neighbour.text = text;

@@ -91,7 +91,7 @@ export class RelayedPeerManager {
     this.direct?.retainPeers((peer) => this.#options.members?.keyOf(peer) != null);
   }
 
-  /** Discards all direct links and end-to-end keys, because a clone has the same keys and nonces. */
+  /** Discards all direct links and end-to-end keys, because a clone would reuse their nonces. */
   handleCloned(): void {
     this.direct?.retainPeers(() => false);
     for (const peer of this.pairing?.forgetAll() ?? []) this.#deps.overlays.forgetPeer(peer);

@@ -6,6 +6,12 @@
 import { formatEndpoint, type Ip, parseEndpoint, parseIpOrNull } from '../../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 
+/**
+ * Prefix that identifies dial targets found by LAN discovery. It cannot clash with a host name,
+ * because it contains a space.
+ */
+export const LAN_TARGET_PREFIX = 'lan ';
+
 /** A configured peer whose host name has been resolved. */
 export interface ResolvedTarget {
   /** The target as the user entered it. */

@@ -21,13 +21,12 @@ import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { normalizeTargetAddress } from '../../core/target-address.js';
-import { isLanDiscoveredTarget } from '../lan/multicast-discovery.js';
 import type { PeerState } from '../records/peer-state.js';
 import { listDiallableAddresses } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';
 import type { PeerLink } from '../topology/peer-entry.js';
 import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from './close-reasons.js';
-import { ConfiguredPeers, type ResolvedTarget } from './configured-peers.js';
+import { ConfiguredPeers, LAN_TARGET_PREFIX, type ResolvedTarget } from './configured-peers.js';
 import {
   BACKOFF_RESET_AFTER_MS,
   DIAL_BACKOFF_PER_TARGET_MS,
@@ -266,7 +265,7 @@ export class Dialer {
     const absent: PeerName[] = [];
     for (const text of texts.map(normalizeTargetAddress)) {
       // The end of a neighbour's LAN announcements does not mean that it has left the network.
-      if (!isLanDiscoveredTarget(text))
+      if (!text.startsWith(LAN_TARGET_PREFIX))
         absent.push(...this.#known.forgetAt(this.identify(text).matches));
       for (const peer of this.#directPeers.find(text)) this.#directPeers.delete(peer.text);
     }
@@ -286,8 +285,8 @@ export class Dialer {
     const named = configured.all().filter((peer) => texts.includes(peer.text));
     const ips: readonly string[] =
       named.length > 0 ? named.flatMap((peer) => peer.ips) : [parseEndpointIp(text) ?? text];
-    // Ports are ignored, because an inbound connection can come from any port. However, hosts behind
-    // one NAT may be configured with the same IP address and different ports.
+    // Ports are ignored, because an inbound connection can come from any port. However, hosts
+    // behind one NAT may be configured with the same IP address and different ports.
     const isOtherTarget = (key: string): boolean =>
       named.length > 0 &&
       configured.targets().has(key) &&
@@ -413,8 +412,8 @@ export class Dialer {
         target.lastError = { code: reason.code, text: reason.text };
         target.tryNow(nowMs);
       } else {
-        // This router has connected to itself. Do not give up on the address, because an attacker on
-        // the path may have reflected the connection. Retry slowly instead.
+        // This router has connected to itself. Do not give up on the address, because an attacker
+        // on the path may have reflected the connection. Retry slowly instead.
         if (reason.code === CLOSE_CODE_CONNECTED_TO_SELF) {
           target.intervalMs = Math.max(target.intervalMs, SELF_DIAL_BACKOFF_MS);
         }

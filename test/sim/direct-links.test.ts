@@ -129,7 +129,7 @@ test('a cloned VM discards its end-to-end keys, so that it does not reuse their 
     const scenario = new NatScenario(random);
     const [h1, , , h4] = scenario.hosts;
     scenario.ping(5 * SECOND);
-    const forgetPeer = t.mock.method(h1.path.plane, 'forgetPeer');
+    const forgetPeer = t.mock.method(h1.path, 'forgetPeer');
     h1.node.input((nowMs) => h1.node.mesh.handleCloned(nowMs));
     assert.ok(forgetPeer.mock.calls.some((call) => call.arguments[0] === h4.node.name));
     assert.ok(scenario.ping(10 * SECOND) < MAX_OUTAGE_MS);
