@@ -129,6 +129,8 @@ test('a cloned VM discards its end-to-end keys, so that it does not reuse their 
     const scenario = new NatScenario(random);
     const [h1, , , h4] = scenario.hosts;
     scenario.ping(5 * SECOND);
+    // In a large topology, the host can reconnect before its unreachable peers are removed.
+    Object.defineProperty(h1.node.mesh.routes, 'linkCount', { value: 5_000 });
     const forgetPeer = t.mock.method(h1.path, 'forgetPeer');
     h1.node.input((nowMs) => h1.node.mesh.handleCloned(nowMs));
     assert.ok(forgetPeer.mock.calls.some((call) => call.arguments[0] === h4.node.name));
