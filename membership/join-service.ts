@@ -364,8 +364,8 @@ export class JoinService {
     const { members, saveMembers, env } = this.#deps;
     if (members === null) return null;
     try {
-      const label = members.chooseHostName(host.name, host.nickname, (one) =>
-        this.#deps.isNameWithheld(one, host.name),
+      const label = members.chooseHostName(host.name, host.nickname, (candidate) =>
+        this.#deps.isNameWithheld(candidate, host.name),
       );
       const grant = members.admit(host, { isAdmin: token.isAdmin, tokenId: token.id, label });
       saveMembers();

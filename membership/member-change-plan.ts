@@ -92,7 +92,9 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
     intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...remove]);
   const keys = directory.keys.filter(({ name }) => name !== members.name);
   const policies = rotates
-    ? [...members.policies('rule'), ...members.policies('route')].filter((one) => one.isActive)
+    ? [...members.policies('rule'), ...members.policies('route')].filter(
+        (policy) => policy.isActive,
+      )
     : [];
 
   const fates = new Map<Entry, Fate>();
@@ -116,7 +118,7 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   }
 
   const newestFirst = [...fates.keys()].reverse().sort((a, b) => b.firstSeenMs - a.firstSeenMs);
-  const select = (fate: Fate): Entry[] => newestFirst.filter((one) => fates.get(one) === fate);
+  const select = (fate: Fate): Entry[] => newestFirst.filter((entry) => fates.get(entry) === fate);
   const describe = (entry: Entry): ListedEntry => describeEntry(entry, directory);
   const describeHosts = (hosts: readonly MemberSummary[]): ListedHost[] =>
     hosts.map((key) => describeKey(key, directory));
@@ -185,7 +187,8 @@ function describeRenames(
     if (!firstNames.has(entry.name)) firstNames.set(entry.name, entry.hostName.label);
   }
   return [members.name, ...kept].flatMap((name) => {
-    const [former, current] = [firstNames.get(name), members.hostNames.nameOf(name)];
+    const former = firstNames.get(name);
+    const current = members.hostNames.nameOf(name);
     if (former === undefined || former === current) return [];
     const peer = formatPeerName(name);
     return `${former} was renamed to ${current ?? peer}; to undo that, run 'weave rename ${peer} ${former}' afterwards`;

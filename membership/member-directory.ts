@@ -68,7 +68,9 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
   const neighbours = connections.flatMap(({ peer, state }) =>
     peer !== null && (state === 'established' || state === 'pending') ? [peer] : [],
   );
-  const seen = new Map([...owners, ...neighbours, ...peers].map((one) => [one.name, one.nickname]));
+  const seen = new Map(
+    [...owners, ...neighbours, ...peers].map((host) => [host.name, host.nickname]),
+  );
   const saved = store.state.memberNicknames;
   const nicknames = new Map<PeerName, string>();
   const entries: [peer: string, nickname: string][] = [];

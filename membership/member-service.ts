@@ -222,10 +222,10 @@ export class MemberService {
       members: remaining.size + 1,
       confirmations,
       addresses: released.reduce<number>(
-        (sum, one) => sum + (typeof one === 'number' ? one : 0),
+        (sum, result) => sum + (typeof result === 'number' ? result : 0),
         0,
       ),
-      faults: [...faults, ...released.filter((one) => typeof one === 'string')],
+      faults: [...faults, ...released.filter((result) => typeof result === 'string')],
     };
   }
 
@@ -300,7 +300,7 @@ export class MemberService {
         return await this.#takeOverAddresses(name);
       } catch (error) {
         if (env.clock.nowMs() < untilMs) continue;
-        if (!members.revocations().some((one) => one.name === name)) this.#unreleased.add(name);
+        if (!members.revocations().some((entry) => entry.name === name)) this.#unreleased.add(name);
         return error instanceof RequestError
           ? `the addresses of ${peer} will be released once most other hosts are reachable; if those hosts are permanently gone, run 'weave rmpeer --force ${peer}'`
           : `failed to release the addresses of ${peer} (${errorText(error)}); run 'weave rmpeer ${peer}'`;

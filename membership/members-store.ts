@@ -344,7 +344,8 @@ export class MembersStore {
 
   async #saveInBackground(): Promise<void> {
     if (this.members === null) return;
-    const [join, synchronousSaves] = [this.#unsavedJoin, this.#synchronousSaves];
+    const join = this.#unsavedJoin;
+    const synchronousSaves = this.#synchronousSaves;
     await this.#stagingFile.replace(this.#content(this.members));
     if (synchronousSaves !== this.#synchronousSaves) {
       // Newer state has been saved in the meantime, and must not be overwritten.

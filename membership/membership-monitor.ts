@@ -198,7 +198,7 @@ function findPromoter({ name, publicKey }: MemberSummary, members: NetworkMember
   const records = members.store.findCertificate(name, publicKey)?.records ?? [];
   const promotion = records
     .flatMap(({ entries }) => entries)
-    .find((one) => one.type === 'certificate' && one.name === name && one.isAdmin);
+    .find((entry) => entry.type === 'certificate' && entry.name === name && entry.isAdmin);
   return promotion?.type === 'certificate' ? promotion.author : name;
 }
 

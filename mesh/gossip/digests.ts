@@ -201,9 +201,9 @@ function respondToStep(
     const done = new Set<string>();
     while (reader.remaining > 0) done.add(decodeUtf8(reader.bytes(reader.u8())));
     const rest = [...channels.values()].filter(
-      (one) => hasStateToCompare(one) && !done.has(one.name),
+      (other) => hasStateToCompare(other) && !done.has(other.name),
     );
-    const replies = rest.map((one) => createDigestSyncRequest(one));
+    const replies = rest.map((other) => createDigestSyncRequest(other));
     return { ...nothing, reply: replies.reduce<GossipData | null>(merged, null) };
   }
   if (step === 'whole') return { ...nothing, state: channel?.completeState?.() ?? null };
@@ -265,7 +265,7 @@ function boundedUnion(some: ReadonlySet<number>, others: ReadonlySet<number>): R
   return all;
 }
 
-const merged = (all: GossipData | null, one: GossipData): GossipData => all?.merge(one) ?? one;
+const merged = (all: GossipData | null, next: GossipData): GossipData => all?.merge(next) ?? next;
 
 function toGossipData(message: Message): GossipData {
   return new PendingDigests(new Map([[`${message.step} ${nameOf(message)}`, message]]));

@@ -95,12 +95,12 @@ export class Gossip {
    * Channels that this router relays but does not implement, keyed by name. The map holds at most
    * MAX_RELAY_ONLY_CHANNELS entries.
    */
-  readonly #surrogates = new Map<string, RelayOnlyGossipChannel>();
+  readonly #relayOnlyChannels = new Map<string, RelayOnlyGossipChannel>();
   /**
    * Outgoing queues by connection ID. The size of the map is limited by the number of admitted
    * connections.
    */
-  readonly #slots = new Map<number, GossipSendQueue>();
+  readonly #queues = new Map<number, GossipSendQueue>();
   /**
    * Rate limiters for digest replies, keyed by connection ID. Only connections that support digests
    * have an entry. The size of the map is limited by the number of admitted connections.
@@ -144,13 +144,13 @@ export class Gossip {
 
   register(channel: PartialGossipChannel): TopologyGossipSender {
     this.#channels.set(channel.name, channel);
-    this.#surrogates.delete(channel.name);
+    this.#relayOnlyChannels.delete(channel.name);
     return {
       unicast: (destination, payload) =>
         this.#sendUnicast(channel.name, this.#localPeer, destination, payload, null),
       broadcast: (data) => this.#spreadBroadcast(channel.name, this.#localPeer, data),
       neighbours: (data) => this.#spreadGossip(channel.name, null, data),
-      neighbour: (peer, data) => this.#slotsTo(peer)?.offerGossip(channel.name, data),
+      neighbour: (peer, data) => this.#queueTo(peer)?.offerGossip(channel.name, data),
       spreadLimited: (data, count) => this.#spreadGossip(channel.name, null, data, count),
       compare: (peers) => {
         const chosen = peers === null ? null : [...peers].map(this.#deps.connectionTo);
@@ -172,14 +172,14 @@ export class Gossip {
    */
   addConnection(connId: number, comparesDigests: boolean, nowMs: number): void {
     const options = { localPeer: this.#localPeer, isShort: comparesDigests };
-    if (this.#slots.size === 0) this.#initialSync.start(nowMs);
-    this.#slots.set(connId, new GossipSendQueue(options));
+    if (this.#queues.size === 0) this.#initialSync.start(nowMs);
+    this.#queues.set(connId, new GossipSendQueue(options));
     if (comparesDigests) this.#comparing.set(connId, new TokenBucket(DIGEST_REPLY_RATE, nowMs));
   }
 
   /** Removes a connection and drops its pending data. */
   removeConnection(connId: number): void {
-    this.#slots.delete(connId);
+    this.#queues.delete(connId);
     this.#comparing.delete(connId);
     this.#pending.delete(connId);
     this.#large.forget(connId);
@@ -299,10 +299,10 @@ export class Gossip {
 
   /** Returns the next message to send on the connection, or null if there is none. */
   next(connId: number): GossipMessage | null {
-    const slots = this.#slots.get(connId);
-    if (slots === undefined) return null;
+    const queue = this.#queues.get(connId);
+    if (queue === undefined) return null;
     for (;;) {
-      const message = slots.next();
+      const message = queue.next();
       if (message === null) {
         this.#pending.delete(connId);
         return null;
@@ -326,12 +326,12 @@ export class Gossip {
    */
   shedExcess(): void {
     let total = 0;
-    for (const connId of this.#pending) total += this.#slots.get(connId)?.heldBytes ?? 0;
+    for (const connId of this.#pending) total += this.#queues.get(connId)?.heldBytes ?? 0;
     while (total > MAX_PENDING_GOSSIP_BYTES) {
       let most: GossipSendQueue | undefined;
       for (const connId of this.#pending) {
-        const slots = this.#slots.get(connId);
-        if (slots !== undefined && slots.heldBytes > (most?.heldBytes ?? 0)) most = slots;
+        const queue = this.#queues.get(connId);
+        if (queue !== undefined && queue.heldBytes > (most?.heldBytes ?? 0)) most = queue;
       }
       const before = most?.heldBytes ?? 0;
       if (most?.shed() !== true) return;
@@ -349,7 +349,7 @@ export class Gossip {
   }
 
   #offerState(connId: number, name: string, data: GossipData | null): void {
-    if (data !== null) this.#slotsOf(connId)?.offerGossip(name, data);
+    if (data !== null) this.#queueOf(connId)?.offerGossip(name, data);
   }
 
   #handleDigests(connId: number, payload: Uint8Array, nowMs: number): void {
@@ -430,7 +430,7 @@ export class Gossip {
 
   #spreadBroadcast(name: string, source: PeerName, data: GossipData): void {
     for (const peer of this.#deps.routes().broadcastHops(source)) {
-      this.#slotsTo(peer)?.offerBroadcast(name, source, data);
+      this.#queueTo(peer)?.offerBroadcast(name, source, data);
     }
   }
 
@@ -448,8 +448,8 @@ export class Gossip {
   ): boolean {
     const hop = this.#deps.routes().unicastHop(destination, cameFrom === null);
     const connId = hop === undefined ? undefined : this.#deps.connectionTo(hop);
-    const slots = connId === undefined ? undefined : this.#slotsOf(connId);
-    if (slots === undefined) {
+    const queue = connId === undefined ? undefined : this.#queueOf(connId);
+    if (queue === undefined) {
       this.#counters['gossip-unicasts-no-route']++;
       return false;
     }
@@ -457,21 +457,21 @@ export class Gossip {
       this.#counters['gossip-unicasts-turned-back']++;
       return false;
     }
-    const taken = slots.offerUnicast(name, source, destination, payload);
+    const taken = queue.offerUnicast(name, source, destination, payload);
     if (!taken) this.#counters['gossip-unicasts-queue-full']++;
     return taken;
   }
 
-  #slotsTo(peer: PeerName): GossipSendQueue | undefined {
+  #queueTo(peer: PeerName): GossipSendQueue | undefined {
     const connId = this.#deps.connectionTo(peer);
-    return connId === undefined ? undefined : this.#slotsOf(connId);
+    return connId === undefined ? undefined : this.#queueOf(connId);
   }
 
   /** Returns a connection's queue and marks the connection as having pending data. */
-  #slotsOf(connId: number): GossipSendQueue | undefined {
-    const slots = this.#slots.get(connId);
-    if (slots !== undefined) this.#pending.add(connId);
-    return slots;
+  #queueOf(connId: number): GossipSendQueue | undefined {
+    const queue = this.#queues.get(connId);
+    if (queue !== undefined) this.#pending.add(connId);
+    return queue;
   }
 
   /**
@@ -482,23 +482,26 @@ export class Gossip {
   #channel(name: string, nowMs: number): PartialGossipChannel | undefined {
     const channel = this.#channels.get(name);
     if (channel !== undefined) return channel;
-    if (this.#surrogates.size >= MAX_RELAY_ONLY_CHANNELS && !this.#surrogates.has(name)) {
+    if (
+      this.#relayOnlyChannels.size >= MAX_RELAY_ONLY_CHANNELS &&
+      !this.#relayOnlyChannels.has(name)
+    ) {
       // Make room by removing idle relay-only channels. This is safe, because the hashes that they
       // keep for duplicate detection have expired.
-      for (const { name: other, usedMs } of this.#surrogates.values()) {
-        if (nowMs - usedMs > RELAY_DEDUP_WINDOW_MS) this.#surrogates.delete(other);
+      for (const { name: other, usedMs } of this.#relayOnlyChannels.values()) {
+        if (nowMs - usedMs > RELAY_DEDUP_WINDOW_MS) this.#relayOnlyChannels.delete(other);
       }
     }
-    let surrogate = this.#surrogates.get(name);
-    if (surrogate === undefined) {
-      if (this.#surrogates.size >= MAX_RELAY_ONLY_CHANNELS) {
+    let relay = this.#relayOnlyChannels.get(name);
+    if (relay === undefined) {
+      if (this.#relayOnlyChannels.size >= MAX_RELAY_ONLY_CHANNELS) {
         this.#counters['gossip-surrogate-refused']++;
         return undefined;
       }
-      surrogate = new RelayOnlyGossipChannel(name);
-      this.#surrogates.set(name, surrogate);
+      relay = new RelayOnlyGossipChannel(name);
+      this.#relayOnlyChannels.set(name, relay);
     }
-    surrogate.usedMs = nowMs;
-    return surrogate;
+    relay.usedMs = nowMs;
+    return relay;
   }
 }

@@ -42,7 +42,7 @@ export class CertifiedHostNames {
 
   /** @param certificates One certificate for each member. */
   constructor(certificates: readonly Pick<HostCertificate, 'name' | 'hostName'>[]) {
-    const claims = certificates.filter((one): one is Claim => one.hostName !== undefined);
+    const claims = certificates.filter((host): host is Claim => host.hostName !== undefined);
     const displaced: Claim[] = [];
     for (const claim of claims.sort(compareClaims)) {
       if (this.#claims.has(claim.hostName.label)) displaced.push(claim);
@@ -50,7 +50,7 @@ export class CertifiedHostNames {
     }
     for (const claim of displaced) {
       const candidates = listHostNameCandidates(claim.hostName.label, claim.name);
-      const label = candidates.find((one) => !this.#claims.has(one));
+      const label = candidates.find((candidate) => !this.#claims.has(candidate));
       if (label !== undefined) this.#assign(label, claim);
     }
   }

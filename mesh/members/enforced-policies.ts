@@ -163,7 +163,7 @@ export class EnforcedPolicies {
     this.#isStale = false;
     this.#wasSynced = isSynced;
 
-    const records = new Map(members.policies(type).map((one) => [one.text, one]));
+    const records = new Map(members.policies(type).map((policy) => [policy.text, policy]));
     const allActive = [...records.values()].filter(({ isActive }) => isActive);
     const active = allActive.filter(({ text }) => subjectOf(text) !== null);
     this.#hasIgnoredEntries = active.length < allActive.length;
@@ -198,12 +198,14 @@ export class EnforcedPolicies {
       if (status !== entry.status) log.warn(STATUS_MESSAGES[status], { [type]: text });
       return [{ ...entry, version, status }];
     });
-    const versions = new Map(isSameKey ? this.entries.map((one) => [one.text, one.version]) : []);
+    const versions = new Map(
+      isSameKey ? this.entries.map((entry) => [entry.text, entry.version]) : [],
+    );
     const signed = active.map(({ text, author, version }): SavedPolicy => {
       const highest = isSynced ? version : Math.max(version, versions.get(text) ?? 0);
       return { text, author, version: highest, status: 'signed' };
     });
-    const lost = carried.filter((one) => !isEnforcedPolicy(one)).slice(-MAX_LOST_ENTRIES);
+    const lost = carried.filter((entry) => !isEnforcedPolicy(entry)).slice(-MAX_LOST_ENTRIES);
     this.#save([...signed, ...carried.filter(isEnforcedPolicy), ...lost]);
   }
 
@@ -229,7 +231,9 @@ export class EnforcedPolicies {
    * key are not deleted.
    */
   discard(texts: readonly string[]): void {
-    this.#save(this.entries.filter((one) => one.status === 'signed' || !texts.includes(one.text)));
+    this.#save(
+      this.entries.filter((entry) => entry.status === 'signed' || !texts.includes(entry.text)),
+    );
   }
 
   /**
@@ -244,7 +248,8 @@ export class EnforcedPolicies {
     return store.rotationRecords.some(
       ({ isSnapshot, author, entries }) =>
         isSnapshot &&
-        (author === name || entries.some((one) => one.type === 'link' && one.from === formerKey)),
+        (author === name ||
+          entries.some((entry) => entry.type === 'link' && entry.from === formerKey)),
     );
   }
 

@@ -230,9 +230,7 @@ export class MembershipExchange {
       for (const connId of [...this.#neighbours.keys()]) this.review(connId, nowMs);
     }
     // Send this host's own changes directly to all neighbours, which confirm them.
-    for (const records of this.#unsent.length === 0
-      ? []
-      : batchTrustRecords(this.#unsent.splice(0))) {
+    for (const records of batchTrustRecords(this.#unsent.splice(0))) {
       for (const peer of this.#neighbours.values()) {
         if (!peer.isPending) this.#send(peer, { kind: 'records', records });
       }
@@ -299,19 +297,19 @@ export class MembershipExchange {
   #checkCertificate(peer: Neighbour, hello: MembershipHello): MembershipRefusalReason | null {
     const { members } = this.#deps;
     const { store } = members;
-    peer.presented ??= hello.records.filter((one) => store.isAuthentic(one));
+    peer.presented ??= hello.records.filter((record) => store.isAuthentic(record));
     const known = store.findCertificate(peer.name, peer.publicKey);
     const certificates = [
       ...(known === null ? [] : [known]),
       ...peer.presented.flatMap(({ entries }) =>
-        entries.filter((one) => one.type === 'certificate'),
+        entries.filter((entry) => entry.type === 'certificate'),
       ),
     ].filter(({ name, publicKey }) => name === peer.name && equalBytes(publicKey, peer.publicKey));
 
     if (store.denylist.has(peer.keyId)) {
       // An admin certificate shows that the revoked host has the current password. Store it, so
       // that the status can ask for a rotation if the host was removed as a worker.
-      const isAdmin = certificates.some((one) => one.isAdmin);
+      const isAdmin = certificates.some((certificate) => certificate.isAdmin);
       if (isAdmin) members.receive(peer.presented, 'session');
       const record = store.revocations.get(peer.keyId)?.record;
       if (record !== undefined && (isAdmin || !record.isSnapshot)) {
@@ -332,7 +330,7 @@ export class MembershipExchange {
     }
     if (members.status === 'unsupported') return 'unsupported';
     peer.isCertified = true;
-    peer.isAdmin = certificates.some((one) => one.isAdmin);
+    peer.isAdmin = certificates.some((certificate) => certificate.isAdmin);
     this.#sendCatchUp(peer, !hello.hasSnapshot);
     return null;
   }
@@ -378,7 +376,9 @@ export class MembershipExchange {
   /** Returns whether another key would still claim the peer's name once `presented` is stored. */
   #hasRival({ name, keyId }: Neighbour, presented: readonly TrustRecord[]): boolean {
     const entries = presented.flatMap((record) => record.entries);
-    const revoked = new Set(entries.flatMap((one) => (one.type === 'revocation' ? one.keyId : [])));
+    const revoked = new Set(
+      entries.flatMap((entry) => (entry.type === 'revocation' ? entry.keyId : [])),
+    );
     const keys = this.#deps.members.store.unrevokedKeysOf(name);
     return keys.some((key) => key.keyId !== keyId && !revoked.has(key.keyId));
   }

@@ -88,10 +88,8 @@ export function decodeMembershipMessage(payload: Uint8Array): MembershipMessage 
     case 'hello': {
       const caKey = toHex(reader.bytes(SIGNING_KEY_BYTES));
       const flags = reader.u8();
-      const [hasSnapshot, hasPassword] = [
-        (flags & HAS_SNAPSHOT) !== 0,
-        (flags & HAS_PASSWORD) !== 0,
-      ];
+      const hasSnapshot = (flags & HAS_SNAPSHOT) !== 0;
+      const hasPassword = (flags & HAS_PASSWORD) !== 0;
       return {
         kind,
         caKey,

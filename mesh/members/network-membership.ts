@@ -212,7 +212,10 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** The number of entries that a later version has created. A rotation here would drop them. */
   get unknownEntries(): number {
-    return [...this.#store.records.values()].reduce((sum, one) => sum + one.unknownEntries, 0);
+    return [...this.#store.records.values()].reduce(
+      (sum, record) => sum + record.unknownEntries,
+      0,
+    );
   }
 
   /** Returns the current password, or null on a worker. The result must be kept secret. */
@@ -349,7 +352,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     records: readonly TrustRecord[],
     source: MembershipChange['source'],
   ): ReturnType<TrustStore['receive']> {
-    const [caKey, deniedKeys] = [this.caKey, this.#store.denylist.size];
+    const caKey = this.caKey;
+    const deniedKeys = this.#store.denylist.size;
     const update = this.#store.receive(records);
     const caKeyChange = caKey === this.caKey ? null : 'followed';
     if (update.added.length > 0 || caKeyChange || deniedKeys !== this.#store.denylist.size) {
@@ -519,7 +523,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     });
     const after = new Map([
       ...policies,
-      ...entries.map((one) => [formatPolicyKey(one), one] as const),
+      ...entries.map((entry) => [formatPolicyKey(entry), entry] as const),
     ]);
     const isAtLimit =
       entries.some(({ isActive }) => isActive) &&
@@ -746,7 +750,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.#hostNames = null;
     if (change.caKeyChange !== null) this.#ca = null;
     const entries = change.records.flatMap((record) => record.entries);
-    const hasRemoval = entries.some((one) => one.type === 'revocation' && one.reason === 'removed');
+    const hasRemoval = entries.some(
+      (entry) => entry.type === 'revocation' && entry.reason === 'removed',
+    );
     if (change.caKeyChange !== null || hasRemoval) this.#tokenEpoch = this.#newTokenEpoch();
     this.#noteFirstSeen(entries, change.caKeyChange === 'followed');
     for (const listener of this.#listeners) listener(change);

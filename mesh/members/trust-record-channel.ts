@@ -85,7 +85,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
       );
       // Do not push the snapshot records that password rotations create. A neighbour that needs a
       // snapshot receives it during the connection's membership check.
-      if (source !== 'gossip') this.#unsent.push(...records.filter((one) => !one.isSnapshot));
+      if (source !== 'gossip') this.#unsent.push(...records.filter((record) => !record.isSnapshot));
     });
   }
 

@@ -267,7 +267,8 @@ export function* batchTrustRecords(
   maxBytes = MAX_RECORD_BYTES,
 ): Generator<TrustRecord[], void> {
   let batch: TrustRecord[] = [];
-  let [bytes, entries] = [0, 0];
+  let bytes = 0;
+  let entries = 0;
   for (const record of records) {
     batch.push(record);
     bytes += record.bytes.length;
@@ -275,7 +276,9 @@ export function* batchTrustRecords(
     const isFull = batch.length === MAX_TRUST_RECORDS_PER_MESSAGE || entries > MAX_ENTRIES;
     if (!isFull && bytes < maxBytes) continue;
     yield batch;
-    [batch, bytes, entries] = [[], 0, 0];
+    batch = [];
+    bytes = 0;
+    entries = 0;
   }
   if (batch.length > 0) yield batch;
 }
@@ -319,7 +322,9 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
     }
     case ENTRY_TYPE.rule:
     case ENTRY_TYPE.route: {
-      const [version, isActive, author] = [reader.u48be(), readFlag(reader), readName(reader)];
+      const version = reader.u48be();
+      const isActive = readFlag(reader);
+      const author = readName(reader);
       const text = decodeUtf8(reader.bytes(reader.u8()));
       // Decoding replaces invalid UTF-8 bytes with three-byte replacement characters. The text
       // could then be too long to encode again during a password rotation.
@@ -349,7 +354,9 @@ function writeCertificate(writer: ByteWriter, certificate: HostCertificate): voi
 }
 
 function readCertificate(reader: ByteReader): HostCertificate {
-  const [name, publicKey, allFlags] = [readName(reader), reader.bytes(HOST_KEY_BYTES), reader.u8()];
+  const name = readName(reader);
+  const publicKey = reader.bytes(HOST_KEY_BYTES);
+  const allFlags = reader.u8();
   const token = toHex(reader.bytes(NO_TOKEN.length / 2));
   const author = readName(reader);
   const hostName = (allFlags & CERTIFICATE_FLAG.named) === 0 ? null : readHostName(reader);
@@ -369,7 +376,8 @@ function readCertificate(reader: ByteReader): HostCertificate {
 }
 
 function readHostName(reader: ByteReader): CertifiedName {
-  const [signedAtMs, label] = [reader.u48be(), decodeUtf8(reader.bytes(reader.u8()))];
+  const signedAtMs = reader.u48be();
+  const label = decodeUtf8(reader.bytes(reader.u8()));
   if (!isCertifiableHostName(label)) throw invalid('a certificate has an invalid host name');
   return { label, signedAtMs };
 }

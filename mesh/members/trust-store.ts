@@ -358,7 +358,8 @@ export const formatPolicyKey = ({ type, text }: Pick<PolicyEntry, 'type' | 'text
  * search, because a compromised admin host could certify thousands of keys for one peer name.
  */
 function findSortedPosition(keys: readonly CertifiedHostKey[], publicKey: Uint8Array): number {
-  let [low, high] = [0, keys.length];
+  let low = 0;
+  let high = keys.length;
   while (low < high) {
     const middle = (low + high) >>> 1;
     if (Buffer.compare((keys[middle] as CertifiedHostKey).publicKey, publicKey) < 0)

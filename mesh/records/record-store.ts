@@ -145,7 +145,7 @@ interface Origin {
    * keys.
    */
   key: Uint8Array | null;
-  /** Whether the host was an admin at the last review. */
+  /** Whether the host was an admin when the origins were last checked. */
   isAdmin: boolean;
   /** Record slots, keyed by record type and number. At most MAX_ORIGIN_BYTES bytes are stored. */
   readonly slots: Map<number, Slot>;
@@ -204,10 +204,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #retryPass: RetryPass | null = null;
   /** The time at which the next pass over `#waiting` starts. */
   #retryAtMs: number | null = null;
-  /** Signature check rate limiters, by neighbour. */
-  readonly #checks = new LRUCache<PeerName, TokenBucket>({ max: MAX_NEIGHBOURS });
-  #reviewAtMs: number | null = null;
-  #repeatAtMs: number | null = null;
+  readonly #signatureLimiters = new LRUCache<PeerName, TokenBucket>({ max: MAX_NEIGHBOURS });
+  #originCheckAtMs: number | null = null;
+  #compareAtMs: number | null = null;
   #fullMessageRelays: TokenBucket | null = null;
   /**
    * The start time of an incoming bulk transfer of records, and the time at which to compare
@@ -242,32 +241,36 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   publish(recordType: number, number: number, content: Uint8Array): void {
     const slot = this.#write(recordType, number, content);
     this.sender.broadcast(new RecordUpdate([slot]));
-    this.#repeatAtMs ??= this.#deps.nowMs() + REPEAT_MS;
+    this.#compareAtMs ??= this.#deps.nowMs() + REPEAT_MS;
   }
 
   /** Schedules a re-check of stored and queued records after a topology or membership change. */
   reviewSoon(): void {
     const atMs = this.#deps.nowMs() + DEBOUNCE_MS;
-    this.#reviewBy(atMs);
+    this.#checkOriginsBy(atMs);
     this.#retryBy(atMs);
   }
 
   handleTimeout(nowMs: number): void {
     if (nowMs >= this.#nextComparisonMs) {
       this.#transfer = null;
-      this.#repeatAtMs = null;
+      this.#compareAtMs = null;
       // Trigger a digest comparison, which is cheap if the neighbours already have every record.
       this.sender.neighbours(new RecordUpdate(this.#unrelayed, true));
       this.#unrelayed.clear();
     }
-    if (nowMs >= (this.#reviewAtMs ?? Infinity)) this.#reviewOrigins(nowMs);
+    if (nowMs >= (this.#originCheckAtMs ?? Infinity)) this.#dropInvalidRecords(nowMs);
     if (nowMs < this.#nextRetryMs) return;
     const updates = this.#retry(nowMs);
     if (updates !== null) this.sender.neighbours(updates);
   }
 
   nextTimeout(): TimerDeadline | null {
-    const atMs = Math.min(this.#nextComparisonMs, this.#reviewAtMs ?? Infinity, this.#nextRetryMs);
+    const atMs = Math.min(
+      this.#nextComparisonMs,
+      this.#originCheckAtMs ?? Infinity,
+      this.#nextRetryMs,
+    );
     return atMs === Infinity ? null : { atMs, reason: 'record store maintenance' };
   }
 
@@ -311,8 +314,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     return toUpdate([...this.#origins.keys()].flatMap((name) => this.#slotsOf(name)));
   }
 
-  #reviewBy(atMs: number): void {
-    this.#reviewAtMs = Math.min(this.#reviewAtMs ?? Infinity, atMs);
+  #checkOriginsBy(atMs: number): void {
+    this.#originCheckAtMs = Math.min(this.#originCheckAtMs ?? Infinity, atMs);
   }
 
   #retryBy(atMs: number): void {
@@ -320,7 +323,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   get #nextComparisonMs(): number {
-    return Math.min(this.#repeatAtMs ?? Infinity, this.#transfer?.compareAtMs ?? Infinity);
+    return Math.min(this.#compareAtMs ?? Infinity, this.#transfer?.compareAtMs ?? Infinity);
   }
 
   get #nextRetryMs(): number {
@@ -338,7 +341,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   /** Verifies and stores received records. Returns the new records from other hosts. */
   #merge(records: readonly SignedRecord[], sender: PeerName, nowMs: number): Slot[] {
-    const [updates, republished]: [Slot[], Slot[]] = [[], []];
+    const updates: Slot[] = [];
+    const republished: Slot[] = [];
     const changed = new Map<string, SignedRecord>();
     for (const record of records) {
       if (!this.#isNew(record) || !this.#verify(record, sender, nowMs)) continue;
@@ -490,7 +494,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   /** Shows or hides a host's records after its promotion or demotion. */
-  #reviewRole(name: PeerName, origin: Origin): void {
+  #updateRole(name: PeerName, origin: Origin): void {
     if (origin.isAdmin === this.#isAdmin(name)) return;
     origin.isAdmin = !origin.isAdmin;
     for (const [recordType, needed] of AUTHORITY_BY_TYPE)
@@ -519,9 +523,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * Drops the records that are no longer valid. If a host's key has changed, all its records are
    * dropped immediately. If it has left the topology, only its persistent records are kept.
    */
-  #reviewOrigins(nowMs: number): void {
+  #dropInvalidRecords(nowMs: number): void {
     const { self, isPresent } = this.#deps;
-    this.#reviewAtMs = null;
+    this.#originCheckAtMs = null;
     let expiredHosts = 0;
     for (const [name, origin] of this.#origins) {
       if (name === self) continue;
@@ -530,11 +534,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
         this.#expire(name, origin, this.#slotsOf(name), nowMs);
         continue;
       }
-      this.#reviewRole(name, origin);
+      this.#updateRole(name, origin);
       if (origin.goneMs === null) continue;
       const expiryMs = origin.goneMs + GRACE_MS;
-      if (nowMs < expiryMs) this.#reviewBy(expiryMs);
-      else if (expiredHosts >= BATCH_SIZE) this.#reviewBy(nowMs + PAUSE_MS);
+      if (nowMs < expiryMs) this.#checkOriginsBy(expiryMs);
+      else if (expiredHosts >= BATCH_SIZE) this.#checkOriginsBy(nowMs + PAUSE_MS);
       else {
         const gone = this.#slotsOf(name).filter(({ record }) => !this.#isRetainable(record));
         if (gone.length > 0) expiredHosts++;
@@ -580,7 +584,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       this.#remove(name, origin, [...origin.slots.values()]);
     };
     while (this.#bytes > MAX_BYTES) {
-      refuse(others().reduce((most, one) => (one[1].bytes > most[1].bytes ? one : most)));
+      refuse(others().reduce((most, next) => (next[1].bytes > most[1].bytes ? next : most)));
     }
     for (const { record } of updates) {
       const origin = this.#getOrCreateOrigin(record.origin);
@@ -589,14 +593,14 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   #isRateLimited(sender: PeerName, nowMs: number): boolean {
-    return (this.#checks.get(sender)?.nextTokenMs(nowMs) ?? nowMs) > nowMs;
+    return (this.#signatureLimiters.get(sender)?.nextTokenMs(nowMs) ?? nowMs) > nowMs;
   }
 
   #rateLimiterFor(sender: PeerName, nowMs: number): TokenBucket {
-    let checks = this.#checks.get(sender);
+    let checks = this.#signatureLimiters.get(sender);
     if (checks === undefined) {
       checks = new TokenBucket(SIGNATURE_CHECK_RATE, nowMs);
-      this.#checks.set(sender, checks);
+      this.#signatureLimiters.set(sender, checks);
     }
     return checks;
   }
@@ -610,11 +614,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     this.#retryBy(waiting.sinceMs + RETRY_MS);
     for (const oldest of this.#waiting.keys()) {
       if (this.#waitingBytes <= MAX_WAITING_BYTES) break;
-      this.#forget(oldest);
+      this.#dequeue(oldest);
     }
   }
 
-  #forget(id: string): void {
+  #dequeue(id: string): void {
     const waiting = this.#waiting.get(id);
     if (waiting !== undefined) this.#waitingBytes -= sizeOf(waiting.record);
     this.#waiting.delete(id);
@@ -642,9 +646,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       }
       const [id, { record, sender, sinceMs }] = next.value;
       if (this.#keyOf(record.origin) === undefined || !this.#isRetainable(record)) {
-        if (nowMs - sinceMs > WAITING_MS) this.#forget(id);
+        if (nowMs - sinceMs > WAITING_MS) this.#dequeue(id);
       } else if (!this.#isRateLimited(sender, nowMs)) {
-        this.#forget(id);
+        this.#dequeue(id);
         for (const slot of this.#merge([record], sender, nowMs)) accepted.add(slot);
         merged++;
       }

@@ -137,7 +137,9 @@ export function decodeSignedRecords(payload: Uint8Array): SignedRecord[] {
   const records: SignedRecord[] = [];
   while (reader.remaining > 0) {
     const origin = reader.u48be() as PeerName;
-    const [recordType, number, version] = [reader.u8(), reader.u16be(), reader.u48be()];
+    const recordType = reader.u8();
+    const number = reader.u16be();
+    const version = reader.u48be();
     const signature = reader.bytes(reader.u8());
     const content = reader.bytes(reader.u16be());
     records.push({

@@ -100,7 +100,8 @@ export function computeTopologyEntryChecksum(
   },
 ): number {
   const { uid, shortId, connections } = entry;
-  const [low, high] = [Number(BigInt.asUintN(32, uid)), Number(BigInt.asUintN(32, uid >> 32n))];
+  const low = Number(BigInt.asUintN(32, uid));
+  const high = Number(BigInt.asUintN(32, uid >> 32n));
   let sum = mix(low, high, 1) + mix(connections.size, shortId ?? -1, 3);
   for (const { remotePeer, outbound, established } of connections.values()) {
     const lowName = remotePeer % 0x1_0000_0000;

@@ -176,7 +176,7 @@ export class LinkAvoidance {
     const avoided = new Map<PeerName, string>();
     if (links.length === 0) return avoided;
     this.#stepsLeft = MAX_SEARCH_STEPS;
-    const paths = this.#findPathCosts(this.#self, Math.max(...links.map((one) => one.limitMs)));
+    const paths = this.#findPathCosts(this.#self, Math.max(...links.map((link) => link.limitMs)));
     const kept: PeerName[] = [];
     for (const { peer, ms, reason, limitMs } of links) {
       const hasBetterPath =

@@ -260,7 +260,8 @@ function replaceLists(
   for (const [index, list] of lists) length += list.length - listOf(graph, index).length;
   const newStarts = new Int32Array(starts.length);
   const newTargets = new Int32Array(length);
-  let [next, shift] = [0, 0];
+  let next = 0;
+  let shift = 0;
   /** Copies the unchanged lists up to, but not including, index `end`. */
   const copyTo = (end: number): void => {
     const from = starts[next] as number;

@@ -43,7 +43,7 @@ export const UNNEEDED_LINK_GRACE_PERIOD_MS = 60_000;
  * closed an unneeded connection. This router then closes its other unneeded connections early, so
  * that a single topology update announces all the closures.
  */
-const FOLLOWING_MS = 45_000;
+const EARLY_CLOSE_GRACE_PERIOD_MS = 45_000;
 /** How long a router may have too few links before it dials every peer. */
 const FEW_LINKS_TIMEOUT_MS = 10_000;
 /** Interval between checks for links that are no longer needed. */
@@ -113,13 +113,13 @@ export class LinkSelector {
    * The neighbours whose connections are no longer needed, each with the time at which that was
    * first noticed. The size of the map is limited by the number of connections.
    */
-  #unchosen = new Map<PeerName, number>();
+  #unneededSinceMs = new Map<PeerName, number>();
   #fewLinksSinceMs: number | null = null;
   readonly #random: Random;
   /** The time of the next check for unneeded connections, or null until `start` is called. */
   #reviewAtMs: number | null = null;
   /** Whether a neighbour has just closed a connection that neither end needed. */
-  #isFollowing = false;
+  #closesEarly = false;
 
   constructor(
     { self, eager, connLimit }: LinkSelectorOptions,
@@ -186,9 +186,9 @@ export class LinkSelector {
    * topology update announce them all.
    */
   noteEnded(neighbour: PeerName, nowMs: number): void {
-    const sinceMs = this.#unchosen.get(neighbour);
-    if (sinceMs === undefined || nowMs - sinceMs < FOLLOWING_MS) return;
-    this.#isFollowing = true;
+    const sinceMs = this.#unneededSinceMs.get(neighbour);
+    if (sinceMs === undefined || nowMs - sinceMs < EARLY_CLOSE_GRACE_PERIOD_MS) return;
+    this.#closesEarly = true;
     this.#reviewAtMs = nowMs;
   }
 
@@ -204,13 +204,13 @@ export class LinkSelector {
    * @param eagerOf Returns the largest network size at which a neighbour wants a full mesh.
    */
   review(peers: Peers, eagerOf: (neighbour: PeerName) => number, nowMs: number): PeerName[] {
-    const waitMs = this.#isFollowing ? FOLLOWING_MS : UNNEEDED_LINK_GRACE_PERIOD_MS;
-    this.#isFollowing = false;
+    const waitMs = this.#closesEarly ? EARLY_CLOSE_GRACE_PERIOD_MS : UNNEEDED_LINK_GRACE_PERIOD_MS;
+    this.#closesEarly = false;
     this.#reviewAtMs = this.#nextReviewMs(peers, nowMs);
     const links = linksOf(this.#self, peers);
     const isOver = links.size > this.#limit;
-    const before = this.#unchosen;
-    this.#unchosen = new Map();
+    const before = this.#unneededSinceMs;
+    this.#unneededSinceMs = new Map();
     if (peers.size <= this.eager * MARGIN && !isOver) return [];
     const chosen = this.choose(peers, nowMs);
     const rings = new HashRings(peers.keys(), this.#rings);
@@ -227,14 +227,14 @@ export class LinkSelector {
       const isWanted =
         others.has(neighbour) || (!isOver && peers.size <= eagerOf(neighbour) * MARGIN);
       if (chosen.peers.has(neighbour) || isWanted) continue;
-      this.#unchosen.set(neighbour, before.get(neighbour) ?? nowMs);
+      this.#unneededSinceMs.set(neighbour, before.get(neighbour) ?? nowMs);
     }
-    const ending = [...this.#unchosen]
+    const ending = [...this.#unneededSinceMs]
       .filter(([peer, sinceMs]) => nowMs - sinceMs >= waitMs && hasEnoughLinks(peer))
       .map(([peer]) => peer);
     if (ending.length > 0 || !isOver) return ending;
     // Close one link at a time, because other routers may be closing links to the same peers.
-    const first = [...this.#unchosen.keys()].find(hasEnoughLinks);
+    const first = [...this.#unneededSinceMs.keys()].find(hasEnoughLinks);
     return first === undefined ? [] : [first];
   }
 
@@ -367,7 +367,8 @@ export class HashRings {
     const after: PeerName[] = [];
     for (const [ring, order] of this.#orders.entries()) {
       const selfPosition = ringPosition(self, ring) * order.length;
-      let [from, to] = [0, order.length];
+      let from = 0;
+      let to = order.length;
       while (from < to) {
         const middle = (from + to) >> 1;
         if ((order[middle] as number) < selfPosition) from = middle + 1;

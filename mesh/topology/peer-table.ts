@@ -501,8 +501,9 @@ export class PeerTable {
    * peer. The restored entries are appended to `update`.
    */
   #withPremature(update: DecodedPeer[]): DecodedPeer[] {
+    if (this.#premature.size === 0) return update;
     // The loop also visits the entries that it appends.
-    for (const { connections } of this.#premature.size === 0 ? [] : update) {
+    for (const { connections } of update) {
       for (const target of connections.keys()) {
         const entry = this.#premature.get(target);
         if (entry !== undefined) update.push(entry);
@@ -523,15 +524,15 @@ export class PeerTable {
     missing: Set<PeerName>,
   ): DecodedPeer[] {
     const peers: DecodedPeer[] = [];
-    for (const one of incoming) {
-      const isComplete = one.kind === 'complete';
-      const { name } = isComplete ? one.entry : one;
+    for (const update of incoming) {
+      const isComplete = update.kind === 'complete';
+      const { name } = isComplete ? update.entry : update;
       const known = this.#peers.get(name);
       const peer = isComplete
-        ? one.entry
+        ? update.entry
         : known === undefined
           ? null
-          : applyTopologyDelta(known, one);
+          : applyTopologyDelta(known, update);
       if (peer === null) missing.add(name);
       else if (this.#isVersionAllowed(peer)) peers.push(peer);
       else this.#counters['topology-entries-forged'] += 1;
@@ -557,8 +558,8 @@ export class PeerTable {
     const fresh = new Set<PeerName>();
     const isKeyless = (name: PeerName): boolean => this.#members?.hasKey(name) === false;
     for (const { name, connections } of update) {
-      for (const one of [name, ...connections.keys()]) {
-        if (!this.#peers.has(one) && isKeyless(one)) fresh.add(one);
+      for (const peer of [name, ...connections.keys()]) {
+        if (!this.#peers.has(peer) && isKeyless(peer)) fresh.add(peer);
       }
     }
     if (fresh.size === 0 || this.#peers.size + fresh.size <= MAX_PEERS_WITHOUT_HOST_KEY)
@@ -773,7 +774,8 @@ function advance(entry: MutableEntry): void {
  * could gain from a collision.
  */
 function digestOfEntry({ name, uid, version, shortId }: PeerEntry): bigint {
-  const [low, high] = [name % 0x1_0000_0000, Math.floor(name / 0x1_0000_0000)];
+  const low = name % 0x1_0000_0000;
+  const high = Math.floor(name / 0x1_0000_0000);
   const words = [uid, uid >> 32n, version, version >> 32n];
   const numbers = words.map((word) => Number(BigInt.asUintN(32, word)));
   return hashNumbers(low, high, shortId ?? -1, ...numbers);

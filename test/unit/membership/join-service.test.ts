@@ -131,7 +131,8 @@ test('only an admin token transfers the password, and the certificate is saved b
 
 test('a removal voids all tokens, and the removed key is refused without using up a new token', (t) => {
   const { service, members } = serve(t);
-  const [host, old] = [{ name: HOST, hostKey: newKey() }, tokenOf(service, ANY)];
+  const host = { name: HOST, hostKey: newKey() };
+  const old = tokenOf(service, ANY);
   joinAs(t, service, old, host);
   members.removeWorkers([HOST]);
   assert.throws(() => startJoin(t, service, old).proceed(), /no longer valid/);
@@ -154,10 +155,8 @@ test('an ordinary token does not replace a stopped member', (t) => {
 
 test('a token replaces only the member that it names, and only while that is unreachable', (t) => {
   const { start, service, members, reachable } = serve(t);
-  const [holder, other] = [
-    { name: HOST, hostKey: newKey() },
-    { name: HOST, hostKey: newKey() },
-  ];
+  const holder = { name: HOST, hostKey: newKey() };
+  const other = { name: HOST, hostKey: newKey() };
   joinAs(t, service, tokenOf(service, ADMIN), holder);
   assert.throws(() => tokenOf(service, { ...ANY, replaces: HOST }), /only one host/);
   assert.throws(() => tokenOf(service, { ...ONE, replaces: ISSUER }), /another admin/);
@@ -195,7 +194,8 @@ test('a worker takes the name of a downgraded host only with a token that names 
 
 test('a token does not take the name of a running host that has no certificate', (t) => {
   const { service, members, reachable } = serve(t);
-  const [host, token] = [{ name: HOST, hostKey: newKey() }, tokenOf(service, ANY)];
+  const host = { name: HOST, hostKey: newKey() };
+  const token = tokenOf(service, ANY);
   reachable.add(HOST);
   for (const identity of [host, { ...host, runningNetwork: members }]) {
     assert.throws(() => joinAs(t, service, token, identity), { code: 'join-name-held' });
@@ -219,7 +219,8 @@ test("a reachable member's key is accepted only from that member's running route
 
 test('a worker token neither demotes an admin nor certifies its key under a second name', (t) => {
   const { service, members } = serve(t);
-  const [host, token] = [{ name: HOST, hostKey: newKey() }, tokenOf(service, ANY)];
+  const host = { name: HOST, hostKey: newKey() };
+  const token = tokenOf(service, ANY);
   joinAs(t, service, tokenOf(service, ADMIN), host);
   joinAs(t, service, token, host);
   assert.equal(members.hasAdminCertificate(HOST), true);
@@ -238,7 +239,8 @@ test('reports that a password is guessable until it has been replaced by a gener
 test('a single-use token admits only one host, even with concurrent joins or after a restart', (t) => {
   const { service, start, members } = serve(t);
   const token = tokenOf(service);
-  const [first, second] = [startJoin(t, service, token), startJoin(t, service, token)];
+  const first = startJoin(t, service, token);
+  const second = startJoin(t, service, token);
   assert.ok(first.proceed()?.grant);
   assert.throws(() => second.proceed(), /already been used/);
   assert.throws(() => startJoin(t, start(), token).proceed(), /already been used/);
@@ -247,7 +249,8 @@ test('a single-use token admits only one host, even with concurrent joins or aft
 
 test('rejects a token that has expired or was issued before a password rotation', (t) => {
   const { service, time, members } = serve(t);
-  const [early, late] = [tokenOf(service), tokenOf(service)];
+  const early = tokenOf(service);
+  const late = tokenOf(service);
   const waiting = startJoin(t, service, early);
   members.prepareRotation().apply();
   assert.throws(() => waiting.proceed(), /the token is no longer valid/);

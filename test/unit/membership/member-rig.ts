@@ -139,8 +139,8 @@ export class MemberRig {
       mesh: {
         status: () =>
           mesh({
-            peers: online().map((one) => ({
-              ...one,
+            peers: online().map((peer) => ({
+              ...peer,
               uid: 1n,
               version: 1n,
               shortId: null,

@@ -37,7 +37,8 @@ const SEED = new Uint8Array(32).fill(7);
 
 function createHost(t: TestContext, password: string) {
   const folder = mkdtempSync(join(tmpdir(), 'members-'));
-  const [dbPrefix, passwordFile] = [join(folder, 'db'), join(folder, 'password')];
+  const dbPrefix = join(folder, 'db');
+  const passwordFile = join(folder, 'password');
   const health = newHealth();
   const stores: MembersStore[] = [];
   t.after(async () => {

@@ -57,7 +57,7 @@ test('weave status members shows shadowed and denied keys', () => {
   admin.admit(identityOf(4, 40), { isAdmin: false, tokenId: null });
   replicate(admin, rig.members);
   const linesOf = (host: string): string[] =>
-    memberLines(rig).filter((one) => one.startsWith(host));
+    memberLines(rig).filter((line) => line.startsWith(host));
   assert.equal(linesOf('host4').length, 2);
   assert.match(
     linesOf('host4')[1] ?? '',

@@ -68,7 +68,8 @@ const answerOne = (
 /** Runs a full digest exchange and returns the total size of the digest messages in bytes. */
 function compare(first: Versions, second: Versions): number {
   let bytes = 0;
-  let [from, to] = [first, second];
+  let from = first;
+  let to = second;
   let message: GossipData | null = createDigestSyncRequest(from);
   for (let step = 0; message !== null; step++) {
     assert.ok(step < 5, 'the exchange does not terminate');
@@ -84,7 +85,8 @@ function compare(first: Versions, second: Versions): number {
 
 test('a gossip digest exchange synchronises two peers, and takes under 30 bytes if they are already in sync', () => {
   forSeeds(9100, 30, (random) => {
-    const [a, b] = [new Versions(), new Versions()];
+    const a = new Versions();
+    const b = new Versions();
     const count = 1 + random.below(600);
     for (let key = 0; key < count; key++) {
       const name = random.below(2 ** 32) * 65_536 + key;
@@ -104,7 +106,8 @@ test('a gossip digest exchange synchronises two peers, and takes under 30 bytes 
 });
 
 test('the initial digests of all gossip channels are sent in one message', () => {
-  const [a, b] = [new Versions(), new Versions()];
+  const a = new Versions();
+  const b = new Versions();
   a.known.set(1, 1);
   const other = { ...b, name: 'other', parts: a.parts };
   const first = createDigestSyncRequest(a).merge(

@@ -42,7 +42,8 @@ test('the deduplication cache for an unknown gossip channel holds a bounded numb
 });
 
 test('merging gossip for an unknown channel concatenates a limited number of payloads and leaves the inputs unchanged', () => {
-  const [a, b] = [new OpaqueGossipData(encodeUtf8('a')), new OpaqueGossipData(encodeUtf8('b'))];
+  const a = new OpaqueGossipData(encodeUtf8('a'));
+  const b = new OpaqueGossipData(encodeUtf8('b'));
   const merged = a.merge(b);
   assert.deepEqual(merged.encode().map(toHex), ['61', '62']);
   assert.deepEqual(a.encode().map(toHex), ['61']);

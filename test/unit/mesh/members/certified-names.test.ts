@@ -23,7 +23,7 @@ const launch = (name: PeerName, nickname: string, wallMs = 1000): NetworkMembers
 
 function admit(admin: NetworkMembership, name: PeerName, nickname: string, keyOwner = name): void {
   const naming = new HostNaming(admin);
-  const label = admin.chooseHostName(name, nickname, (one) => naming.isWithheld(one, name));
+  const label = admin.chooseHostName(name, nickname, (text) => naming.isWithheld(text, name));
   const { publicKey } = hostKeyOf(keyOwner);
   admin.admit({ name, publicKey }, { isAdmin: false, tokenId: null, label });
 }
@@ -51,13 +51,16 @@ test('a joining host gets a valid name that no member or rule uses', () => {
 });
 
 test('an established host keeps its name against a new admin whose clock is behind', () => {
-  const [established, newcomer] = [launch(B, 'localhost'), launch(A, 'localhost', 5)];
+  const established = launch(B, 'localhost');
+  const newcomer = launch(A, 'localhost', 5);
   established.confirmOwnName(() => false);
   sync(established, newcomer);
   assert.equal(established.hostNames.peerNamed('localhost'), B);
   newcomer.confirmOwnName(() => false);
   sync(established, newcomer);
-  const owners = ['localhost', 'localhost-0001'].map((one) => established.hostNames.ownerOf(one));
+  const owners = ['localhost', 'localhost-0001'].map((label) =>
+    established.hostNames.ownerOf(label),
+  );
   assert.deepEqual(owners, [B, A]);
 });
 
@@ -68,7 +71,8 @@ test('the earlier of two concurrent certificates wins, and the loser never inher
     (admin: NetworkMembership) =>
       admin.prepareRotation({ keepsMember: ({ name }) => name !== D }).apply(),
   ]) {
-    const [a, b] = [launch(A, 'a'), launch(B, 'b', 2000)];
+    const a = launch(A, 'a');
+    const b = launch(B, 'b', 2000);
     admit(a, D, 'web');
     admit(b, C, 'web');
     sync(a, b);
@@ -79,7 +83,8 @@ test('the earlier of two concurrent certificates wins, and the loser never inher
 });
 
 test('a new name survives a slow clock, another join, a new key and a rotation', () => {
-  const [a, b] = [launch(A, 'a'), launch(B, 'b', 5)];
+  const a = launch(A, 'a');
+  const b = launch(B, 'b', 5);
   admit(a, C, 'old');
   sync(a, b);
   b.rename(C, 'new');
@@ -139,7 +144,8 @@ test('a reinstalled admin inherits its name, whichever of its two keys sorts fir
 });
 
 test('the loser of a name conflict does not inherit the name when the winner is downgraded', () => {
-  const [a, b] = [launch(A, 'a'), launch(B, 'b', 2000)];
+  const a = launch(A, 'a');
+  const b = launch(B, 'b', 2000);
   admit(a, D, 'web');
   admit(b, C, 'web');
   sync(a, b);

@@ -90,8 +90,8 @@ test('the trust record decoder enforces limits on record size, entry count and r
   assert.throws(() => decodeTrustRecord(new Uint8Array(4 * 1024 * 1024 + 1)), /4194305 bytes/);
   assert.throws(() => decodeWithEntries(emptyEntries(32_769)), /too many entries/);
   const full = decodeWithEntries(emptyEntries(32_768));
-  const decodeCopies = (one: TrustRecord, count: number): TrustRecord[] =>
-    decodeTrustRecordList(encodeTrustRecordList(Array(count).fill(one)));
+  const decodeCopies = (original: TrustRecord, count: number): TrustRecord[] =>
+    decodeTrustRecordList(encodeTrustRecordList(Array(count).fill(original)));
   assert.equal(decodeCopies(record, 16).length, 16);
   assert.throws(() => decodeCopies(record, 17), /too many records/);
   assert.throws(() => decodeCopies(full, 3), /too many records or entries/);

@@ -62,7 +62,7 @@ class Host {
   }
 
   receive(...payloads: readonly Uint8Array[]): void {
-    for (const one of payloads) this.book.onGossip(one, MALLORY, this.#world.nowMs);
+    for (const payload of payloads) this.book.onGossip(payload, MALLORY, this.#world.nowMs);
   }
 
   state(): Uint8Array[] {

@@ -15,7 +15,8 @@ import { PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { forSeeds, type SeededRandom } from '../../../sim/world/seeded-random.js';
 import { comparable, entry, link, linkMap, seededRandom } from '../../../support/topology.js';
 
-const [OWNER, READER] = [1 as PeerName, 900 as PeerName];
+const OWNER = 1 as PeerName;
+const READER = 900 as PeerName;
 
 const tableOf = (name: PeerName, uid = 5n): PeerTable =>
   new PeerTable(
@@ -89,21 +90,25 @@ test('the topology decoder can skip an entry that it already has and still decod
       const change = { uidMark: 1, version: 9n, since: 7n, sum: 5 };
       return { kind: 'changes', name, ...change, links: [...connections.values()], gone };
     });
-    const nameOf = (one: TopologyEntryUpdate) =>
-      one.kind === 'complete' ? one.entry.name : one.name;
+    const nameOf = (update: TopologyEntryUpdate) =>
+      update.kind === 'complete' ? update.entry.name : update.name;
     const known = new Set(updates.map(nameOf).filter(() => random.chance(0.5)));
     const rest = decodeCompactTopology(encodeCompactTopology(updates), ({ name }) =>
       known.has(name),
     );
-    const expected = updates.filter((one) => !known.has(nameOf(one)));
+    const expected = updates.filter((update) => !known.has(nameOf(update)));
     assert.deepEqual(rest, expected);
   });
 });
 
 test('a peer either applies a topology delta correctly or requests the complete entry', () => {
-  let [applied, asked, bytes, whole] = [0, 0, 0, 0];
+  let applied = 0;
+  let asked = 0;
+  let bytes = 0;
+  let whole = 0;
   forSeeds(9300, 40, (random) => {
-    const [owner, reader] = [tableOf(OWNER), tableOf(READER)];
+    const owner = tableOf(OWNER);
+    const reader = tableOf(READER);
     for (let remote = 2; remote < 32; remote++) {
       const remoteTcpAddr = `10.0.0.${remote}:6783`;
       owner.addConnection({ remotePeer: remote as PeerName, remoteTcpAddr, outbound: true });
@@ -121,7 +126,8 @@ test('a peer either applies a topology delta correctly or requests the complete 
         assert.deepEqual(missing, new Set([OWNER]));
         reader.applyUpdate(owner.encodeCompact([OWNER], true));
       } else applied++;
-      const [there, here] = [owner.self, reader.peers.get(OWNER)];
+      const there = owner.self;
+      const here = reader.peers.get(OWNER);
       assert.deepEqual(comparable([here as typeof there]), comparable([there]));
     }
   });
@@ -130,7 +136,9 @@ test('a peer either applies a topology delta correctly or requests the complete 
 });
 
 test("a topology delta sent before a peer restarted is not applied to the peer's current entry", () => {
-  const [before, after, reader] = [tableOf(OWNER, 5n), tableOf(OWNER, 6n), tableOf(READER)];
+  const before = tableOf(OWNER, 5n);
+  const after = tableOf(OWNER, 6n);
+  const reader = tableOf(READER);
   for (const table of [before, after]) {
     for (let remote = 2; remote < 12; remote++) {
       const remoteTcpAddr = `10.0.0.${remote}:${table === after ? 1 : 2}`;

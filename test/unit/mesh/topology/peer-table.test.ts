@@ -247,7 +247,8 @@ for (const [what, made] of [
     test(`a peer overrides a forged copy of its own topology entry that has ${what} (${form} encoding)`, () => {
       const local = newTopology();
       const other = newTopology({ name: 2 as PeerName, uid: 7n });
-      const [ownName, ownEntry] = [1 as PeerName, (): unknown => other.peers.get(1 as PeerName)];
+      const ownName = 1 as PeerName;
+      const ownEntry = (): unknown => other.peers.get(1 as PeerName);
       other.applyUpdate(encodeTopology([entry(1, made)]));
       const told = isShort ? other.encodeCompact([ownName], true) : other.encode([ownName]);
       assert.equal(local.applyUpdate(told).selfChanged, true);
@@ -348,7 +349,8 @@ test('topology updates are idempotent and independent of order', () => {
 test('two peer tables converge after exchanging their full state', () => {
   fc.assert(
     fc.property(updates, updates, (left, right) => {
-      const [a, b] = [newTopology(), newTopology({ name: 6 as PeerName })];
+      const a = newTopology();
+      const b = newTopology({ name: 6 as PeerName });
       for (const payload of left.map(payloadOf)) a.applyUpdate(payload);
       for (const payload of right.map(payloadOf)) b.applyUpdate(payload);
       b.applyUpdate(a.encode(a.peers.keys()));

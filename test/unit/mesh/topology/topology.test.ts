@@ -5,7 +5,8 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { TOPOLOGY_ANNOUNCEMENT_DELAY_MS, Topology } from '../../../../mesh/topology/topology.js';
 import { seededRandom } from '../../../support/topology.js';
 
-const [SELF, NEIGHBOUR] = [1 as PeerName, 2 as PeerName];
+const SELF = 1 as PeerName;
+const NEIGHBOUR = 2 as PeerName;
 
 test('a new link is announced immediately to the peer at its other end, and to all other peers after a delay', () => {
   const sent: string[] = [];

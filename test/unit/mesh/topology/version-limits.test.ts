@@ -21,9 +21,11 @@ function twoHosts() {
       hasKey: (host) => withKey.has(host),
       onRaised: () => {},
       records: {
-        subscribe: (_subject, one) => void readers.push(one as RecordSubscriber<unknown>),
+        subscribe: (_subject, subscriber) =>
+          void readers.push(subscriber as RecordSubscriber<unknown>),
         publish: (_subject, _number, content) => {
-          for (const one of readers) one.onRecords(self, [one.decode(content, {} as SignedRecord)]);
+          for (const subscriber of readers)
+            subscriber.onRecords(self, [subscriber.decode(content, {} as SignedRecord)]);
         },
       },
     });
