@@ -55,7 +55,7 @@ export interface ChangePlan {
   readonly kept: KeptEntries;
   /**
    * The peer names of all hosts that this change removes: members that are left without a valid
-   * key, and removed Weave Net 2 hosts, which never had a key.
+   * key, and removed Weave Net 2 hosts, which have no key.
    */
   readonly removedNames: readonly PeerName[];
   /** The other hosts that are still members of the network after the change. */
@@ -80,13 +80,12 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   const { members, mesh, nodeOf } = deps;
   const { remove, approved } = intent;
   const directory = readMemberDirectory(deps);
-  // Find the hosts to remove that never had a certificate. They must have authenticated with the
-  // network password, so removing them requires a password rotation.
-  const revoked = new Set(members.revocations().map(({ name }) => name));
+  // Find the hosts to remove that have no certificate, even if they had one before a downgrade. They
+  // authenticate with the network password, so removing them requires a password rotation.
   const keyless = [...remove].filter(
     (name) =>
       members.store.holderOf(name) === null &&
-      (!revoked.has(name) || directory.legacyPeers.includes(name)),
+      (members.revocationReasonOf(name) !== 'removed' || directory.legacyPeers.includes(name)),
   );
   const rotates =
     intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...remove]);

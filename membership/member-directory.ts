@@ -58,7 +58,8 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
   const revoked = new Set([...members.store.revocations.values()].map(({ name }) => name));
   // An offline Weave Net 2 host has no certificate and is not in the topology. It can only be found
   // among the owners of IPAM address ranges.
-  const offline = protocolMinVersion === 3 ? [] : owners.filter(({ name }) => !revoked.has(name));
+  const unremoved = owners.filter(({ name }) => members.revocationReasonOf(name) !== 'removed');
+  const offline = protocolMinVersion === 3 ? [] : unremoved;
   const legacyPeers = [...new Set([...peers, ...offline].map(({ name }) => name))].filter(
     (name) => !certified.has(name),
   );

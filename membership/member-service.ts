@@ -141,7 +141,9 @@ export class MemberService {
    * too many other hosts are offline.
    */
   async releasePendingAddresses(): Promise<void> {
-    const { members, ipam } = this.#deps;
+    const { members, mesh, ipam } = this.#deps;
+    // A host that has been given the new password is no longer removed.
+    for (const name of this.#unreleased) if (mesh.canReach(name)) this.#unreleased.delete(name);
     if (!members.isAdmin) return;
     const removed = members
       .revocations()
@@ -300,7 +302,7 @@ export class MemberService {
         return await this.#takeOverAddresses(name);
       } catch (error) {
         if (env.clock.nowMs() < untilMs) continue;
-        if (!members.revocations().some((entry) => entry.name === name)) this.#unreleased.add(name);
+        if (members.revocationReasonOf(name) !== 'removed') this.#unreleased.add(name);
         return error instanceof RequestError
           ? `the addresses of ${peer} will be released once most other hosts are reachable; if those hosts are permanently gone, run 'weave rmpeer --force ${peer}'`
           : `failed to release the addresses of ${peer} (${errorText(error)}); run 'weave rmpeer ${peer}'`;

@@ -257,6 +257,7 @@ export class MembersStore {
     this.#password = password;
     this.#passwordFile = passwordFile;
     this.#lastWrittenPassword = null;
+    this.#env.health.set('password file', null);
     if (password !== null && kind === 'current' && !members.isAdmin) members.setPassword(password);
     this.update();
     return true;

@@ -275,3 +275,33 @@ test('the preview of a rotation lists renamed hosts', async () => {
   const { aftermath } = await preview(rig, { remove: [peerOf(2)] });
   assert.match(aftermath.join(), /db was renamed to public; .*'weave rename \S+:01 db'/);
 });
+
+test('removing an offline worker that went back to Weave Net 2 rotates the password', async () => {
+  const rig = new MemberRig();
+  rig.addWorker(2);
+  rig.monitor.updateWarnings();
+  rig.members.admitLegacyPeer(nameOf(2));
+  rig.online.delete(nameOf(2));
+  rig.owners.add(nameOf(2));
+  assert.deepEqual(names((await preview(rig, { remove: [] })).rotation?.disconnected), ['host2']);
+  rig.takeOverError = new RequestError('ipam-take-over-refused', 'most owners are unreachable');
+  const { caKey } = rig.members;
+  await apply(rig, { remove: [peerOf(2)] });
+  assert.notEqual(rig.members.caKey, caKey);
+  rig.takeOverError = null;
+  await rig.service.releasePendingAddresses();
+  assert.deepEqual([...rig.owners], []);
+});
+
+test('a removed Weave Net 2 host that has returned keeps its addresses during a later outage', async () => {
+  const rig = new MemberRig();
+  rig.owners.add(nameOf(2));
+  rig.takeOverError = new RequestError('ipam-take-over-refused', 'not safe');
+  await apply(rig, { remove: [peerOf(2)] });
+  rig.online.set(nameOf(2), 'old2');
+  await rig.service.releasePendingAddresses();
+  rig.online.delete(nameOf(2));
+  rig.takeOverError = null;
+  await rig.service.releasePendingAddresses();
+  assert.deepEqual([...rig.owners], [nameOf(2)]);
+});

@@ -219,3 +219,16 @@ test('the router starts even if the host key cannot be stored', async (t) => {
   mkdirSync(`${host.dbPrefix}host-key.new`);
   assert.equal((await host.start()).members.status, 'member');
 });
+
+test('the warning about the password file ends when the operator corrects the file and reloads', async (t) => {
+  const host = createHost(t, PASSWORD);
+  const { store, members } = await host.start();
+  mkdirSync(`${host.passwordFile}.new`);
+  const rotation = members.prepareRotation();
+  store.commitRotation(rotation);
+  store.reloadPassword(host.configured());
+  assert.match(problemLines(host.health).join(), /does not contain the current network password/);
+  writeFileSync(host.passwordFile, rotation.password);
+  store.reloadPassword(host.configured());
+  assert.deepEqual(problemLines(host.health), []);
+});
