@@ -182,7 +182,12 @@ export class PeerStateTracker {
 
   #isDismissedBy(origin: PeerName, host: PeerName, what: PeerDepartureKind): boolean {
     const dismissal = this.#dismissed.get(origin)?.get(host);
-    return dismissal?.what === what && dismissal.version === (this.#hosts.get(host)?.version ?? 0);
+    const announced = this.#hosts.get(host);
+    if (dismissal?.what !== what) return false;
+    // The announcement may have expired. It may also still be on its way, so another host's
+    // dismissal, which could be outdated, is not enough.
+    if (announced === undefined && origin === this.#deps.self) return true;
+    return dismissal.version === (announced?.version ?? 0);
   }
 }
 

@@ -124,8 +124,8 @@ export interface RecordStoreDeps {
   readonly isPresent: (host: PeerName) => boolean;
   readonly nowMs: () => number;
   /**
-   * Returns the wall-clock time in milliseconds. The router uses it as the version of its first
-   * record, so that new records normally supersede those from before a restart.
+   * Returns the wall-clock time in milliseconds. A record's version is at least this time, so that
+   * it tells the record's age and normally supersedes the records from before a restart.
    */
   readonly wallMs: () => number;
   readonly count: (event: string) => void;
@@ -333,7 +333,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #write(recordType: number, number: number, content: Uint8Array): Slot {
     const { self: origin, keys } = this.#deps;
     assert(content.length <= MAX_RECORD_CONTENT_BYTES, 'record content exceeds the size limit');
-    this.#version = Math.min(this.#version + 1, MAX_RECORD_VERSION);
+    const version = Math.max(this.#version + 1, Math.floor(this.#deps.wallMs()));
+    this.#version = Math.min(version, MAX_RECORD_VERSION);
     const record = { origin, recordType, number, version: this.#version, content };
     const signature = keys === null ? null : signRecord(keys.hostKey, record);
     return this.#put({ ...record, signature });

@@ -6,9 +6,11 @@ import { HostKey } from '../../../../core/crypto/host-key.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
+import { PeerStateTracker } from '../../../../mesh/records/peer-state.js';
 import {
   decodeSignedRecords,
   encodeSignedRecords,
+  HOST_RECORD_TYPE,
   type SignedRecord,
   signRecord,
 } from '../../../../mesh/records/record.js';
@@ -388,4 +390,40 @@ test('records received in bulk are still relayed to legacy neighbours, which can
     bob.sent.flatMap(decodeSignedRecords).map(({ origin }) => origin),
     records.slice(128, -1).map(({ origin }) => origin),
   );
+});
+
+test('without a password, the last words of a host that ran for weeks outlive it', () => {
+  const world = new SharedState();
+  world.hasKeys = false;
+  const [alice, bob] = hosts(world);
+  world.wallMs += 30 * 86_400_000;
+  alice.write('stopped', 0, HOST_RECORD_TYPE.host);
+  bob.receive(...alice.sent);
+  world.present.delete(ALICE);
+  bob.pass(60_000);
+  assert.equal(bob.pages().length, 1);
+});
+
+test("a forgotten host stays forgotten after that host's own records have expired", () => {
+  const world = new SharedState();
+  world.hasKeys = false;
+  const [alice, bob] = hosts(world);
+  const track = (self: PeerName, { book }: Host) =>
+    new PeerStateTracker({
+      self,
+      records: book,
+      uidOf: (host) => (world.present.has(host) ? 1n : 0n),
+      isRevoked: () => false,
+      nowMs: () => world.nowMs,
+      onChange: () => {},
+    });
+  const tracker = track(BOB, bob);
+  track(ALICE, alice).publishState('here');
+  bob.receive(...alice.sent);
+  world.present.delete(ALICE);
+  tracker.dismiss(ALICE, 'left');
+  world.wallMs += 8 * 86_400_000;
+  bob.pass(60_000);
+  assert.deepEqual(bob.book.recordsFrom(ALICE, HOST_RECORD_TYPE.host), []);
+  assert.equal(tracker.stateOf(ALICE), 'left');
 });
