@@ -524,9 +524,15 @@ export class PeerTable {
     missing: Set<PeerName>,
   ): DecodedPeer[] {
     const peers: DecodedPeer[] = [];
+    const changed = new Set<PeerName>();
     for (const update of incoming) {
       const isComplete = update.kind === 'complete';
       const { name } = isComplete ? update.entry : update;
+      // A delta of a few bytes costs a copy of the whole entry.
+      if (!isComplete && changed.has(name)) {
+        throw new DecodeError('delta-repeated', 'topology update changes a peer twice');
+      }
+      changed.add(name);
       const known = this.#peers.get(name);
       const peer = isComplete
         ? update.entry
@@ -673,13 +679,15 @@ export class PeerTable {
     for (const remote of entry.connections.keys()) {
       if (!peer.connections.has(remote)) this.#mayHaveGarbage = true;
     }
-    if (entry.uid === peer.uid && entry.version <= peer.version)
+    const nickname = this.#displayName(entry.name, peer.nickname);
+    // A delta cannot carry a new UID or nickname.
+    if (entry.uid === peer.uid && entry.nickname === nickname && entry.version <= peer.version)
       entry.history.noteLinks(peer.version, listPeersWithChangedLinks(entry, peer));
     else entry.history = new TopologyEntryHistory(peer.version);
     this.#linkCount += peer.connections.size - entry.connections.size;
     entry.version = peer.version;
     entry.uid = peer.uid;
-    entry.nickname = this.#displayName(entry.name, peer.nickname);
+    entry.nickname = nickname;
     entry.connections = peer.connections;
     this.#changedLinks?.add(peer.name);
     this.#setShortId(entry, peer.shortId, effects);
@@ -697,6 +705,8 @@ export class PeerTable {
         if (this.#peers.has(target) || refused.has(target)) continue;
         this.#addPlaceholder(target);
         added.add(target);
+        // The links of an outdated entry are not stored, so they may lead nowhere.
+        this.#mayHaveGarbage ||= this.#peers.get(peer.name)?.connections !== peer.connections;
       }
     }
     return added;

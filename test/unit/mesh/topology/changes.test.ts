@@ -153,3 +153,56 @@ test("a topology delta sent before a peer restarted is not applied to the peer's
   assert.deepEqual([missing.size, improved.size], [1, 0]);
   assert.equal(reader.peers.get(OWNER)?.connections.size, 10);
 });
+
+function connect(table: PeerTable, ...peers: readonly number[]): void {
+  for (const peer of peers) {
+    const remotePeer = peer as PeerName;
+    table.addConnection({ remotePeer, remoteTcpAddr: '10.0.0.1:6783', outbound: true });
+  }
+}
+
+test('a new nickname reaches the peers behind a relay', () => {
+  const owner = tableOf(OWNER);
+  const relay = tableOf(800 as PeerName);
+  const reader = tableOf(READER);
+  const announce = (): void => {
+    for (const [from, to] of [
+      [owner, relay],
+      [relay, reader],
+    ] as const) {
+      from.noteAnnounced([OWNER], 0);
+      to.applyUpdate(from.encodeCompact([OWNER], false));
+    }
+  };
+  connect(owner, 2, 3, 4);
+  announce();
+  owner.rename('renamed');
+  announce();
+  assert.equal(reader.peers.get(OWNER)?.nickname, 'renamed');
+});
+
+test('a dead peer that only an outdated entry links to does not stay in the table', () => {
+  const owner = tableOf(OWNER);
+  const reader = tableOf(READER);
+  connect(reader, OWNER);
+  connect(owner, READER, 7);
+  const outdated = owner.encode([OWNER]);
+  owner.removeConnection(7 as PeerName);
+  for (const payload of [owner.encode([OWNER]), outdated]) {
+    reader.applyUpdate(payload);
+    reader.collectGarbage();
+  }
+  assert.deepEqual([...reader.peers.keys()], [READER, OWNER]);
+});
+
+test('an update cannot make the table copy the same large entry many times', () => {
+  const owner = tableOf(OWNER);
+  const reader = tableOf(READER);
+  connect(owner, 2, 3, 4);
+  owner.noteAnnounced([OWNER], 0);
+  reader.applyUpdate(owner.encodeCompact([OWNER], true));
+  connect(owner, 5);
+  owner.noteAnnounced([OWNER], 0);
+  const repeated = owner.encodeCompact([OWNER, OWNER], false);
+  assert.throws(() => reader.applyUpdate(repeated), { code: 'delta-repeated' });
+});
