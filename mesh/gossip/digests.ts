@@ -74,6 +74,8 @@ const MAX_BATCHED_COMPARES = 16;
  * requested after the next digest comparison.
  */
 const MAX_WANTED = 65_536;
+/** Maximum number of messages queued for a neighbour, which can name any number of channels. */
+const MAX_PENDING_MESSAGES = 256;
 const NO_PARTS: DigestSyncState = { digests: () => new Map(), stateOf: () => null };
 
 interface Message {
@@ -95,10 +97,7 @@ interface Message {
  * current.
  */
 class PendingDigests implements GossipData {
-  /**
-   * The queued messages, keyed by message type and channel name. The size of the map is limited by
-   * the rate limit on digest replies in gossip.ts.
-   */
+  /** The queued messages, keyed by message type and channel name. */
   readonly #messages: ReadonlyMap<string, Message>;
 
   constructor(messages: ReadonlyMap<string, Message>) {
@@ -123,6 +122,7 @@ class PendingDigests implements GossipData {
     const merged = new Map(this.#messages);
     for (const [key, message] of (other as PendingDigests).#messages) {
       const known = merged.get(key);
+      if (known === undefined && merged.size >= MAX_PENDING_MESSAGES) continue;
       const isSimilar = known !== undefined && known.count === message.count;
       const chosen = isSimilar ? boundedUnion(known.chosen, message.chosen) : message.chosen;
       merged.set(key, { ...message, chosen });

@@ -90,7 +90,7 @@ export class RelayOnlyGossipChannel implements PartialGossipChannel {
 
   onGossip(payload: Uint8Array, _sender: PeerName, nowMs: number): OpaqueGossipData | null {
     const digest = createHash('sha256').update(payload).digest('base64');
-    if (this.#remembered.has(digest)) return null;
+    if (nowMs - (this.#remembered.get(digest) ?? -Infinity) <= RELAY_DEDUP_WINDOW_MS) return null;
     for (const [old, sinceMs] of this.#remembered) {
       const expired = nowMs - sinceMs > RELAY_DEDUP_WINDOW_MS;
       if (!expired && this.#remembered.size < MAX_SEEN_PAYLOAD_HASHES) break;

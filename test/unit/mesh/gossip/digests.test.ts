@@ -175,3 +175,15 @@ test('the digest request stays bounded when a neighbour advertises a huge number
   assert.ok(request.length < MAX_DIGEST_MESSAGE_BYTES, `${request.length} bytes`);
   assert.throws(() => respondToDigests(claim(0, 100_000), channels), DecodeError);
 });
+
+test('the replies that wait for a neighbour stay bounded when it invents channel names', () => {
+  let waiting: GossipData | null = null;
+  for (let n = 0; n < 1000; n++) {
+    const name = encodeUtf8(`channel${n}`);
+    const request = new ByteWriter().u8(0).u8(name.length).bytes(name).u16be(1).u64be(1n);
+    const { reply } = answerOne(request.finish(), new Map());
+    assert.ok(reply);
+    waiting = waiting === null ? reply : waiting.merge(reply);
+  }
+  assert.equal([...(waiting?.encode() ?? [])].length, 256);
+});

@@ -22,7 +22,6 @@ test('a duplicate payload on an unknown gossip channel is relayed at most once i
   assert.equal(gossip('a', 10), null);
   assert.deepEqual(gossip('b', 20), [toHex(encodeUtf8('b'))]);
   assert.equal(gossip('a', RELAY_DEDUP_WINDOW_MS), null);
-  // Expired hashes are pruned only when a new payload arrives.
   assert.notEqual(gossip('c', RELAY_DEDUP_WINDOW_MS + 5), null);
   assert.notEqual(gossip('a', RELAY_DEDUP_WINDOW_MS + 6), null);
   assert.equal(gossip('b', RELAY_DEDUP_WINDOW_MS + 7), null);
@@ -56,4 +55,12 @@ test('merging gossip for an unknown channel concatenates a limited number of pay
     three.encode().map((payload) => payload.length),
     [MAX_PENDING_RELAY_BYTES / 2, 1],
   );
+});
+
+test('an unchanged state is relayed again after 30 s, even if nothing else has arrived', () => {
+  const channel = new RelayOnlyGossipChannel('x');
+  const isRelayed = (nowMs: number): boolean =>
+    channel.onGossip(encodeUtf8('a'), UNKNOWN_PEER, nowMs) !== null;
+  const times = [0, RELAY_DEDUP_WINDOW_MS + 1, RELAY_DEDUP_WINDOW_MS + 2];
+  assert.deepEqual(times.map(isRelayed), [true, true, false]);
 });
