@@ -85,9 +85,9 @@ test('each record type takes effect only with the required role, and ends with a
   }
   const listIgnored = () => Object.keys(HOST_RECORD_TYPE).filter((name) => !inEffect.has(name));
   world.run(5_000);
-  assert.deepEqual(listIgnored(), ['rules']);
+  assert.deepEqual(listIgnored(), []);
   rotate();
-  assert.deepEqual(listIgnored(), ['rules', 'services', 'absent']);
+  assert.deepEqual(listIgnored(), ['services', 'absent']);
   rotate(publisher.name);
   assert.deepEqual([...inEffect], []);
 });
