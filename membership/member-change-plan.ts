@@ -80,7 +80,7 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   const { members, mesh, nodeOf } = deps;
   const { remove, approved } = intent;
   const directory = readMemberDirectory(deps);
-  // Find the hosts to remove that have no certificate, even if they had one before a downgrade. They
+  // Find the hosts to remove that have no certificate, even if they once had one. They
   // authenticate with the network password, so removing them requires a password rotation.
   const keyless = [...remove].filter(
     (name) =>
