@@ -67,13 +67,15 @@ export interface GlobalArgs {
 /** Extracts the global options first, because they decide how all later errors are printed. */
 export function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
   const end = argv.includes('--') ? argv.indexOf('--') : argv.length;
+  // yargs would take `---help` for a known option, and then drop it together with the next word.
+  const escaped = argv.slice(0, end).map((word) => word.replace(/^(?=---)/, ESCAPE));
   const {
     _: words,
     socket = null,
     output = 'text',
     local = false,
     help = false,
-  } = createParser(argv.slice(0, end))
+  } = createParser(escaped)
     .parserConfiguration({ ...LITERAL_WORDS, 'unknown-options-as-args': true })
     .options(GLOBAL_OPTIONS)
     .fail((message) => {
@@ -87,8 +89,8 @@ export function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
     );
   }
   return {
-    words: [...words.map(String), ...argv.slice(end)],
-    socket,
+    words: [...words.map((word) => String(word).replace(ESCAPE, '')), ...argv.slice(end)],
+    socket: socket?.replace(ESCAPE, '') ?? null,
     json: output === 'json',
     isLocal: local,
     help,

@@ -67,3 +67,12 @@ test('errors do not repeat a misplaced password or token', async (t) => {
     assert.doesNotMatch(stdout + stderr, /hunter2/, line);
   }
 });
+
+test('a global option with three dashes is an error, and does not hide the next word', async (t) => {
+  const { weave } = await fixture(t);
+  for (const words of [['---help'], ['---local', 'b']]) {
+    const { code, stdout, stderr } = await weave(['forget', 'a', ...words]);
+    assert.deepEqual([code, stdout], [1, '']);
+    assert.match(stderr, /unknown option ---(help|local)/);
+  }
+});
