@@ -163,8 +163,11 @@ const CHECKS: Readonly<Record<string, Check>> = {
   async addresses(_sources, report) {
     // The list omits the allocator's problems while this host is cut off from the others.
     const problems = problemsOf(report);
+    const pending = [report.IPAM?.PendingAllocates ?? [], report.IPAM?.PendingClaims ?? []].flat();
     const isInDoubt =
-      isCutOff(report) || problems.some((problem) => areaOf(problem) === 'addresses');
+      pending.length > 0 ||
+      isCutOff(report) ||
+      problems.some((problem) => areaOf(problem) === 'addresses');
     return report.IPAM == null || isInDoubt
       ? []
       : [createPassedCheck('addresses', 'no pending requests, no conflicts')];
@@ -227,7 +230,8 @@ async function checkPeer(
 ): Promise<Problem[]> {
   const subject = `host ${name}`;
   const target = parseTargetAddress(name);
-  const address = target.ip ?? (await sources.resolve(target.host)) ?? target.host;
+  const ip = target.ip ?? (await sources.resolve(target.host));
+  const address = ip ?? target.host;
   // A name such as host2.weave.local resolves to an overlay address. Skip the connection test for
   // such an address. Routers do not accept peer connections on overlay addresses, so the test would
   // fail even if the host is healthy.
@@ -258,8 +262,9 @@ async function checkPeer(
   const isConnected = (report?.Router.Connections ?? []).some(
     ({ Address, State }) => parseTargetHost(Address) === address && State === 'established',
   );
+  // `resolve` finds only IPv4 addresses, so a name without one cannot be matched to a connection.
   return [
-    isConnected || report === null
+    isConnected || report === null || ip === null
       ? createPassedCheck(subject, 'a Weave router responds')
       : createPassedCheck(
           subject,

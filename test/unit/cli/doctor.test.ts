@@ -384,3 +384,28 @@ test('weave doctor reports an invalid configuration file, with or without a rout
     ],
   );
 });
+
+test('weave doctor does not say that no address requests are pending while some are', async () => {
+  const findingsFor = async (IPAM: object) => {
+    const report = { ...emptyReport(), IPAM } as unknown as RouterStatusReport;
+    const findings = await runDoctorChecks({ ...HEALTHY, report: async () => report }, null, true);
+    return findings.filter(({ subject }) => subject === 'addresses').map(({ message }) => message);
+  };
+  assert.deepEqual(await findingsFor({}), ['no pending requests, no conflicts']);
+  assert.deepEqual(await findingsFor({ PendingAllocates: ['c1 10.32.0.0/12'] }), []);
+  assert.deepEqual(await findingsFor({ PendingClaims: [{ Ident: 'c1' }] }), []);
+});
+
+test('weave doctor HOST does not advise connecting to a connected host whose name has only an IPv6 address', async () => {
+  const base = emptyReport();
+  const Connections = [{ Address: '[2001:db8::7]:6783', State: 'established', Attrs: null }];
+  const Router = { ...base.Router, Connections };
+  const report = { ...base, Router } as unknown as RouterStatusReport;
+  const adviceFor = async (host: string) => {
+    const findings = await runDoctorChecks({ ...HEALTHY, report: async () => report }, host, true);
+    return findings.find(({ subject }) => subject === `host ${host}`)?.fix;
+  };
+  assert.equal(await adviceFor('six.example'), null);
+  assert.equal(await adviceFor('2001:db8::7'), null);
+  assert.equal((await adviceFor('2001:db8::8'))?.command, 'weave connect 2001:db8::8');
+});
