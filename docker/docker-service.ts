@@ -149,7 +149,11 @@ export class DockerService implements WorkloadListener {
       ipv6Mapping: hostDeps.ipv6Mapping,
     });
     this.#monitor = new EndpointMonitor({ leases: this.#leases, links: this.#links, host, env });
-    this.#proxied = new ProxiedContainers(config.proxied, { ...deps, engines });
+    this.#proxied = new ProxiedContainers(config.proxied, {
+      ...deps,
+      engines,
+      ipv6Mapping: hostDeps.ipv6Mapping,
+    });
     this.#reconnections = new ContainerReconnector(workloadStore.loaded.reconnections, {
       engines,
       env,

@@ -10,6 +10,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { nextBackoffMs } from '../core/backoff.js';
 import { WeaveError } from '../core/errors.js';
 import { type Cidr, cidrContains, parseCidr } from '../core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import type { WorkloadInterfaceManager } from '../workloads/registry/workload-interface-manager.js';
 import { type AttachSpec, EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
@@ -28,6 +29,7 @@ export interface ProxiedContainersDeps {
   readonly weaveAttach: Pick<WorkloadInterfaceManager, 'isReady'>;
   /** The address allocator, or null if IPAM is disabled. */
   readonly ipam: { readonly universe: Cidr } | null;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
 }
 
 export class ProxiedContainers {
@@ -97,11 +99,12 @@ export class ProxiedContainers {
     stored: AttachSpec,
     wanted: AttachSpec,
   ): void {
-    const { workloads, ipam } = this.#deps;
-    const isOutOfRange = (cidr: string): boolean =>
-      ipam !== null &&
-      !cidr.startsWith('net:') &&
-      !cidrContains(ipam.universe, parseCidr(cidr).address);
+    const { workloads, ipam, ipv6Mapping } = this.#deps;
+    const isOutOfRange = (cidr: string): boolean => {
+      if (ipam === null || cidr.startsWith('net:')) return false;
+      const ipv4 = ipv6Mapping.toIpv4(parseCidr(cidr).address);
+      return ipv4 === null || !cidrContains(ipam.universe, ipv4);
+    };
     if (!isRunning && !wanted.hasStaticAddresses && stored.cidrs.every(isOutOfRange)) {
       workloads.detach(id, stored.cidrs, true);
       workloads.addSpec(id, wanted);
