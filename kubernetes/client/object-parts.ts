@@ -17,11 +17,12 @@ const API_UID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
  * API server. For a static pod, it is the value of the `kubernetes.io/config.mirror` annotation.
  *
  * Any user who can create pods can forge that annotation to impersonate another pod. The annotation
- * is therefore ignored if it looks like an ordinary pod's UID or like `NAMESPACE/NAME`.
+ * is therefore ignored if it looks like an ordinary pod's UID or like `NAMESPACE/NAME`, or if it is
+ * empty, which stands for an unknown pod. A copy of a static pod's hash is not detected.
  */
 export function getPodRuntimeUid(uid: string, annotation: unknown): string {
   const isStatic =
-    typeof annotation === 'string' && !API_UID.test(annotation) && !annotation.includes('/');
+    typeof annotation === 'string' && !API_UID.test(annotation) && /^[^/]+$/.test(annotation);
   return isStatic ? annotation : uid;
 }
 

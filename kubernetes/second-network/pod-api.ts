@@ -1,5 +1,6 @@
 /** Writes pod status conditions and events for the second network to the API server. */
 
+import { errorText } from '../../core/errors.js';
 import type { KubernetesClient } from '../client/client.js';
 import { createEvent } from '../client/events.js';
 import type { PodCondition } from '../client/second-network-annotation.js';
@@ -12,6 +13,7 @@ import type { LocalPod } from './local-pod-cache.js';
 export const MAX_CONCURRENT_API_REQUESTS = 8;
 const NOT_FOUND = 404;
 const CONFLICT = 409;
+const INVALID = 422;
 
 export class PodApi {
   readonly #client: KubernetesClient;
@@ -40,7 +42,9 @@ export class PodApi {
     });
     await call.catch((error: unknown) => {
       const { status } = error as { readonly status?: number };
-      if (status !== NOT_FOUND && status !== CONFLICT) throw error;
+      // The API server treats the UID of a replaced pod as an attempt to change that field.
+      const isReplaced = status === INVALID && errorText(error).includes('metadata.uid');
+      if (status !== NOT_FOUND && status !== CONFLICT && !isReplaced) throw error;
     });
   }
 

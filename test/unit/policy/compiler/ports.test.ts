@@ -78,7 +78,7 @@ test("bridge ports are matched to pods by name, by address or by a static pod's 
   assert.deepEqual(addressesOf(cluster, 'static'), ['10.0.0.3']);
 });
 
-test('a pod cannot impersonate a static pod by forging the mirror pod annotation', () => {
+test('a pod cannot impersonate an ordinary pod by forging the mirror pod annotation', () => {
   const cluster = new ClusterState();
   const victim = '0f1e2d3c-4b5a-4697-8877-665544332211';
   const annotations = { 'kubernetes.io/config.mirror': victim };
