@@ -180,7 +180,7 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
 const REFUSAL_CODES = /^(password-only-|wrong-password$|version-mismatch$)/;
 
 /** Error codes that mean this host has no address or route in the target's address family. */
-const NO_ROUTE_CODES = /^tcp-(enetunreach|eafnosupport)$/;
+const NO_ROUTE_CODES = /^tcp-(enetunreach|eafnosupport|eaddrnotavail)$/;
 
 /**
  * Returns the status of a dial target, or null if the target is connected or not currently needed.
