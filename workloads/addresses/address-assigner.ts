@@ -95,6 +95,12 @@ export class AddressAssigner {
     const owner = { ident: id, watched: true, addresses, readAddresses };
     workloads.expect(id, addresses.length === 0 ? null : portName);
     const cidrs = await this.#withAddresses(wanted, owner, options, async (cidrs) => {
+      // The allocation can take long, and a container may have been renamed in the meantime.
+      const current = await workloads.identify(target);
+      if (current.id !== id && current.portName !== portName) {
+        const text = `the name "${target}" now belongs to another workload; try again`;
+        throw new RequestError('name-in-use', text, 409);
+      }
       const attached = await weaveAttach.attach(target, cidrs, options);
       workloads.expect(id, portName);
       for (const clash of host.routes.conflicts(attached)) {

@@ -121,3 +121,29 @@ test('a workload cannot prevent its detachment by configuring an IPv6 address wi
   } as unknown as AddressAssignerDeps);
   assert.deepEqual((await assigner.detach('blue', [])).cidrs, ['10.32.0.1/12']);
 });
+
+test("an address is not given to a container that took the target's name during the allocation", async () => {
+  let named = { id: 'old', portName: 'p1', addresses: [] };
+  const done: string[] = [];
+  const assigner = new AddressAssigner({
+    ipam: {
+      client: {
+        allocate: async () => {
+          named = { id: 'new', portName: 'p2', addresses: [] };
+          return { cidr: parseCidr('10.32.0.1/12'), fresh: true };
+        },
+        findOwner: () => 'old',
+        rollBack: (ident: string, { address }: Cidr) => done.push(`free ${address} of ${ident}`),
+      },
+    },
+    host: { routes: { conflicts: () => [] } },
+    env: testEnv(),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    workloads: { expect: () => {}, identify: async () => named },
+    weaveAttach: { attach: async () => done.push(`attach ${named.id}`) },
+  } as unknown as AddressAssignerDeps);
+  await assert.rejects(assigner.attach('web', [], { multicastRoute: false }), {
+    code: 'name-in-use',
+  });
+  assert.deepEqual(done, ['free 10.32.0.1 of old']);
+});
