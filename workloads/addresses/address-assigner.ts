@@ -95,12 +95,7 @@ export class AddressAssigner {
     const owner = { ident: id, watched: true, addresses, readAddresses };
     workloads.expect(id, addresses.length === 0 ? null : portName);
     const cidrs = await this.#withAddresses(wanted, owner, options, async (cidrs) => {
-      // The allocation can take long, and a container may have been renamed in the meantime.
-      const current = await workloads.identify(target);
-      if (current.id !== id && current.portName !== portName) {
-        const text = `the name "${target}" now belongs to another workload; try again`;
-        throw new RequestError('name-in-use', text, 409);
-      }
+      await this.#identifyAgain(target, id, portName);
       const attached = await weaveAttach.attach(target, cidrs, options);
       workloads.expect(id, portName);
       for (const clash of host.routes.conflicts(attached)) {
@@ -119,11 +114,11 @@ export class AddressAssigner {
   async detach(target: string, args: readonly string[]): Promise<WorkloadAddressChange> {
     const { weaveAttach, workloads } = this.#deps;
     const wanted = this.#parse(args);
-    const { id } = await workloads.identify(target);
+    const { id, portName } = await workloads.identify(target);
     return await this.#queue.run(id, async () => {
       // Read the workload's addresses again now that this task has reached the front of the queue.
       // An attach that was queued earlier may have changed them.
-      const { addresses, isHalfAttached } = await workloads.identify(target);
+      const { addresses, isHalfAttached } = await this.#identifyAgain(target, id, portName);
       for (const argument of wanted)
         if (argument.kind === 'exact') this.#assertNoOtherOwner(id, argument.cidr);
       const chosen = this.#choose(wanted, addresses);
@@ -186,6 +181,17 @@ export class AddressAssigner {
       await this.#release(EXPOSED_HOST_OWNER_ID, [...chosen, ...left], present);
       return [...chosen, ...left].map(formatCidr);
     });
+  }
+
+  /**
+   * Looks up a target after a wait, during which its container may have been renamed.
+   * @throws {RequestError} `name-in-use` if the target is now a different workload.
+   */
+  async #identifyAgain(target: string, id: string, portName: string) {
+    const current = await this.#deps.workloads.identify(target);
+    if (current.id === id || current.portName === portName) return current;
+    const text = `the name "${target}" now belongs to another workload; try again`;
+    throw new RequestError('name-in-use', text, 409);
   }
 
   #exposedAddresses(): Cidr[] {

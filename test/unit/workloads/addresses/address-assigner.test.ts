@@ -147,3 +147,18 @@ test("an address is not given to a container that took the target's name during 
   });
   assert.deepEqual(done, ['free 10.32.0.1 of old']);
 });
+
+test("a waiting detach does not detach a container that took the target's name", async () => {
+  const named = [
+    { id: 'old', portName: 'p1', addresses: [parseCidr('10.2.1.1/24')] },
+    { id: 'new', portName: 'p2', addresses: [parseCidr('10.2.1.2/24')] },
+  ];
+  const assigner = new AddressAssigner({
+    ipam: null,
+    env: testEnv(),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    workloads: { identify: async () => named.shift() },
+    weaveAttach: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
+  } as unknown as AddressAssignerDeps);
+  await assert.rejects(assigner.detach('web', ['10.2.1.2/24']), { code: 'name-in-use' });
+});
