@@ -65,7 +65,7 @@ export interface WorkloadRenumbererDeps {
      */
     renumber(address: Ip): Promise<string | null>;
   } | null;
-  readonly registry: Pick<WorkloadRegistry, 'getSpec'>;
+  readonly registry: Pick<WorkloadRegistry, 'getSpec' | 'ports'>;
   readonly names: {
     /** Registers the address `after` under every DNS name that resolves to the address `before`. */
     copyNames(before: string, after: string): void;
@@ -163,10 +163,14 @@ export class WorkloadRenumberer {
 
   async #renumberWorkload(
     conflict: AddressInPeerRangeStatus,
-    { target }: AttachedWorkload,
+    attachment: AttachedWorkload,
     cidr: string,
   ) {
-    const { control, registry, names } = this.#deps;
+    const { control, engines, registry, names } = this.#deps;
+    // The name by which a container was attached may since have passed to another container.
+    const id = registry.ports().get(attachment.portName) ?? attachment.ident;
+    const isContainer = id === conflict.ident && (await engines.names()).has(id);
+    const target = isContainer ? id : attachment.target;
     const spec = registry.getSpec(conflict.ident);
     const options = {
       multicastRoute: spec?.multicastRoute ?? false,

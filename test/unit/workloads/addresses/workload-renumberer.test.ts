@@ -80,6 +80,7 @@ async function replace(given: Case) {
       },
     },
     registry: {
+      ports: () => new Map([['port-of-web', CONTAINER]]),
       getSpec: (id) =>
         id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, cidrsWithoutDns: ['10.32.0.5/12'] } : null,
     },
@@ -108,11 +109,21 @@ test('renumbering a workload adds the new address and updates its DNS names befo
 
 test("a container's address is replaced either with its original attach options or through its container engine", async () => {
   const attached = await replace({ ident: CONTAINER, attachment: {} });
-  assert.equal(attached.done[1], 'attach blue net:10.32.0.0/12 nameless');
+  assert.equal(attached.done[1], `attach ${CONTAINER} net:10.32.0.0/12 nameless`);
   assert.deepEqual(attached.said, ['web: 10.32.0.5 -> 10.40.0.3']);
   const attachment = { ident: CONTAINER };
   const onNetwork = await replace({ ident: '10.32.0.5', attachment, byEngine: '10.40.0.9/12' });
   assert.deepEqual(onNetwork, { done: [], said: ['web: 10.32.0.5 -> 10.40.0.9'] });
+});
+
+test('a container that was renamed after its attach is renumbered by its ID', async () => {
+  // Podman's containers are found under the name of their network namespace.
+  for (const ident of [CONTAINER, 'netns-1']) {
+    const attachment = { ident, target: 'former-name', portName: 'port-of-web' };
+    const { done } = await replace({ ident: CONTAINER, attachment });
+    assert.doesNotMatch(done.join(), /former-name/);
+    assert.equal(done.at(-1), `detach ${CONTAINER} 10.32.0.5/12`);
+  }
 });
 
 test('renumbering an exposed host address keeps its masquerade setting', async () => {
