@@ -72,7 +72,7 @@ export interface CniRequest {
   readonly ifName: string;
   /** The network configuration that the plugin read from stdin. */
   readonly config: Readonly<Record<string, unknown>>;
-  /** The pod's UID or `NAMESPACE/NAME`. Absent outside Kubernetes. */
+  /** The pod's ID (see `formatPodId`) or `NAMESPACE/NAME`. Absent outside Kubernetes. */
   readonly pod?: string | undefined;
   /** The IP and MAC addresses requested in `CNI_ARGS`, if any. */
   readonly arguments?:
@@ -108,15 +108,30 @@ export function parseAddressesFromCniArgs(args: string): CniRequest['arguments']
   return { ...(ip === undefined ? {} : { ip }), ...(mac === undefined ? {} : { mac }) };
 }
 
+/** Reports whether a UID is the hash that the kubelet computes for a static pod, and not a UUID. */
+export const isStaticPodUid = (uid: string): boolean => /^[0-9a-f]{16,}$/.test(uid);
+
 /**
- * Returns the pod's UID or `NAMESPACE/NAME` from `CNI_ARGS`, or undefined outside Kubernetes.
+ * Returns the ID under which a pod's interfaces are recorded, given the pod as the container
+ * runtime knows it. This is normally the UID. A static pod's ID also contains its namespace and
+ * name, because in the API server its UID is only an annotation, which any other pod can copy.
+ */
+export function formatPodId(pod: Readonly<Record<'uid' | 'namespace' | 'name', string>>): string {
+  return isStaticPodUid(pod.uid) ? `${pod.uid}:${pod.namespace}/${pod.name}` : pod.uid;
+}
+
+/**
+ * Returns the pod's ID from `CNI_ARGS`, or `NAMESPACE/NAME` if the runtime passes no UID. Returns
+ * undefined outside Kubernetes.
  * @param args The value of `CNI_ARGS`, in the form `KEY=VALUE;KEY=VALUE`.
  */
 export function parsePodIdFromCniArgs(args: string): string | undefined {
   const values = parseArguments(args);
   const uid = values.get('K8S_POD_UID');
-  const name = values.get('K8S_POD_NAME');
-  return uid || (name ? `${values.get('K8S_POD_NAMESPACE') ?? ''}/${name}` : undefined);
+  const namespace = values.get('K8S_POD_NAMESPACE') ?? '';
+  const name = values.get('K8S_POD_NAME') ?? '';
+  if (uid) return formatPodId({ uid, namespace, name });
+  return name === '' ? undefined : `${namespace}/${name}`;
 }
 
 /**

@@ -15,7 +15,7 @@ export interface PodBridgePort {
   readonly mac: Mac;
   /** The pod's IPv4 and IPv6 addresses, excluding the link-local address. */
   readonly addresses: readonly Ip[];
-  /** The pod's UID or `NAMESPACE/NAME`. Empty if the pod is known only by its addresses. */
+  /** The pod's ID or `NAMESPACE/NAME`. Empty if the pod is known only by its addresses. */
   readonly pod: string;
   /** Whether all traffic except ARP is blocked until the pod's network policies are applied. */
   readonly isClosed: boolean;

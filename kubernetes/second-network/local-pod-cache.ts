@@ -35,9 +35,7 @@ export interface LocalPod {
   readonly namespace: string;
   readonly name: string;
   readonly uid: string;
-  /**
-   * The UID by which the container runtime knows the pod. It differs from `uid` for static pods.
-   */
+  /** The ID under which the pod's interfaces are recorded. It is `uid`, except for static pods. */
   readonly runtimeUid: string;
   /**
    * The value of the pod's `weave.works/network` annotation, with which it requests a Weave Net
@@ -86,7 +84,6 @@ export class LocalPodCache implements ReflectorSink {
     return this.#isComplete;
   }
 
-  /** Looks up a pod by the UID that the container runtime uses for it. */
   find(runtimeUid: string): LocalPod | undefined {
     return this.all.find((pod) => pod.runtimeUid === runtimeUid);
   }
@@ -129,7 +126,7 @@ export class LocalPodCache implements ReflectorSink {
       name,
       uid,
       hostNetwork: spec.hostNetwork ?? false,
-      runtimeUid: getPodRuntimeUid(uid, annotations?.[STATIC_POD_UID_ANNOTATION]),
+      runtimeUid: getPodRuntimeUid(metadata, annotations?.[STATIC_POD_UID_ANNOTATION]),
       annotation: annotations?.[POD_NETWORK_ANNOTATION],
       isTerminating:
         /^(Succeeded|Failed)$/.test(phase) || (metadata.deletionTimestamp ?? '') !== '',

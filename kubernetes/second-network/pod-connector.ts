@@ -2,7 +2,7 @@
  * Adds and removes a pod's interface on the second network through the CNI service. Several code
  * paths can discover the same pod, so both operations are idempotent.
  */
-import { CniError, type CniReply, formatCniAttachmentId } from '../../api/cni.js';
+import { CniError, type CniReply, formatCniAttachmentId, formatPodId } from '../../api/cni.js';
 import type { CniService } from '../../cni/cni-service.js';
 import { MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { SerialQueue } from '../../core/serial-queue.js';
@@ -53,7 +53,8 @@ export class PodConnector {
     return this.#queue.run(sandbox.id, async () => {
       const present = this.#interfacesOf(sandbox.id);
       if (present.length > 0) return present;
-      const { id: containerId, netns, uid: pod } = sandbox;
+      const { id: containerId, netns } = sandbox;
+      const pod = formatPodId(sandbox);
       if (netns === null) {
         throw new CniError(0, 'a pod on the host network cannot have its own interface');
       }

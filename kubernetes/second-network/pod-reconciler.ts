@@ -25,8 +25,8 @@ const WATCH_LAG_MS = 10_000;
 const LOST = "the pod's interface on the second network no longer exists";
 
 /**
- * A pod interface together with the pod that it belongs to. `pod` is either the UID that the
- * container runtime uses for the pod, or `NAMESPACE/NAME`.
+ * A pod interface together with the pod that it belongs to. `pod` is either the pod's
+ * `runtimeUid` or `NAMESPACE/NAME`.
  */
 export type PodInterfaceWithOwner = PodInterface & { readonly pod: string };
 

@@ -12,6 +12,7 @@
  */
 
 import { join } from 'node:path';
+import { formatPodId } from '../../api/cni.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
 import type { AttachedPodInterface } from '../../cni/pod-network.js';
 import type { Env } from '../../core/env.js';
@@ -182,7 +183,7 @@ export class SecondNetworkController implements NriListener {
   }
 
   async handleRun(sandbox: Sandbox): Promise<void> {
-    const known = this.pods.find(sandbox.uid);
+    const known = this.pods.find(formatPodId(sandbox));
     const interfaceRequest = parseNetworkAnnotation(
       known?.annotation ?? sandbox.annotations.get(POD_NETWORK_ANNOTATION),
     );
@@ -245,7 +246,7 @@ export class SecondNetworkController implements NriListener {
   ): Promise<readonly AttachedPodInterface[]> {
     if (connected.every(({ pod }) => pod !== '')) return connected;
     const sandboxes = await this.#findRuntime().sandboxes();
-    const owners = new Map(sandboxes.map(({ id, uid }) => [id, uid]));
+    const owners = new Map(sandboxes.map((sandbox) => [sandbox.id, formatPodId(sandbox)]));
     return connected.map((attached) => ({
       ...attached,
       pod: attached.pod || (owners.get(attached.containerId) ?? ''),
@@ -268,7 +269,8 @@ export class SecondNetworkController implements NriListener {
     const due = tasks.filter(({ pod }) => !this.#connecting.has(pod.uid));
     if (due.length === 0) return;
     const runtime = this.#findRuntime();
-    const running = new Map((await runtime.sandboxes()).map((sandbox) => [sandbox.uid, sandbox]));
+    const sandboxes = await runtime.sandboxes();
+    const running = new Map(sandboxes.map((sandbox) => [formatPodId(sandbox), sandbox]));
     for (const { pod, interfaceRequest } of due) {
       const found = running.get(pod.runtimeUid);
       // Skip a pod that the container runtime doesn't list yet, because its primary network is

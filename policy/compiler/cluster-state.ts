@@ -373,10 +373,7 @@ export class ClusterState {
 
 interface PortIndex {
   readonly all: readonly PodPort[];
-  /**
-   * Maps each pod to its bridge ports. The key is the pod's UID in the container runtime, or
-   * `NAMESPACE/NAME`.
-   */
+  /** Maps each pod to its bridge ports. The key is the pod's `runtimeUid` or `NAMESPACE/NAME`. */
   readonly byPod: ReadonlyMap<string, readonly PodPort[]>;
   readonly byAddress: ReadonlyMap<Ip, PodPort>;
 }

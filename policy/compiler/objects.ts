@@ -20,7 +20,7 @@ export interface ContainerPort {
 export interface PodPort {
   readonly name: string;
   /**
-   * The pod that owns this bridge port, identified by its UID in the container runtime or by
+   * The pod that owns this bridge port, identified by its `runtimeUid` or by
    * `NAMESPACE/NAME`. If this is empty, the port is matched to a pod by IP address.
    */
   readonly pod: string;
@@ -42,9 +42,7 @@ export interface Pod {
   readonly namespace: string;
   readonly name: string;
   readonly uid: string;
-  /**
-   * The UID by which the container runtime knows the pod. It differs from `uid` for static pods.
-   */
+  /** The ID under which the pod's interfaces are recorded. It is `uid`, except for static pods. */
   readonly runtimeUid: string;
   readonly labels: Labels;
   /** The pod's IPv4 and IPv6 addresses. Empty until they are assigned. */

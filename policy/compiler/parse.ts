@@ -206,11 +206,17 @@ function parsePodWith(
         ports.push({ name, protocol: protocolOf(protocol), number });
       }
     }
+    const namespace = meta.namespace ?? 'default';
+    const { name } = meta;
+    const uid = meta.uid ?? '';
     return {
-      namespace: meta.namespace ?? 'default',
-      name: meta.name,
-      uid: meta.uid ?? '',
-      runtimeUid: getPodRuntimeUid(meta.uid ?? '', meta.annotations?.[STATIC_POD_UID_ANNOTATION]),
+      namespace,
+      name,
+      uid,
+      runtimeUid: getPodRuntimeUid(
+        { uid, namespace, name },
+        meta.annotations?.[STATIC_POD_UID_ANNOTATION],
+      ),
       labels: new Map(Object.entries(meta.labels ?? {})),
       addresses: [...addresses],
       interfaces: [],

@@ -22,7 +22,7 @@ test('setting a condition is not an error if the pod was deleted or replaced', a
 });
 
 test('a pod with an empty mirror annotation does not own the interfaces whose owner is unknown', () => {
-  const pod = { ...POD, runtimeUid: getPodRuntimeUid(POD.uid, '') };
+  const pod = { ...POD, runtimeUid: getPodRuntimeUid(POD, '') };
   const unowned = { pod: '', interface: 'net1', mac: '', ips: ['10.32.0.7'] };
   assert.deepEqual(new PodReconciler().plan([pod], [unowned], 0).connected, []);
 });

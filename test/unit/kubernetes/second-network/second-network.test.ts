@@ -24,6 +24,7 @@ import { holdFor, waitFor } from '../../../support/wait.js';
 
 const LIMIT_MS = 20_000;
 const NODE = 'node-a';
+const STATIC_HASH = '0f1e2d3c4b5a46978877665544332211';
 
 /**
  * A fake CNI service. The request for the pod `stuck` never completes, as if its address belonged
@@ -67,7 +68,8 @@ async function start(t: TestContext, names: readonly string[]) {
     },
   );
   for (const name of names) {
-    const common = { uid: name, namespace: 'x', name, annotations: new Map<string, string>() };
+    const uid = name === 'static' ? STATIC_HASH : name;
+    const common = { uid, namespace: 'x', name, annotations: new Map<string, string>() };
     runtime.sandboxes.set(name, { ...common, id: name, netns: `/run/netns/${name}` });
   }
   network.pods.replaceAll(
@@ -76,7 +78,10 @@ async function start(t: TestContext, names: readonly string[]) {
         name,
         namespace: 'x',
         uid: name,
-        annotations: { 'weave.works/network': 'true' },
+        annotations: {
+          'weave.works/network': 'true',
+          ...(name.startsWith('static') ? { 'kubernetes.io/config.mirror': STATIC_HASH } : {}),
+        },
       },
       spec: {},
       status: { phase: 'Running' },
@@ -95,6 +100,13 @@ test('a pod that is waiting for an address does not delay other pods', async (t)
     api.patches.some(({ path }) => path.includes(`/pods/${name}/status`));
   await waitFor('the status of pods a and b', LIMIT_MS, () => hasStatus('a') && hasStatus('b'));
   assert.equal(cni.pods.length, 2);
+});
+
+test("a static pod's interface is not reported for a pod that copies its config hash", async (t) => {
+  const { api } = await start(t, ['static-copy', 'static']);
+  const patched = (): string[] => api.patches.map(({ path }) => path);
+  await waitFor("the static pod's status", LIMIT_MS, () => patched().join().includes('/static/'));
+  assert.doesNotMatch(patched().join(), /static-copy/);
 });
 
 test('without per-port firewall rules, the router asks the container runtime which pod owns an interface', async (t) => {

@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { parsePodIdFromCniArgs } from '../../../../api/cni.js';
 import { parseIp } from '../../../../core/ip.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
@@ -12,6 +13,10 @@ import { parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import { renderRuleset } from '../../../../policy/compiler/render.js';
 
 const NODE = 'n1';
+const HASH = '0f1e2d3c4b5a46978877665544332211';
+/** What the CNI plugin records for the static pod x/static. */
+const STATIC_POD_ID =
+  parsePodIdFromCniArgs(`K8S_POD_NAMESPACE=x;K8S_POD_NAME=static;K8S_POD_UID=${HASH}`) ?? '';
 
 function addPod(cluster: ClusterState, name: string, ip: string, more: object = {}): void {
   const parsed = parsePod({
@@ -67,11 +72,11 @@ test("bridge ports are matched to pods by name, by address or by a static pod's 
   const cluster = new ClusterState();
   addPod(cluster, 'named', '');
   addPod(cluster, 'old', '10.0.0.2');
-  addPod(cluster, 'static', '', { annotations: { 'kubernetes.io/config.mirror': 'hash' } });
+  addPod(cluster, 'static', '', { annotations: { 'kubernetes.io/config.mirror': HASH } });
   cluster.setPorts([
     port('p1', 'x/named', '10.0.0.1'),
     port('p2', '', '10.0.0.2'),
-    port('p3', 'hash', '10.0.0.3'),
+    port('p3', STATIC_POD_ID, '10.0.0.3'),
   ]);
   assert.deepEqual(addressesOf(cluster, 'named'), ['10.0.0.1']);
   assert.equal(cluster.pods.get('x/old')?.interfaces[0]?.name, 'p2');
@@ -89,6 +94,20 @@ test('a pod cannot impersonate an ordinary pod by forging the mirror pod annotat
   cluster.setPorts([port('p1', victim, '10.0.0.1'), port('p2', 'x/b', '10.0.0.2')]);
   const addresses = ['evil', 'named', 'a', 'b'].map((name) => addressesOf(cluster, name));
   assert.deepEqual(addresses, [[], [], ['10.0.0.1'], ['10.0.0.2']]);
+});
+
+test("a pod cannot take a static pod's bridge port by copying its config hash", () => {
+  const cluster = new ClusterState();
+  const annotations = { 'kubernetes.io/config.mirror': HASH };
+  addPod(cluster, 'static', '', { annotations, namespace: 'other', uid: 'uid-other' });
+  addPod(cluster, 'evil', '', { annotations });
+  addPod(cluster, 'static', '', { annotations });
+  cluster.setPorts([port('p1', STATIC_POD_ID, '10.0.0.1')]);
+  const owners = [...cluster.pods].filter(([, pod]) => pod.interfaces.length > 0);
+  assert.deepEqual(
+    owners.map(([key]) => key),
+    ['x/static'],
+  );
 });
 
 test('per-port filter rules are installed only for pods whose policies can deny traffic', () => {
