@@ -31,15 +31,22 @@ const FINAL_RCODES = [0, 3];
  * @throws {WeaveError} `upstream-unreachable` if no resolver answers.
  */
 export async function lookUpOverUplink(name: string, deps: HostDeps): Promise<string[]> {
-  for (const resolver of listResolvers(deps)) {
-    const results = await Promise.allSettled([
-      query(resolver, name, 'A'),
-      query(resolver, name, 'AAAA'),
-    ]);
+  return await askInTurn(listResolvers(deps), (resolver, type) => query(resolver, name, type));
+}
+
+/** Returns the first conclusive answer of the resolvers. */
+export async function askInTurn(
+  resolvers: Iterable<string>,
+  ask: (resolver: string, type: 'A' | 'AAAA') => Promise<string[]>,
+): Promise<string[]> {
+  for (const resolver of resolvers) {
+    const results = await Promise.allSettled([ask(resolver, 'A'), ask(resolver, 'AAAA')]);
     const answers = results.flatMap((result) =>
       result.status === 'fulfilled' ? [result.value] : [],
     );
-    if (answers.length > 0) return answers.flat();
+    const addresses = answers.flat();
+    // An empty answer says nothing about the address family whose query failed.
+    if (addresses.length > 0 || answers.length === results.length) return addresses;
   }
   throw new WeaveError('upstream-unreachable', 'no resolver on the uplink answered');
 }

@@ -5,6 +5,7 @@ import { DecodeError } from '../../../core/errors.js';
 import { parseCidr, parseIp } from '../../../core/ip.js';
 import { decodeExitRecord, encodeExitRecord } from '../../../gateway/exit-node/exit-record.js';
 import { EXIT_GRACE_MS, ExitSelector } from '../../../gateway/exit-node/exit-selector.js';
+import { askInTurn } from '../../../gateway/exit-node/uplink-lookup.js';
 
 const VIA = parseIp('10.32.0.2');
 const PRESENT = { isSameHost: true, offered: [VIA], overlay: [parseCidr('10.32.0.1/12')] };
@@ -38,4 +39,15 @@ test('the decoder for exit node advertisements ignores trailing bytes, but rejec
   ]) {
     assert.throws(() => decodeExitRecord(bytes), DecodeError);
   }
+});
+
+test('a lost A query with an empty AAAA answer does not mean that a peer has no address', async () => {
+  const ask = async (resolver: string, type: string): Promise<string[]> => {
+    if (type === 'AAAA' || resolver === 'empty') return [];
+    if (resolver === 'lossy') throw new Error('timed out');
+    return ['192.0.2.1'];
+  };
+  assert.deepEqual(await askInTurn(['lossy', 'good'], ask), ['192.0.2.1']);
+  await assert.rejects(askInTurn(['lossy'], ask), { code: 'upstream-unreachable' });
+  assert.deepEqual(await askInTurn(['empty', 'good'], ask), []);
 });
