@@ -92,10 +92,10 @@ export function createHostActions(): HostActions {
       ];
       return findContainerHostsFile(container, new Set(sockets), (socket, path) =>
         // A stopped container engine may leave its socket file behind, so treat a connection error
-        // as "engine unavailable".
+        // as "no such container".
         createHttpTransport([{ kind: 'unix', path: socket }])
           .send({ method: 'GET', path })
-          .catch(() => ({ status: ApiErrorStatus.unavailable, body: '' })),
+          .catch(() => ({ status: ApiErrorStatus.absent, body: '' })),
       );
     },
     collect: collectHostDiagnostics,

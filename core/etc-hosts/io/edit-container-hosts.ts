@@ -27,7 +27,7 @@ export type ContainerEngineHttpGet = (
  * Finds a container's /etc/hosts. Returns null if none of the engines has the container.
  * @param sockets Unix sockets that serve the Docker API.
  * @throws {HostsFileError} If the container mounts a user-supplied file as /etc/hosts.
- * @throws The first error from `get`, if no other engine has the container.
+ * @throws The first error from `get` or from an engine, if no other engine has the container.
  */
 export async function findContainerHostsFile(
   container: string,
@@ -42,6 +42,10 @@ export async function findContainerHostsFile(
     if (!existsSync(socket) || statSync(socket).uid !== 0) continue;
     // A stopped engine may leave its socket file behind, and another engine may have the container.
     const response = await get(socket, path).catch((error: unknown) => void failures.push(error));
+    if (response !== undefined && response.status >= 500) {
+      const text = `failed to inspect ${container}: HTTP ${response.status} from ${socket}`;
+      failures.push(new HostsFileError(text));
+    }
     if (response?.status !== 200) continue;
     const { body } = response;
     const { HostsPath: file = '', Config: config, Mounts: mounts } = JSON.parse(body) as Inspection;

@@ -34,3 +34,11 @@ test('a stopped container engine does not hide the containers of another engine'
   assert.deepEqual((await findContainerHostsFile('web', [stopped, running], get))?.names, ['web']);
   await assert.rejects(findContainerHostsFile('web', [stopped], get), /ECONNREFUSED/);
 });
+
+test('an internal error of the engine does not mean that the container is missing', async (t) => {
+  if (!requireRoot(t)) return;
+  const find = (status: number) =>
+    findContainerHostsFile('web', ['/'], async () => ({ status, body: '{}' }));
+  await assert.rejects(find(500), /HTTP 500/);
+  assert.equal(await find(404), null);
+});
