@@ -20,6 +20,13 @@ import { IPAM_DISABLED_MESSAGE } from './workloads.js';
 
 const DNS_DISABLED = 'DNS is disabled on this router (--no-dns)';
 
+export interface ResetReply {
+  /** The path prefix of the state files, which are deleted when the router stops. */
+  readonly dbPrefix: string;
+  /** A message for each Docker network that could not be removed. */
+  readonly problems: readonly string[];
+}
+
 /**
  * A DNS record and the container that it belongs to. Records that do not belong to a real container
  * use a placeholder ID such as `weave:extern`.
@@ -227,11 +234,12 @@ export class RouterClient {
   }
 
   /**
-   * Removes the bridge, interfaces and firewall rules, and returns the path prefix of the state
-   * files. The caller must then call `stop`, which deletes those files.
+   * Removes the bridge, interfaces and firewall rules. The caller must then call `stop`, which
+   * deletes the state files.
    */
-  async reset(): Promise<string> {
-    return await this.#callWithWriteTimeout({ method: 'POST', path: ApiPath.reset });
+  async reset(): Promise<ResetReply> {
+    const text = await this.#callWithWriteTimeout({ method: 'POST', path: ApiPath.reset });
+    return parseReply(text) as ResetReply;
   }
 
   /** Asks the router to stop, without waiting for it to exit. */

@@ -218,13 +218,16 @@ export class DockerService implements WorkloadListener {
   /**
    * Deletes the plugin's Docker networks and then stops the service. This is part of `weave reset`.
    * The order matters, because Docker can only delete a network while its plugin is running.
+   * Returns a message for each network that could not be deleted.
    */
-  async discard(): Promise<void> {
+  async discard(): Promise<readonly string[]> {
     // Stop the periodic checks first, or they would recreate the default network.
     this.#isStopping = true;
     this.#stopChecks();
-    if (this.#isServing) await this.#networks.removeAll(await this.#engines.responsiveSockets());
+    const sockets = this.#isServing ? await this.#engines.runningSockets() : [];
+    const problems = await this.#networks.removeAll(sockets);
     await this.stop();
+    return problems;
   }
 
   /**

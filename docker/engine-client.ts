@@ -5,7 +5,7 @@
  */
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
-import { WeaveError } from '../core/errors.js';
+import { errorText, WeaveError } from '../core/errors.js';
 import { waitAtMost } from '../core/io/wait-at-most.js';
 import { sendContainerEngineRequest } from '../workloads/registry/engine-api.js';
 import { isContainerEngineAvailable } from '../workloads/registry/engine-presence.js';
@@ -28,6 +28,8 @@ const INSPECT_FACTOR = 5;
 const DOCKER_DIRECTORIES = ['/var/lib/docker', '/run/docker'];
 /** The HTTP status that the engine returns if the object to create already exists. */
 const HTTP_CONFLICT = 409;
+/** Matches Node's message for a failed connect(2), such as "connect ECONNREFUSED". */
+const CONNECT_FAILURE = /\bconnect E[A-Z]+/;
 
 const version = z.object({ Components: z.array(z.object({ Name: z.string() })).nullish() });
 const network = z.object({
@@ -141,24 +143,44 @@ export class DockerEngineClient {
   }
 
   /** Returns the sockets of the Docker engines that are responding. */
-  responsiveSockets(): Promise<readonly string[]> {
-    return this.#detectDocker(this.#sockets.filter((path) => isContainerEngineAvailable(path)));
+  async responsiveSockets(): Promise<readonly string[]> {
+    return (await this.#detectDocker(this.#availableSockets())).responsive;
   }
 
-  async #detectDocker(sockets: readonly string[]): Promise<readonly string[]> {
-    const found: string[] = [];
+  /**
+   * Like `responsiveSockets`, but includes the engines that accept a connection and do not answer.
+   * Use this where skipping such an engine would be mistaken for having nothing to do.
+   */
+  async runningSockets(): Promise<readonly string[]> {
+    const { responsive, silent } = await this.#detectDocker(this.#availableSockets());
+    return [...responsive, ...silent];
+  }
+
+  #availableSockets(): readonly string[] {
+    return this.#sockets.filter((path) => isContainerEngineAvailable(path));
+  }
+
+  async #detectDocker(
+    sockets: readonly string[],
+  ): Promise<Record<'responsive' | 'silent', string[]>> {
+    const responsive: string[] = [];
+    const silent: string[] = [];
     for (const socket of sockets) {
       if (this.#isDocker.get(socket) === false) continue;
       const reply = await sendContainerEngineRequest(socket, { path: '/version' }).catch(
-        () => null,
+        (error: unknown) => {
+          // A stopped engine may leave its socket file behind.
+          if (!CONNECT_FAILURE.test(errorText(error))) silent.push(socket);
+          return null;
+        },
       );
       if (reply?.status !== 200) continue;
       const { Components } = version.safeParse(parse(reply.body)).data ?? {};
       const isDocker = Components?.some(({ Name }) => Name.includes('Podman')) !== true;
       this.#isDocker.set(socket, isDocker);
-      if (isDocker) found.push(socket);
+      if (isDocker) responsive.push(socket);
     }
-    return found;
+    return { responsive, silent };
   }
 
   /**
@@ -296,7 +318,7 @@ export class DockerEngineClient {
    */
   async findByEntryPoint(programs: readonly string[]): Promise<readonly DockerContainerConfig[]> {
     const found: DockerContainerConfig[] = [];
-    for (const socket of await this.responsiveSockets()) {
+    for (const socket of await this.runningSockets()) {
       for (const { Id, Command } of commands.parse(
         await get(socket, '/containers/json?all=true'),
       )) {

@@ -6,7 +6,7 @@
 import { basename } from 'node:path/posix';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
 import type { Env } from '../core/env.js';
-import { errorCode, errorText } from '../core/errors.js';
+import { errorText } from '../core/errors.js';
 import { createWarning, type Problem } from '../core/problem.js';
 import type { DockerEngineClient, DockerNetwork } from './engine-client.js';
 import {
@@ -152,23 +152,21 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     log.info('created a Docker network', { network: DEFAULT_NETWORK, subnet });
   }
 
-  /** Deletes all of the plugin's networks, for `weave reset`. */
-  async removeAll(sockets: readonly string[]): Promise<void> {
-    const { engines } = this.#deps;
-    const { log } = this.#deps.env;
+  /** Deletes all of the plugin's networks, for `weave reset`. Returns a message for each failure. */
+  async removeAll(sockets: readonly string[]): Promise<string[]> {
+    const problems: string[] = [];
     for (const socket of sockets) {
-      for (const { Id, Name } of await this.#listNetworks(socket)) {
-        try {
-          await engines.deleteNetwork(socket, Id);
-        } catch (error) {
-          log.warn('failed to remove a Docker network', {
-            network: Name,
-            code: errorCode(error),
-            error: errorText(error),
+      try {
+        for (const { Id, Name } of await this.#listNetworks(socket)) {
+          await this.#deps.engines.deleteNetwork(socket, Id).catch((error: unknown) => {
+            problems.push(`cannot remove the Docker network "${Name}": ${errorText(error)}`);
           });
         }
+      } catch (error) {
+        problems.push(`cannot list the Docker networks: ${errorText(error)}`);
       }
     }
+    return problems;
   }
 
   async #listNetworks(socket: string): Promise<readonly DockerNetwork[]> {

@@ -21,7 +21,7 @@ import { parseWeaveCidrVariable, WAIT_ENTRY_POINT, WAIT_MOUNT_POINT } from './pr
 const POLL_BACKOFF = { firstMs: 30, maxMs: 1000, factor: 1.5 };
 
 export interface ProxiedContainersDeps {
-  readonly engines: Pick<DockerEngineClient, 'container' | 'kill' | 'responsiveSockets'>;
+  readonly engines: Pick<DockerEngineClient, 'container' | 'kill' | 'runningSockets'>;
   readonly workloads: Pick<
     WorkloadRegistryRunner,
     'restarted' | 'addSpec' | 'detach' | 'containerState' | 'registry'
@@ -45,7 +45,7 @@ export class ProxiedContainers {
   async handleStarted(id: string): Promise<void> {
     const { engines, workloads } = this.#deps;
     if (workloads.registry.getSpec(id) !== null) return;
-    for (const socket of await engines.responsiveSockets()) {
+    for (const socket of await engines.runningSockets()) {
       const container = await engines.container(socket, id);
       if (container !== null) this.#attachIfNew(container);
     }

@@ -41,7 +41,7 @@ export async function removeNetworks(
 ): Promise<string[]> {
   const engines = new DockerEngineClient(engineSockets);
   const problems: string[] = [];
-  for (const socket of await engines.responsiveSockets()) {
+  for (const socket of await engines.runningSockets()) {
     try {
       for (const { Id } of await engines.networks(socket, [basename(pluginSocket, '.sock')])) {
         const plugin = await listen({ kind: 'unix', path: pluginSocket }, acknowledge, () => {});

@@ -19,6 +19,7 @@
 
 import { resolve } from 'node:path';
 import type { RouterFeature } from '../api/feature.js';
+import type { ResetReply } from '../api/router-client.js';
 import { createCniFeature } from '../cni/index.js';
 import { cniStoreSection } from '../cni/state.js';
 import { setEd25519Backend } from '../core/crypto/host-key.js';
@@ -400,17 +401,16 @@ export class RouterInstance {
 
   /**
    * Implements `weave reset`: stops forwarding and removes the bridge, the firewall rules and the
-   * workloads' interfaces. Returns the path prefix of the state files, which are deleted later,
-   * when the router stops.
+   * workloads' interfaces. The state files are deleted later, when the router stops.
    */
-  async #reset(parts: AllRouterComponents): Promise<string> {
+  async #reset(parts: AllRouterComponents): Promise<ResetReply> {
     const { found, rules, dataPlane, peers, lans, workloads, policies, docker } = parts;
     workloads.stopExposing();
     this.#isReady = false;
     peers.peering.runner.leave();
     // Remove the Docker integration first, while its containers can still be disconnected
     // cleanly.
-    await docker?.discard();
+    const problems = (await docker?.discard()) ?? [];
     await workloads.discard();
     // Stop the data plane before tearing down the host's interfaces. A running data plane would
     // recreate the TAP device as soon as it was deleted.
@@ -422,6 +422,6 @@ export class RouterInstance {
     await found.host.tearDown();
     await workloads.ipam?.stop();
     this.#isReset = true;
-    return resolve(this.context.config.dbPrefix);
+    return { dbPrefix: resolve(this.context.config.dbPrefix), problems };
   }
 }

@@ -43,7 +43,8 @@ export const reset = defineCommand({
       await context.router.leaveRing();
       await context.host.sleep(LEAVE_DELAY_MS);
       const isCutOff = getMembershipState(await context.router.report()) === 'cut off';
-      const dbPrefix = await context.router.reset();
+      const { dbPrefix, problems: routerProblems } = await context.router.reset();
+      problems.push(...routerProblems);
       await stopRouter(router, context);
       // The router deletes its state files just before it exits, and at that point it cannot report
       // errors. Repeat the deletion here, so that the user sees any failure.

@@ -3,16 +3,21 @@
  * upgrade.
  */
 import { ApiPath } from '../../api/http-paths.js';
+import type { ResetReply } from '../../api/router-client.js';
 import type { HttpRequest } from '../../core/http/io/http-routes.js';
-import { getParameterValues, type Route, sendText } from '../../core/http/io/route-helpers.js';
+import {
+  getParameterValues,
+  type Route,
+  sendJson,
+  sendText,
+} from '../../core/http/io/route-helpers.js';
 
 export interface RouterLifecycleHandlers {
   /**
    * Implements `weave reset`: removes the bridge, the workloads' interfaces and the firewall rules.
    * The API client must then send a separate request to stop the router.
-   * @returns The path prefix of the state files, which are deleted when the process stops.
    */
-  reset(): Promise<string>;
+  reset(): Promise<ResetReply>;
   /** Starts a clean shutdown. */
   stop(): void;
   /**
@@ -26,7 +31,7 @@ export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route
   {
     method: 'POST',
     path: ApiPath.reset,
-    handle: async (_request, reply) => sendText(reply, 200, await lifecycle.reset()),
+    handle: async (_request, reply) => sendJson(reply, await lifecycle.reset()),
   },
   shutdownRoute(ApiPath.stop, () => lifecycle.stop()),
   shutdownRoute(ApiPath.handOver, (request) =>

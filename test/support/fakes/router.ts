@@ -34,6 +34,7 @@ import { FakeReporter } from './reporter.js';
 export class FakeRouter {
   /** The calls of all fakes that have no other visible effect, in order. */
   readonly calls: string[] = [];
+  readonly resetProblems: string[] = [];
   /** A service that is null is disabled. Set these before calling `routes`. */
   ipam: FakeIpam | null = null;
   names: DnsNameOperations | null = null;
@@ -123,7 +124,7 @@ export class FakeRouter {
       ...createLifecycleRoutes({
         reset: async () => {
           calls.push('reset');
-          return '/var/lib/weave/weave';
+          return { dbPrefix: '/var/lib/weave/weave', problems: this.resetProblems };
         },
         stop: () => void calls.push('stop'),
         handOver: () => void calls.push('hand-over'),

@@ -246,6 +246,16 @@ test('weave reset requires --force when the router is not running', async (t) =>
   assert.deepEqual([host.cleanUps, host.forgotten], [1, 3]);
 });
 
+test('weave reset stops the router and then fails if a Docker network was left behind', async (t) => {
+  const { control, weave } = await fixture(t);
+  setRouterPid(control, 42);
+  control.resetProblems.push('cannot remove the Docker network "weave"');
+  const { code, stderr } = await weave(['reset']);
+  assert.equal(code, 1);
+  assert.match(stderr, /^Warning: cannot remove the Docker network "weave"\nCleanup is incomplete/);
+  assert.deepEqual(control.calls, ['reset', 'stop']);
+});
+
 test('weave reset on an isolated host explains how peers can reclaim its addresses', async (t) => {
   const { control, weave } = await fixture(t);
   setRouterPid(control, 42);

@@ -1,11 +1,14 @@
 /** Tests the plugin's queries to container engines, using fake engine sockets. */
 import assert from 'node:assert/strict';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer, type RequestListener } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { DockerEngineClient } from '../../../docker/engine-client.js';
+import { DockerNetworkManager } from '../../../docker/network-manager.js';
+import { removeNetworks } from '../../../docker/remove-networks.js';
+import { testEnv } from '../../support/env.js';
 
 const CONTAINER = 'c'.repeat(64);
 
@@ -19,9 +22,14 @@ async function listen(t: TestContext, path: string, answer: RequestListener): Pr
   return path;
 }
 
+function createDirectory(t: TestContext): string {
+  const directory = mkdtempSync(join(tmpdir(), 'engines-'));
+  t.after(() => rmSync(directory, { recursive: true }));
+  return directory;
+}
+
 test('an unresponsive Docker engine is treated as still starting, even if Podman responds', async (t) => {
-  const folder = mkdtempSync(join(tmpdir(), 'engines-'));
-  t.after(() => rmSync(folder, { recursive: true }));
+  const folder = createDirectory(t);
   const docker = await listen(t, join(folder, 'docker'), () => {});
   const podman = await listen(t, join(folder, 'podman'), ({ url }, response) => {
     if (url === '/_ping') response.end('OK');
@@ -30,4 +38,45 @@ test('an unresponsive Docker engine is treated as still starting, even if Podman
   });
   const engines = new DockerEngineClient([docker, podman]);
   assert.equal(await engines.findStarting([CONTAINER]), null);
+});
+
+test('an engine that does not answer is an error, but the socket of a stopped engine is not', async (t) => {
+  const directory = createDirectory(t);
+  const plugin = join(directory, 'weavemesh.sock');
+  const silent = await listen(t, join(directory, 'silent'), ({ socket }) => socket.destroy());
+  await assert.rejects(new DockerEngineClient([silent]).findByEntryPoint(['/w/w']));
+  assert.match(`${await removeNetworks([silent], plugin)}`, /cannot remove .* Docker networks/);
+
+  const stopped = join(directory, 'stopped');
+  writeFileSync(stopped, '');
+  assert.deepEqual(await new DockerEngineClient([stopped]).findByEntryPoint(['/w/w']), []);
+  assert.deepEqual(await removeNetworks([stopped], plugin), []);
+});
+
+test('a network that Docker refuses to delete is reported, and the others are still deleted', async (t) => {
+  const networks = ['busy', 'idle'].map((Id) => ({ Id, Name: Id, Driver: 'weavemesh', IPAM: {} }));
+  const deleted: unknown[] = [];
+  const socket = await listen(
+    t,
+    join(createDirectory(t), 'docker'),
+    ({ method, url }, response) => {
+      if (method === 'GET') {
+        response.end(JSON.stringify(networks.find(({ Id }) => url?.endsWith(Id)) ?? networks));
+      } else if (url === '/networks/busy') {
+        response.writeHead(403).end('{"message":"has active endpoints"}');
+      } else {
+        deleted.push(url);
+        response.writeHead(204).end();
+      }
+    },
+  );
+  const manager = new DockerNetworkManager(
+    { managed: null, meshSocket: null, globalSocket: null, defaultSubnet: null },
+    [],
+    { engines: new DockerEngineClient([socket]), onChange: () => {}, env: testEnv() },
+  );
+  assert.deepEqual(await manager.removeAll([socket]), [
+    'cannot remove the Docker network "busy": Docker: has active endpoints',
+  ]);
+  assert.deepEqual(deleted, ['/networks/idle']);
 });
