@@ -50,9 +50,10 @@ export class DeletedNodeTracker {
   /**
    * The deleted nodes that are still members of the mesh, keyed by peer name. They are tracked here
    * because the `weave-net` ConfigMap lists only a limited number of deleted nodes.
-   * Holds at most one entry for each mesh member.
+   * Holds at most one entry for each mesh member. `sinceMs` is null while the node's name is back
+   * in the cluster and may belong to the same machine.
    */
-  readonly #gone = new Map<string, { readonly node: string; readonly sinceMs: number }>();
+  readonly #gone = new Map<string, { readonly node: string; readonly sinceMs: number | null }>();
   #lastMs = Number.NEGATIVE_INFINITY;
 
   constructor(self: string) {
@@ -73,15 +74,21 @@ export class DeletedNodeTracker {
       ...record.removedPeers,
     ];
     for (const [peer, node] of known) {
-      const isGone = !nodes.has(node) && isMember(peer);
-      if (isGone && !this.#gone.has(peer)) this.#gone.set(peer, { node, sinceMs: nowMs });
+      const before = this.#gone.get(peer);
+      if (before === undefined && nodes.has(node)) continue;
+      this.#gone.set(peer, { node, sinceMs: before?.sinceMs ?? null });
     }
     // A machine keeps its peer name when it registers under a new node name.
     const present = new Set(
       record.peers.flatMap(({ peer, node }) => (nodes.has(node) ? peer : [])),
     );
-    for (const [peer, { node }] of this.#gone) {
-      if (nodes.has(node) || present.has(peer) || !isMember(peer)) this.#gone.delete(peer);
+    // A node name that has passed to another peer does not bring the deleted machine back.
+    const registered = new Set(record.peers.map(({ node }) => node));
+    for (const [peer, { node, sinceMs }] of this.#gone) {
+      const mayBeBack = present.has(peer) || (nodes.has(node) && !registered.has(node));
+      if (isMember(peer))
+        this.#gone.set(peer, { node, sinceMs: mayBeBack ? null : (sinceMs ?? nowMs) });
+      else this.#gone.delete(peer);
     }
     const readyPeers = record.peers.filter(
       ({ peer, node }) => nodes.has(node) && isReady(node) && isMember(peer),
@@ -89,7 +96,7 @@ export class DeletedNodeTracker {
     const [first] = readyPeers.map(({ peer }) => peer).sort();
     if (first !== this.#self || nowMs - this.#lastMs < MIN_REMOVAL_INTERVAL_MS) return [];
     return [...this.#gone]
-      .filter(([, { sinceMs }]) => nowMs - sinceMs >= GRACE_PERIOD_MS)
+      .filter(([, { sinceMs }]) => sinceMs !== null && nowMs - sinceMs >= GRACE_PERIOD_MS)
       .map(([peer, { node }]) => ({ peer, node }));
   }
 

@@ -239,8 +239,11 @@ export class ClusterMembershipController {
         `changing the password would disconnect nodes that run Weave Net 2 or have never connected (${formatNodeNames(uncertified)}); upgrade, repair or delete those nodes`,
       );
     }
-    // Confirm each deletion with the API server, because the node list may be stale.
-    const exist = await Promise.all(due.map(({ node }) => api.nodeExists(node)));
+    // Confirm each deletion with the API server, because the node list may be stale. A name that
+    // is still listed belongs to a different machine by now.
+    const exist = await Promise.all(
+      due.map(async ({ node }) => !view.nodes.has(node) && (await api.nodeExists(node))),
+    );
     const removed = due.filter((_, index) => exist[index] === false);
     if (removed.length === 0) return warn(null);
     try {

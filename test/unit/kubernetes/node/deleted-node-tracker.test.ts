@@ -89,3 +89,16 @@ test('a machine that has registered under a new node name is not removed from th
   const renamed = { ...before, record: { ...before.record, peers } };
   assert.equal(peersOf(tracker.peersToRemove(renamed, MINUTE)), '');
 });
+
+test('a deleted node is removed from the network although another machine has taken its name', () => {
+  const tracker = new DeletedNodeTracker('a');
+  tracker.peersToRemove(view(['a', 'b', 'd'], {}), 0);
+  const back = view(['a', 'b', 'c', 'd'], {});
+  assert.equal(peersOf(tracker.peersToRemove(back, 2 * MINUTE)), '');
+  const peers = back.record.peers.map((entry) =>
+    entry.peer === 'c' ? { ...entry, peer: 'new' } : entry,
+  );
+  const replaced = { ...back, record: { ...back.record, peers } };
+  assert.equal(peersOf(tracker.peersToRemove(replaced, 3 * MINUTE)), '');
+  assert.equal(peersOf(tracker.peersToRemove(replaced, 4 * MINUTE)), 'c');
+});
