@@ -3,6 +3,7 @@
  * Source: docs/reference/cli.md 7 (WEAVE_HTTP_ADDR).
  */
 import { RequestError } from '../core/errors.js';
+import { parseIpOrNull } from '../core/ip.js';
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './defaults.js';
 
 export type ApiAddress =
@@ -21,7 +22,9 @@ export type ApiAddress =
 /** Parses `host`, `:port`, `host:port` or the absolute path of a Unix socket. */
 export function parseApiAddress(text: string): ApiAddress {
   if (text.startsWith('/')) return { kind: 'unix', path: text };
-  const [, host = '', port = ''] = /^(.*?)(?::(\d+))?$/.exec(text) ?? [];
+  // The last group of an IPv6 address without brackets is not a port.
+  const match = parseIpOrNull(text) === null ? /^(.*):(\d+)$/.exec(text) : null;
+  const [, host = text, port = ''] = match ?? [];
   if (Number(port) > 65_535)
     throw new RequestError('port-invalid', `${text}: the port must be at most 65535`);
   const [defaultHost = '', defaultPort = ''] = DEFAULT_HTTP_ADDRESS.split(':');
@@ -54,5 +57,8 @@ export function listCandidateApiAddresses(
   ];
 }
 
-export const formatApiAddress = (endpoint: ApiAddress): string =>
-  endpoint.kind === 'unix' ? endpoint.path : `${endpoint.host}:${endpoint.port}`;
+export function formatApiAddress(endpoint: ApiAddress): string {
+  if (endpoint.kind === 'unix') return endpoint.path;
+  const { host, port } = endpoint;
+  return `${host.includes(':') ? `[${host}]` : host}:${port}`;
+}

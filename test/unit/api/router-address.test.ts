@@ -1,7 +1,11 @@
 /** Tests which API endpoints a client tries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { listCandidateApiAddresses, parseApiAddress } from '../../../api/router-address.js';
+import {
+  formatApiAddress,
+  listCandidateApiAddresses,
+  parseApiAddress,
+} from '../../../api/router-address.js';
 
 test("the router's API address comes from the socket option, the environment or the defaults", () => {
   const unix = (path: string) => ({ kind: 'unix', path });
@@ -25,4 +29,12 @@ test("the router's API address comes from the socket option, the environment or 
   assert.deepEqual(parseApiAddress('10.1.1.1'), tcp('10.1.1.1', 6784));
   assert.deepEqual(parseApiAddress('[::1]:5'), tcp('::1', 5));
   assert.deepEqual(parseApiAddress('0.0.0.0:5'), tcp('127.0.0.1', 5));
+});
+
+test('an IPv6 API address is formatted with brackets', () => {
+  assert.equal(formatApiAddress(parseApiAddress('[::1]:5')), '[::1]:5');
+});
+
+test('an IPv6 API address needs no brackets if it has no port', () => {
+  assert.deepEqual(parseApiAddress('::1'), { kind: 'tcp', host: '::1', port: 6784 });
 });
