@@ -1,7 +1,6 @@
 /**
- * Connects the router to its initial peers, which are the Docker Swarm managers with IPv4
- * addresses. This runs as a separate process, because the Docker engine does not respond until the
- * plugin has started.
+ * Connects the router to its initial peers, which are the Docker Swarm managers. This runs as a
+ * separate process, because the Docker engine does not respond until the plugin has started.
  * Source: Docker Engine API, "Get system information".
  */
 import { request } from 'node:http';
@@ -9,6 +8,8 @@ import { json } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { RouterClient } from '../../api/router-client.js';
+import { parseEndpointIp, parseIpOrNull } from '../../core/ip.js';
+import { formatTargetHost } from '../../core/target-address.js';
 
 const TIMEOUT_MS = 5000;
 const PAUSE_MS = 2000;
@@ -38,10 +39,10 @@ for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
   try {
     const { NodeAddr: localAddress = '', RemoteManagers: managers } =
       (await fetchEngineInfo(engineSocket)).Swarm ?? {};
-    const addresses = (managers ?? []).map(({ Addr }) => Addr.replace(/:\d+$/, ''));
-    const others = addresses.filter(
-      (address) => /^[\d.]+$/.test(address) && address !== localAddress,
-    );
+    const others = (managers ?? [])
+      .flatMap(({ Addr }) => parseEndpointIp(Addr) ?? [])
+      .filter((ip) => ip !== parseIpOrNull(localAddress))
+      .map(formatTargetHost);
     if (others.length > 0) await router.connect(others, { replace: false });
     break;
   } catch {

@@ -13,7 +13,9 @@ import { projectRoot } from '../../support/vectors.js';
 test('the plugin asks the engine for the Swarm managers again after a response that is not JSON', async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'managers-'));
   const socket = join(directory, 'api.sock');
-  const swarm = { Swarm: { RemoteManagers: [{ Addr: '192.0.2.7:2377' }] } };
+  const managers = ['192.0.2.7:2377', '[2001:db8::1:1234]:2377', '[2001:db8::9]:2377'];
+  const RemoteManagers = managers.map((Addr) => ({ Addr }));
+  const swarm = { Swarm: { NodeAddr: '2001:db8:0::9', RemoteManagers } };
   const engineResponses = ['the engine is starting', JSON.stringify(swarm)];
   const routerRequests: string[] = [];
   // One server plays both the engine and the router.
@@ -31,5 +33,7 @@ test('the plugin asks the engine for the Swarm managers again after a response t
   const program = join(projectRoot, 'dist/deploy/docker-plugin/managers.js');
   const { code, stderr } = await run([process.execPath, program, socket, socket]);
   assert.equal(code, 0, stderr);
-  assert.match(routerRequests.join('\n'), /^\/connect .*192\.0\.2\.7.*$/);
+  assert.match(routerRequests.join('\n'), /^\/connect .*$/);
+  const form = new URLSearchParams(routerRequests[0]?.split(' ')[1]);
+  assert.deepEqual(form.getAll('peer'), ['192.0.2.7', '[2001:db8::1:1234]']);
 });
