@@ -9,7 +9,7 @@ import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/
 import { EXTERNAL_ADDRESS_ID } from '../core/containers.js';
 import { RequestError } from '../core/errors.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
-import { parseIpOrNull } from '../core/ip.js';
+import { isIpv6, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
 import { parseTargetHost } from '../core/target-address.js';
 import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './absent-hosts.js';
 
@@ -28,7 +28,10 @@ export interface ResolvedEndpoint {
   readonly peer: string | null;
 }
 
-const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
+/** IPv4 is preferred, because the router cannot probe IPv6 addresses. */
+const preferIpv4 = (addresses: readonly string[]): string | undefined =>
+  addresses.find((address) => !address.includes(':')) ?? addresses[0];
+
 export const SHORT_CONTAINER_ID_LENGTH = 12;
 /**
  * Matches a container ID prefix. At least four hex digits are required, although Docker itself
@@ -140,14 +143,15 @@ function findHost(nameOrId: string, report: RouterStatusReport): ResolvedEndpoin
   return peer === null ? null : { label: formatHostLabel(peer, report), address: null, peer };
 }
 
-/** Resolves an IPv4 overlay address, and labels it with its DNS name if it has one. */
+/** Resolves an overlay address, and labels it with its DNS name if it has one. */
 function findByAddress(
-  address: string,
+  text: string,
   report: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
 ): ResolvedEndpoint | null {
   const { Router: router, DNS: dns } = report;
-  if (!IPV4.test(address) || parseIpOrNull(address) === null) return null;
+  const address = parseIpOrNull(text);
+  if (address === null) return null;
   const here = attachments.find(({ cidrs }) =>
     cidrs.some((cidr) => cidr.startsWith(`${address}/`)),
   );
@@ -155,6 +159,8 @@ function findByAddress(
     return { label: `this host (${address})`, address: null, peer: router.Name };
   }
   const entry = dns?.Entries?.find((item) => item.Address === address && item.Tombstone === 0);
+  // No probe could tell whether an unknown IPv6 address is in use.
+  if (isIpv6(address) && here === undefined && entry === undefined) return null;
   const name = entry?.Hostname.replace(/\.$/, '');
   const label = name === undefined ? address : `${name} (${address})`;
   if (here !== undefined) return { label, address, peer: router.Name };
@@ -177,8 +183,7 @@ function findPod(
   nameOrId: string,
   { podAddresses, report, attachments }: EndpointLookupState,
 ): ResolvedEndpoint | null {
-  const all = podAddresses(nameOrId);
-  const address = all.find((item) => IPV4.test(item)) ?? all[0];
+  const address = preferIpv4(podAddresses(nameOrId));
   if (address === undefined) return null;
   const at = findHost(address, report) ?? findByAddress(address, report, attachments);
   return { address, peer: null, ...at, label: `${nameOrId} (${address})` };
@@ -193,12 +198,11 @@ function findWorkload(
   const names = [nameOrId, `${nameOrId}.`, `${nameOrId}.${domain}`].map((name) =>
     name.toLowerCase(),
   );
-  const entry = report.DNS?.Entries?.find(
-    ({ Hostname, Address, Tombstone }) =>
-      Tombstone === 0 && IPV4.test(Address) && names.includes(Hostname.toLowerCase()),
-  );
-  const cidr = findAttachments(attachments, nameOrId)[0]?.cidrs.find((item) => !item.includes(':'));
-  const address = entry?.Address ?? cidr?.replace(/\/.*$/, '');
+  const registered = (report.DNS?.Entries ?? [])
+    .filter(({ Hostname, Tombstone }) => Tombstone === 0 && names.includes(Hostname.toLowerCase()))
+    .flatMap(({ Address }) => parseIpOrNull(Address) ?? []);
+  const cidrs = findAttachments(attachments, nameOrId)[0]?.cidrs ?? [];
+  const address = preferIpv4([...registered, ...cidrs.map(stripPrefixLength)]);
   if (address === undefined) return null;
   const at = findByAddress(address, report, attachments);
   return at && { ...at, label: `${nameOrId} (${address})` };

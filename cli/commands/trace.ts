@@ -9,7 +9,7 @@ import { AllowRuleEndpoints, LanRouteEndpoints } from '../../api/rules.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
-import { cidrContains, parseCidr, parseIp } from '../../core/ip.js';
+import { cidrContains, isIpv6, parseCidr, parseIp } from '../../core/ip.js';
 import { createSkippedCheck, type Problem } from '../../core/problem.js';
 import {
   describeAbsentHost,
@@ -75,14 +75,18 @@ export const trace = defineCommand({
     );
     const name = (peer: string | null): string =>
       peer === null ? 'an unknown host' : formatHostLabel(peer, report);
-    const missing = [source, destination].filter(({ peer }) => peer === null);
+    const unlocated = [source, destination].filter(({ peer }) => peer === null);
+    const missing = unlocated.filter(
+      ({ address }) => address === null || !isIpv6(parseIp(address)),
+    );
+    const isPathUnchecked = missing.length < unlocated.length;
     const hint = absent.length === 0 ? '' : `; ${describeAbsentHosts(absent)}`;
     const fault =
       lost !== undefined
         ? `no route to ${describeAbsentHost(lost)}; run 'weave doctor'`
         : missing.length > 0
           ? `no reply from ${missing.map(({ label }) => label).join(' and ')}${hint}`
-          : hops === null
+          : hops === null && !isPathUnchecked
             ? `no route from ${name(source.peer)} to ${name(destination.peer)}; run 'weave status peers' to list connections, and 'weave doctor' to diagnose missing ones`
             : null;
     const line = ({ label, address, peer }: ResolvedEndpoint): string =>
@@ -97,6 +101,9 @@ export const trace = defineCommand({
       ...(hops?.length === 1 ? ['  via the local bridge, not encrypted\n'] : []),
       line(destination),
       ...(fault === null ? [] : [`FAULT: ${fault}\n`]),
+      ...(isPathUnchecked
+        ? ['Path: not checked, because the router probes only IPv4 addresses\n']
+        : []),
       `Policies: ${policies.lines.join('\n  ')}\n`,
       ...refusals.map(({ subject, severity, message: sentence, fix }) =>
         severity === 'unknown'
@@ -113,8 +120,8 @@ export const trace = defineCommand({
 });
 
 /**
- * Resolves a name or address, and finds out which host it is on. An overlay address is pinged, and
- * the reply identifies the host. Without a reply, `peer` is null, unless the host is absent.
+ * Resolves a name or address, and finds out which host it is on. An IPv4 overlay address is pinged,
+ * and the reply identifies the host. Without a reply, `peer` is null, unless the host is absent.
  * @param hasRoutes Whether to treat an address in an advertised network as being on its gateway.
  */
 async function locate(
@@ -133,7 +140,7 @@ async function locate(
     .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength);
   const route = routes.find(({ activeGateway }) => activeGateway !== null);
   if (route !== undefined) return { ...found, peer: route.activeGateway };
-  if (found.peer !== null && found.peer !== report.Router.Name) return found;
+  if (isIpv6(address) || (found.peer !== null && found.peer !== report.Router.Name)) return found;
   if (routes.length === 0) await assertOnOverlay(found, report, context);
   const { peer, milliseconds } = await router.call(PING_ENDPOINT, { address: found.address });
   return { ...found, peer: milliseconds === null ? null : (found.peer ?? peer) };

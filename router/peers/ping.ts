@@ -1,7 +1,7 @@
 /** Implements `GET /ping`, which measures the RTT to a neighbour or to an overlay address. */
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
-import { parseIp } from '../../core/ip.js';
+import { isIpv6, parseIp } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
@@ -19,8 +19,8 @@ export interface PingDeps {
 /**
  * Sends one ping probe to a directly connected peer or to an overlay IP address, and returns the
  * result.
- * @throws {RequestError} With code `ping-invalid` if the target is malformed, or with code
- *   `no-neighbour` if this router has no connection to the peer.
+ * @throws {RequestError} With code `ping-invalid` if the target is malformed or an IPv6 address, or
+ *   with code `no-neighbour` if this router has no connection to the peer.
  */
 export async function pingTarget(target: PingTarget, deps: PingDeps): Promise<PingReply> {
   return 'peer' in target
@@ -43,7 +43,12 @@ async function pingPeer(
 }
 
 async function pingAddress(text: string, deps: PingDeps): Promise<PingReply> {
-  const answer = await deps.probes.ping(parse(text, parseIp));
+  const address = parse(text, parseIp);
+  if (isIpv6(address)) {
+    const reason = `cannot probe ${address}: the router probes only IPv4 addresses; test it with 'ping' instead`;
+    throw new RequestError('ping-invalid', reason);
+  }
+  const answer = await deps.probes.ping(address);
   if (answer === null) return { milliseconds: null, mac: null, peer: null };
   const mac = formatMac(answer.mac);
   const peer = await peerOf(answer.mac, deps);

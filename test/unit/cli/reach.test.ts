@@ -302,3 +302,18 @@ test("all commands accept a workload's name, ID, DNS name or address", async (t)
     ['blue', 'free/f1', 'cdcdcdcdcdcd', ''],
   );
 });
+
+test('weave trace explains the policies between IPv6-only pods, and reports no false fault', async (t) => {
+  const { control, weave, startRouter } = await mesh(t, false);
+  control.policies = {
+    page: () => '',
+    report: () => null,
+    metrics: async () => '',
+    podAddresses: (name) => [name === 'six/a' ? 'fd00::a20:8' : 'fd00::a20:9'],
+    explain: async () => ({ allowed: true, lines: ['allowed'] }),
+  };
+  await startRouter();
+  const { code, stdout } = await weave(['trace', 'six/a', 'six/b']);
+  assert.match(stdout, /^Path: not checked.*\nPolicies: allowed\n/m);
+  assert.equal(code, 0);
+});

@@ -339,3 +339,25 @@ test('a host is found by its address although an earlier attempt from there has 
   const found = findEndpoint('192.0.2.7', { report, attachments: [], podAddresses: () => [] });
   assert.equal(found.label, 'two');
 });
+
+test('suggested commands name an IPv6 peer in a form that the shell and the CLI accept', () => {
+  const fixFor = (code: string, address: string): string =>
+    evaluateNeighbour({ state: 'failed', code, address }).problem?.fix?.text ?? '';
+  const ambiguous = '[2001:db8::1:1234]:6783';
+  assert.match(fixFor('legacy-over-ipv6', ambiguous), /'weave forget "\[2001:db8::1:1234\]"'/);
+  assert.match(fixFor('legacy-needs-admin', ambiguous), /'weave connect "\[2001:db8::1:1234\]"'/);
+  assert.match(fixFor('legacy-over-ipv6', '[2001:db8::7]:6783'), /'weave forget 2001:db8::7'/);
+  assert.match(fixFor('legacy-over-ipv6', '[2001:db8::7]:1'), /forget "\[2001:db8::7\]:1"'/);
+});
+
+test('an IPv6-only workload is found by its name and by any spelling of its address', () => {
+  const report = reportOf([]);
+  const cidrs = ['fd00::a20:5/108'];
+  const attachments = [{ target: 'six', container: null, mac: '02:00:00:00:00:01', cidrs }];
+  for (const name of ['six', 'fd00::a20:5', 'FD00:0::10.32.0.5']) {
+    const { address, peer } = findEndpoint(name, { report, attachments, podAddresses: () => [] });
+    assert.deepEqual([address, peer], ['fd00::a20:5', report.Router.Name]);
+  }
+  const state = { report, attachments, podAddresses: () => [] };
+  assert.throws(() => findEndpoint('2001:db8::80', state), { code: 'endpoint-unknown' });
+});
