@@ -103,6 +103,8 @@ export interface HostActions {
   lookUp(name: string, server: string): Promise<readonly string[]>;
   /** Resolves a name to an IPv4 address with the system resolver. Returns null on failure. */
   resolve(name: string): Promise<string | null>;
+  /** Like `resolve`, but returns the addresses of both families, IPv4 first, and none on failure. */
+  resolveAll(name: string): Promise<readonly string[]>;
   /** Returns the IPv4 address of a local interface, or null if it has none. */
   addressOn(interfaceName: string): string | null;
   /**

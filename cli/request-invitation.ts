@@ -8,6 +8,7 @@ import {
 import { DEFAULT_MESH_PORT } from '../core/ports.js';
 import { formatTargetHost, replaceTargetPort } from '../core/target-address.js';
 import type { CommandContext } from './command-interface.js';
+import { shellQuote } from './shell-quote.js';
 
 export interface JoinInvitation extends Omit<JoinTokenReply, 'port'> {
   /** The `HOST[:PORT]` at which other hosts can reach this host. */
@@ -34,4 +35,5 @@ export async function requestJoinInvitation(
 export const formatJoinCommand = (
   { peer, token }: JoinInvitation,
   { host }: CommandContext,
-): string => `echo ${token} | ${host.isInstalled ? 'weave' : 'npm start --'} join ${peer}`;
+): string =>
+  `echo ${token} | ${host.isInstalled ? 'weave' : 'npm start --'} join ${shellQuote(peer)}`;

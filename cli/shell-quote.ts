@@ -2,4 +2,4 @@
 
 /** Quotes a value so that a shell can safely evaluate it. */
 export const shellQuote = (text: string): string =>
-  /^[\w.:/@=,[\]-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+  /^[\w.:/@=,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;

@@ -76,6 +76,15 @@ export const formatTargetHost = (host: string): string =>
   WITH_PORT.test(host) ? `[${host}]` : host;
 
 /**
+ * Formats a host or peer address as an argument of a suggested command. Shells expand brackets, so
+ * they are quoted, with double quotes because messages put commands in single quotes.
+ */
+export function formatTargetArgument(target: string): string {
+  const text = target.startsWith('[') ? target : formatTargetHost(target);
+  return text.startsWith('[') ? `"${text}"` : text;
+}
+
+/**
  * Normalises a peer address so that it can be used to look up a connection target. Invalid input is
  * returned unchanged.
  */

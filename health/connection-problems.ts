@@ -8,7 +8,7 @@ import type {
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/ports.js';
 import { createFault, type Problem } from '../core/problem.js';
-import { parseTargetHost } from '../core/target-address.js';
+import { formatTargetArgument, parseTargetHost } from '../core/target-address.js';
 
 /**
  * Whether this host is currently part of a network. `new` means that it has never joined a network.
@@ -48,7 +48,7 @@ const mergeNetworks = ({ host, membership }: Omit<FixParameters, 'port'>): strin
   ({
     new:
       `run 'weave join-token' on ${host}; then run 'weave stop' and the printed command on this host. ` +
-      `If ${host} runs Weave Net 2, run 'weave stop' and 'weave launch --password=PASSWORD ${host}' here instead`,
+      `If ${host} runs Weave Net 2, run 'weave stop' and 'weave launch --password=PASSWORD ${formatTargetArgument(host)}' here instead`,
     'cut off': `run 'weave join-token' on the host whose network you want to keep (this host or ${host}); then run 'weave stop' and the printed command on the other host`,
     connected: `${rejoinRemoteHost({ host })}. If ${host} runs Weave Net 2, relaunch it with this network's password instead`,
   })[membership];
@@ -75,7 +75,7 @@ const diagnoseRemoteHost = ({ host }: FixParameters): string =>
 
 /** Formats a quoted `weave forget` command, with the target written as `weave status` shows it. */
 const forget = (host: string, port: number): string =>
-  `'weave forget ${port === DEFAULT_MESH_PORT ? host : formatEndpoint({ ip: host as Ip, port })}'`;
+  `'weave forget ${formatTargetArgument(port === DEFAULT_MESH_PORT ? host : formatEndpoint({ ip: host as Ip, port }))}'`;
 
 const checkRoute = ({ host }: FixParameters): string =>
   `check the route with 'ip route get ${host}'`;
@@ -184,7 +184,8 @@ export const CONNECTION_ERRORS = {
   },
   'legacy-needs-admin': {
     message: 'the peer runs Weave Net 2, so only admin hosts can connect to it directly',
-    fix: ({ host }) => `run 'weave connect ${host}' on an admin, and keep that admin running`,
+    fix: ({ host }) =>
+      `run 'weave connect ${formatTargetArgument(host)}' on an admin, and keep that admin running`,
   },
   'legacy-over-ipv6': {
     message: 'the peer runs Weave Net 2, which requires an IPv4 underlay',

@@ -17,6 +17,7 @@ import {
   removeDuplicateProblems,
 } from '../../core/problem.js';
 import {
+  formatTargetArgument,
   getTargetPortOrDefault,
   parseTargetAddress,
   parseTargetHost,
@@ -230,8 +231,9 @@ async function checkPeer(
 ): Promise<Problem[]> {
   const subject = `host ${name}`;
   const target = parseTargetAddress(name);
-  const ip = target.ip ?? (await sources.resolve(target.host));
-  const address = ip ?? target.host;
+  const ips: readonly string[] =
+    target.ip === null ? await sources.resolve(target.host) : [target.ip];
+  const address = ips[0] ?? target.host;
   // A name such as host2.weave.local resolves to an overlay address. Skip the connection test for
   // such an address. Routers do not accept peer connections on overlay addresses, so the test would
   // fail even if the host is healthy.
@@ -260,16 +262,15 @@ async function checkPeer(
     return [explainConnectionError(error, subject, { host, port, membership: 'connected' })];
   }
   const isConnected = (report?.Router.Connections ?? []).some(
-    ({ Address, State }) => parseTargetHost(Address) === address && State === 'established',
+    ({ Address, State }) => ips.includes(parseTargetHost(Address)) && State === 'established',
   );
-  // `resolve` finds only IPv4 addresses, so a name without one cannot be matched to a connection.
   return [
-    isConnected || report === null || ip === null
+    isConnected || report === null || ips.length === 0
       ? createPassedCheck(subject, 'a Weave router responds')
       : createPassedCheck(
           subject,
           'a Weave router responds, but this host is not connected to it',
-          fixByCommand(`weave connect ${name}`),
+          fixByCommand(`weave connect ${formatTargetArgument(name)}`),
         ),
   ];
 }

@@ -40,8 +40,8 @@ export function createDoctorDataSources({ host, router, note }: CommandContext) 
     probeRuleTargets: async () => (await router.call(AllowRuleEndpoints.probe, {})).results,
     /** Queries the router's DNS server, and throws a `CliCommandError` if it does not respond. */
     queryDns: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
-    /** Resolves a hostname to an IPv4 address, or null if that fails. */
-    resolve: (name: string) => host.resolve(name),
+    /** Resolves a hostname to all its addresses, IPv4 first, or to none if that fails. */
+    resolve: (name: string) => host.resolveAll(name),
     probePeer: (peer: string) => host.probePeer(peer),
     /**
      * Lists the resources, such as interfaces, that a stopped router left on this host. Each entry

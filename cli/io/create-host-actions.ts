@@ -71,6 +71,11 @@ export function createHostActions(): HostActions {
         ({ address }) => address,
         () => null,
       ),
+    resolveAll: (name) =>
+      lookup(name, { all: true }).then(
+        (all) => all.sort((a, b) => a.family - b.family).map(({ address }) => address),
+        () => [],
+      ),
     addressOn,
     ownAddress: detectUnderlayAddress,
     readToken,

@@ -10,6 +10,7 @@ import { errorText, WeaveError } from '../../core/errors.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
 import { isUnprivilegedRelay } from '../../core/io/router-requirements.js';
 import type { Random } from '../../core/random.js';
+import { formatTargetArgument } from '../../core/target-address.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
 /**
@@ -26,7 +27,7 @@ export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): Loa
   if (peer !== undefined) {
     throw new WeaveError(
       'password-missing',
-      `this host doesn't have the password of ${peer}'s network; run 'weave join-token' on ${peer}, then run the printed command on this host. If that network has no password, run: weave launch --password= ${peer}`,
+      `this host doesn't have the password of ${peer}'s network; run 'weave join-token' on ${peer}, then run the printed command on this host. If that network has no password, run: weave launch --password= ${formatTargetArgument(peer)}`,
     );
   }
   if (isUnprivilegedRelay()) {

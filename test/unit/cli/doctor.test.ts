@@ -37,7 +37,7 @@ const HEALTHY: DoctorDataSources = {
   probeFirewall: async () => [],
   probeRuleTargets: async () => [],
   queryDns: async () => [],
-  resolve: async () => null,
+  resolve: async () => [],
   probePeer: async () => null,
   leftovers: () => [],
 };
@@ -294,7 +294,7 @@ test('weave doctor HOST tests the router port of that host and uses the resolved
   const dialled: string[] = [];
   const sources: Partial<DoctorDataSources> = {
     report: async () => report,
-    resolve: async (name) => (name === 'member' ? '10.32.0.2' : '192.0.2.9'),
+    resolve: async (name) => [name === 'member' ? '10.32.0.2' : '192.0.2.9'],
     probePeer: async (peer) => {
       dialled.push(peer);
       return 'tcp-ehostunreach';
@@ -402,10 +402,25 @@ test('weave doctor HOST does not advise connecting to a connected host whose nam
   const Router = { ...base.Router, Connections };
   const report = { ...base, Router } as unknown as RouterStatusReport;
   const adviceFor = async (host: string) => {
-    const findings = await runDoctorChecks({ ...HEALTHY, report: async () => report }, host, true);
+    const sources = {
+      ...HEALTHY,
+      report: async () => report,
+      resolve: async () => ['2001:db8::7'],
+    };
+    const findings = await runDoctorChecks(sources, host, true);
     return findings.find(({ subject }) => subject === `host ${host}`)?.fix;
   };
   assert.equal(await adviceFor('six.example'), null);
   assert.equal(await adviceFor('2001:db8::7'), null);
   assert.equal((await adviceFor('2001:db8::8'))?.command, 'weave connect 2001:db8::8');
+});
+
+test('weave doctor HOST recognises a dual-stack host that is connected over IPv6', async () => {
+  const base = emptyReport();
+  const Connections = [{ Address: '[2001:db8::7]:6783', State: 'established', Attrs: null }];
+  const Router = { ...base.Router, Connections };
+  const report = async () => ({ ...base, Router }) as unknown as RouterStatusReport;
+  const resolve = async () => ['192.0.2.7', '2001:db8::7'];
+  const findings = await runDoctorChecks({ ...HEALTHY, report, resolve }, 'both.example', true);
+  assert.equal(findings.find(({ subject }) => subject === 'host both.example')?.fix, null);
 });

@@ -124,6 +124,10 @@ export class FakeHost implements HostActions {
     return this.resolved.get(name) ?? null;
   }
 
+  async resolveAll(name: string) {
+    return [this.resolved.get(name) ?? []].flat();
+  }
+
   addressOn(name: string) {
     return { docker0: '172.17.0.1', mybr0: '172.18.0.1' }[name] ?? null;
   }

@@ -224,3 +224,9 @@ test('the launch command that a failed join suggests can be pasted', async (t) =
   ]);
   assert.match(stderr, /--ipalloc-range=10.5.0.0\/16 --nickname 'my host' --http-addr '' h\n/);
 });
+
+test('join-token quotes the brackets of an IPv6 address, which a shell would expand', async (t) => {
+  const { host, weave } = await fixture(t);
+  host.ownAddress = () => '2001:db8::1:1234';
+  assert.match((await weave(['join-token'])).stdout, / join '\[2001:db8::1:1234\]'\n$/);
+});
