@@ -28,6 +28,7 @@ import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { ExposedAddressRecord } from '../host/routes/exposures.js';
 import { EXPOSED_HOST_OWNER_ID } from '../ipam/interfaces.js';
+import { parseAddressArguments } from './addresses/address-arguments.js';
 import { AddressAssigner } from './addresses/address-assigner.js';
 import type { AddressService } from './addresses/address-service.js';
 import type { ArpAddressProber } from './addresses/arp-address-prober.js';
@@ -121,10 +122,14 @@ export class AttachService implements AttachOperations {
     for (const name of options.names ?? []) dns?.assertNotReserved(name);
     const { id, cidrs } = await this.#addressing.attach(target, addresses, options);
     const { names = [], hosts = null, multicastRoute, anycast = false } = options;
+    // An address that the allocator chose is never shared.
+    const exact = parseAddressArguments(addresses).flatMap((argument) =>
+      argument.kind === 'exact' ? argument.cidr.address : [],
+    );
     workloads.addSpec(id, {
       cidrs,
       multicastRoute,
-      anycast,
+      anycastCidrs: cidrs.filter((cidr) => anycast && exact.includes(parseCidr(cidr).address)),
       hosts,
       names: names ?? [],
       hasStaticAddresses:

@@ -60,7 +60,12 @@ export interface WorkloadAddressChange {
   readonly isLast: boolean;
 }
 
-type ObtainOptions = IpamRequestOptions & { readonly anycast?: boolean };
+interface ObtainOptions extends IpamRequestOptions {
+  /** Whether all the requested addresses may be shared with other workloads. */
+  readonly anycast?: boolean;
+  /** The requested addresses that may be shared even if `anycast` is not set. */
+  readonly anycastCidrs?: readonly string[];
+}
 
 export class AddressAssigner {
   readonly #deps: AddressAssignerDeps;
@@ -81,7 +86,7 @@ export class AddressAssigner {
   async attach(
     target: string,
     args: readonly string[],
-    options: AttachOptions & IpamRequestOptions,
+    options: AttachOptions & ObtainOptions,
   ): Promise<WorkloadAddressChange> {
     const { host, weaveAttach, workloads } = this.#deps;
     const { log } = this.#deps.env;
@@ -292,7 +297,8 @@ export class AddressAssigner {
       return await (ipam as AddressService).client.allocate({ ident, subnet, watched }, options);
     }
     const { cidr } = argument;
-    const anycast = options.anycast === true;
+    const anycast =
+      options.anycast === true || options.anycastCidrs?.includes(formatCidr(cidr)) === true;
     const isUnused =
       !anycast && !addresses.some((existing) => this.#isSame(existing.address, cidr.address));
     if (ipam === null) {

@@ -33,8 +33,8 @@ export interface AttachSpec {
    */
   readonly hasStaticAddresses: boolean;
   readonly multicastRoute: boolean;
-  /** Whether the addresses are intentionally shared with other workloads. */
-  readonly anycast: boolean;
+  /** The addresses in `cidrs` that are intentionally shared with other workloads. */
+  readonly anycastCidrs: readonly string[];
   /** The DNS names given with `--name`. */
   readonly names: readonly string[];
   /**
@@ -55,7 +55,7 @@ export const EMPTY_ATTACH_SPEC: AttachSpec = {
   cidrs: [],
   hasStaticAddresses: false,
   multicastRoute: false,
-  anycast: false,
+  anycastCidrs: [],
   names: [],
   cidrsWithoutDns: [],
   hosts: null,
@@ -309,14 +309,14 @@ export class WorkloadRegistry {
     const entry = this.#getOrCreate(id);
     const before = entry.spec;
     entry.isDetached = false;
+    const notGiven = (cidrs: readonly string[] = []): string[] =>
+      cidrs.filter((cidr) => !given.cidrs.includes(cidr));
     entry.spec = {
       ...given,
       cidrs: union(before?.cidrs, given.cidrs),
       names: union(before?.names, given.names),
-      cidrsWithoutDns: [
-        ...(before?.cidrsWithoutDns ?? []).filter((cidr) => !given.cidrs.includes(cidr)),
-        ...given.cidrsWithoutDns,
-      ],
+      anycastCidrs: [...notGiven(before?.anycastCidrs), ...given.anycastCidrs],
+      cidrsWithoutDns: [...notGiven(before?.cidrsWithoutDns), ...given.cidrsWithoutDns],
       hasStaticAddresses: given.hasStaticAddresses && before?.hasStaticAddresses !== false,
       hosts: mergeHosts(before?.hosts ?? null, given.hosts),
     };
@@ -426,9 +426,9 @@ export class WorkloadRegistry {
     if (entry === undefined) return;
     if (entry.spec !== null) {
       const { requested } = entry;
-      const { cidrsWithoutDns: unnamed } = entry.spec;
-      const toArguments =
-        entry.attaching === 'with-new-addresses' ? networksOf : (same: readonly string[]) => same;
+      const { cidrsWithoutDns: unnamed, anycastCidrs } = entry.spec;
+      const toArguments = (list: readonly string[]): readonly string[] =>
+        entry.attaching === 'with-new-addresses' ? networksOf(list, anycastCidrs) : list;
       const args = toArguments(requested);
       const named = new Set(toArguments(requested.filter((cidr) => !unnamed.includes(cidr))));
       const cidrsWithoutDns = cidrs.filter((_, index) => !named.has(args[index] ?? ''));
@@ -569,7 +569,8 @@ export class WorkloadRegistry {
     const { id, spec, attaching } = entry;
     if (spec === null) return;
     entry.requested = spec.cidrs;
-    const addresses = attaching === 'with-new-addresses' ? networksOf(spec.cidrs) : spec.cidrs;
+    const addresses =
+      attaching === 'with-new-addresses' ? networksOf(spec.cidrs, spec.anycastCidrs) : spec.cidrs;
     this.#actions.push({ type: 'attach', id, addresses, spec });
   }
 
@@ -587,10 +588,13 @@ export class WorkloadRegistry {
   }
 }
 
-const networksOf = (cidrs: readonly string[]): string[] => [
+/** Returns the arguments that request new addresses in the same subnets, except for `kept`. */
+const networksOf = (cidrs: readonly string[], kept: readonly string[]): string[] => [
   ...new Set(
     cidrs.map((cidr) =>
-      cidr.startsWith('net:') ? cidr : `net:${formatCidr(networkOf(parseCidr(cidr)))}`,
+      cidr.startsWith('net:') || kept.includes(cidr)
+        ? cidr
+        : `net:${formatCidr(networkOf(parseCidr(cidr)))}`,
     ),
   ),
 ];

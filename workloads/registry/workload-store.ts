@@ -29,7 +29,7 @@ const workload = z.object({
       cidrsWithoutDns: texts,
       hasStaticAddresses: z.boolean(),
       multicastRoute: z.boolean(),
-      anycast: z.boolean(),
+      anycastCidrs: texts.default([]),
       hosts: z.object({ own: z.boolean(), others: texts }).nullable(),
       staticRoutes: routes.optional(),
     })

@@ -162,3 +162,19 @@ test("a waiting detach does not detach a container that took the target's name",
   } as unknown as AddressAssignerDeps);
   await assert.rejects(assigner.detach('web', ['10.2.1.2/24']), { code: 'name-in-use' });
 });
+
+test("only a restarted container's anycast addresses skip the conflict check", async () => {
+  const probed: string[] = [];
+  const assigner = new AddressAssigner({
+    ipam: null,
+    host: { routes: { conflicts: () => [] } },
+    probes: { expectUnused: async ({ address }: Cidr) => probed.push(address) },
+    env: testEnv(),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    workloads: { expect: () => {}, identify: async () => ({ id: 'blue', addresses: [] }) },
+    weaveAttach: { attach: async (_target: string, cidrs: readonly string[]) => cidrs },
+  } as unknown as AddressAssignerDeps);
+  const spec = { multicastRoute: false, anycastCidrs: ['10.99.0.7/24'] };
+  await assigner.attach('blue', ['10.2.1.1/24', '10.99.0.7/24'], spec);
+  assert.deepEqual(probed, ['10.2.1.1']);
+});

@@ -279,3 +279,16 @@ test('container events missed while the engine was unreachable are reconciled on
   assert.deepEqual(list('gone'), ['ended abab', 'release-addresses abab']);
   assert.equal(registry.getSpec(ID), null);
 });
+
+test('each address keeps its anycast setting, and an anycast address is never replaced', () => {
+  const { registry, done, happens } = rig();
+  const anycastCidrs = ['10.99.0.7/24'];
+  registry.addSpec(ID, attachSpec({ cidrs: anycastCidrs, anycastCidrs }));
+  registry.addSpec(ID, attachSpec());
+  assert.deepEqual(registry.getSpec(ID)?.anycastCidrs, anycastCidrs);
+  assert.deepEqual(happens('started'), ['attach abab 10.99.0.7/24 10.36.0.1/16']);
+  registry.handleRefused(ID, { code: 'ipam-address-in-use', text: 'in use' }, 0);
+  assert.deepEqual(done(), ['attach abab 10.99.0.7/24 net:10.36.0.0/16']);
+  registry.handleAttached(ID, ['10.99.0.7/24', '10.36.0.5/16'], 0);
+  assert.deepEqual(registry.getSpec(ID)?.cidrsWithoutDns, []);
+});
