@@ -88,8 +88,8 @@ export class ClusterState {
   /** Recently deleted network policies, each with the resource version of its deletion. */
   readonly #recentlyDeletedPolicies = new LRUCache<Policy, number>({ max: MAX_GONE_POLICIES });
   #ports: PortIndex | null = null;
-  /** The names of the pod bridge ports that were already unblocked when this process started. */
-  #openBefore: ReadonlySet<string> | null = null;
+  /** The names of the ports in `portsOpenBefore`. */
+  #openBefore: Set<string> | null = null;
   #namespacesRevision = 0;
   #nodesRevision = 0;
   #clusterPoliciesRevision = 0;
@@ -151,7 +151,7 @@ export class ClusterState {
 
   /**
    * The pod bridge ports that were already passing traffic when this process started, because an
-   * earlier router process had unblocked them.
+   * earlier router process had unblocked them, or before a pod without a UID was deleted.
    */
   get portsOpenBefore(): readonly PodPort[] {
     return this.ports?.filter(({ name }) => this.#openBefore?.has(name)) ?? [];
@@ -235,7 +235,12 @@ export class ClusterState {
    */
   #keepPod(pod: Pod): void {
     const successor = this.#apiPods.get(key(pod));
-    if (successor?.runtimeUid === pod.runtimeUid || !this.#hasPort(pod)) return;
+    if (successor?.runtimeUid === pod.runtimeUid) return;
+    // A port that is known only by its pod's name cannot be told from that of a new pod with the
+    // same name. The compiler blocks it unless such a pod runs on this node.
+    const namedPorts = this.#ports?.byPod.get(namespacedName(pod)) ?? [];
+    for (const { name } of namedPorts) this.#openBefore?.add(name);
+    if (!this.#hasPort(pod)) return;
     const wasKept = pod.name.includes(' ');
     const kept = wasKept ? pod : { ...pod, name: `${pod.name} (deleted, uid ${pod.uid})` };
     this.#put('pods', kept);
@@ -291,10 +296,10 @@ export class ClusterState {
 
   #withPorts(apiPod: Pod): Pod {
     if (this.#ports === null || apiPod.hostNetwork) return apiPod;
-    if (apiPod.finished && !this.#hasPort(apiPod)) return apiPod;
-    const pod = apiPod.finished ? { ...apiPod, finished: false } : apiPod;
     const { byPod, byAddress } = this.#ports;
-    const named = byPod.get(pod.runtimeUid) ?? byPod.get(namespacedName(pod));
+    const named = byPod.get(apiPod.runtimeUid) ?? byPod.get(namespacedName(apiPod));
+    if (apiPod.finished && named === undefined) return apiPod;
+    const pod = apiPod.finished ? { ...apiPod, finished: false } : apiPod;
     const ownerOf = (address: Ip): PodPort | undefined => byAddress.get(address);
     const unnamed = pod.addresses.flatMap((address) => ownerOf(address) ?? []);
     const interfaces = named ?? unnamed.filter((port) => port.pod === '');

@@ -200,3 +200,20 @@ test('after a router restart, pods that are still running but missing from the K
   cluster.setPorts([port('p2', 'uid-next', '10.0.0.2')]);
   assert.deepEqual(isolated(cluster), [], 'the port of another pod');
 });
+
+test('a failed or deleted pod stays isolated if the container runtime passed no UID', () => {
+  const cluster = new ClusterState();
+  cluster.setPorts([]);
+  addPolicy(cluster, 'a', { policyTypes: ['Ingress'] });
+  addPod(cluster, 'a', '10.0.0.1');
+  const ports = [port('p1', 'x/a', '10.0.0.1')];
+  cluster.setPorts(ports);
+  const running = cluster.pods.get('x/a') ?? assert.fail();
+  cluster.set('pods', { ...running, finished: true, interfaces: [] });
+  const whileFailed = isolated(cluster);
+  cluster.delete('pods', running);
+  cluster.setPorts(ports);
+  assert.deepEqual([whileFailed, isolated(cluster)], [['10.0.0.1'], ['10.0.0.1']]);
+  cluster.setPorts([]);
+  assert.deepEqual(isolated(cluster), []);
+});
