@@ -195,6 +195,7 @@ export class Allocator implements IpamStateMachine {
       random,
       election,
       pause,
+      local,
       exemptRange: () => this.#exemptRange(),
       asksWhilePaused: () => this.#asksWhilePaused(),
       hasEnded: deps.hasEnded ?? (() => false),
@@ -272,7 +273,9 @@ export class Allocator implements IpamStateMachine {
 
   claim(request: ClaimAddressRequest, nowMs: number): IpamRequestId {
     const what = `Claim request for ${request.ident}`;
-    this.#unmanaged.forget(request.cidr.address);
+    const { address } = request.cidr;
+    // If the address is already allocated, the unmanaged device is a duplicate and stays reported.
+    if (this.findOwner(address) === null) this.#unmanaged.forget(address);
     return this.#request(what, nowMs, (id) => this.#requests.claim(id, request, nowMs));
   }
 

@@ -20,6 +20,7 @@ import {
 } from '../interfaces.js';
 import { encodeIpamUnicast } from '../peers/codec.js';
 import type { InitialRingConsensus } from '../peers/initial-ring-consensus.js';
+import type { LocalRanges } from '../peers/local-ranges.js';
 import type { IpamPeerTable } from '../peers/peer-table.js';
 import type { RangeHandshakeManager } from '../peers/range-handshake.js';
 import { isAddressInRanges } from '../space/local-address-space.js';
@@ -71,6 +72,7 @@ export interface PendingAddressRequestsDeps {
   /** The vote that divides the allocation range. It is started by the first request. */
   readonly election: Pick<InitialRingConsensus, 'start'>;
   readonly pause: Pick<AllocationPauseTracker, 'reason'>;
+  readonly local: Pick<LocalRanges, 'isLeaving'>;
   /** Returns the range that may be allocated from although allocation is paused, or null. */
   readonly exemptRange: () => AddressRange | null;
   /** Returns whether to ask another peer for space although allocation is paused. */
@@ -237,7 +239,7 @@ export class PendingAddressRequests {
    * the addresses. A Weave Net 2 peer is sent one request per address.
    */
   claimStranded(nowMs: number): void {
-    const { allocationState, peers, handshakes } = this.#deps;
+    const { allocationState, peers, handshakes, local } = this.#deps;
     const { stranded } = allocationState.owned;
     if (stranded.size === 0) return;
     if (allocationState.ring.isEmpty) this.#deps.election.start();
@@ -252,7 +254,8 @@ export class PendingAddressRequests {
         v3Owners.add(owner);
         continue;
       }
-      if (this.#isPaused || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
+      // A leaving peer would take the transferred addresses with it.
+      if (local.isLeaving || this.#isPaused || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
       allocationState.owned.noteAsked(address, nowMs);
       this.#ask(owner, { start: address, end: address + 1 }, nowMs);
       asked++;

@@ -450,3 +450,26 @@ test('weave ipam check does not blame an owner for a claim that no other peer ow
   assert.equal(lines.length, 2);
   assert.doesNotMatch(lines.join(), /its owner/);
 });
+
+test('a repeated or refused claim does not clear the report of a duplicate address', () => {
+  const rig = new IpamRig([1]);
+  const { allocator } = rig.get(1);
+  const address = rig.allocate(1, 'a') ?? assert.fail();
+  const mac = 0x0a0b0c0d0e0f as Mac;
+  allocator.recordUnmanaged({ address: parseIpv4(address), mac }, rig.nowMs);
+  assert.equal(rig.resultOf(1, rig.claim(1, 'a', address)), 'granted');
+  assert.equal(rig.resultOf(1, rig.claim(1, 'b', address)), 'ipam-address-in-use');
+  assert.equal(allocator.status(rig.nowMs).duplicates.length, 1);
+});
+
+test('a leaving peer does not ask a legacy successor to return its addresses', () => {
+  const rig = new IpamRig([1, 2], { legacyPeers: [1] });
+  rig.gossip();
+  rig.pass(20 * SECOND);
+  assert.equal(rig.allocate(2, 'a'), '10.0.0.128');
+  rig.get(2).allocator.leave(rig.nowMs);
+  rig.drain(rig.get(2));
+  rig.deliver();
+  rig.pass(30 * SECOND);
+  assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.128 1']);
+});
