@@ -145,16 +145,25 @@ export class MemberService {
     // A host that has been given the new password is no longer removed.
     for (const name of this.#unreleased) if (mesh.canReach(name)) this.#unreleased.delete(name);
     if (!members.isAdmin) return;
-    const removed = members
-      .revocations()
-      .filter(({ author, reason }) => author === members.name && reason === 'removed');
-    const names = new Set([...removed.map(({ name }) => name), ...this.#unreleased]);
+    const names = new Set([...this.#listRemovedHere(), ...this.#unreleased]);
     for (const { peer } of ipam?.client.status().owners ?? []) {
       // A removed host may have rejoined with a new key, and then keeps its addresses.
       if (!names.has(peer) || members.store.holderOf(peer) !== null) continue;
       // Ignore failures, because this method runs periodically.
       await this.#takeOverAddresses(peer).catch(() => {});
     }
+  }
+
+  /**
+   * Returns the hosts whose latest revocation is a removal by this host. A later one shows that the
+   * host has returned, perhaps to run Weave Net 2 without a certificate.
+   */
+  #listRemovedHere(): PeerName[] {
+    const { members } = this.#deps;
+    const latest = new Map(members.revocations().map((entry) => [entry.name, entry]));
+    return [...latest.values()]
+      .filter(({ author, reason }) => author === members.name && reason === 'removed')
+      .map(({ name }) => name);
   }
 
   #validate(remove: ReadonlySet<PeerName>, force: boolean): void {
@@ -295,14 +304,14 @@ export class MemberService {
    * throws, because the reply may carry the only readable copy of the new password.
    */
   async #release(name: PeerName): Promise<number | string> {
-    const { env, members } = this.#deps;
+    const { env } = this.#deps;
     const peer = formatPeerName(name);
     for (const untilMs = env.clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
       try {
         return await this.#takeOverAddresses(name);
       } catch (error) {
         if (env.clock.nowMs() < untilMs) continue;
-        if (members.revocationReasonOf(name) !== 'removed') this.#unreleased.add(name);
+        if (!this.#listRemovedHere().includes(name)) this.#unreleased.add(name);
         return error instanceof RequestError
           ? `the addresses of ${peer} will be released once most other hosts are reachable; if those hosts are permanently gone, run 'weave rmpeer --force ${peer}'`
           : `failed to release the addresses of ${peer} (${errorText(error)}); run 'weave rmpeer ${peer}'`;

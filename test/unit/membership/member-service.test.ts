@@ -305,3 +305,15 @@ test('a removed Weave Net 2 host that has returned keeps its addresses during a 
   await rig.service.releasePendingAddresses();
   assert.deepEqual([...rig.owners], [nameOf(2)]);
 });
+
+test('a removed host that rejoined and went back to Weave Net 2 keeps its addresses in an outage', async () => {
+  const rig = new MemberRig();
+  rig.addWorker(2);
+  await apply(rig, { remove: [peerOf(2)] });
+  rig.members.admit(identityOf(2, 20), WORKER);
+  rig.members.admitLegacyPeer(nameOf(2));
+  rig.owners.add(nameOf(2));
+  rig.online.delete(nameOf(2));
+  await rig.service.releasePendingAddresses();
+  assert.deepEqual([...rig.owners], [nameOf(2)]);
+});
