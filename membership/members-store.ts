@@ -62,6 +62,8 @@ export interface ConfiguredPassword {
 
 export interface MembersStoreOptions extends ConfiguredPassword {
   readonly dbPrefix: string;
+  /** Returns the shell command that discards the state at `dbPrefix`, for use in advice. */
+  readonly resetCommand?: () => string;
   /** The name that this host asks for if its certificate has none yet. */
   readonly nickname?: string;
   /** Whether this host belongs to an encrypted network, even if no password is configured. */
@@ -278,9 +280,10 @@ export class MembersStore {
 
   #create(options: MembershipOptions): NetworkMembership {
     if (!options.password && !options.state && !options.grant) {
+      const resetCommand = this.#options.resetCommand?.() ?? 'weave reset --force';
       throw new WeaveError(
         'membership-lost',
-        `this host belongs to an encrypted network, but ${this.#file.path} is missing or corrupt; run 'weave join-token' on an admin, then run the printed command on this host. To leave the network instead, run 'weave reset --force'`,
+        `this host belongs to an encrypted network, but ${this.#file.path} is missing or corrupt; run 'weave join-token' on an admin, then run the printed command on this host. To leave the network instead, run '${resetCommand}'`,
       );
     }
     const { random, clock } = this.#env;

@@ -18,6 +18,7 @@ import { createPeerNameConflictError } from './peers/name-taken.js';
 import { filterSupportedCiphers } from './process/usable-ciphers.js';
 import type { RouterDeps, RouterInstanceContext } from './run-context.js';
 import type { RunningComponents } from './started-parts.js';
+import { formatResetCommand } from './state/reset-command.js';
 import { StateStore } from './state/state-store.js';
 import { Linger } from './upgrade/lingering.js';
 
@@ -44,8 +45,17 @@ export class Router {
     const env = { clock: systemClock, random, log, health, scheduler: new Scheduler(health) };
     const store = new StateStore({ dbPrefix }, deps);
     const isKubernetesNode = config.kubernetes !== null;
+    const resetCommand = (): string => formatResetCommand(dbPrefix);
     const members = new MembersStore(
-      { dbPrefix, password, passwordFile, isMember, isKubernetesNode, nickname: config.nickname },
+      {
+        dbPrefix,
+        resetCommand,
+        password,
+        passwordFile,
+        isMember,
+        isKubernetesNode,
+        nickname: config.nickname,
+      },
       env,
     );
     this.#deps = deps;

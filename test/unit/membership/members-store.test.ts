@@ -232,3 +232,12 @@ test('the warning about the password file ends when the operator corrects the fi
   store.reloadPassword(host.configured());
   assert.deepEqual(problemLines(host.health), []);
 });
+
+test("a worker whose state is corrupt is told the reset command for the router's --db-prefix", (t) => {
+  const { dbPrefix } = createHost(t, '');
+  writeFileSync(`${dbPrefix}members.json`, '{');
+  const resetCommand = () => 'weave reset --force && rm -rf /state';
+  const options = { dbPrefix, password: null, passwordFile: null, isMember: true, resetCommand };
+  const store = new MembersStore(options, testEnv());
+  assert.throws(() => store.open(NAME), /run 'weave reset --force && rm -rf \/state'/);
+});
