@@ -59,4 +59,4 @@ export interface PacketFilterReply {
   readonly verdicts: readonly PacketVerdict[];
 }
 
-export const MAX_PROBE_PACKETS = 64;
+export const MAX_PROBE_PACKETS = 72;

@@ -7,9 +7,10 @@ import { runCli } from './run.js';
 // Create files as world-readable, even if root has a stricter umask. Code that writes secrets sets
 // a restrictive file mode explicitly.
 process.umask(0o022);
-// Exit quietly if a reader such as `head` closes the pipe early.
+// Exit quietly if a reader such as `head` closes the pipe early. A command that has not finished
+// exits with 141, like a process that SIGPIPE has killed.
 process.stdout.on('error', (error: NodeJS.ErrnoException) => {
-  if (error.code === 'EPIPE') process.exit(0);
+  if (error.code === 'EPIPE') process.exit(process.exitCode ?? 141);
   process.stderr.write(`weave: cannot write to standard output: ${error.message}\n`);
   process.exit(1);
 });

@@ -333,7 +333,7 @@ function summariseSweep(
   if (most === 0) return "No packets get through. Run 'weave doctor'.";
   const fitting = results.filter(({ bytes }) => mtu === 0 || bytes <= mtu);
   if (fitting.some(({ bytes, answers }) => bytes <= most && answers < SWEEP_COUNT)) {
-    return 'Some packets of every size are lost: the network between the hosts is overloaded or faulty.';
+    return 'Some packets are lost at a size that gets through: the network between the hosts may be overloaded or faulty.';
   }
   if (most >= workloadMtu) return 'All packet sizes up to the workload MTU get through.';
   const finding = fitting.some(({ bytes }) => bytes > most)

@@ -8,7 +8,7 @@ import { type Ip, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
 import { parseStableIpv6Addresses } from '../../core/stable-ipv6.js';
 import { findIpv4DefaultRouteDevice, findIpv6DefaultRouteDevice } from './default-route.js';
 
-/** Interfaces whose addresses are not reachable from other hosts. */
+/** Interfaces whose addresses other hosts cannot reach, unless they have the default route. */
 const LOCAL_INTERFACES = /^(weave|docker|veth|br-|cni|virbr|podman|lxc)/;
 
 /** The contents of /proc/net/route, /proc/net/ipv6_route and /proc/net/if_inet6. */
@@ -54,17 +54,19 @@ export function chooseUnderlayAddress(
   interfaces: NodeJS.Dict<NetworkInterfaceInfo[]>,
   tables: ProcNetFileContents,
 ): Ip | null {
+  const defaultDevice = findIpv4DefaultRouteDevice(tables.route);
+  const defaultDevice6 = findIpv6DefaultRouteDevice(tables.ipv6_route);
+  const isLocal = (device: string): boolean =>
+    [defaultDevice, defaultDevice6].includes(device)
+      ? device.startsWith('weave')
+      : LOCAL_INTERFACES.test(device);
   const ipv4 = Object.entries(interfaces).flatMap(([device, list = []]) =>
     list.flatMap(({ family, internal, address }) => {
       const ip = family === 'IPv4' && !internal ? parseIpOrNull(address) : null;
-      return ip === null || LOCAL_INTERFACES.test(device) ? [] : [{ ip, device }];
+      return ip === null || isLocal(device) ? [] : [{ ip, device }];
     }),
   );
-  const ipv6 = parseStableIpv6Addresses(tables.if_inet6).filter(
-    ({ device }) => !LOCAL_INTERFACES.test(device),
-  );
-  const defaultDevice = findIpv4DefaultRouteDevice(tables.route);
-  const defaultDevice6 = findIpv6DefaultRouteDevice(tables.ipv6_route);
+  const ipv6 = parseStableIpv6Addresses(tables.if_inet6).filter(({ device }) => !isLocal(device));
   const chosen =
     ipv4.find(({ device }) => device === defaultDevice) ??
     ipv6.find(({ device }) => device === defaultDevice6) ??

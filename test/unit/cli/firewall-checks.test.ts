@@ -3,7 +3,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { FirewallDrop } from '../../../api/packet-filter.js';
+import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../api/packet-filter.js';
 import type { RouterStatusReport } from '../../../api/report.js';
 import {
   buildFirewallProbes,
@@ -150,4 +150,28 @@ test('a packet that disappears outside nftables is reported with an unknown caus
   const probes = buildFirewallProbes(FACTS).slice(-1);
   const [finding] = diagnoseFirewallDrops(probes, [{ source: null, refusal }], host);
   assert.match(finding?.message ?? '', /the cause is unknown/);
+});
+
+test('the router accepts all the probes of a host that has every problem', () => {
+  const hosts = Array.from({ length: 40 }, (_, index) => index + 1);
+  const Connections = hosts.map((host) => ({
+    ...connection(`192.0.2.${host}:6783`, host % 2 === 0 ? 'established' : 'pending'),
+    Attrs: { blocked: 'lane1' },
+  }));
+  const extras = hosts.map(() => ({ ErrorCode: 'over-tcp', IsFastdpSilent: true }));
+  const troubled = {
+    ...report,
+    Router: { ...report.Router, Connections },
+    WeaveNet: { Connections: extras },
+  };
+  const probes = buildFirewallProbes({
+    report: troubled as unknown as RouterStatusReport,
+    attachments: [
+      { ...view('weave:expose', ''), cidrs: ['10.2.1.1/24', 'fd00::1/120'] },
+      { ...view('web', ''), cidrs: ['10.2.1.2/24', 'fd00::2/120'] },
+    ],
+    listeningPorts: () => hosts,
+    isGateway: true,
+  });
+  assert.ok(probes.length <= MAX_PROBE_PACKETS, `${probes.length} probes`);
 });

@@ -55,3 +55,10 @@ fd000000000000000000000000000007 04 40 00 80  docker0
   const both = { ...tables, route: HEAD + route('eth1', '00000000', 100, '00000000') };
   assert.equal(chooseUnderlayAddress(INTERFACES, both), '192.0.2.7');
 });
+
+test('a bridge that has the default route is an uplink, unless it is the overlay bridge', () => {
+  const interfaces = { 'br-lan': [ipv4('192.0.2.7')], weave: [ipv4('10.32.0.1')] };
+  const choose = (device: string) =>
+    chooseUnderlayAddress(interfaces, ipv4Only(HEAD + route(device, '00000000', 0, '00000000')));
+  assert.deepEqual(['br-lan', 'weave'].map(choose), ['192.0.2.7', null]);
+});

@@ -53,3 +53,10 @@ test('the instructions never use npx, which would download an unrelated package'
     assert.doesNotMatch(readFileSync(join(projectRoot, file), 'utf8'), /npx weave/, file);
   }
 });
+
+test('a command that fails still exits with an error if its output pipe is closed', (t) => {
+  const fifo = join(temporaryDirectory(t), 'pipe');
+  const closedPipe = `mkfifo ${fifo}; exec 3<>${fifo} 4>${fifo} 3<&-; rm ${fifo}`;
+  assert.equal(shell(`${closedPipe}; ./weave help >&4`).status, 0);
+  assert.equal(shell(`${closedPipe}; ./weave --socket ${fifo} doctor >&4`).status, 1);
+});
