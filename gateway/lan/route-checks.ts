@@ -34,6 +34,7 @@ interface RoutedStatus {
 const UNROUTED = {
   offered: 'is offered by this host',
   local: "is reached through this host's own route",
+  blackholed: 'is blocked by a blackhole or unreachable route on this host',
   declined: 'was declined on this host',
   public: 'is a public range, which this host has not accepted',
   'no-address': "is not routed, because this host has no overlay address in the gateway's subnet",
@@ -72,6 +73,7 @@ export function findRouteProblems(status: LanRouteStatus, isForwarding: boolean)
     return [
       createWarning('route-needs-address', subject, text, fixByRunning('weave expose --closed')),
     ];
+  if (kind === 'blackholed') return [createWarning('route-blackholed', subject, text)];
   const problems = otherSites.map((gateway) =>
     createWarning(
       'other-site',
@@ -99,7 +101,7 @@ export async function diagnoseRoute(
 ): Promise<RouteCheck[]> {
   const problems = findRouteProblems(status, host.isForwarding);
   if (status.kind === 'routed') return [await probeRoute(status, host), ...problems];
-  if (status.kind === 'blocked' || status.kind === 'no-address') return problems;
+  if (['blocked', 'blackholed', 'no-address'].includes(status.kind)) return problems;
   return [
     createPassedCheck(subjectOf(status.network), describeLanRouteStatus(status)),
     ...problems,

@@ -163,7 +163,11 @@ function planNetwork(
   const common = { network, otherSites: otherSites.map(({ name }) => nicknameOf(name)) };
   if (overlapsOverlay(host, destination) || covers(host.routes, destination)) {
     const isOffered = snapshot.localOffers.some(({ offer }) => offer.network === network);
-    return { ...common, kind: isOffered ? 'offered' : 'local' };
+    if (isOffered) return { ...common, kind: 'offered' };
+    const [narrowest] = host.routes
+      .filter((route) => covers([route], destination))
+      .sort((a, b) => b.destination.prefixLength - a.destination.prefixLength);
+    return { ...common, kind: narrowest?.device === '' ? 'blackholed' : 'local' };
   }
   const consent = decideRoute(snapshot.settings.routeChoices, destination);
   if (consent !== 'used') return { ...common, kind: consent };
@@ -279,7 +283,7 @@ function planRecord(
   return {
     addresses: addresses.slice(0, MAX_OFFERS),
     offers: offers.map(({ offer }) => offer),
-    locallyRouted: networksWhere(statuses, 'local'),
+    locallyRouted: networksWhere(statuses, 'local', 'blackholed'),
     unreachable: networksWhere(statuses, 'no-address'),
     notAccepted: networksWhere(statuses, 'declined', 'public'),
     isForwarding: isForwarding || networksWhere(statuses, 'routed').length === 0,

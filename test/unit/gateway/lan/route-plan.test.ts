@@ -7,6 +7,7 @@ import type { SelectedServices } from '../../../../gateway/cluster-services/serv
 import type { Gateway } from '../../../../gateway/lan/gateway-selector.js';
 import type { HostSnapshot } from '../../../../gateway/lan/host-snapshot.js';
 import type { LocalOffer } from '../../../../gateway/lan/offer-plan.js';
+import { findRouteProblems } from '../../../../gateway/lan/route-checks.js';
 import {
   planRoutes,
   type RoutePlan,
@@ -183,4 +184,16 @@ test('routes a Service range to the bridge unless it overlaps a LAN', () => {
     overlapping.warnings.map(({ code }) => code),
     ['services-unreachable'],
   );
+});
+
+test("warns about a LAN whose traffic one of the host's own blackhole routes discards", () => {
+  const problemsWith = (...routes: RouteState[]) =>
+    plan(advertise(LAN), { routes })
+      .statuses.flatMap((status) => findRouteProblems(status, true))
+      .map(({ message }) => message);
+  const blackhole = route('192.168.0.0/16', '');
+  assert.deepEqual(problemsWith(blackhole), [
+    `${LAN} is blocked by a blackhole or unreachable route on this host`,
+  ]);
+  assert.deepEqual(problemsWith(blackhole, route(LAN)), []);
 });
