@@ -125,6 +125,9 @@ export class RuleDiagnostics {
     const { number, protocol } = parsePort(port);
     if (number === null)
       return { allowed: null, lines: ['unknown: access rules need a port number, not a name'] };
+    const isDns = number === enforcement.options.dnsPort && ['TCP', 'UDP'].includes(protocol);
+    if (isDns && listHostEntries(identities).some(({ data }) => data === target))
+      return { allowed: true, lines: ["allowed, because a host's DNS port is always open"] };
     const attempt = { from: source, protocol, port: number };
     const { rules, allowing, isAllowed } = evaluator.evaluate(evaluator.subjectAt(target), attempt);
     const name = evaluator.displayName(target);

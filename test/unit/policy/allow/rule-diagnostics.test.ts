@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../../core/bytes.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../core/containers.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
@@ -25,7 +26,7 @@ test('a named port gets no verdict, because access rules know only port numbers'
     ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
   });
   const diagnostics = new RuleDiagnostics({
-    enforcement: { names, rules: [parseRule('any', '10.32.0.5:80')] },
+    enforcement: { names, rules: [parseRule('any', '10.32.0.5:80')], options: { dnsPort: 53 } },
     identities: { names: { table: new DnsNameTable() } },
     source: { hasUnparsableRules: false },
     faults: { listUnenforced: () => [] },
@@ -45,4 +46,25 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands'
     "'weave allow web [fd00::/64]:80'",
     "'weave allow --remove web [fd00::/64]:80'",
   ]);
+});
+
+test("a protected host's DNS port is explained as open, but a workload's is not", () => {
+  const names = new RuleNames({
+    store: createStore(),
+    health: testEnv().health,
+    ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
+  });
+  const containerId = HOST_DNS_PSEUDO_CONTAINER_ID;
+  const entry = { origin: 1, containerId, type: 'A', data: '10.32.0.5', tombstone: 0 };
+  const diagnostics = new RuleDiagnostics({
+    enforcement: { names, rules: [parseRule('any', '10.32.0.0/24:80')], options: { dnsPort: 53 } },
+    identities: { names: { table: { all: () => [entry] } } },
+    source: { hasUnparsableRules: false },
+    faults: { listUnenforced: () => [] },
+  } as unknown as RuleDiagnosticsDeps);
+  const isAllowed = (to: string, port: string) =>
+    diagnostics.explain('10.32.0.1', to, port)?.allowed;
+  assert.equal(isAllowed('10.32.0.5', '53/udp'), true);
+  assert.equal(isAllowed('10.32.0.5', '54/udp'), false);
+  assert.equal(isAllowed('10.32.0.6', '53/udp'), false);
 });
