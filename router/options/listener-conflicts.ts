@@ -12,8 +12,9 @@ const unix = (path: string): ListenAddress | null => (path === '' ? null : { kin
  */
 const listenersOf = (
   values: RouterOptionValues,
+  host: string | null,
 ): { [name in OptionName]?: ListenAddress | null } => ({
-  port: { kind: 'tcp', host: values.host[0] ?? null, port: values.port },
+  port: { kind: 'tcp', host, port: values.port },
   'dns-listen-address': values['no-dns'] ? null : { kind: 'tcp', ...values['dns-listen-address'] },
   'http-addr': values['http-addr'],
   'status-addr': values['status-addr'],
@@ -37,7 +38,12 @@ function findSharedAddress(a: ListenAddress | null, b: ListenAddress | null): st
 }
 
 export function findListenerConflicts(values: RouterOptionValues): ConfigError[] {
-  const all = Object.entries(listenersOf(values));
+  const hosts = values.host.length > 0 ? values.host : [null];
+  const byHost = hosts.map((host) => findConflicts(Object.entries(listenersOf(values, host))));
+  return byHost.find((errors) => errors.length > 0) ?? [];
+}
+
+function findConflicts(all: readonly [string, ListenAddress | null][]): ConfigError[] {
   return all.flatMap(([option, address], index) =>
     all.slice(index + 1).flatMap(([other, otherAddress]) => {
       const what = findSharedAddress(address, otherAddress);

@@ -175,6 +175,8 @@ test('rejects two listeners on the same port or socket, and several proxy addres
   assert.match(refused(['--metrics-addr=:6784']), /^--http-addr: port 6784 is also used by --met/);
   assert.match(refused(['--http-addr=/s', '--socket=/s']), /^--http-addr: \/s is also used by/);
   loaded(['--metrics-addr=192.0.2.1:6784']);
+  const hosts = '--host=192.0.2.1,2001:db8::1';
+  assert.match(refused([hosts, '--metrics-addr=[2001:db8::1]:6783']), /^--port: port 6783 is also/);
   assert.match(refused(['-H=/a.sock', '-H=/b.sock']), /^-H: give only one address/);
 });
 
