@@ -177,7 +177,12 @@ export class ResourceWatcher {
       signal: this.#aborter.signal,
     });
     reflector.handleWatchOpen(this.#clock.nowMs());
-    await this.#readEvents(response, reflector);
+    try {
+      await this.#readEvents(response, reflector);
+    } catch (error) {
+      response.destroy();
+      throw error;
+    }
     reflector.handleWatchEnd(this.#clock.nowMs());
   }
 
@@ -199,10 +204,7 @@ export class ResourceWatcher {
     for await (const line of lines) {
       if (line === '') continue;
       const { type, object } = eventSchema.parse(JSON.parse(line));
-      if (type === 'ERROR') {
-        response.destroy();
-        throw KubernetesApiError.of(object);
-      }
+      if (type === 'ERROR') throw KubernetesApiError.of(object);
       reflector.handleEvent(type, object);
     }
     if (failure !== null) throw failure;

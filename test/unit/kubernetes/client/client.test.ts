@@ -9,6 +9,7 @@ import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { PassThrough } from 'node:stream';
 import { type TestContext, test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import { KubernetesApiError, KubernetesClient } from '../../../../kubernetes/client/client.js';
@@ -138,4 +139,21 @@ test('a Kubernetes watcher recovers from API outages, closed watches and expired
   await waitFor('the relist', LIMIT_MS, () => seen.size === 498);
   assert.deepEqual(seenByOther, seen);
   await waitFor('recovery', LIMIT_MS, () => failures.at(-1) === null);
+});
+
+test('a watch is closed after an event that cannot be parsed', async (t) => {
+  const response = new PassThrough();
+  response.write('not JSON\n');
+  let lists = 0;
+  const client = {
+    json: async () => ({ metadata: { resourceVersion: `${++lists}` } }),
+    open: async () => (lists === 1 ? response : new PassThrough().end()),
+  } as unknown as KubernetesClient;
+  const sink = { replaceAll: () => {}, set: () => {}, remove: () => {}, failing: () => {} };
+  const env = { clock: systemClock, random: systemRandom };
+  const watcher = new ResourceWatcher(client, [{ path: LIST_NODES.path, sink }], env);
+  watcher.start();
+  t.after(() => watcher.stop());
+  await waitFor('the relist', LIMIT_MS, () => lists > 1);
+  assert.ok(response.destroyed);
 });
