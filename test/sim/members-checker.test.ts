@@ -62,7 +62,7 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
     violation: /no admin approved/,
     patches: [
       [
-        'members',
+        'network-membership',
         '...this.revocations(),',
         "...[...this.#store.denylist].map((keyId) => this.#revoke({ name: 1, keyId }, 'removed')),",
       ],
@@ -73,7 +73,7 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
     violation: /no admin approved/,
     patches: [
       [
-        'members',
+        'network-membership',
         'kept.push(this.#toSnapshotCertificate(chosen, options));',
         'kept.push(...keys.map((key) => this.#toSnapshotCertificate(key, options)));',
       ],
@@ -81,16 +81,16 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
   },
   'sessions span two CA keys': {
     violation: /different CA keys/,
-    patches: [['members-exchange', 'hello.caKey === members.caKey', 'true']],
+    patches: [['membership-exchange', 'hello.caKey === members.caKey', 'true']],
   },
   'tokens survive a removal': {
     violation: /token outlived a removal/,
-    patches: [['members', ' || hasRemoval', '']],
+    patches: [['network-membership', ' || hasRemoval', '']],
   },
   'a returning host gets no snapshot': {
     violation: /did not (catch up|converge)/,
     patches: [
-      ['members-exchange', 'this.#sendCatchUp(peer, true)', 'this.#sendCatchUp(peer, false)'],
+      ['membership-exchange', 'this.#sendCatchUp(peer, true)', 'this.#sendCatchUp(peer, false)'],
     ],
   },
 };

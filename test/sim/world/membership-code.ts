@@ -11,7 +11,7 @@ export interface MembershipCode {
 
 /** Replaces text that occurs exactly once in a compiled module of mesh/members/. */
 export type CodePatch = readonly [
-  module: 'trust-store' | 'members' | 'members-exchange',
+  module: 'trust-store' | 'network-membership' | 'membership-exchange',
   before: string,
   after: string,
 ];
@@ -38,5 +38,8 @@ export async function loadPatchedCode(patches: readonly CodePatch[]): Promise<Me
     });
     return `data:text/javascript;base64,${Buffer.from(source).toString('base64')}`;
   };
-  return { ...(await import(toUrl('members'))), ...(await import(toUrl('members-exchange'))) };
+  return {
+    ...(await import(toUrl('network-membership'))),
+    ...(await import(toUrl('membership-exchange'))),
+  };
 }
