@@ -81,7 +81,7 @@ export class SendBatch {
   readonly #address: Float64Array;
   readonly #bytes: Int32Array;
   #count = 0;
-  /** Whether the current flush has waited in vain for buffer space, and so must not wait again. */
+  /** Whether the current flush has timed out waiting for buffer space, and must not wait again. */
   #isStalled = false;
   #isGsoEnabled: boolean;
   /** The connections for which UDP GSO is disabled, identified by the `tag` argument of `add`. */

@@ -216,7 +216,7 @@ export class Lab {
 
 /**
  * Asks processes to exit, and blocks until they have or five seconds have passed. A router writes
- * its coverage data only when it exits by itself.
+ * its coverage data only when it exits normally.
  */
 function stopGracefully(processes: readonly BackgroundProcess[]): void {
   const running = processes.filter((process) => process.running());
