@@ -8,7 +8,7 @@ import { readKernelBootId } from '../core/io/boot-id.js';
 import { type Cidr, type Family, formatCidr } from '../core/ip.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
-import type { AttachOperations } from '../workloads/attach-control.js';
+import type { AttachOperations } from '../workloads/attach-operations.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import type { PlannedRoute, WorkloadConnector } from '../workloads/registry/workload-connector.js';
 import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';

@@ -22,7 +22,7 @@ import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.j
 import { bindServer } from '../core/io/listen.js';
 import type { ListenAddress } from '../core/listen-address.js';
 import type { Logger } from '../core/log.js';
-import { isJsonObject, type JsonObject } from './proxy-rules.js';
+import { isJsonObject, type JsonObject } from './container-rewrite.js';
 
 /**
  * Maximum size of a buffered body. Real container specifications are far smaller, and parsing can
@@ -271,9 +271,9 @@ function headersFor(original: IncomingMessage['headers'], body: Buffer) {
 }
 
 /**
- * Applies `rewrite` to an HTTP body that contains a JSON object. An empty body or another JSON value
- * is returned unchanged, so that its recipient can handle or reject it. Numbers keep their digits,
- * because Docker uses 64-bit integers.
+ * Applies `rewrite` to an HTTP body that contains a JSON object. An empty body or another JSON
+ * value is returned unchanged, so that its recipient can handle or reject it. Numbers keep their
+ * digits, because Docker uses 64-bit integers.
  * @throws {RequestError} `invalid-json`, if the body is malformed, is nested too deeply, or gives a
  *   key two different values. Docker would merge such values and ignore trailing text, so
  *   forwarding the body could create a container that is not attached.

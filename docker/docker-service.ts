@@ -14,10 +14,10 @@ import { SerialQueue } from '../core/serial-queue.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
-import type { AttachOperations } from '../workloads/attach-control.js';
+import type { AttachOperations } from '../workloads/attach-operations.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
-import type { ContainerEvent } from '../workloads/registry/engine-api.js';
+import type { ContainerEvent } from '../workloads/registry/container-engine-api.js';
 import type {
   WorkloadListener,
   WorkloadRegistryRunner,
@@ -27,20 +27,23 @@ import type { WorkloadInterfaceManager } from '../workloads/registry/workload-in
 import type { WorkloadStore } from '../workloads/registry/workload-store.js';
 import { ContainerNetworkConfigurator } from './container-network-configurator.js';
 import { ContainerReconnector } from './container-reconnector.js';
+import { WAIT_ENTRY_POINT } from './container-rewrite.js';
+import type { DockerStatus } from './docker-report.js';
 import { EndpointMonitor } from './endpoint-monitor.js';
 import { DockerEngineClient } from './engine-client.js';
 import { IpamDriver } from './ipam-driver.js';
 import { type DockerLease, DockerLeases } from './leases.js';
-import { getLegacyRouterWarning, LEGACY_ROUTER_ENTRY_POINT } from './legacy/router-container.js';
+import {
+  getLegacyRouterWarning,
+  LEGACY_ROUTER_ENTRY_POINT,
+} from './legacy/router-container-warning.js';
 import { NetworkDriver } from './network-driver.js';
 import { DockerNetworkManager } from './network-manager.js';
 import type { DockerConfig, ProxyConfig } from './options.js';
-import type { PluginCounters } from './plugin-listener.js';
+import type { PluginCounters } from './plugin-request-handler.js';
 import { PluginSocket } from './plugin-socket.js';
 import { ProxiedContainers } from './proxied-containers.js';
-import { WAIT_ENTRY_POINT } from './proxy-rules.js';
 import { DockerProxyService } from './proxy-service.js';
-import type { DockerStatus } from './report.js';
 import { dockerStateSection, type StoredLease } from './state.js';
 import { KernelVethManager } from './veth-manager.js';
 

@@ -7,8 +7,8 @@ import { existsSync } from 'node:fs';
 import * as z from 'zod';
 import { errorText, WeaveError } from '../core/errors.js';
 import { waitAtMost } from '../core/io/wait-at-most.js';
-import { sendContainerEngineRequest } from '../workloads/registry/engine-api.js';
-import { isContainerEngineAvailable } from '../workloads/registry/engine-presence.js';
+import { sendContainerEngineRequest } from '../workloads/registry/container-engine-api.js';
+import { isContainerEngineAvailable } from '../workloads/registry/engine-availability.js';
 
 const PING_TIMEOUT_MS = 1000;
 /**

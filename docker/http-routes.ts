@@ -1,6 +1,6 @@
 /**
- * Defines the router's HTTP API routes for Docker support. plugin-listener.ts serves the plugin
- * protocol.
+ * Defines the router's HTTP API routes for Docker support. plugin-request-handler.ts serves the
+ * plugin protocol.
  */
 import { ApiPath } from '../api/http-paths.js';
 import { type Route, sendText } from '../core/http/io/route-helpers.js';

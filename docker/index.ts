@@ -8,11 +8,11 @@ import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/containers.js';
 import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
+import { buildDockerReport } from './docker-report.js';
 import type { DockerService, DockerServiceDeps } from './docker-service.js';
 import { createDockerRoutes } from './http-routes.js';
 import type { DockerConfig } from './options.js';
 import type { PluginSocket } from './plugin-socket.js';
-import { buildDockerReport } from './report.js';
 
 /** The part of the router's configuration that Docker support reads. */
 export interface DockerFeatureConfig {

@@ -1,6 +1,6 @@
 /**
- * Listens on the Unix sockets through which Docker reaches the plugin. plugin-listener.ts handles
- * the requests.
+ * Listens on the Unix sockets through which Docker reaches the plugin. plugin-request-handler.ts
+ * handles the requests.
  */
 import { EventEmitter, once } from 'node:events';
 import type { RequestListener } from 'node:http';
@@ -10,7 +10,7 @@ import {
   type PluginCounters,
   type PluginServerDeps,
   type PluginServerOptions,
-} from './plugin-listener.js';
+} from './plugin-request-handler.js';
 
 /**
  * The Unix socket on which Docker calls the plugin. It can be opened before the plugin is ready, in

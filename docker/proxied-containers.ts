@@ -14,9 +14,9 @@ import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import type { WorkloadInterfaceManager } from '../workloads/registry/workload-interface-manager.js';
 import { type AttachSpec, EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
+import { parseWeaveCidrVariable, WAIT_ENTRY_POINT, WAIT_MOUNT_POINT } from './container-rewrite.js';
 import type { DockerContainerConfig, DockerEngineClient } from './engine-client.js';
 import type { DockerConfig } from './options.js';
-import { parseWeaveCidrVariable, WAIT_ENTRY_POINT, WAIT_MOUNT_POINT } from './proxy-rules.js';
 
 const POLL_BACKOFF = { firstMs: 30, maxMs: 1000, factor: 1.5 };
 

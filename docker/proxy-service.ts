@@ -9,13 +9,10 @@ import type { Env } from '../core/env.js';
 import { errorText, RequestError } from '../core/errors.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import { isIpv6, parseCidr } from '../core/ip.js';
-import type { AttachOperations } from '../workloads/attach-control.js';
+import type { AttachOperations } from '../workloads/attach-operations.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 import { DockerApiProxy, type RequestInterceptor } from './api-proxy.js';
-import type { DockerEngineClient } from './engine-client.js';
-import { DEFAULT_PROXY_SOCKET, type DockerConfig, type ProxyConfig } from './options.js';
-import type { ProxiedContainers } from './proxied-containers.js';
 import {
   asObject,
   asString,
@@ -26,8 +23,11 @@ import {
   rewriteHostConfig,
   shouldAttach,
   WAIT_ENTRY_POINT,
-} from './proxy-rules.js';
-import { getWaitMountSource, installWaitProgram } from './wait/install.js';
+} from './container-rewrite.js';
+import type { DockerEngineClient } from './engine-client.js';
+import { DEFAULT_PROXY_SOCKET, type DockerConfig, type ProxyConfig } from './options.js';
+import type { ProxiedContainers } from './proxied-containers.js';
+import { getWaitMountSource, installWaitProgram } from './wait/install-wait-program.js';
 
 type ProxyServiceConfig = ProxyConfig & Pick<DockerConfig['proxied'], 'hasDns' | 'waitDirectory'>;
 

@@ -7,7 +7,7 @@ import { basename } from 'node:path';
 import { errorText } from '../core/errors.js';
 import { listen, type RequestListener } from '../core/io/listen.js';
 import { DockerEngineClient } from './engine-client.js';
-import { ADDRESS_SPACES } from './plugin-listener.js';
+import { ADDRESS_SPACES } from './plugin-request-handler.js';
 
 /** The responses to the calls that activate the plugin or delete a network. */
 const RESPONSES: Readonly<Record<string, object>> = {

@@ -9,8 +9,8 @@ import { nftTool } from './firewall/nft-tool.js';
 import { kernelPacketTracer } from './firewall/packet-tracer.js';
 import type { HostDeps } from './linux/host-deps.js';
 import { createIpConfigurator } from './linux/ip-configurator.js';
-import { readLink } from './linux/links.js';
 import { createNetnsManager } from './linux/netns-manager.js';
+import { readLink } from './linux/read-links-and-routes.js';
 import { createSysctlFiles } from './linux/sysctl-files.js';
 
 export interface HostDepsOptions {

@@ -22,25 +22,25 @@ import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
 import { ExternalPortRestorer, type ExternalPortStore } from './bridge/external-port-restorer.js';
 import { MulticastSnooping } from './bridge/multicast-snooping.js';
 import { PortAliasRestorer } from './bridge/port-alias-restorer.js';
-import type { BridgeSnapshot } from './firewall/anti-spoofing-rules.js';
 import { HostFirewall } from './firewall/host-firewall.js';
 import type { DnsRedirect, RoutedLanSubnets } from './firewall/host-ruleset.js';
 import { NftTableManager } from './firewall/nft-table-manager.js';
 import { PortSecurity, type PortSecurityOptions } from './firewall/port-security.js';
+import type { BridgeSnapshot } from './firewall/port-security-rules.js';
 import { probeFirewall } from './firewall/probe-firewall.js';
 import { JobQueue } from './job-queue.js';
-import { listRemovableHostResources, removeLeftoverResources } from './leftovers.js';
 import type { HostDeps } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.js';
 import type { AttachedWorkload, LinkState } from './linux/link-state.js';
+import { listRemovableHostResources, removeLeftoverResources } from './removable-resources.js';
 import {
   ExposedAddressManager,
   type ExposedAddressRecord,
   type ExposedAddressStore,
-} from './routes/exposures.js';
-import { HostRouteManager } from './routes/host-routes.js';
-import { Ipv6ForwardingChecker } from './routes/ipv6-forwarding.js';
+} from './routes/exposed-address-manager.js';
+import { HostRouteManager } from './routes/host-route-manager.js';
+import { Ipv6ForwardingChecker } from './routes/ipv6-forwarding-checker.js';
 
 /** Maximum number of pending calls. Further calls fail with `host-busy`. */
 const MAX_WAITING_CALLS = 256;

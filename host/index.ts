@@ -21,16 +21,16 @@ import { registerHostMetrics } from './metrics.js';
 import type { HostNetworkSettings } from './options.js';
 import type { StoredHostState } from './state.js';
 
-export { handleDeviceEvent } from './bridge/device-events.js';
+export { handleDeviceEvent } from './bridge/tap-event-handler.js';
 export { createHostDeps } from './create-host-deps.js';
 export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/traffic-limit-monitor.js';
 export type { HostNetwork } from './host-network.js';
+export { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from './linux/interface-names.js';
 export {
   describeLeftoverResources,
   listRemovableHostResources,
   removeLeftoverResources,
-} from './leftovers.js';
-export { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from './linux/interface-names.js';
+} from './removable-resources.js';
 export { StateLock } from './state-lock.js';
 
 /** The host network's options, plus the settings of other features that affect the firewall. */

@@ -5,7 +5,7 @@ import { parseCidr } from '../core/ip.js';
 export const hostStateSchema = z.object({
   /**
    * The host's overlay addresses, or null if the host has never been assigned any. See
-   * routes/exposures.ts.
+   * routes/exposed-address-manager.ts.
    */
   exposures: z
     .array(

@@ -9,7 +9,7 @@ import type { KubernetesClient } from './client/client.js';
 import type { WatchedResource } from './client/resource-watcher.js';
 import type { KubernetesNode } from './node/kubernetes-node.js';
 import type { NodeDeps } from './node/node-components.js';
-import type { NodeConfig, RouterMembershipOperations } from './node/router-interface.js';
+import type { NodeConfig, RouterMembershipOperations } from './node/router-services.js';
 import type { Environment } from './options.js';
 
 export type { KubernetesNode, RouterMembershipOperations };

@@ -51,7 +51,7 @@ export interface KubernetesConfig {
 
 /**
  * The environment variable that puts a router into trial mode, in which it checks that it could
- * take over from the running router and then exits. See node/rollout.ts.
+ * take over from the running router and then exits. See node/rollout-coordinator.ts.
  */
 export const TRIAL_VARIABLE = 'WEAVE_TRIAL';
 /**

@@ -26,7 +26,7 @@ import { formatProblem } from '../core/problem.js';
 import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
-import type { ExposedAddressRecord } from '../host/routes/exposures.js';
+import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
 import { EXPOSED_HOST_OWNER_ID } from '../ipam/interfaces.js';
 import { parseAddressArguments } from './addresses/address-arguments.js';
 import { AddressAssigner } from './addresses/address-assigner.js';
@@ -38,9 +38,9 @@ import type {
   AttachOptions,
   CancellableCallOptions,
   ExposeOptions,
-} from './attach-control.js';
+} from './attach-operations.js';
 import type { NameService } from './names/name-service.js';
-import { DEFAULT_ROUTES } from './registry/desired-config.js';
+import { DEFAULT_ROUTES } from './registry/desired-network-config.js';
 import { describeMissingGateway, WorkloadReconciler } from './registry/reconciler.js';
 import type { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { restoreContainerEtcHosts } from './registry/restore-etc-hosts.js';

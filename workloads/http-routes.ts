@@ -24,10 +24,10 @@ import {
 import { formatCidr, parseCidr } from '../core/ip.js';
 import type { Problem } from '../core/problem.js';
 import { createIpamApiRoutes } from './addresses/http-routes.js';
-import type { IpamOperations } from './addresses/ipam-control.js';
-import type { AttachOperations } from './attach-control.js';
+import type { IpamOperations } from './addresses/ipam-operations.js';
+import type { AttachOperations } from './attach-operations.js';
+import type { DnsNameOperations } from './names/dns-name-operations.js';
 import { createDnsNameRoutes } from './names/http-routes.js';
-import type { DnsNameOperations } from './names/names-control.js';
 
 const EXPECTED =
   'expected an address with a prefix length (10.2.1.5/24), net:default or net:10.2.1.0/24';

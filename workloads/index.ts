@@ -22,14 +22,14 @@ import type { HostDeps } from '../host/linux/host-deps.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { Mesh } from '../mesh/mesh.js';
+import { listActiveRemoteAddresses } from './addresses/active-remote-addresses.js';
 import { AddressService, type AddressServiceDeps } from './addresses/address-service.js';
 import { ArpAddressProber } from './addresses/arp-address-prober.js';
-import { HostAddressAssigner } from './addresses/host-address.js';
-import { registerIpamMetrics } from './addresses/metrics.js';
+import { HostAddressAssigner } from './addresses/host-address-assigner.js';
+import { registerIpamMetrics } from './addresses/ipam-metrics.js';
+import { updateIpamWarnings } from './addresses/ipam-warnings.js';
 import type { IpamConfig } from './addresses/options.js';
-import { listActiveRemoteAddresses } from './addresses/remote-addresses.js';
 import { resolveEffectiveIpamConfig } from './addresses/stored-range.js';
-import { updateIpamWarnings } from './addresses/warnings.js';
 import {
   WorkloadRenumberer,
   type WorkloadRenumbererDeps,
@@ -40,28 +40,28 @@ import {
   type StoredHostOverlayAddresses,
 } from './attach-service.js';
 import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
+import { registerDnsMetrics } from './names/dns-metrics.js';
+import { updateDnsWarnings } from './names/dns-warnings.js';
 import { findEtcHostsRoot, isInHostNetns } from './names/hosts-file.js';
-import { registerDnsMetrics } from './names/metrics.js';
 import type { NameService, NameServiceDeps } from './names/name-service.js';
 import type { DnsConfig } from './names/options.js';
-import { updateDnsWarnings } from './names/warnings.js';
-import { trackLostSettings } from './registry/lost-settings.js';
+import { trackLostSettings } from './registry/lost-settings-warning.js';
 import { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { WorkloadConnector } from './registry/workload-connector.js';
 import { WorkloadInterfaceManager } from './registry/workload-interface-manager.js';
 import { WorkloadStore, type WorkloadStoreSectionSpec } from './registry/workload-store.js';
 import { targetNetnsExists } from './registry/workload-target.js';
-import { buildWorkloadsReport, describeHostAddress } from './report.js';
 import type { StoredIpamRangeState } from './state.js';
+import { answerOversizedPackets } from './vms/answer-oversized-packets.js';
 import { type BridgeLoopListener, watchForBridgeLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';
-import { answerOversizedPackets } from './vms/oversized-packets.js';
 import { checkVmPorts, findVmPortProblems } from './vms/vm-port-check.js';
 import { VmService } from './vms/vm-service.js';
+import { buildWorkloadsReport, describeHostAddress } from './workloads-report.js';
 
 // The router needs these exports to set up the host, before this feature starts.
 export { IpamFileStore } from './addresses/ipam-store.js';
-export { checkRangeOverlap } from './addresses/range-overlap.js';
+export { checkRangeOverlap } from './addresses/range-overlap-check.js';
 export { createContainerEngines } from './registry/container-engines.js';
 export type { AddressService, ArpAddressProber };
 

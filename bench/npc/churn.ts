@@ -16,7 +16,7 @@ import {
   type ConnectionAttempt,
   isConnectionAllowed,
 } from '../../policy/compiler/evaluate-connection.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
+import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse-objects.js';
 import type { Ruleset } from '../../policy/compiler/ruleset.js';
 import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.js';
 import type { Lab } from '../../test/support/lab/lab.js';

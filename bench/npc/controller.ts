@@ -3,7 +3,7 @@
  * network. The controller talks to a fake Kubernetes API server.
  */
 import { PolicyEndpoints } from '../../api/policies.js';
-import type { NetworkPolicyReport } from '../../policy/network-policy/report.js';
+import type { NetworkPolicyReport } from '../../policy/network-policy/status-report.js';
 import { KubernetesApi } from '../../test/support/fakes/kubernetes-api.js';
 import { Host } from '../../test/support/lab/host.js';
 import type { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';

@@ -10,7 +10,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_CNI_SPOOL_DIR, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
-import { pluginFromBinaryName, runCniPlugin } from './plugin.js';
+import { pluginFromBinaryName, runCniPlugin } from './run-cni-plugin.js';
 import { sendCniRequestToRouter } from './send-to-router.js';
 
 const { env } = process;
@@ -34,7 +34,7 @@ void runCniPlugin(pluginFromBinaryName(process.argv[2] ?? process.argv[1] ?? '')
     spoolRequest(spoolDirectory, key, request);
   },
   delegate: async (type, command, stdin) => {
-    const { runDelegatedPlugin } = await import('./delegate.js');
+    const { runDelegatedPlugin } = await import('./run-delegated-plugin.js');
     return await runDelegatedPlugin(type, command, stdin, env);
   },
   nowMs: () => process.uptime() * 1000,

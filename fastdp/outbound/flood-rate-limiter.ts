@@ -2,7 +2,7 @@
  * Rate-limits the flooding of a workload's frames to other hosts. The limit applies to unknown
  * unicast, and to multicast copies for hosts that receive all groups but have not joined the
  * frame's group. Broadcasts are limited at the workload's bridge port
- * (host/firewall/anti-spoofing-rules.ts).
+ * (host/firewall/port-security-rules.ts).
  */
 import { TokenBucket } from '../../core/token-bucket.js';
 

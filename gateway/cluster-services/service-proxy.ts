@@ -1,6 +1,6 @@
 /**
  * Installs the nftables table that translates Kubernetes cluster IPs to pod addresses, and restores
- * the table if another program modifies it. The rules are built in service-rules.ts.
+ * the table if another program modifies it. The rules are built in service-nft-table.ts.
  */
 
 import { isDeepStrictEqual } from 'node:util';
@@ -14,10 +14,14 @@ import {
   type NftTableSpec,
   renderDeleteTablesScript,
   renderTableDiffScript,
-} from '../../host/firewall/table-change.js';
+} from '../../host/firewall/nft-table-spec.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import { compileServiceTable, SERVICES_TABLE, type ServiceRulesInput } from './service-rules.js';
+import {
+  compileServiceTable,
+  SERVICES_TABLE,
+  type ServiceRulesInput,
+} from './service-nft-table.js';
 
 export class ServiceProxy {
   readonly #bridge: string;

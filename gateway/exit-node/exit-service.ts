@@ -21,18 +21,18 @@ import type { NameLookup } from '../../mesh/io/resolve-target.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
-import { diagnoseExitNode, EXIT_SUBJECT } from './exit-checks.js';
+import { diagnoseExitNode, EXIT_SUBJECT } from './diagnose-exit-node.js';
+import { EXIT_NODE_BYPASS_NETWORKS } from './exit-plan.js';
+import { decodeExitRecord, encodeExitRecord } from './exit-record.js';
 import {
   type ExitHost,
   ExitNodeRouteInstaller,
   type ExitNodeRouteInstallerConfig,
-} from './exit-installer.js';
-import { EXIT_NODE_BYPASS_NETWORKS } from './exit-plan.js';
-import { decodeExitRecord, encodeExitRecord } from './exit-record.js';
+} from './exit-route-installer.js';
 import { readExitNextHop } from './exit-routes.js';
 import { type ExitBlock, type ExitDecision, ExitSelector } from './exit-selector.js';
 import type { ExitNodeChoice, ExitNodeState } from './state.js';
-import { lookUpOverUplink } from './uplink-lookup.js';
+import { lookUpOverUplink } from './uplink-dns-lookup.js';
 
 export interface ExitNodeConfig extends ExitNodeRouteInstallerConfig {
   readonly dbPrefix: string;

@@ -5,7 +5,7 @@ import { type Cidr, formatCidr } from '../../core/ip.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { HostSnapshot } from './host-snapshot.js';
 import { findOfferObstacle, NO_ADDRESS } from './offer-plan.js';
-import { parseRoutedNetwork } from './parse-network.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
 import { chooseRoute } from './route-consent.js';
 import type { RouteDirectory } from './route-directory.js';
 import { MAX_OFFERS } from './route-record.js';

@@ -8,7 +8,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { type ClusterDns, ServiceDirectory } from '../cluster-services/service-directory.js';
 import { createLanGatewayApiRoutes } from './http-routes.js';
-import { OfferEventTracker } from './offer-events.js';
+import { OfferEventTracker } from './offer-event-tracker.js';
 import { RouteDirectory } from './route-directory.js';
 import { LanRouteService, type LanRouteServiceDeps } from './route-service.js';
 

@@ -1,13 +1,14 @@
 /**
  * Enables IPv4 forwarding on a host that offers a route, has accepted one, or uses an exit node.
- * The router enables it again after a reboot, and `weave reset` disables it (see host/leftovers.ts).
+ * The router enables it again after a reboot, and `weave reset` disables it (see
+ * host/removable-resources.ts).
  */
 import type { Env } from '../../core/env.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isDefaultRoute } from '../../host/linux/link-state.js';
 import { findLanLink, type HostSnapshot } from './host-snapshot.js';
-import { parseRoutedNetwork } from './parse-network.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
 import type { LanGatewayState } from './state.js';
 
 const IP_FORWARD = 'net/ipv4/ip_forward';

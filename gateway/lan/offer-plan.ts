@@ -2,7 +2,7 @@
 import { type Cidr, cidrContains, formatCidr, isIpv6 } from '../../core/ip.js';
 import { createWarning, type Fix, fixByRunning, type Problem } from '../../core/problem.js';
 import { findLanLink, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
-import { parseRoutedNetwork } from './parse-network.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
 import type { Offer } from './route-record.js';
 
 /** A LAN that was added with `weave route add` on this host, with the results of its probes. */

@@ -12,7 +12,7 @@ import { listLanDevices } from './host-snapshot.js';
 import { LanMonitor } from './lan-monitor.js';
 import { LanSurvey } from './lan-survey.js';
 import type { LocalOffer } from './offer-plan.js';
-import { parseRoutedNetwork } from './parse-network.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
 import type { RouteDirectory } from './route-directory.js';
 import type { LanGatewayState } from './state.js';
 

@@ -24,7 +24,7 @@ import {
   type PolicyFormat,
   type SavedPolicy,
 } from '../../mesh/members/enforced-policies.js';
-import { parseRoutedNetwork } from './parse-network.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
 import type { LanGatewayState } from './state.js';
 
 interface Approval {

@@ -25,7 +25,7 @@ import { listAttachedPorts } from '../../host/firewall/isolation-rules.js';
 import type { LanRoutingPlan } from '../../host/linux/host-deps.js';
 import type { RouteState } from '../../host/linux/link-state.js';
 import type { SelectedServices } from '../cluster-services/service-directory.js';
-import type { ServiceRulesInput } from '../cluster-services/service-rules.js';
+import type { ServiceRulesInput } from '../cluster-services/service-nft-table.js';
 import type { Gateway, GatewaySelection, RoutedNetwork } from './gateway-selector.js';
 import { covers, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
 import {
@@ -35,11 +35,11 @@ import {
   type OfferPlan,
   planOffer,
 } from './offer-plan.js';
-import { parseRoutedNetwork } from './parse-network.js';
-import { describeLanRouteStatus, type LanRouteStatus } from './route-checks.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
 import { decideRoute } from './route-consent.js';
+import { describeLanRouteStatus, type LanRouteStatus } from './route-diagnostics.js';
 import { EMPTY_RECORD, MAX_OFFERS, type RouteRecord } from './route-record.js';
-import { planServiceRanges } from './service-ranges.js';
+import { planServiceRanges } from './service-range-plan.js';
 import type { LanGatewayState } from './state.js';
 
 /** Everything that a `RoutePlan` depends on. */

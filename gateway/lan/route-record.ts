@@ -4,7 +4,7 @@ import { decodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatCidr, isIpv6, parseCidr, parseIp, parseIpOrNull } from '../../core/ip.js';
 import { createValidatorFromParser } from '../../core/text.js';
-import { parseRoutedNetwork } from './parse-network.js';
+import { parseRoutedNetwork } from './parse-routed-network.js';
 
 /** Maximum number of networks that one gateway may advertise. */
 export const MAX_OFFERS = 32;

@@ -29,7 +29,7 @@ import type { RoutedNetwork } from './gateway-selector.js';
 import type { HostSnapshot } from './host-snapshot.js';
 import { enableForwardingIfNeeded, isForwardingFrom } from './ip-forwarding.js';
 import { OfferProber } from './offer-prober.js';
-import { describeLanRouteStatus, diagnoseRoute, findRouteProblems } from './route-checks.js';
+import { describeLanRouteStatus, diagnoseRoute, findRouteProblems } from './route-diagnostics.js';
 import type { RouteDirectory } from './route-directory.js';
 import { EMPTY_PLAN, planRoutes, type RoutePlan } from './route-plan.js';
 import type { LanGatewayState } from './state.js';

@@ -8,8 +8,8 @@ import { type Mac, parseMac } from '../../core/mac.js';
 import { createWarning, fixByCommand } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP } from '../linux/interface-names.js';
-import type { NetworkConfigChange } from '../linux/ip-change.js';
 import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
+import type { NetworkConfigChange } from '../linux/network-config-change.js';
 import {
   type BridgeOptions,
   isDetachedWorkloadPort,

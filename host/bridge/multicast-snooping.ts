@@ -7,14 +7,14 @@
  * every minute. A group membership expires after 260 s without a report.
  *
  * Traffic to 224.0.0.0/24 is always flooded. IPv6 multicast is always flooded too, because
- * host/firewall/anti-spoofing-rules.ts hides MLD queries from the bridge. In addition, some bridge
+ * host/firewall/port-security-rules.ts hides MLD queries from the bridge. In addition, some bridge
  * ports receive every group (see `needsAllGroups`).
  *
  * Source: net/bridge/br_multicast.c in the kernel, RFC 4541.
  */
 import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
-import type { NetworkConfigChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
+import type { NetworkConfigChange } from '../linux/network-config-change.js';
 
 /**
  * How long to wait before re-enabling IGMP snooping after the kernel has disabled it. The kernel

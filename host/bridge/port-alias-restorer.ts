@@ -4,8 +4,8 @@
  */
 
 import { isWorkloadBridgePort } from '../linux/interface-names.js';
-import type { NetworkConfigChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
+import type { NetworkConfigChange } from '../linux/network-config-change.js';
 
 export class PortAliasRestorer {
   /** The first non-empty alias of each bridge port, keyed by interface index. */

@@ -13,7 +13,6 @@ import { createWarning } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
-import { ForeignChainManager } from './foreign-chains.js';
 import {
   buildHostTables,
   type DnsRedirect,
@@ -28,7 +27,8 @@ import {
   listLanBridges,
 } from './isolation-rules.js';
 import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from './table-change.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from './nft-table-spec.js';
+import { ThirdPartyChainManager } from './third-party-chain-manager.js';
 import { TransitFilter } from './transit-filter.js';
 
 /**
@@ -88,7 +88,7 @@ export class HostFirewall {
    * The address ranges that are exempt from masquerading, or null if all traffic is masqueraded.
    */
   #keepSourcesTo: readonly string[] | null = null;
-  readonly #foreign: ForeignChainManager;
+  readonly #foreign: ThirdPartyChainManager;
   readonly #transit: TransitFilter;
   /** The input from which the host's tables were last compiled. */
   #input: HostRulesetInput | null = null;
@@ -97,7 +97,7 @@ export class HostFirewall {
     const { filter, links, onRepaired } = deps;
     this.#options = options;
     this.#deps = deps;
-    this.#foreign = new ForeignChainManager(options, deps);
+    this.#foreign = new ThirdPartyChainManager(options, deps);
     this.#transit = new TransitFilter(filter, deps.env);
     const compile = (): NftTableSpec[] => {
       this.#input = this.#inputFor(links());

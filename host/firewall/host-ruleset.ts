@@ -13,15 +13,15 @@ import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/i
 import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/ports.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
-import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-guards.js';
+import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-anti-forgery-rules.js';
 import { buildIsolationRules, type ExposedHostAddress } from './isolation-rules.js';
-import type { NftChainSpec, NftChains, NftSets, NftTableSpec } from './table-change.js';
+import type { NftChainSpec, NftChains, NftSets, NftTableSpec } from './nft-table-spec.js';
 import {
   buildLocalTransitChains,
   buildNoMasqueradeChain,
   matchServedLans,
   type UnmasqueradedLan,
-} from './unmasqueraded-lans.js';
+} from './unmasqueraded-lan-rules.js';
 
 /** The IPv4 LANs that are made reachable from the overlay with `weave route`. */
 export interface RoutedLanSubnets {

@@ -13,8 +13,8 @@ import { isDockerBridge, isPodmanBridge } from '../../core/docker-bridges.js';
 import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../core/ip.js';
 import type { LinkState } from '../linux/link-state.js';
-import type { NftChains } from './table-change.js';
-import { matchServedLans, type UnmasqueradedLan } from './unmasqueraded-lans.js';
+import type { NftChains } from './nft-table-spec.js';
+import { matchServedLans, type UnmasqueradedLan } from './unmasqueraded-lan-rules.js';
 
 export interface ExposedHostAddress {
   readonly cidr: Cidr;

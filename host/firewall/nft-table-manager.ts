@@ -1,7 +1,7 @@
 /**
  * Applies all changes to the host's nftables tables. Each feature that owns a table supplies pure
- * functions that render its state as rules. enforcer.ts decides when to apply the rules, and this
- * file performs the I/O. The tables remain in the kernel after the process exits.
+ * functions that render its state as rules. nft-rule-enforcer.ts decides when to apply the rules,
+ * and this file performs the I/O. The tables remain in the kernel after the process exits.
  */
 import type { Clock } from '../../core/clock.js';
 import { WeaveError } from '../../core/errors.js';
@@ -11,7 +11,7 @@ import {
   type NftRuleCompiler,
   NftRuleEnforcer,
   type NftRuleObserver,
-} from './enforcer.js';
+} from './nft-rule-enforcer.js';
 import { NftScriptApplier } from './nft-script-applier.js';
 
 export interface ManagedNftTablesSpec<State> {

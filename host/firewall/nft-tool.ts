@@ -27,7 +27,7 @@ import {
 } from '../../sys/netlink/nftables-listing.js';
 import { withNetns } from '../../sys/netns.js';
 import type { NetnsHandle, NftTableName, NftTool } from '../linux/host-deps.js';
-import { runInsideNetns } from '../linux/inside-netns.js';
+import { runInsideNetns } from '../linux/run-inside-netns.js';
 import { type ProgramResult, runProgram } from './run-program.js';
 
 const MULTICAST = parseCidr(MULTICAST_NETWORK);

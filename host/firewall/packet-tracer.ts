@@ -3,7 +3,7 @@ import type { NftTraceEvent } from '../../core/nftables.js';
 import { injectIngressFrame, sendRawIpPacket } from '../../sys/ethernet/inject-packet.js';
 import { NftablesTraceReader } from '../../sys/netlink/nftables-trace-reader.js';
 import type { FirewallPacketTracer } from '../linux/host-deps.js';
-import { runInsideNetns } from '../linux/inside-netns.js';
+import { runInsideNetns } from '../linux/run-inside-netns.js';
 
 /**
  * How long to wait for more trace events. They normally arrive immediately, but a busy kernel may

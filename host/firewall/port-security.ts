@@ -15,6 +15,7 @@ import { createWarning } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
 import type { AttachedWorkload } from '../linux/link-state.js';
+import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import {
   type BridgeSnapshot,
   buildTemporaryPortBlock,
@@ -22,15 +23,14 @@ import {
   EMPTY_BRIDGE_SNAPSHOT,
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
-} from './anti-spoofing-rules.js';
-import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
+} from './port-security-rules.js';
 import {
   type DeviceSeenOnBridgePort,
   decodeDevicesSeenOnBridgePorts,
   decodePacketCountsByPort,
   decodePodBridgePorts,
   type PodBridgePort,
-} from './port-elements.js';
+} from './port-security-set-elements.js';
 import { PortTrafficLimitMonitor } from './traffic-limit-monitor.js';
 
 export interface PortSecurityOptions {

@@ -4,7 +4,7 @@ import { closeSync } from 'node:fs';
 import { WeaveError } from '../../core/errors.js';
 import { openMemoryFile } from '../../sys/memory-file.js';
 import type { NetnsHandle } from '../linux/host-deps.js';
-import { runInsideNetns } from '../linux/inside-netns.js';
+import { runInsideNetns } from '../linux/run-inside-netns.js';
 
 export interface ProgramResult {
   readonly exitCode: number;

@@ -1,5 +1,5 @@
 /**
- * Rate limits for workload traffic. anti-spoofing-rules.ts enforces the broadcast and multicast
+ * Rate limits for workload traffic. port-security-rules.ts enforces the broadcast and multicast
  * limits.
  */
 import type { PortTrafficCounters } from '../linux/host-deps.js';

@@ -7,7 +7,7 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from './table-change.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from './nft-table-spec.js';
 import { buildTransitTables, TRANSIT_TABLES, type TransitRulesInput } from './transit-rules.js';
 
 export class TransitFilter {

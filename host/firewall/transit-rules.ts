@@ -18,7 +18,7 @@ import { type Cidr, type Family, ipFamily } from '../../core/ip.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
 import { renderAttachedMarkRules } from './isolation-rules.js';
-import type { NftChains, NftTableSpec } from './table-change.js';
+import type { NftChains, NftTableSpec } from './nft-table-spec.js';
 
 export interface TransitRulesInput {
   readonly bridge: string;

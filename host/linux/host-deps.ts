@@ -18,9 +18,9 @@ import type {
   NftTraceEvent,
 } from '../../core/nftables.js';
 import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
-import type { NetworkConfigChange } from './ip-change.js';
 import type { KernelTableUsage } from './kernel-table-monitor.js';
 import type { LinkState, RouteState } from './link-state.js';
+import type { NetworkConfigChange } from './network-config-change.js';
 
 /**
  * An open handle to a network namespace. It keeps the namespace alive, and is not affected by PID

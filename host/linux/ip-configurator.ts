@@ -5,20 +5,27 @@ import { errorText, WeaveError } from '../../core/errors.js';
 import { Errno } from '../../sys/libc.js';
 import { hasErrno } from '../../sys/netlink/netlink.js';
 import { type NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
-import { limitBandwidth } from './bandwidth.js';
 import { BatchedLinkRemover } from './batched-link-remover.js';
 import type { IpConfigurator, NetnsHandle, VethPairSpec } from './host-deps.js';
-import { runInsideNetns } from './inside-netns.js';
-import type { LinkSettings, NetworkConfigChange } from './ip-change.js';
 import { syncLanRoutes } from './lan-routes.js';
+import { limitBandwidth } from './limit-bandwidth.js';
 import { MAX_BRIDGE_MTU } from './link-state.js';
-import { readEgressDevice, readLink, readLinks, readRoutes, setFixedBridgeMtu } from './links.js';
+import type { LinkSettings, NetworkConfigChange } from './network-config-change.js';
+import {
+  readEgressDevice,
+  readLink,
+  readLinks,
+  readRoutes,
+  setFixedBridgeMtu,
+} from './read-links-and-routes.js';
 import { syncReplyRoutes } from './reply-routes.js';
+import { runInsideNetns } from './run-inside-netns.js';
 import { UnderlayRouteManager } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
 /**
- * Creates an `IpConfigurator` that creates veth pairs and deletes interfaces in the `host` namespace.
+ * Creates an `IpConfigurator` that creates veth pairs and deletes interfaces in the `host`
+ * namespace.
  * @param minVethMtu The lowest MTU that a veth pair inherits from the bridge.
  */
 export function createIpConfigurator(host: NetnsHandle, minVethMtu = 0): IpConfigurator {

@@ -5,7 +5,7 @@ import type { Ip } from '../../core/ip.js';
 import { ArpProbeSocket } from '../../sys/ethernet/arp-probe.js';
 import { IcmpEchoSocket } from '../../sys/icmp-echo.js';
 import type { NetnsHandle } from './host-deps.js';
-import { runInsideNetns } from './inside-netns.js';
+import { runInsideNetns } from './run-inside-netns.js';
 
 export interface LanProber {
   /** Pings the addresses for up to 1.5 seconds, and returns those that replied. */

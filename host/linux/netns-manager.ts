@@ -1,5 +1,6 @@
 /**
- * Implements `NetnsManager` using procfs, /run/netns and `setns`. Source: namespaces(7), ip-netns(8).
+ * Implements `NetnsManager` using procfs, /run/netns and `setns`. Source: namespaces(7),
+ * ip-netns(8).
  */
 import {
   closeSync,
@@ -18,8 +19,8 @@ import { libc } from '../../sys/libc.js';
 import { getNetnsId } from '../../sys/netlink/netns-id.js';
 import { withNetns } from '../../sys/netns.js';
 import type { DiscoveredNetns, NetnsHandle, NetnsManager } from './host-deps.js';
-import { runInsideNetns } from './inside-netns.js';
 import { type KernelTableUsage, parseNeighbourOverflows } from './kernel-table-monitor.js';
+import { runInsideNetns } from './run-inside-netns.js';
 import { withNetlink } from './with-netlink.js';
 
 const NAMED_DIRS = ['/run/netns', '/var/run/netns'];

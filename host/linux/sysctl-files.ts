@@ -8,7 +8,7 @@ import { errorCode } from '../../core/errors.js';
 import type { HealthTracker } from '../../core/health-tracker.js';
 import { createWarning } from '../../core/problem.js';
 import type { SysctlFiles } from './host-deps.js';
-import { runInsideNetns } from './inside-netns.js';
+import { runInsideNetns } from './run-inside-netns.js';
 
 /**
  * Returns the last component of a sysctl path, for example `accept_ra` for

@@ -11,13 +11,13 @@ import * as z from 'zod';
 import type { Clock } from '../../core/clock.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
+import { listResources } from './api-discovery.js';
 import {
   KubernetesApiError,
   type KubernetesApiRequest,
   type KubernetesClient,
   MAX_KUBERNETES_RESPONSE_BYTES,
 } from './client.js';
-import { listResources } from './discovery.js';
 import {
   Reflector,
   type ReflectorAction,

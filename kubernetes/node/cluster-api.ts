@@ -4,12 +4,12 @@
  * Source: docs/reference/kubernetes.md 4, 7.
  */
 import * as z from 'zod';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import type { PasswordSecret } from '../options.js';
 import type { StoredClusterRecord } from './address-range-reclaimer.js';
 import { type Annotations, peerNameSchema } from './cluster-record.js';
-import type { RotationNote, StoredPassword } from './network-password.js';
+import type { RotationNote, StoredPassword } from './load-or-generate-password.js';
 
 export const NODES_PATH = '/api/v1/nodes';
 const NAMESPACE = 'kube-system';

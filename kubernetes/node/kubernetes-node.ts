@@ -20,7 +20,7 @@ import type { NodeComponents } from './node-components.js';
 import { rotationError } from './password-secret-sync.js';
 import { ROUTER_STARTING } from './readiness-file.js';
 import { RolloutFeature } from './rollout-feature.js';
-import type { NodeRouterServices } from './router-interface.js';
+import type { NodeRouterServices } from './router-services.js';
 import { SetupFeature } from './setup-feature.js';
 
 const SERVICES_INTERVAL_MS = 1_000;

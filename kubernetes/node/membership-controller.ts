@@ -21,7 +21,7 @@ import { AddressRangeReclaimer, type AddressReclaimAction } from './address-rang
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 import { DeletedNodeTracker, listUncertifiedNodes } from './deleted-node-tracker.js';
 import { NodeList, type NodeState } from './node-list.js';
-import type { RouterMembershipOperations, RouterPeerOperations } from './router-interface.js';
+import type { RouterMembershipOperations, RouterPeerOperations } from './router-services.js';
 
 type Membership = Pick<RouterMembershipOperations, 'isMember'>;
 

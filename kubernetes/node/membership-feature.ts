@@ -7,8 +7,8 @@ import type { Scheduler } from '../../core/io/scheduler.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { NodeComponents } from './node-components.js';
 import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
-import { cachePassword } from './provide-password.js';
-import type { NodeRouterServices } from './router-interface.js';
+import type { NodeRouterServices } from './router-services.js';
+import { cachePassword } from './wait-for-password.js';
 
 const MEMBERS_INTERVAL_MS = 10_000;
 const PASSWORD_INTERVAL_MS = 1_000;

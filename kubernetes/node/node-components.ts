@@ -3,12 +3,12 @@
 import type { Env } from '../../core/env.js';
 import type { KubernetesClient } from '../client/client.js';
 import type { Environment, KubernetesConfig } from '../options.js';
-import type { SecondNetworkController } from '../second-network/second-network.js';
+import type { SecondNetworkController } from '../second-network/second-network-controller.js';
 import type { ClusterApi } from './cluster-api.js';
 import type { ClusterMembershipController } from './membership-controller.js';
 import type { NodeFileManager } from './node-file-manager.js';
 import type { ReadinessFile } from './readiness-file.js';
-import type { NodeConfig } from './router-interface.js';
+import type { NodeConfig } from './router-services.js';
 
 export interface NodeDeps {
   readonly processEnv: Environment;

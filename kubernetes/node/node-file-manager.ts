@@ -22,10 +22,11 @@ import { DurableFile } from '../../core/io/durable-file.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 import { type Cidr, isIpv6, isLinkLocal } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import { createCniConfigRemover } from '../../host/leftovers.js';
+import { createCniConfigRemover } from '../../host/removable-resources.js';
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { Environment } from '../options.js';
 import { type CniDirectories, findCniDirectories } from './cni-directories.js';
+import { CniPluginDirectory } from './cni-plugin-directory.js';
 import {
   type CniConfigFile,
   findInvalidCniConfig,
@@ -34,10 +35,9 @@ import {
   hasOtherCniConfig,
   usesMultus,
 } from './cni-precedence.js';
+import { detachAllPods } from './detach-all-pods.js';
 import { HostCommandRunner } from './host-command-runner.js';
-import { CniPluginDirectory } from './plugin-directory.js';
-import type { NodeConfig } from './router-interface.js';
-import { detachAllPods } from './runtime-attachments.js';
+import type { NodeConfig } from './router-services.js';
 
 const DEFAULT_PLUGIN = '/usr/local/lib/weave-net/weave-net';
 /**

@@ -5,8 +5,8 @@
  */
 import * as z from 'zod';
 import { FAMILIES, type Family, type Ip, ipFamily, isIpv6, parseIpOrNull } from '../../core/ip.js';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
-import { conditionsSchema } from '../client/object-parts.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
+import { conditionsSchema } from '../client/object-fields.js';
 import type { ReflectorSink } from '../client/reflector.js';
 
 const nodeSchema = z.object({

@@ -20,8 +20,8 @@
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { createWarning, formatProblem, type Problem } from '../../core/problem.js';
-import type { RotationNote, StoredPassword } from './network-password.js';
-import type { RouterMembershipOperations } from './router-interface.js';
+import type { RotationNote, StoredPassword } from './load-or-generate-password.js';
+import type { RouterMembershipOperations } from './router-services.js';
 
 /**
  * The average interval between periodic reads of the password Secret in the whole cluster. Each

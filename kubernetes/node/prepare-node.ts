@@ -16,21 +16,21 @@ import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
 import { KubernetesClient } from '../client/client.js';
 import { ResourceWatcher } from '../client/resource-watcher.js';
 import type { KubernetesConfig } from '../options.js';
-import { assertNoClusterOverlap } from '../second-network/cluster-ranges.js';
-import { SecondNetworkController } from '../second-network/second-network.js';
+import { assertNoClusterOverlap } from '../second-network/cluster-overlap-check.js';
+import { SecondNetworkController } from '../second-network/second-network-controller.js';
 import { ClusterApi } from './cluster-api.js';
 import { KubernetesNode } from './kubernetes-node.js';
 import { ClusterMembershipController } from './membership-controller.js';
 import type { NodeComponents, NodeDeps } from './node-components.js';
 import { createNodeFileManager } from './node-file-manager.js';
-import { waitForNetworkPassword } from './provide-password.js';
-import { raisePodCpuWeight } from './raise-cpu-share.js';
+import { raisePodCpuWeight } from './raise-cpu-weight.js';
 import { ReadinessFile, ROUTER_STARTING } from './readiness-file.js';
-import type { NodeConfig } from './router-interface.js';
+import type { NodeConfig } from './router-services.js';
 import { findServiceRangeOverlap } from './service-range-overlap.js';
-import { waitForCondition } from './set-up.js';
+import { waitForCondition } from './set-up-node.js';
 import { StaleStateCheck } from './stale-state-check.js';
 import { type ReplacementRouterState, StandbyFailoverMonitor } from './standby-failover-monitor.js';
+import { waitForNetworkPassword } from './wait-for-password.js';
 
 const STANDBY_POLL_MS = 1_000;
 /** How long to wait for the node list before starting the router without it. */

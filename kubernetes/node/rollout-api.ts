@@ -1,10 +1,10 @@
 /**
  * Wraps the Kubernetes API requests that a running Weave Net pod makes during a rolling update, so
- * that its replacement pod can be scheduled (see rollout.ts).
+ * that its replacement pod can be scheduled (see rollout-coordinator.ts).
  */
 import * as z from 'zod';
 import type { KubernetesClient } from '../client/client.js';
-import { conditionsSchema } from '../client/object-parts.js';
+import { conditionsSchema } from '../client/object-fields.js';
 import { TRIAL_VARIABLE } from '../options.js';
 import { NODES_PATH, POD_LABEL } from './cluster-api.js';
 import { podUsageSchema, quantitiesSchema } from './node-capacity.js';

@@ -4,8 +4,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { ResourceWatcher } from '../client/resource-watcher.js';
 import type { NodeComponents } from './node-components.js';
-import { RolloutCoordinator } from './rollout.js';
 import { RolloutApi } from './rollout-api.js';
+import { RolloutCoordinator } from './rollout-coordinator.js';
 
 const ROLLOUT_INTERVAL_MS = 1_000;
 /**

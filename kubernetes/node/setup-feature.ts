@@ -1,6 +1,6 @@
 /**
  * Sets up the node for pods during one run of the router, maintains that setup, and reports the
- * pod's readiness. The steps themselves are in set-up.ts and maintenance.ts.
+ * pod's readiness. The steps themselves are in set-up-node.ts and node-maintenance.ts.
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -10,11 +10,11 @@ import { WeaveError } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { createWarning } from '../../core/problem.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
-import type { SecondNetworkController } from '../second-network/second-network.js';
-import { NodeMaintenance } from './maintenance.js';
+import type { SecondNetworkController } from '../second-network/second-network-controller.js';
 import type { NodeComponents } from './node-components.js';
-import type { NodeRouterServices } from './router-interface.js';
-import { explainMissingQuorum, setUpNode, setUpSecondNetwork } from './set-up.js';
+import { NodeMaintenance } from './node-maintenance.js';
+import type { NodeRouterServices } from './router-services.js';
+import { explainMissingQuorum, setUpNode, setUpSecondNetwork } from './set-up-node.js';
 
 const READY_INTERVAL_MS = 5_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;

@@ -25,7 +25,7 @@ import {
 } from './generated/nri_pb.js';
 import { RequestSchema, ResponseSchema } from './generated/ttrpc_pb.js';
 import type { Sandbox } from './sandbox.js';
-import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from './ttrpc.js';
+import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from './ttrpc-framing.js';
 
 /**
  * An NRI connection multiplexes two streams. Stream 1 carries the container runtime's requests and

@@ -4,7 +4,7 @@ import {
   conditionsSchema,
   getPodRuntimeUid,
   STATIC_POD_UID_ANNOTATION,
-} from '../client/object-parts.js';
+} from '../client/object-fields.js';
 import type { ReflectorSink } from '../client/reflector.js';
 import { POD_NETWORK_ANNOTATION, type PodCondition } from '../client/second-network-annotation.js';
 

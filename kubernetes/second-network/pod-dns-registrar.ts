@@ -5,7 +5,7 @@
 import { parseHostName } from '../../core/domain-name.js';
 import { createValidatorFromParser } from '../../core/text.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
-import type { DnsNameOperations } from '../../workloads/names/names-control.js';
+import type { DnsNameOperations } from '../../workloads/names/dns-name-operations.js';
 import { runWithConcurrencyLimit } from './concurrency-limit.js';
 import type { LocalPodWithInterfaces } from './pod-reconciler.js';
 

@@ -8,8 +8,8 @@ import type { AllowRulesReport } from '../../api/rules.js';
 import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
 import { isFirewallProbePacket } from '../../host/firewall/probe-packet.js';
 import { parseFlow } from '../parse-flow.js';
+import { SPOOFED_LOG_PREFIX } from './compile-nft-tables.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
-import { SPOOFED_LOG_PREFIX } from './rule-tables.js';
 
 const MAX_LINES = 20;
 const RETENTION_MS = 3600_000;

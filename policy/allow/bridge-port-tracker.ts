@@ -8,8 +8,8 @@ import { isContainerId } from '../../core/containers.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { isWeaveBridgePort, isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
+import type { AllowRuleCompilerInput, BridgePort } from './compile-nft-tables.js';
 import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
-import type { AllowRuleCompilerInput, BridgePort } from './rule-tables.js';
 
 /**
  * How long to wait for a new workload's DNS names to be registered. Allow rules refer to workloads

@@ -17,7 +17,7 @@ import { RuleFaultExchange } from './rule-fault-exchange.js';
 import { createRuleFault, type RuleFault } from './rule-faults.js';
 import { createRuleSource, listSavedRules } from './rule-source.js';
 import type { AllowRulesState } from './state.js';
-import { createPublisherCheck } from './target-names.js';
+import { createPublisherCheck } from './target-record-trust.js';
 
 export type { RuleEnforcement };
 

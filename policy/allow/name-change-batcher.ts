@@ -8,7 +8,7 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
-import { isStaticEntry } from './target-names.js';
+import { isStaticEntry } from './target-record-trust.js';
 
 /**
  * The batching threshold. Rule updates are deferred if more than this many new DNS names have

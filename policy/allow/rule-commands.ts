@@ -11,6 +11,7 @@ import { RequestError } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import { listIncomingTcpConnections } from './incoming-tcp-connections.js';
 import { createKnownTargets, type KnownTargetsDeps, listHostEntries } from './known-targets.js';
 import {
   type AllowRule,
@@ -28,7 +29,6 @@ import { createRuleFault } from './rule-faults.js';
 import { formatRuleFile, formatRuleFileLine, parseRuleFile } from './rule-file.js';
 import type { RuleChange, RuleSource } from './rule-source.js';
 import type { AllowRulesState } from './state.js';
-import { listIncomingTcpConnections } from './tcp-connections.js';
 import { assertTargetInOverlay, findUnmatchedRules, isTargetMatched } from './unmatched-rules.js';
 
 export interface RuleCommandsDeps extends KnownTargetsDeps {

@@ -6,7 +6,8 @@
 import type { StoredState } from '../../core/stored-state.js';
 import { truncateText } from '../../core/text.js';
 import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
-import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
+import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
+import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
 import { type AllowRule, formatAllowRule, parseAndSortRules } from './rule.js';
 import {
   AllowRuleEnforcer,
@@ -15,9 +16,8 @@ import {
   type LocalIdentitySources,
 } from './rule-enforcer.js';
 import type { RuleFault } from './rule-faults.js';
-import { RuleNames } from './rule-names.js';
+import { RuleNames } from './rule-name-tracker.js';
 import { listSavedRules } from './rule-source.js';
-import { ALLOW_RULE_NFT_TABLE_REFS } from './rule-tables.js';
 import type { AllowRulesState } from './state.js';
 
 const MAX_TEXT_CHARS = 300;

@@ -2,7 +2,7 @@
  * Keeps the nftables tables in sync with the `weave allow` rules. An enforcer exists only while
  * there is at least one rule.
  *
- *   rules, names, ports ──> rule-tables.ts ──> kernel ──> log of dropped packets
+ *   rules, names, ports ──> compile-nft-tables.ts ──> kernel ──> log of dropped packets
  */
 
 import { toDnsLabel } from '../../core/domain-name.js';
@@ -14,28 +14,32 @@ import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/table-change.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import type { NameService } from '../../workloads/names/name-service.js';
-import { listBridgePortNames } from '../../workloads/registry/bridge-ports.js';
+import { listBridgePortNames } from '../../workloads/registry/bridge-port-names.js';
 import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';
 import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
 import type { VmService } from '../../workloads/vms/vm-service.js';
-import { DROP_NFLOG_GROUP } from '../compiler/render.js';
+import { DROP_NFLOG_GROUP } from '../compiler/render-ruleset.js';
 import { ConntrackFlusher } from '../conntrack-flusher.js';
 import { DroppedPacketReader } from '../dropped-packet-reader.js';
 import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
 import { BlockedFlowHistory } from './blocked-flow-history.js';
 import { BridgePortTracker, workloadId } from './bridge-port-tracker.js';
+import {
+  ALLOW_RULE_NFT_TABLE_REFS,
+  type BridgePort,
+  compileAllowTables,
+} from './compile-nft-tables.js';
 import { NameChangeBatcher } from './name-change-batcher.js';
 import type { AllowRule } from './rule.js';
 import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
 import type { RuleFault } from './rule-faults.js';
-import type { RuleNames } from './rule-names.js';
-import { ALLOW_RULE_NFT_TABLE_REFS, type BridgePort, compileAllowTables } from './rule-tables.js';
+import type { RuleNames } from './rule-name-tracker.js';
 
 /**
  * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,

@@ -5,7 +5,7 @@
  * Names that a host's root user assigns are trusted. A name that a VM chooses for itself is not
  * trusted, because the VM can pick any name and any address. Such a name can match the target of a
  * rule, but never the source. For a target, it also matters which host published the name (see
- * target-names.ts).
+ * target-record-trust.ts).
  */
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';

@@ -14,7 +14,7 @@ import {
   parseIpOrNull,
 } from '../../core/ip.js';
 import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
-import type { Protocol } from '../compiler/objects.js';
+import type { Protocol } from '../compiler/cluster-objects.js';
 
 export const ANY_SOURCE_KEYWORD = 'any';
 export const DENY_ALL_SOURCE_KEYWORD = 'nobody';

@@ -29,6 +29,7 @@ import {
 } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { NftTraceEvent } from '../../core/nftables.js';
+import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import {
   buildFirewallProbePacket,
   buildProbeFrame,
@@ -36,7 +37,6 @@ import {
   PROBE_PACKET_IP_IDS,
   PROBE_PLACEHOLDER_MAC,
 } from '../../host/firewall/probe-packet.js';
-import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
 

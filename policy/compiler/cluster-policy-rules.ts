@@ -10,13 +10,13 @@ import {
   type Namespace,
   type Pod,
   selectorMatches,
-} from './objects.js';
+} from './cluster-objects.js';
 import {
   type CompiledPolicy,
   compilePolicyRule,
   hashForNftName,
   type NftSetDefinition,
-} from './policy-rules.js';
+} from './compile-policy.js';
 import {
   type Chain,
   type Direction,

@@ -22,7 +22,7 @@ import {
   type Pod,
   type PodPort,
   type Policy,
-} from './objects.js';
+} from './cluster-objects.js';
 
 export interface ClusterObjectTypes {
   readonly pods: Pod;

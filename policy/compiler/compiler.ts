@@ -5,17 +5,10 @@
  * by a CIDR or a node selector.
  *
  * The compiler caches its results for each namespace and each policy. Unchanged parts of the output
- * keep their object identity, which lets render.ts skip them.
+ * keep their object identity, which lets render-ruleset.ts skip them.
  * Source: networking.k8s.io/v1; docs/reference/network-policy.md 8.
  */
 import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../core/ip.js';
-import {
-  BROADCAST_SET,
-  buildBroadcastSet,
-  type PolicySelection,
-  selectClusterPolicies,
-} from './cluster-policy-rules.js';
-import type { ClusterState, NamespacePodsAndPolicies } from './cluster-state.js';
 import {
   isolationAddresses,
   isSubjectToPolicies,
@@ -26,13 +19,20 @@ import {
   type Policy,
   selectorMatches,
   type Tier,
-} from './objects.js';
+} from './cluster-objects.js';
+import {
+  BROADCAST_SET,
+  buildBroadcastSet,
+  type PolicySelection,
+  selectClusterPolicies,
+} from './cluster-policy-rules.js';
+import type { ClusterState, NamespacePodsAndPolicies } from './cluster-state.js';
 import {
   type CompiledPolicy,
   compilePolicy,
   hashForNftName,
   type NftSetDefinition,
-} from './policy-rules.js';
+} from './compile-policy.js';
 import {
   type BridgePortFilterSets,
   type Chain,

@@ -3,7 +3,7 @@
  * and explanations.
  */
 import { cidrContains, type Ip, ipFamily } from '../../core/ip.js';
-import type { Protocol, RuleAction } from './objects.js';
+import type { Protocol, RuleAction } from './cluster-objects.js';
 import type { ClusterPolicyChain, Direction, OrderedRule, Rule, Ruleset } from './ruleset.js';
 
 export interface ConnectionAttempt {

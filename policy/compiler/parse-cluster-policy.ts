@@ -19,7 +19,7 @@ import {
   type PolicyPeer,
   type PolicyPort,
   PROTOCOLS,
-} from './objects.js';
+} from './cluster-objects.js';
 import {
   describeParseError,
   metadataSchema,
@@ -31,7 +31,7 @@ import {
   strictSelectorSchema,
   tryParseObject,
   warnAboutUnknownFields,
-} from './parse-parts.js';
+} from './parse-schemas.js';
 
 /** Maximum number of items in a list. The CRD currently allows 25. */
 const MAX_ITEMS = 100;

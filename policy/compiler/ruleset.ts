@@ -12,7 +12,7 @@
  * egress map for connections from a pod to its own node.
  */
 import { type Cidr, type Family, type Ip, parseCidr } from '../../core/ip.js';
-import type { PodPort, Protocol, RuleAction, Tier } from './objects.js';
+import type { PodPort, Protocol, RuleAction, Tier } from './cluster-objects.js';
 
 export type Direction = 'ingress' | 'egress';
 export const DIRECTIONS: readonly Direction[] = ['ingress', 'egress'];
@@ -109,8 +109,8 @@ export type Chain =
     };
 
 /**
- * The contents of the nftables sets that frame-rules.ts uses to filter frames by bridge port. The
- * interface names in these sets are already quoted for nftables.
+ * The contents of the nftables sets that bridge-filter-table.ts uses to filter frames by bridge
+ * port. The interface names in these sets are already quoted for nftables.
  */
 export interface BridgePortFilterSets {
   /** The bridge ports of the isolated local pods, by direction. */

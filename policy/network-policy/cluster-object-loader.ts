@@ -14,12 +14,12 @@ import type {
   ClusterObjectTypes,
   ClusterState,
 } from '../compiler/cluster-state.js';
-import { parseResourceVersion } from '../compiler/parse.js';
-import type { ObjectParseResult } from '../compiler/parse-parts.js';
-import type { WatchedClusterResources } from './cluster-sources.js';
+import { parseResourceVersion } from '../compiler/parse-objects.js';
+import type { ObjectParseResult } from '../compiler/parse-schemas.js';
 import type { NetworkPolicyCounters } from './counters.js';
-import type { PolicyWarning } from './policy-warnings.js';
-import type { InvalidKubernetesObjectReport } from './report.js';
+import type { PolicyWarning } from './policy-warning-reporter.js';
+import type { InvalidKubernetesObjectReport } from './status-report.js';
+import type { WatchedClusterResources } from './watched-resources.js';
 
 export interface ClusterObjectLoaderDeps {
   readonly sources: WatchedClusterResources;

@@ -5,9 +5,9 @@
 import type { RouterFeature } from '../../api/feature.js';
 import type { Env } from '../../core/env.js';
 import type { Cidr } from '../../core/ip.js';
-import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
+import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
-import { NETWORK_POLICY_TABLES } from '../compiler/render.js';
+import { NETWORK_POLICY_TABLES } from '../compiler/render-ruleset.js';
 import { createPolicyRoutes, type EndpointResolver } from './http-routes.js';
 import type { PolicyClusterWatch, PolicyHostServices, PolicyService } from './policy-service.js';
 

@@ -6,7 +6,7 @@
 
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client';
 import { buildLabelledSamples, type CollectorFactory } from '../../core/metrics.js';
-import { explainWhyNotEnforcing, type NetworkPolicyReport } from './report.js';
+import { explainWhyNotEnforcing, type NetworkPolicyReport } from './status-report.js';
 
 /** Series that make the counter exist before the first connection is blocked. */
 const NOTHING_BLOCKED = ['tcp', 'udp'].map((protocol) => ({ protocol, port: 'other', count: 0 }));

@@ -20,22 +20,25 @@ import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { collectFrom } from '../../core/metrics.js';
 import { createWarning } from '../../core/problem.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
-import { deriveLinkLocalAddress, type PodBridgePort } from '../../host/firewall/port-elements.js';
+import {
+  deriveLinkLocalAddress,
+  type PodBridgePort,
+} from '../../host/firewall/port-security-set-elements.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { KubernetesApiRequest, KubernetesClient } from '../../kubernetes/client/client.js';
 import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';
+import { DELETE_BRIDGE_TABLE_SCRIPT } from '../compiler/bridge-filter-table.js';
+import type { PodPort as PolicyPort } from '../compiler/cluster-objects.js';
 import { type ClusterObjectKind, ClusterState } from '../compiler/cluster-state.js';
 import { PolicyCompiler } from '../compiler/compiler.js';
-import { DELETE_BRIDGE_TABLE_SCRIPT } from '../compiler/frame-rules.js';
-import type { PodPort as PolicyPort } from '../compiler/objects.js';
 import {
   DROP_NFLOG_GROUP,
   NETWORK_POLICY_TABLES,
   NFT_FIB_SUPPORT_TEST_SCRIPT,
   renderRuleset,
   renderRulesetChange,
-} from '../compiler/render.js';
+} from '../compiler/render-ruleset.js';
 import {
   buildStartupRuleset,
   type LocalTrafficMatchMethod,
@@ -45,18 +48,22 @@ import { ConntrackFlusher } from '../conntrack-flusher.js';
 import { DroppedPacketReader } from '../dropped-packet-reader.js';
 import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
 import { ClusterObjectLoader } from './cluster-object-loader.js';
-import { PRIMARY_NETWORK_RESOURCES, SECONDARY_NETWORK_RESOURCES } from './cluster-sources.js';
 import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
+import {
+  explainConnectionBetweenEndpoints,
+  explainDrop,
+  qualifyVerdict,
+} from './explain-verdicts.js';
 import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
-import { type PolicyWarning, PolicyWarningReporter } from './policy-warnings.js';
+import { type PolicyWarning, PolicyWarningReporter } from './policy-warning-reporter.js';
 import {
   explainWhyNotEnforcing,
   formatNetworkPolicyReport,
   type NetworkPolicyReport,
-} from './report.js';
-import { findUnenforcedPolicies } from './unenforced-kinds.js';
-import { explainConnectionBetweenEndpoints, explainDrop, qualifyVerdict } from './verdicts.js';
+} from './status-report.js';
+import { findUnenforcedPolicies } from './unenforced-policies.js';
+import { PRIMARY_NETWORK_RESOURCES, SECONDARY_NETWORK_RESOURCES } from './watched-resources.js';
 
 /** A sysctl that exists only while IPVS is loaded. kube-proxy uses IPVS in some modes. */
 const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';

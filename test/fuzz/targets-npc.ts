@@ -2,9 +2,9 @@
 import { DecodeError } from '../../core/errors.js';
 import { ClusterState } from '../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../policy/compiler/compiler.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
 import { parseClusterPolicy } from '../../policy/compiler/parse-cluster-policy.js';
-import { renderRuleset, renderRulesetChange } from '../../policy/compiler/render.js';
+import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse-objects.js';
+import { renderRuleset, renderRulesetChange } from '../../policy/compiler/render-ruleset.js';
 import { buildStartupRuleset } from '../../policy/compiler/ruleset.js';
 import { parseFlow } from '../../policy/parse-flow.js';
 import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';

@@ -13,9 +13,9 @@ import {
 } from '../../gateway/cluster-services/service-record.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import { parseRule } from '../../policy/allow/rule.js';
-import { RuleNames } from '../../policy/allow/rule-names.js';
+import { RuleNames } from '../../policy/allow/rule-name-tracker.js';
 import { EMPTY_RULE_NAMES } from '../../policy/allow/state.js';
-import { createPublisherCheck, toNameEntry } from '../../policy/allow/target-names.js';
+import { createPublisherCheck, toNameEntry } from '../../policy/allow/target-record-trust.js';
 import { MemoryState } from '../support/policy-authority.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
 import { SeededRandom } from './world/seeded-random.js';

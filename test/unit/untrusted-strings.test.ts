@@ -17,7 +17,7 @@ import { toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
 import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
 import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
-import { parseWeaveCidrVariable } from '../../docker/proxy-rules.js';
+import { parseWeaveCidrVariable } from '../../docker/container-rewrite.js';
 import { decodeServiceRecord } from '../../gateway/cluster-services/service-record.js';
 import { decodeRouteRecord } from '../../gateway/lan/route-record.js';
 import {
@@ -38,8 +38,8 @@ import { decodeCompactTopology, encodeCompactTopology } from '../../mesh/topolog
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
 import { decodeTopology, encodeTopology } from '../../mesh/topology/topology-codec.js';
 import { decodeMulticastSubscriptions } from '../../multicast/group-subscriptions.js';
-import { decodeRuleNameNotices } from '../../policy/allow/name-notices.js';
 import { decodeRuleFault } from '../../policy/allow/rule-faults.js';
+import { decodeRuleNameNotices } from '../../policy/allow/rule-name-notices.js';
 import { decodeRouterInfo } from '../../router/peers/router-info.js';
 import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
 import { dhcpRequest } from '../support/traffic/dhcp.js';
@@ -129,7 +129,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
       ].map((value, number) => decodeServiceRecord(json(s, value), { number })),
   ],
   ruleNames: [
-    'policy/allow/name-notices.ts',
+    'policy/allow/rule-name-notices.ts',
     (s) => {
       const former = { name: 'db', address: IP };
       const deleted = { name: 'db', data: IP };
@@ -242,7 +242,7 @@ const DECODERS: readonly Decoder[] = [
     },
   ],
   [
-    'docker/proxy-rules.ts',
+    'docker/container-rewrite.ts',
     (s) => parseWeaveCidrVariable([`WEAVE_CIDR=${s('net:default')}`], '', true),
   ],
   [

@@ -20,7 +20,7 @@ import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
 import type { IpamRequestOptions } from '../../ipam/io/client.js';
 import { cidrToHostRange, rangeContains } from '../../ipam/space/range.js';
-import type { AttachOptions, ExposeOptions } from '../attach-control.js';
+import type { AttachOptions, ExposeOptions } from '../attach-operations.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { WorkloadInterfaceManager } from '../registry/workload-interface-manager.js';
 import { type AddressArgument, parseAddressArguments, parseNetwork } from './address-arguments.js';

@@ -36,10 +36,10 @@ import {
   getStoredAddressOwners,
 } from './addresses-in-use.js';
 import type { ArpAddressProber } from './arp-address-prober.js';
-import type { IpamOperations } from './ipam-control.js';
+import type { IpamOperations } from './ipam-operations.js';
+import type { IpamReportInput } from './ipam-report.js';
 import { IpamFileStore } from './ipam-store.js';
 import type { IpamConfig } from './options.js';
-import type { IpamReportInput } from './report.js';
 import { toStoredAllocationRange } from './stored-range.js';
 import { formatRenumberedWorkload, type WorkloadRenumberer } from './workload-renumberer.js';
 

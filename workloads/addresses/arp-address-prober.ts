@@ -11,7 +11,7 @@ import { errorText, RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import { createWarning } from '../../core/problem.js';
-import type { HostRouteManager } from '../../host/routes/host-routes.js';
+import type { HostRouteManager } from '../../host/routes/host-route-manager.js';
 import { ArpProbeSocket, type ArpReply } from '../../sys/ethernet/arp-probe.js';
 
 /**

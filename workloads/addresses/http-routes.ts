@@ -22,7 +22,7 @@ import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
 import { ANONYMOUS_OWNER_ID } from '../../ipam/interfaces.js';
 import { parseNetwork } from './address-arguments.js';
-import type { IpamOperations } from './ipam-control.js';
+import type { IpamOperations } from './ipam-operations.js';
 
 /** The maximum length of an identifier. Container IDs have 64 characters. */
 const MAX_IDENT_CHARS = 256;

@@ -18,9 +18,9 @@ import { formatCidr, type Ip, networkOf, parseCidr, stripPrefixLength } from '..
 import { formatIpv4 } from '../../core/ipv4.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import type { ExposedAddressRecord } from '../../host/routes/exposures.js';
+import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
 import { type AddressInPeerRangeStatus, EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
-import type { AttachOperations } from '../attach-control.js';
+import type { AttachOperations } from '../attach-operations.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 
 /**

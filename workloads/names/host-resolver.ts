@@ -8,11 +8,11 @@ import { formatHostsLine } from '../../core/etc-hosts/host-entries.js';
 import { cidrContains, formatCidr, networkOf, parseCidr, parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDnsNameRegistrar } from './host-names.js';
+import type { HostDnsNameEntry } from './dns-report.js';
+import type { HostDnsNameRegistrar } from './host-name-registrar.js';
 import { HostsFile } from './hosts-file.js';
 import type { NameServer, NameServerDeps } from './name-server.js';
 import type { DnsConfig } from './options.js';
-import type { HostDnsNameEntry } from './report.js';
 import { SplitDns, type SystemResolver } from './split-dns.js';
 
 export interface HostResolverOptions {

@@ -25,7 +25,7 @@ import {
   parseAddressRecord,
   parseDnsRecordData,
 } from '../../dns/record-data.js';
-import type { DnsNameOperations } from './names-control.js';
+import type { DnsNameOperations } from './dns-name-operations.js';
 
 interface Path {
   readonly container?: string;

@@ -14,9 +14,9 @@ import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { ClusterDns } from '../../gateway/cluster-services/service-directory.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
-import { createQueryDurationHistogram } from './metrics.js';
+import { createQueryDurationHistogram } from './dns-metrics.js';
+import type { DnsReportInput } from './dns-report.js';
 import type { DnsConfig } from './options.js';
-import type { DnsReportInput } from './report.js';
 
 export interface NameServerOptions {
   readonly config: DnsConfig;
@@ -151,7 +151,9 @@ export class NameServer {
     return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${this.#server.port}`;
   }
 
-  /** Returns the address and port for the host's resolver, or null if the server is not listening. */
+  /**
+   * Returns the address and port for the host's resolver, or null if the server is not listening.
+   */
   addressForHostResolver(): string | null {
     if (this.#server.status().addresses.length === 0) return null;
     const { host } = this.#options.config.listen;

@@ -1,7 +1,7 @@
 /**
- * Registers this host's DNS names, stores them, and replicates them to other hosts. Stored names are
- * restored before the mesh starts, because neighbours send their copies of this peer's DNS entries
- * as soon as they connect.
+ * Registers this host's DNS names, stores them, and replicates them to other hosts. Stored names
+ * are restored before the mesh starts, because neighbours send their copies of this peer's DNS
+ * entries as soon as they connect.
  *
  *    mesh ── gossip ──> names <── control API, attach, workload registry
  *                         ├──> name-server.ts ── external names ──> upstream resolvers
@@ -35,14 +35,17 @@ import type { Mesh } from '../../mesh/mesh.js';
 import { inspectContainer } from '../registry/container-inspector.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
-import { HostDnsNameRegistrar } from './host-names.js';
+import type { AddDnsNameOptions, DnsNameOperations } from './dns-name-operations.js';
+import type { DnsReportInput, HostDnsNameEntry } from './dns-report.js';
+import { HostDnsNameRegistrar } from './host-name-registrar.js';
 import { HostResolver, type HostResolverOptions } from './host-resolver.js';
 import { NameServer, type NameServerDeps, type NameServerOptions } from './name-server.js';
-import type { AddDnsNameOptions, DnsNameOperations } from './names-control.js';
 import type { DnsConfig } from './options.js';
-import type { DnsReportInput, HostDnsNameEntry } from './report.js';
-import { VmDnsNameRegistrar } from './vm-names.js';
-import { type PreviousContainerNames, WorkloadDnsNameRegistrar } from './workload-names.js';
+import { VmDnsNameRegistrar } from './vm-name-registrar.js';
+import {
+  type PreviousContainerNames,
+  WorkloadDnsNameRegistrar,
+} from './workload-name-registrar.js';
 
 /**
  * How long to wait for other hosts to connect before registering this host's DNS name. The router

@@ -9,8 +9,12 @@ import { nextBackoffMs } from '../../core/backoff.js';
 import type { ContainerState } from '../../core/containers.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
-import { type ContainerEvent, getContainerEngineJson, watchContainerEvents } from './engine-api.js';
-import { isContainerEngineReady } from './engine-presence.js';
+import {
+  type ContainerEvent,
+  getContainerEngineJson,
+  watchContainerEvents,
+} from './container-engine-api.js';
+import { isContainerEngineReady } from './engine-availability.js';
 
 /** The backoff between attempts to connect to an engine. */
 const RETRY_BACKOFF = { firstMs: 1000, maxMs: 20_000, factor: 1.5 };

@@ -6,8 +6,8 @@ import type {
 } from '../../core/containers.js';
 import { RequestError } from '../../core/errors.js';
 import { toSafeWord } from '../../core/untrusted-text.js';
-import { getContainerEngineJson } from './engine-api.js';
-import { isContainerEngineAvailable } from './engine-presence.js';
+import { getContainerEngineJson } from './container-engine-api.js';
+import { isContainerEngineAvailable } from './engine-availability.js';
 
 /**
  * Creates a client that queries each engine socket in turn.

@@ -4,8 +4,8 @@
  */
 import * as z from 'zod';
 import type { ContainerInfo } from '../../core/containers.js';
-import { getContainerEngineJson } from './engine-api.js';
-import { isContainerEngineAvailable } from './engine-presence.js';
+import { getContainerEngineJson } from './container-engine-api.js';
+import { isContainerEngineAvailable } from './engine-availability.js';
 
 const inspection = z.object({
   Id: z.string(),

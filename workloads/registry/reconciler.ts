@@ -32,7 +32,7 @@ import {
   DEFAULT_ROUTES,
   type HostGatewayState,
   type WorkloadNetworkConfig,
-} from './desired-config.js';
+} from './desired-network-config.js';
 import type { WorkloadRegistryRunner } from './registry-runner.js';
 import { MULTICAST_ROUTE, type WorkloadConnector } from './workload-connector.js';
 import type { StoredWorkload } from './workload-registry.js';

@@ -15,9 +15,9 @@ import { errorCode, errorText, RequestError, WeaveError } from '../../core/error
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { IpamClient } from '../../ipam/io/client.js';
-import { listBridgePortNames } from './bridge-ports.js';
+import { listBridgePortNames } from './bridge-port-names.js';
+import type { ContainerEvent } from './container-engine-api.js';
 import { ContainerEngineWatcher } from './container-engine-watcher.js';
-import type { ContainerEvent } from './engine-api.js';
 import type { WorkloadIdentity, WorkloadInterfaceManager } from './workload-interface-manager.js';
 import {
   type AttachSpec,

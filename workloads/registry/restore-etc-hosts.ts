@@ -8,7 +8,7 @@ import { addHostsFileEntries } from '../../core/etc-hosts/container-entries.js';
 import { findContainerHostsFile } from '../../core/etc-hosts/io/edit-container-hosts.js';
 import { stripPrefixLength } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import { sendContainerEngineRequest } from './engine-api.js';
+import { sendContainerEngineRequest } from './container-engine-api.js';
 
 /**
  * Adds the stored entries back to a container's /etc/hosts. Errors are only logged, because the

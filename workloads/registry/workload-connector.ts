@@ -25,8 +25,8 @@ import {
   buildMulticastSourceFilter,
   getMulticastFilterChainName,
 } from '../../host/firewall/host-ruleset.js';
-import type { PodBridgePort } from '../../host/firewall/port-elements.js';
 import type { PortSecurity } from '../../host/firewall/port-security.js';
+import type { PodBridgePort } from '../../host/firewall/port-security-set-elements.js';
 import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
 import {
   derivePodVethName,

@@ -15,7 +15,7 @@ import type { EtcHostsSpec } from '../../api/workloads.js';
 import { type ContainerState, isContainerId } from '../../core/containers.js';
 import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { createWarning, type Problem } from '../../core/problem.js';
-import type { ContainerEvent } from './engine-api.js';
+import type { ContainerEvent } from './container-engine-api.js';
 
 /**
  * The addresses and options with which a workload was attached. They are stored so that a container

@@ -9,7 +9,7 @@
 import { ByteWriter } from '../../core/bytes.js';
 import type { Env } from '../../core/env.js';
 import { parseMac } from '../../core/mac.js';
-import { BRIDGE_LOOP_PROBE } from '../../host/firewall/anti-spoofing-rules.js';
+import { BRIDGE_LOOP_PROBE } from '../../host/firewall/port-security-rules.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { sendFrame } from '../../sys/ethernet/packet-socket.js';
 

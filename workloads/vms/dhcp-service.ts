@@ -28,7 +28,7 @@ import type { MeshRunner } from '../../mesh/io/runner.js';
 import { DhcpSocket } from '../../sys/ethernet/dhcp-socket.js';
 import { injectIngressFrame } from '../../sys/ethernet/inject-packet.js';
 import { sendFrame } from '../../sys/ethernet/packet-socket.js';
-import type { WorkloadNetworkConfig } from '../registry/desired-config.js';
+import type { WorkloadNetworkConfig } from '../registry/desired-network-config.js';
 import {
   buildDhcpPortProbe,
   buildDhcpReply,

@@ -1,7 +1,7 @@
 /**
  * Receives frames, such as DHCP requests, together with the bridge port on which they arrived. A
  * sender can forge every byte of a frame, but not its port. A packet socket on the bridge does not
- * report the port, so nftables rules in anti-spoofing-rules.ts pass the frames on through NFLOG.
+ * report the port, so nftables rules in port-security-rules.ts pass the frames on through NFLOG.
  */
 import { errorText } from '../../core/errors.js';
 import { NflogReader } from '../../sys/netlink/nflog-reader.js';

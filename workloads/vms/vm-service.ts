@@ -18,8 +18,8 @@ import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
 import type { IpamClient } from '../../ipam/io/client.js';
 import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
-import type { VmDnsNameRegistrar } from '../names/vm-names.js';
-import { listBridgePortNames } from '../registry/bridge-ports.js';
+import type { VmDnsNameRegistrar } from '../names/vm-name-registrar.js';
+import { listBridgePortNames } from '../registry/bridge-port-names.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
 import {
   type ExternalBridgePort,

@@ -67,7 +67,7 @@ export async function importLegacyDatabase(
   //
   // Set `exposures` to an empty list, so that the router does not automatically give this host an
   // overlay IP address. This matches the behaviour of Weave Net 2. Addresses that are already on
-  // the bridge are kept (see host/routes/exposures.ts).
+  // the bridge are kept (see host/routes/exposed-address-manager.ts).
   store.update({
     peerName: peer,
     targets: [...state.targets],

@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { removeNetworks } from '../../../docker/remove-networks.js';
-import { sendContainerEngineRequest } from '../../../workloads/registry/engine-api.js';
+import { sendContainerEngineRequest } from '../../../workloads/registry/container-engine-api.js';
 import { e2e } from '../../support/e2e.js';
 import { DockerHost, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';

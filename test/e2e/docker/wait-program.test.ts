@@ -9,7 +9,7 @@ import {
   getWaitBuildDirectory,
   getWaitMountSource,
   installWaitProgram,
-} from '../../../docker/wait/install.js';
+} from '../../../docker/wait/install-wait-program.js';
 import { e2e } from '../../support/e2e.js';
 import { run } from '../../support/shell.js';
 

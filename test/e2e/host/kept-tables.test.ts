@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../core/clock.js';
 import { createHostDeps } from '../../../host/create-host-deps.js';
-import type { NftRuleObserver } from '../../../host/firewall/enforcer.js';
+import type { NftRuleObserver } from '../../../host/firewall/nft-rule-enforcer.js';
 import {
   type ManagedNftTables,
   NftTableManager,

@@ -14,7 +14,10 @@ import { createHostDeps } from '../../../host/create-host-deps.js';
 import { HostNetwork, type HostNetworkOptions } from '../../../host/host-network.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { DEFAULT_TAP_NAME } from '../../../host/linux/interface-names.js';
-import type { ExposedAddressRecord, ExposedAddressStore } from '../../../host/routes/exposures.js';
+import type {
+  ExposedAddressRecord,
+  ExposedAddressStore,
+} from '../../../host/routes/exposed-address-manager.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { WorkloadConnector } from '../../../workloads/registry/workload-connector.js';
 import { WorkloadInterfaceManager } from '../../../workloads/registry/workload-interface-manager.js';

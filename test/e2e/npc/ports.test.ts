@@ -12,12 +12,12 @@ import {
   EMPTY_BRIDGE_SNAPSHOT,
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
-} from '../../../host/firewall/anti-spoofing-rules.js';
+} from '../../../host/firewall/port-security-rules.js';
 import type { BridgePortRateLimits } from '../../../host/firewall/traffic-limit-monitor.js';
 import { ClusterState } from '../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
-import { parsePod, parsePolicy } from '../../../policy/compiler/parse.js';
-import { renderRuleset } from '../../../policy/compiler/render.js';
+import { parsePod, parsePolicy } from '../../../policy/compiler/parse-objects.js';
+import { renderRuleset } from '../../../policy/compiler/render-ruleset.js';
 import { e2e } from '../../support/e2e.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';

@@ -11,10 +11,14 @@ import { readFileSync } from 'node:fs';
 import fc from 'fast-check';
 import { cidrContains, type Ip, parseCidr } from '../../../core/ip.js';
 import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
+import type {
+  LabelSelector,
+  PolicyPeer,
+  Protocol,
+} from '../../../policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { isConnectionAllowed } from '../../../policy/compiler/evaluate-connection.js';
-import type { LabelSelector, PolicyPeer, Protocol } from '../../../policy/compiler/objects.js';
 import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';

@@ -9,7 +9,7 @@ import type {
   AttachOperations,
   AttachOptions,
   CancellableCallOptions,
-} from '../../../workloads/attach-control.js';
+} from '../../../workloads/attach-operations.js';
 
 /**
  * Parses address arguments as the router does, using `chosen` wherever the router would allocate.

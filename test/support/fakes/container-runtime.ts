@@ -17,7 +17,11 @@ import * as cri from '../../../kubernetes/runtime/generated/cri_pb.js';
 import * as nri from '../../../kubernetes/runtime/generated/nri_pb.js';
 import { RequestSchema, ResponseSchema } from '../../../kubernetes/runtime/generated/ttrpc_pb.js';
 import type { Sandbox } from '../../../kubernetes/runtime/sandbox.js';
-import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from '../../../kubernetes/runtime/ttrpc.js';
+import {
+  encodeTtrpc,
+  TtrpcMessageType,
+  TtrpcReader,
+} from '../../../kubernetes/runtime/ttrpc-framing.js';
 
 const TO_PLUGIN = 1;
 const TO_RUNTIME = 2;

@@ -13,7 +13,7 @@ import type {
   IpamRequestOptions,
 } from '../../../ipam/io/client.js';
 import { cidrToHostRange, rangeContains } from '../../../ipam/space/range.js';
-import type { IpamOperations } from '../../../workloads/addresses/ipam-control.js';
+import type { IpamOperations } from '../../../workloads/addresses/ipam-operations.js';
 
 export class FakeIpam implements IpamOperations {
   readonly defaultSubnet = parseCidr('10.32.0.0/12');

@@ -9,8 +9,8 @@ import type { DnsRecordData } from '../../../dns/record-data.js';
 import type {
   AddDnsNameOptions,
   DnsNameOperations,
-} from '../../../workloads/names/names-control.js';
-import { buildDnsReport } from '../../../workloads/names/report.js';
+} from '../../../workloads/names/dns-name-operations.js';
+import { buildDnsReport } from '../../../workloads/names/dns-report.js';
 
 const NOW_S = 1_795_380_805;
 

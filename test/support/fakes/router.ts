@@ -7,7 +7,7 @@ import {
   type DashboardHistorySource,
 } from '../../../dashboard/http-routes.js';
 import { createLanGatewayApiRoutes } from '../../../gateway/lan/http-routes.js';
-import { parseRoutedNetwork } from '../../../gateway/lan/parse-network.js';
+import { parseRoutedNetwork } from '../../../gateway/lan/parse-routed-network.js';
 import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
 import { createAllowRuleRoutes } from '../../../policy/allow/http-routes.js';
 import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
@@ -25,7 +25,7 @@ import {
   type EndpointLookupSources,
 } from '../../../router/report/http-routes.js';
 import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
-import type { DnsNameOperations } from '../../../workloads/names/names-control.js';
+import type { DnsNameOperations } from '../../../workloads/names/dns-name-operations.js';
 import { FakeAttachments } from './attachments.js';
 import type { FakeIpam } from './ipam.js';
 import { FakeMembers, FakePeers } from './peers.js';

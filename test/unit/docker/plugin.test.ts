@@ -14,7 +14,7 @@ import { createFault } from '../../../core/problem.js';
 import { type DockerAddressAllocator, IpamDriver } from '../../../docker/ipam-driver.js';
 import { DockerLeases } from '../../../docker/leases.js';
 import { type DockerNetworkSettings, NetworkDriver } from '../../../docker/network-driver.js';
-import { createPluginListener } from '../../../docker/plugin-listener.js';
+import { createPluginListener } from '../../../docker/plugin-request-handler.js';
 import { cidrToHostRange } from '../../../ipam/space/range.js';
 import { testEnv } from '../../support/env.js';
 import { inject } from '../../support/inject.js';

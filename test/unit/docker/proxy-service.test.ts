@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { DockerProxyService } from '../../../docker/proxy-service.js';
-import { installWaitProgram } from '../../../docker/wait/install.js';
+import { installWaitProgram } from '../../../docker/wait/install-wait-program.js';
 import { testEnv } from '../../support/env.js';
 
 test("the proxy socket copies the Docker socket's permissions when Docker starts after the router", async (t) => {

@@ -5,7 +5,7 @@ import { DecodeError } from '../../../core/errors.js';
 import { parseCidr, parseIp } from '../../../core/ip.js';
 import { decodeExitRecord, encodeExitRecord } from '../../../gateway/exit-node/exit-record.js';
 import { EXIT_GRACE_MS, ExitSelector } from '../../../gateway/exit-node/exit-selector.js';
-import { askInTurn } from '../../../gateway/exit-node/uplink-lookup.js';
+import { askInTurn } from '../../../gateway/exit-node/uplink-dns-lookup.js';
 
 const VIA = parseIp('10.32.0.2');
 const PRESENT = { isSameHost: true, offered: [VIA], overlay: [parseCidr('10.32.0.1/12')] };

@@ -7,7 +7,7 @@ import { parseMac } from '../../../core/mac.js';
 import { createHostDeps } from '../../../host/create-host-deps.js';
 import { HostNetwork } from '../../../host/host-network.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
-import type { ExposedAddressRecord } from '../../../host/routes/exposures.js';
+import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { newHealth, testEnv } from '../../support/env.js';
 import { problemLines } from '../../support/problems.js';

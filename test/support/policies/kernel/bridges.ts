@@ -8,7 +8,7 @@ import {
   NETWORK_POLICY_TABLES,
   renderRuleset,
   renderRulesetChange,
-} from '../../../../policy/compiler/render.js';
+} from '../../../../policy/compiler/render-ruleset.js';
 import type { Ruleset } from '../../../../policy/compiler/ruleset.js';
 import type { Lab } from '../../lab/lab.js';
 import { runSync } from '../../shell.js';

@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { PolicyEndpoints } from '../../../../api/policies.js';
-import type { NetworkPolicyReport } from '../../../../policy/network-policy/report.js';
+import type { NetworkPolicyReport } from '../../../../policy/network-policy/status-report.js';
 import { waitFullMesh } from '../../e2e.js';
 import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.js';
 import { addressOf, CniRuntime, type Pod } from '../../lab/cni.js';

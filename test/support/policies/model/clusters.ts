@@ -3,15 +3,15 @@ import assert from 'node:assert/strict';
 import fc from 'fast-check';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
+import type { Pod, Protocol } from '../../../../policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
-import type { Pod, Protocol } from '../../../../policy/compiler/objects.js';
+import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
 import {
   parseNamespace,
   parseNode,
   parsePod,
   parsePolicy,
-} from '../../../../policy/compiler/parse.js';
-import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
+} from '../../../../policy/compiler/parse-objects.js';
 import { loadVectors } from '../../vectors.js';
 import {
   type ClusterModel,

@@ -15,7 +15,10 @@ import {
   type ServiceTable,
   savedServicesSchema,
 } from '../../../../gateway/cluster-services/service-record.js';
-import { planServiceRange, type ServiceRangeHost } from '../../../../gateway/lan/service-ranges.js';
+import {
+  planServiceRange,
+  type ServiceRangeHost,
+} from '../../../../gateway/lan/service-range-plan.js';
 import {
   MAX_RECORD_CONTENT_BYTES,
   type RecordSubscriber,

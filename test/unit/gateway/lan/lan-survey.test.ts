@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../../core/ip.js';
 import { LanSurvey, SILENCE_MS } from '../../../../gateway/lan/lan-survey.js';
-import { findRouteProblems } from '../../../../gateway/lan/route-checks.js';
+import { findRouteProblems } from '../../../../gateway/lan/route-diagnostics.js';
 import type { LanProber } from '../../../../host/linux/lan-prober.js';
 
 const NETWORK = '192.168.1.0/24';

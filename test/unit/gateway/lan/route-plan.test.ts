@@ -7,7 +7,7 @@ import type { SelectedServices } from '../../../../gateway/cluster-services/serv
 import type { Gateway } from '../../../../gateway/lan/gateway-selector.js';
 import type { HostSnapshot } from '../../../../gateway/lan/host-snapshot.js';
 import type { LocalOffer } from '../../../../gateway/lan/offer-plan.js';
-import { findRouteProblems } from '../../../../gateway/lan/route-checks.js';
+import { findRouteProblems } from '../../../../gateway/lan/route-diagnostics.js';
 import {
   planRoutes,
   type RoutePlan,

@@ -3,11 +3,11 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
+import { NftScriptApplier } from '../../../../host/firewall/nft-script-applier.js';
 import {
   EMPTY_BRIDGE_SNAPSHOT,
   renderPortSecurityRuleset,
-} from '../../../../host/firewall/anti-spoofing-rules.js';
-import { NftScriptApplier } from '../../../../host/firewall/nft-script-applier.js';
+} from '../../../../host/firewall/port-security-rules.js';
 import { requireTool } from '../../../support/requirements.js';
 
 /** Returns an applier whose fake kernel refuses the lines that contain `word`. */

@@ -10,7 +10,7 @@ import { generateNetworkPassword } from '../../../../core/crypto/network-passwor
 import { HealthTracker } from '../../../../core/health-tracker.js';
 import { silentLogger } from '../../../../core/log.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
-import type { StoredPassword } from '../../../../kubernetes/node/network-password.js';
+import type { StoredPassword } from '../../../../kubernetes/node/load-or-generate-password.js';
 import {
   PasswordSecretSync,
   type PasswordSyncDeps,

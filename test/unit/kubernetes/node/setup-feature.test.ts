@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
 import type { Scheduler } from '../../../../core/io/scheduler.js';
 import type { NodeComponents } from '../../../../kubernetes/node/node-components.js';
-import type { NodeRouterServices } from '../../../../kubernetes/node/router-interface.js';
+import type { NodeRouterServices } from '../../../../kubernetes/node/router-services.js';
 import { SetupFeature } from '../../../../kubernetes/node/setup-feature.js';
 import type { PodCniOperations } from '../../../../kubernetes/second-network/pod-connector.js';
 import { testEnv } from '../../../support/env.js';

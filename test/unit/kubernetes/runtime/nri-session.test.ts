@@ -13,7 +13,7 @@ import { systemClock } from '../../../../core/clock.js';
 import { silentLogger } from '../../../../core/log.js';
 import { NriClient } from '../../../../kubernetes/runtime/nri-client.js';
 import { type NriAction, NriSession } from '../../../../kubernetes/runtime/nri-session.js';
-import { encodeTtrpc, TtrpcMessageType } from '../../../../kubernetes/runtime/ttrpc.js';
+import { encodeTtrpc, TtrpcMessageType } from '../../../../kubernetes/runtime/ttrpc-framing.js';
 import { waitFor } from '../../../support/wait.js';
 
 const RUNTIME = {

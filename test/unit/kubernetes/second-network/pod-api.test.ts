@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { KubernetesApiError, type KubernetesClient } from '../../../../kubernetes/client/client.js';
-import { getPodRuntimeUid } from '../../../../kubernetes/client/object-parts.js';
+import { getPodRuntimeUid } from '../../../../kubernetes/client/object-fields.js';
 import type { LocalPod } from '../../../../kubernetes/second-network/local-pod-cache.js';
 import { PodApi } from '../../../../kubernetes/second-network/pod-api.js';
 import { PodReconciler } from '../../../../kubernetes/second-network/pod-reconciler.js';

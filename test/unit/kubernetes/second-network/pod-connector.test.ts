@@ -8,7 +8,7 @@ import { type CniReply, type CniRequest, formatCniAttachmentId } from '../../../
 import type { AttachedPodInterface } from '../../../../cni/pod-network.js';
 import { parseCidr } from '../../../../core/ip.js';
 import type { Sandbox } from '../../../../kubernetes/runtime/sandbox.js';
-import { assertNoClusterOverlap } from '../../../../kubernetes/second-network/cluster-ranges.js';
+import { assertNoClusterOverlap } from '../../../../kubernetes/second-network/cluster-overlap-check.js';
 import { LeakedAttachmentTracker } from '../../../../kubernetes/second-network/leaked-attachment-tracker.js';
 import { parseNetworkAnnotation } from '../../../../kubernetes/second-network/parse-annotation.js';
 import {

@@ -11,7 +11,7 @@ import {
   RuleDiagnostics,
   type RuleDiagnosticsDeps,
 } from '../../../../policy/allow/rule-diagnostics.js';
-import { RuleNames } from '../../../../policy/allow/rule-names.js';
+import { RuleNames } from '../../../../policy/allow/rule-name-tracker.js';
 import { createRuleSource } from '../../../../policy/allow/rule-source.js';
 import { allowRulesStateSchema } from '../../../../policy/allow/state.js';
 import { testEnv } from '../../../support/env.js';

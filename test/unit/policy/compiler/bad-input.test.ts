@@ -4,8 +4,12 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { parseCidr } from '../../../../core/ip.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
+import {
+  parseNamespace,
+  parsePod,
+  parsePolicy,
+} from '../../../../policy/compiler/parse-objects.js';
 
 const policy = (spec: object) => parsePolicy({ metadata: { name: 'p', namespace: 'x' }, spec });
 const from = (peer: object) => policy({ podSelector: {}, ingress: [{ from: [peer] }] });

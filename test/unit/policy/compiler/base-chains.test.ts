@@ -8,13 +8,17 @@ import { parseIp } from '../../../../core/ip.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../../policy/compiler/compiler.js';
 import { isConnectionAllowed } from '../../../../policy/compiler/evaluate-connection.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
+import {
+  parseNamespace,
+  parsePod,
+  parsePolicy,
+} from '../../../../policy/compiler/parse-objects.js';
 import {
   buildStaticChains,
   HOOK_PRIORITY,
   renderRuleset,
   renderRulesetChange,
-} from '../../../../policy/compiler/render.js';
+} from '../../../../policy/compiler/render-ruleset.js';
 import { buildStartupRuleset } from '../../../../policy/compiler/ruleset.js';
 
 const NODE = 'n1';

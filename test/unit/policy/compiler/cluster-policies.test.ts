@@ -9,11 +9,11 @@ import type { ClusterState } from '../../../../policy/compiler/cluster-state.js'
 import { compileNodeRuleset, PolicyCompiler } from '../../../../policy/compiler/compiler.js';
 import { isConnectionAllowed } from '../../../../policy/compiler/evaluate-connection.js';
 import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
-import { renderRuleset, renderRulesetChange } from '../../../../policy/compiler/render.js';
+import { renderRuleset, renderRulesetChange } from '../../../../policy/compiler/render-ruleset.js';
 import {
   explainConnectionBetweenEndpoints,
   explainDrop,
-} from '../../../../policy/network-policy/verdicts.js';
+} from '../../../../policy/network-policy/explain-verdicts.js';
 import { clusterFor } from '../../../support/policies/model/clusters.js';
 import type { PolicyText } from '../../../support/policies/model/specification.js';
 

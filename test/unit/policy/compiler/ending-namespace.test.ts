@@ -7,7 +7,11 @@ import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../../policy/compiler/compiler.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
+import {
+  parseNamespace,
+  parsePod,
+  parsePolicy,
+} from '../../../../policy/compiler/parse-objects.js';
 
 function put(
   cluster: ClusterState,

@@ -4,9 +4,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr } from '../../../../core/ip.js';
-import type { Policy } from '../../../../policy/compiler/objects.js';
-import { parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
-import { compilePolicy } from '../../../../policy/compiler/policy-rules.js';
+import type { Policy } from '../../../../policy/compiler/cluster-objects.js';
+import { compilePolicy } from '../../../../policy/compiler/compile-policy.js';
+import { parsePod, parsePolicy } from '../../../../policy/compiler/parse-objects.js';
 
 /**
  * Returns the compiled exceptions of an ipBlock, or null if they cover the whole block and no rule

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../kubernetes/client/bridge-address.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../kubernetes/client/bridge-address-annotation.js';
 import { NETWORK_NAME } from '../../../../kubernetes/client/second-network-annotation.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
@@ -17,12 +17,12 @@ import {
   parseNode,
   parsePod,
   parsePolicy,
-} from '../../../../policy/compiler/parse.js';
-import { renderRulesetChange } from '../../../../policy/compiler/render.js';
+} from '../../../../policy/compiler/parse-objects.js';
+import { renderRulesetChange } from '../../../../policy/compiler/render-ruleset.js';
 import {
   explainConnectionBetweenEndpoints,
   explainDrop,
-} from '../../../../policy/network-policy/verdicts.js';
+} from '../../../../policy/network-policy/explain-verdicts.js';
 
 const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00::/96'));
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { compilePolicyRule } from '../../../../policy/compiler/policy-rules.js';
+import { compilePolicyRule } from '../../../../policy/compiler/compile-policy.js';
 
 const portRange = fc
   .tuple(fc.integer({ min: 1, max: 20 }), fc.nat(10))

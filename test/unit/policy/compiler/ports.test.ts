@@ -6,11 +6,11 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parsePodIdFromCniArgs } from '../../../../api/cni.js';
 import { parseIp } from '../../../../core/ip.js';
+import type { PodPort } from '../../../../policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
-import type { PodPort } from '../../../../policy/compiler/objects.js';
-import { parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
-import { renderRuleset } from '../../../../policy/compiler/render.js';
+import { parsePod, parsePolicy } from '../../../../policy/compiler/parse-objects.js';
+import { renderRuleset } from '../../../../policy/compiler/render-ruleset.js';
 
 const NODE = 'n1';
 const HASH = '0f1e2d3c4b5a46978877665544332211';

@@ -12,8 +12,8 @@ import {
   type ConnectionAttempt,
   isConnectionAllowed,
 } from '../../../../policy/compiler/evaluate-connection.js';
-import { explainConnection } from '../../../../policy/compiler/explain.js';
-import { parsePod } from '../../../../policy/compiler/parse.js';
+import { explainConnection } from '../../../../policy/compiler/explain-connection.js';
+import { parsePod } from '../../../../policy/compiler/parse-objects.js';
 import {
   type AddressPlan,
   arbitraryClusterModel,

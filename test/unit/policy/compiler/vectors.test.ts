@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import type { Pod } from '../../../../policy/compiler/cluster-objects.js';
 import { compileNodeRuleset } from '../../../../policy/compiler/compiler.js';
 import { isConnectionAllowed } from '../../../../policy/compiler/evaluate-connection.js';
-import type { Pod } from '../../../../policy/compiler/objects.js';
 import { placements, policyCases, statesOf } from '../../../support/policies/model/clusters.js';
 
 for (const [placement, nodeOf] of placements) {

@@ -11,13 +11,13 @@ import {
   buildPodNotConnectedCondition,
 } from '../../../../kubernetes/client/second-network-annotation.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';
-import { parsePod } from '../../../../policy/compiler/parse.js';
+import { parsePod } from '../../../../policy/compiler/parse-objects.js';
 import { ClusterObjectLoader } from '../../../../policy/network-policy/cluster-object-loader.js';
+import { NetworkPolicyCounters } from '../../../../policy/network-policy/counters.js';
 import {
   PRIMARY_NETWORK_RESOURCES,
   SECONDARY_NETWORK_RESOURCES,
-} from '../../../../policy/network-policy/cluster-sources.js';
-import { NetworkPolicyCounters } from '../../../../policy/network-policy/counters.js';
+} from '../../../../policy/network-policy/watched-resources.js';
 import { testEnv } from '../../../support/env.js';
 
 test('pod fields that network policies do not need are discarded when pods are listed', () => {

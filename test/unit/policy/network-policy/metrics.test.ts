@@ -8,7 +8,7 @@ import { registerPolicyMetrics } from '../../../../policy/network-policy/metrics
 import {
   formatNetworkPolicyReport,
   type NetworkPolicyReport,
-} from '../../../../policy/network-policy/report.js';
+} from '../../../../policy/network-policy/status-report.js';
 import { scrapeReport } from '../../../support/metrics.js';
 
 const REPORT: NetworkPolicyReport = {

@@ -11,7 +11,7 @@ import { type TestContext, test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { silentLogger } from '../../../../core/log.js';
 import { ContainerEngineWatcher } from '../../../../workloads/registry/container-engine-watcher.js';
-import { isContainerEngineAvailable } from '../../../../workloads/registry/engine-presence.js';
+import { isContainerEngineAvailable } from '../../../../workloads/registry/engine-availability.js';
 import { waitFor } from '../../../support/wait.js';
 
 const [A, B, C] = ['a', 'b', 'c'].map((digit) => digit.repeat(64)) as [string, string, string];

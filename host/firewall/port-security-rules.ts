@@ -1,0 +1,531 @@
+/**
+ * Builds the nftables bridge table that filters frames entering the bridge. Frames are filtered by
+ * ingress port, before the bridge learns their source address and before any other filter sees
+ * them.
+ *
+ *    all ports       Drop IPv6 router advertisements, redirects and DHCPv6 replies, including those
+ *                    from other hosts, because they could reconfigure every workload.
+ *    workloads       Rate-limit broadcast, multicast and new source MAC addresses.
+ *    pods            Allow only the pod's own MAC and IP addresses, including in ARP and NDP.
+ *                    Drop priority tags (VLAN 0), which receivers treat as untagged.
+ *    closed pods     Allow only ARP, in both directions, until network policies are applied.
+ *    external ports  Clamp the TCP MSS, because VMs default to an MTU of 1500 and the bridge drops
+ *                    oversized frames. Report other oversized packets to the router. Rate-limit a
+ *                    port that returns the host's own frames, which indicates a loop. These ports
+ *                    are matched by name, because some kernels cannot match on the bridge.
+ *
+ * Ports are stored as set elements, so the rules do not change when ports come and go. Each element
+ * of the `pods` set has a comment that identifies its pod, which the router reads back after a
+ * restart.
+ *
+ * A "closed" port is one whose traffic is blocked. The chains that block this traffic slow down
+ * every packet, so they are only attached to netfilter hooks while at least one port is closed.
+ * Source: nft(8); RFC 826, 4861, 5227; IEEE 802.1Q.
+ */
+import {
+  BRIDGE_PORT_NFT_TABLE,
+  DHCP_NFLOG_GROUP,
+  OVERLAY_INTERFACE_NAME_PREFIX,
+  OVERSIZED_NFLOG_GROUP,
+  WEAVE_INTERFACE_NAME_PREFIX,
+} from '../../api/host-resources.js';
+import { DEFAULT_MTU } from '../../core/limits.js';
+import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables.js';
+import type { NftSetElementUpdate } from '../linux/host-deps.js';
+import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.js';
+import {
+  type NftChainSpec,
+  type NftSetSpec,
+  type NftTableSpec,
+  renderTablesScript,
+} from './nft-table-spec.js';
+import {
+  buildPodPortSetElements,
+  buildPortNameSetElement,
+  encodePortSecuritySetElement,
+  formatPortSecuritySetElement,
+  type PodBridgePort,
+  type PortSecuritySetElement,
+} from './port-security-set-elements.js';
+import {
+  BRIDGE_LOOP_MAX_FRAMES_PER_SECOND,
+  BRIDGE_PORT_RATE_LIMITS,
+  type BridgePortRateLimits,
+} from './traffic-limit-monitor.js';
+/**
+ * The destination MAC address and interval of the probe frames that detect bridge loops (see
+ * workloads/vms/bridge-loop-watch.ts). The destination is a locally administered multicast address.
+ */
+export const BRIDGE_LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
+/**
+ * How long a bridge port stays marked as part of a forwarding loop. The timeout is four times the
+ * probe interval, so that one lost probe does not clear the mark.
+ */
+const LOOPED_LIFETIME = `${(4 * BRIDGE_LOOP_PROBE.everyMs) / 1000}s`;
+/** Timeout for learned source MAC addresses, equal to the bridge's default ageing time. */
+const SOURCE_LIFETIME = '5m';
+/** How long nftables keeps a bridge port's counter of dropped frames after the last drop. */
+const COUNTER_LIFETIME = '1d';
+/**
+ * The size of the nftables set that records the source MAC addresses of workloads. It equals the
+ * size of the bridge's forwarding database.
+ */
+const MAX_SOURCES = 65_536;
+/**
+ * Size of the pod address set. A bridge has at most 1,023 ports, and each pod has only a few
+ * addresses. Declaring a size lets the kernel choose a faster set implementation.
+ */
+const MAX_ADDRESSES = 8192;
+/**
+ * The maximum number of NICs to track behind bridge ports that Weave Net did not create. These NICs
+ * belong to VMs or to devices on a bridged LAN.
+ */
+const MAX_NICS = 8192;
+/**
+ * The rate at which one bridge port may add entries to the nftables set `nics`. The limit prevents
+ * a single port from filling the set.
+ */
+const NIC_UPDATE_RATE = '50/second burst 100 packets';
+/**
+ * The size of the nftables sets that hold rate limiters and drop counters for each bridge port.
+ * Their entries must expire, because every new pod adds a new port name.
+ */
+const MAX_PORTS = 16_384;
+const dynamicPortSet = (lifetime: string): string =>
+  `type ifname; size ${MAX_PORTS}; flags dynamic,timeout; timeout ${lifetime};`;
+
+/**
+ * IPv6 extension headers that can hide the upper-layer protocol of a fragmented packet: hop-by-hop
+ * options, routing, fragment, ESP, AH, destination options, mobility, HIP and shim6. They are given
+ * as numbers because `nft` resolves names through /etc/protocols, which container images lack.
+ */
+const IPV6_EXTENSION_HEADERS = '{ 0, 43, 44, 50, 51, 60, 135, 139, 140 }';
+
+const VALID_ARP = 'arp htype 1 arp ptype ip arp hlen 6 arp plen 4 meta length <= 46';
+
+/**
+ * An nftables expression that matches the ICMPv6 type (protocol 58). The expression names the
+ * protocol explicitly, because `nft` would otherwise add its own check of the EtherType. That check
+ * does not match frames with a VLAN 0 priority tag, so such frames would bypass the rule.
+ */
+const ICMPV6_TYPE = 'meta l4proto 58 icmpv6 type';
+
+/** The default TCP MSS, used as the lower bound for MSS clamping. */
+const MIN_MSS = 536;
+
+/**
+ * Returns an nftables rule that limits the frame rate of each bridge port. Frames above the limit
+ * go to the chain named by `to`, which counts and drops them.
+ */
+const rateLimitRule = (
+  set: 'broadcasts' | 'multicasts',
+  limits: BridgePortRateLimits,
+  to = 'flood',
+): string =>
+  `update @${set} { iifname limit rate over ${limits[set]}/second burst ${limits[set]} packets } ` +
+  `goto ${to}`;
+
+/**
+ * An nftables expression that matches the IPv4 multicast groups to which IGMP snooping applies.
+ * `pkttype 2` means multicast.
+ */
+const IS_SNOOPED = 'meta pkttype 2 ip daddr 224.0.1.0-239.255.255.255';
+
+/**
+ * Rules that hide two kinds of multicast query from the bridge's snooping code. An MLD query would
+ * make the bridge start filtering IPv6 multicast. A group-specific IGMP query would make the bridge
+ * expire members that do not reply immediately.
+ *
+ * The rules rewrite the destination MAC address to broadcast. The snooping code ignores broadcast
+ * frames, but workloads still receive them.
+ */
+const HIDDEN_QUERIES = [
+  `${ICMPV6_TYPE} 130`,
+  // Match IGMP (protocol 2) membership queries (type 17) for a specific group. The rule uses
+  // numbers because protocol names require /etc/protocols, which may be missing.
+  'ip protocol 2 @th,0,8 17 @th,32,32 != 0',
+].map((query) => `${query} ether daddr set ff:ff:ff:ff:ff:ff`);
+const HIDE_QUERIES = 'meta pkttype 2 jump queries';
+
+/**
+ * An nftables expression that matches all packets except ICMP (protocol 1) and DHCP server replies
+ * (source port 67). Matching packets only need their source addresses checked, whereas ICMP and
+ * DHCP need further inspection.
+ */
+const IS_PLAIN = 'meta l4proto != 1 th sport != 67';
+const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
+/**
+ * An nftables rule that accepts a frame if its source MAC address was already seen on the same
+ * bridge port. The rule identifies the port by interface index, which is faster to compare than a
+ * name.
+ */
+const FROM_WORKLOAD = 'iif . ether saddr @sources accept';
+
+const WITHIN_NIC_RATE = `update @nic-rates { iifname limit rate ${NIC_UPDATE_RATE} }`;
+/** Limits each port's DHCP requests, so that one VM cannot crowd out the requests of other VMs. */
+const WITHIN_DHCP_RATE = 'update @dhcp-rates { iifname limit rate 50/second burst 100 packets }';
+
+/** The MTU of a guest that has not been configured with the bridge's. */
+const GUEST_MTU = 1500;
+
+/**
+ * Returns the rules that report packets which are too large for the bridge. The packets are not
+ * dropped, because a GSO frame can have the same length and still consist of segments that fit.
+ */
+const reportOversizedRules = (mtu: number, bridgeMac: string): string[] =>
+  mtu >= GUEST_MTU
+    ? []
+    : [
+        `meta length > ${mtu} meta length <= ${GUEST_MTU} meta l4proto != 6 ether daddr != ${bridgeMac} ` +
+          'update @oversized-rates { iifname limit rate 2/second burst 4 packets } ' +
+          `log group ${OVERSIZED_NFLOG_GROUP}`,
+      ];
+
+/** Returns a rule that clamps the TCP MSS. A smaller MSS is left unchanged. */
+const clampMssRule = (etherType: string, bytes: number): string =>
+  `ether type ${etherType} tcp flags & syn == syn tcp option maxseg size set ${bytes}`;
+
+const buildChains = (
+  limits: BridgePortRateLimits,
+  { isForPods, allowsRouters, bridge: { mtu, mac } }: PortSecurityRuleState,
+): Readonly<Record<string, readonly string[]>> => ({
+  // Count the frame in one rule and drop it in the next. If a single rule did both and the counter
+  // set was full, the kernel would abort the rule and the frame would not be dropped.
+  unknown: ['update @unknown { iifname counter }', 'drop'],
+  'ipv6-router': [
+    // Do not drop frames with a non-zero VLAN ID, because they belong to a separate VLAN and cannot
+    // reconfigure untagged workloads.
+    'ether type { 0x8100, 0x88a8 } @ll,116,12 != 0 return',
+    'update @routers { iifname counter }',
+    'drop',
+  ],
+  'not-ipv4': [
+    'meta protocol ip6 goto ipv6',
+    // Drop frames that have two VLAN tags if the outer VLAN ID is 0. The second tag could hide an
+    // IPv6 router advertisement from these rules.
+    'meta protocol { 0x8100, 0x88a8 } goto ipv6-router',
+  ],
+  ipv6: [
+    `${ICMPV6_TYPE} { nd-router-advert, nd-redirect } goto ipv6-router`,
+    // Drop DHCPv6 replies, which go from the server port (547) to the client port (546).
+    'udp sport 547 udp dport 546 goto ipv6-router',
+    // Drop a first IPv6 fragment that is too short to contain the transport header. Kernels before
+    // Linux 5.11 reassemble such fragments, so an attacker could use them to hide a router
+    // advertisement or a DHCPv6 reply.
+    'th sport != 0 return',
+    'meta protocol ip6 frag frag-off 0 goto ipv6-router',
+  ],
+  flood: ['update @flood { iifname counter }', 'drop'],
+  'multicast-flood': ['update @multicast-flood { iifname counter }', 'drop'],
+  // A pod may only send an ICMP error about a packet that was addressed to that pod. A forged error
+  // would bypass network policies, because conntrack treats it as related traffic. It could also
+  // lower the path MTU of another pod's connection.
+  'own-ipv4': [
+    // Drop DHCP replies from pods. A rogue DHCP server could change the gateway and DNS server of
+    // other workloads.
+    'udp sport 67 udp dport 68 goto unknown',
+    'icmp type { destination-unreachable, source-quench, redirect, time-exceeded, ' +
+      'parameter-problem } goto error-ipv4',
+    'accept',
+  ],
+  'error-ipv4': ['iifname . ether saddr . @th,192,32 @receivers accept', 'goto unknown'],
+  'own-ipv6': [
+    'icmpv6 type { destination-unreachable, packet-too-big, time-exceeded, ' +
+      'parameter-problem } goto error-ipv6',
+    'accept',
+  ],
+  'error-ipv6': ['iifname . ether saddr . @th,256,128 @targets accept', 'goto unknown'],
+  'check-arp': [
+    `meta pkttype != 1-2 ${rateLimitRule('broadcasts', limits)}`,
+    `${VALID_ARP} arp operation { request, reply } iifname . ether saddr . arp saddr ip @ipv4 ` +
+      'iifname . arp saddr ether . arp saddr ip @ipv4 accept',
+    // Accept ARP probes (RFC 5227), whose sender address is 0.0.0.0 instead of the pod's address.
+    `${VALID_ARP} arp operation request arp saddr ip 0.0.0.0 iifname . ether saddr @macs ` +
+      'iifname . arp saddr ether @macs accept',
+    'goto unknown',
+  ],
+  'check-ipv6': [
+    'icmpv6 type { nd-router-advert, nd-redirect } goto unknown',
+    // Drop neighbour discovery messages that have an IPv6 extension header, such as a fragment
+    // header. The receiving pod would normally reject a fragmented neighbour discovery message.
+    // Here it cannot, because the host reassembles the fragments before the pod sees them.
+    'ip6 nexthdr != icmpv6 icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto unknown',
+    `frag nexthdr ${IPV6_EXTENSION_HEADERS} goto unknown`,
+    'icmpv6 type nd-neighbor-advert iifname . ether saddr . @th,64,128 != @targets goto unknown',
+    'iifname . ether saddr . ip6 saddr @ipv6 goto own-ipv6',
+    'ip6 saddr :: icmpv6 type nd-neighbor-solicit ' +
+      'iifname . ether saddr . @th,64,128 @targets accept',
+    'ip6 saddr :: ip6 daddr ff02::/16 icmpv6 type { mld-listener-report, mld2-listener-report } ' +
+      'iifname . ether saddr @macs accept',
+    'goto unknown',
+  ],
+  others: [
+    // Record the addresses of any NIC that sends an ARP packet, and pass DHCP requests to the
+    // router together with their ingress port. Do both even if the port is not in the `others` set
+    // yet. A new VM may send its only request before the router has added its port to that set.
+    `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { iif . ether saddr . arp saddr ip }`,
+    `ether type ip udp sport 68 udp dport 67 ${WITHIN_DHCP_RATE} log group ${DHCP_NFLOG_GROUP} queue-threshold 1`,
+    'iifname != @others accept',
+    `ether saddr ${mac} update @looped { iifname } drop`,
+    `ether daddr ${BRIDGE_LOOP_PROBE.to} drop`,
+    // If the bridge port is part of a forwarding loop, rate-limit its unicast frames as well as its
+    // broadcasts. Frames addressed to this host are exempt, so that the host stays reachable.
+    `iifname @looped ether daddr != ${mac} jump looped-port`,
+    HIDE_QUERIES,
+    `meta pkttype 1-2 ${rateLimitRule('broadcasts', limits)}`,
+    ...reportOversizedRules(mtu, mac),
+    'jump segments',
+    'accept',
+  ],
+  'looped-port': [
+    `update @loop-frames { iifname limit rate over ${BRIDGE_LOOP_MAX_FRAMES_PER_SECOND}/second burst 100 packets } ` +
+      'goto flood',
+  ],
+  segments: [
+    clampMssRule('ip', Math.max(mtu - 40, MIN_MSS)),
+    clampMssRule('ip6', Math.max(mtu - 60, MIN_MSS)),
+  ],
+  enter: [
+    ...(allowsRouters ? [] : ['meta protocol != ip jump not-ipv4']),
+    // Fast path for the most common frames: traffic from other hosts, and unicast from workloads
+    // that needs no further inspection. These rules come first, because the later rules compare
+    // interface names, which is slow.
+    `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
+    ...(isForPods ? [`meta pkttype other ${IS_PLAIN} ${OWN_IPV4} accept`] : []),
+    `meta iifgroup ${WORKLOAD_INTERFACE_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
+    `iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*" goto others`,
+    `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
+    // Accept frames from known source MAC addresses on ports that have no interface group. Such
+    // ports were created by earlier versions of the router, and don't match the fast-path rule
+    // above.
+    `meta pkttype other ${FROM_WORKLOAD}`,
+    'meta pkttype 1-2 jump group-traffic',
+    `${OWN_IPV4} goto own-ipv4`,
+    FROM_WORKLOAD,
+    'iifname != @pods goto workload',
+    'ether type ip goto unknown',
+    'ether type arp goto check-arp',
+    'ether type ip6 goto check-ipv6',
+    // Drop frames that are tagged with VLAN ID 0, because receivers treat them as untagged. The
+    // rules read the VLAN ID by bit offset, because older versions of `nft` reject the field name.
+    'ether type 0x8100 @ll,116,12 0 goto unknown',
+    'ether type 0x88a8 @ll,116,12 0 goto unknown',
+    'iifname . ether saddr @macs accept',
+    'goto unknown',
+  ],
+  'group-traffic': [
+    HIDE_QUERIES,
+    `${IS_SNOOPED} ${rateLimitRule('multicasts', limits, 'multicast-flood')}`,
+    `${IS_SNOOPED} return`,
+    `meta pkttype 2 ${rateLimitRule('broadcasts', limits, 'multicast-flood')}`,
+    `meta pkttype 1 ${rateLimitRule('broadcasts', limits)}`,
+  ],
+  queries: HIDDEN_QUERIES,
+  workload: [
+    `update @new-sources { iifname limit rate over ${limits.newSources}/second ` +
+      `burst ${limits.newSources * 10} packets } goto flood`,
+    'update @sources { iif . ether saddr } accept',
+    // The previous rule does not match if the `sources` set is full. Accept the frame anyway, so
+    // that no workload loses connectivity.
+    'accept',
+  ],
+  'from-closed': [
+    'iifname != @closed accept',
+    'ether type arp accept',
+    'update @blocked { iifname counter }',
+    'drop',
+  ],
+  'to-closed': ['oifname != @closed accept', 'ether type arp accept', 'drop'],
+});
+
+/** Base chains that are installed only while at least one bridge port is closed (blocked). */
+const CLOSED_HOOKS: readonly NftBaseChainSpec[] = [
+  { name: 'closed-in', hook: 0, priority: -249, chain: 'from-closed' },
+  { name: 'closed-out', hook: 4, priority: -250, chain: 'to-closed' },
+].map((hook) => ({ table: BRIDGE_PORT_NFT_TABLE, ...hook }));
+const HOOK_NAMES: Readonly<Record<number, string>> = { 0: 'prerouting', 4: 'postrouting' };
+
+/**
+ * The nftables hook for frames that enter the bridge. Priority -250 makes these rules run before
+ * br_netfilter, which has priority 0.
+ */
+const INGRESS_HOOK = 'type filter hook prerouting priority -250; policy accept;';
+
+const SETS: Readonly<Record<string, string>> = {
+  pods: 'type ifname;',
+  macs: 'type ifname . ether_addr;',
+  ipv4: `type ifname . ether_addr . ipv4_addr; size ${MAX_ADDRESSES};`,
+  ipv6: 'type ifname . ether_addr . ipv6_addr;',
+  // The sets `receivers` (IPv4) and `targets` (IPv6) hold a second copy of the pods' addresses,
+  // stored as raw bytes. nftables needs this format to look up an address that is embedded in an
+  // ICMP error or a neighbour discovery message.
+  receivers: 'typeof iifname . ether saddr . @th,192,32;',
+  targets: 'typeof iifname . ether saddr . @th,64,128;',
+  others: 'type ifname;',
+  sources:
+    `type iface_index . ether_addr; size ${MAX_SOURCES}; flags dynamic,timeout; ` +
+    `timeout ${SOURCE_LIFETIME};`,
+  // The MAC and IPv4 addresses recently seen on bridge ports that Weave Net did not create. The
+  // key has the interface index, because hypervisors give a deleted port's name to the next VM.
+  nics: `type iface_index . ether_addr . ipv4_addr; size ${MAX_NICS}; flags dynamic,timeout; timeout 10s;`,
+  'nic-rates': dynamicPortSet(SOURCE_LIFETIME),
+  'dhcp-rates': dynamicPortSet(SOURCE_LIFETIME),
+  'oversized-rates': dynamicPortSet(SOURCE_LIFETIME),
+  looped: dynamicPortSet(LOOPED_LIFETIME),
+  'loop-frames': dynamicPortSet(SOURCE_LIFETIME),
+  broadcasts: dynamicPortSet(SOURCE_LIFETIME),
+  multicasts: dynamicPortSet(SOURCE_LIFETIME),
+  'new-sources': dynamicPortSet(SOURCE_LIFETIME),
+  unknown: dynamicPortSet(COUNTER_LIFETIME),
+  flood: dynamicPortSet(COUNTER_LIFETIME),
+  'multicast-flood': dynamicPortSet(COUNTER_LIFETIME),
+  routers: dynamicPortSet(COUNTER_LIFETIME),
+  closed: 'type ifname; flags timeout;',
+  blocked: dynamicPortSet(COUNTER_LIFETIME),
+};
+
+/**
+ * The names of the nftables sets whose keys include raw bytes of an ICMP message. Versions of `nft`
+ * before 1.0.3 do not support these sets.
+ */
+const ICMP_SETS: readonly string[] = ['receivers', 'targets'];
+
+/**
+ * Replacement chains for `nft` versions before 1.0.3, which cannot look up raw payload fields in a
+ * set.
+ */
+const OLD_CHAINS: Readonly<Record<string, readonly string[]>> = {
+  'error-ipv4': ['goto unknown'],
+  'error-ipv6': ['goto unknown'],
+  'check-ipv6': ['goto unknown'],
+  segments: [],
+  queries: [],
+};
+
+/** The properties of the Weave bridge that are needed to generate the port security rules. */
+export interface BridgeSnapshot {
+  readonly mtu: number;
+  /** Names of the bridge ports that the router did not create. */
+  readonly externalPorts: readonly string[];
+  /**
+   * Whether any bridge port in `externalPorts` connects to a physical network (through a NIC, VLAN
+   * or bond) rather than to a VM.
+   */
+  readonly hasNetworks: boolean;
+  readonly mac: string;
+}
+
+export const EMPTY_BRIDGE_SNAPSHOT: BridgeSnapshot = {
+  mtu: DEFAULT_MTU,
+  mac: '00:00:00:00:00:00',
+  externalPorts: [],
+  hasNetworks: false,
+};
+
+/** The desired state of the port security nftables table. */
+export interface PortSecurityRuleState {
+  readonly ports: readonly PodBridgePort[];
+  readonly bridge: BridgeSnapshot;
+  /**
+   * Whether any port is blocked, either because its network policies are not yet applied or because
+   * it exceeded a traffic limit.
+   */
+  readonly hasClosed: boolean;
+  /**
+   * Whether to add a fast-path rule for pod traffic. This is worthwhile on hosts where most
+   * workloads are pods.
+   */
+  readonly isForPods: boolean;
+  /** Whether `nft` is older than 1.0.3, in which case pods cannot send ICMP errors or IPv6. */
+  readonly isOldNft: boolean;
+  /** Whether workloads may act as IPv6 routers (`--allow-ipv6-routers`). */
+  readonly allowsRouters: boolean;
+}
+
+/** Returns an `nft` script that recreates the table in a single transaction. */
+export const renderPortSecurityRuleset = (
+  state: PortSecurityRuleState,
+  limits: BridgePortRateLimits = BRIDGE_PORT_RATE_LIMITS,
+): string => renderTablesScript([buildTable(state, limits)]);
+
+function buildTable(state: PortSecurityRuleState, limits: BridgePortRateLimits): NftTableSpec {
+  const { hasClosed, isOldNft } = state;
+  const elements = allElements(state);
+  const sets: Record<string, NftSetSpec> = {};
+  for (const [name, declaration] of Object.entries(SETS)) {
+    if (isOldNft && ICMP_SETS.includes(name)) continue;
+    const own = elements.filter(({ set }) => set === name);
+    sets[name] = { declaration, elements: own.map(formatPortSecuritySetElement) };
+  }
+  const rulesByChain = { ...buildChains(limits, state), ...(isOldNft && OLD_CHAINS) };
+  const chains: Record<string, NftChainSpec> = {};
+  for (const [name, rules] of Object.entries(rulesByChain)) {
+    chains[name] = name === 'enter' ? { hook: INGRESS_HOOK, rules } : { rules };
+  }
+  if (hasClosed) {
+    for (const { name, hook, priority, chain } of CLOSED_HOOKS) {
+      chains[name] = {
+        hook: `type filter hook ${HOOK_NAMES[hook]} priority ${priority}; policy accept;`,
+        rules: [`goto ${chain}`],
+      };
+    }
+  }
+  return { family: 'bridge', name: BRIDGE_PORT_NFT_TABLE, sets, chains };
+}
+
+/**
+ * Returns the nftables update that turns `before` into `after`, or null if nothing changed. If only
+ * the bridge ports changed, the update is a list of set elements. Those can be sent over netlink,
+ * which is faster than running `nft`.
+ */
+export function diffPortSecurityRules(
+  before: PortSecurityRuleState,
+  after: PortSecurityRuleState,
+): string | NftSetElementUpdate | null {
+  const ruleInputs = ({ bridge, isOldNft }: PortSecurityRuleState) =>
+    `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
+  if (ruleInputs(before) !== ruleInputs(after)) return renderPortSecurityRuleset(after);
+  // Port objects are immutable, so an unchanged port is the same object in `before` and `after`.
+  // Only the remaining ports need to be compared.
+  const oldPorts = new Set(before.ports);
+  const newPorts = new Set(after.ports);
+  const old = keyed({ ...before, ports: before.ports.filter((port) => !newPorts.has(port)) });
+  const fresh = keyed({ ...after, ports: after.ports.filter((port) => !oldPorts.has(port)) });
+  const added = [...fresh].flatMap(([key, element]) => (old.has(key) ? [] : [element]));
+  const removed = [...old].flatMap(([key, element]) => (fresh.has(key) ? [] : [element]));
+  const hooks =
+    before.hasClosed === after.hasClosed
+      ? {}
+      : { hooks: { chains: CLOSED_HOOKS, isHooked: after.hasClosed } };
+  if (added.length + removed.length === 0 && !('hooks' in hooks)) return null;
+  // Before blocking a port, delete any existing element for it from the `closed` set. The port may
+  // already be blocked temporarily for flooding, and the timeout of that element would unblock it
+  // too early.
+  const blockedPorts = added.filter(({ set }) => set === 'closed');
+  return { removed: [...removed, ...blockedPorts], added, ...hooks };
+}
+
+const keyed = (rules: PortSecurityRuleState): Map<string, NftSetElement> =>
+  new Map(
+    allElements(rules).map((element) => [
+      `${element.set} ${formatPortSecuritySetElement(element)}`,
+      encodePortSecuritySetElement(element),
+    ]),
+  );
+
+const allElements = ({
+  ports,
+  bridge,
+  isOldNft,
+}: PortSecurityRuleState): PortSecuritySetElement[] => [
+  ...ports
+    .flatMap(buildPodPortSetElements)
+    .filter(({ set }) => !isOldNft || !ICMP_SETS.includes(set)),
+  ...bridge.externalPorts.map((port) => buildPortNameSetElement('others', port)),
+];
+
+/** Returns an nftables set element that blocks a bridge port for `timeoutMs`. */
+export const buildTemporaryPortBlock = (port: string, timeoutMs: number): NftSetElement => ({
+  ...encodePortSecuritySetElement(buildPortNameSetElement('closed', port)),
+  timeoutMs,
+});

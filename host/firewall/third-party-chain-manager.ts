@@ -1,0 +1,367 @@
+/**
+ * Maintains accept rules for the overlay in other programs' default-drop chains, such as the
+ * iptables-nft `FORWARD` and `INPUT` chains of Docker and ufw, and firewalld's chains. In nftables
+ * a packet must be accepted by every base chain on a hook, so an accept in the router's own table
+ * is not enough. For input chains, the accept rules only allow what workloads need in order to
+ * reach the DNS server.
+ *
+ * The accept rules are kept in helper chains, to which the other programs' chains jump (see
+ * `getAcceptChainRef`). iptables-legacy tables are never modified; if they drop workload traffic,
+ * `weave status` shows a warning. The methods are not reentrant, so `HostNetwork` calls them
+ * through its queue.
+ * Source: docs/reference/host-network.md 6, 7; nft(8).
+ */
+
+import { NPC_NFT_TABLE } from '../../api/host-resources.js';
+import { errorText } from '../../core/errors.js';
+import type { NftChainInfo, NftRuleInfo } from '../../core/nftables.js';
+import { createWarning, type Fix, fixByCommand, type Problem } from '../../core/problem.js';
+import type { HostDeps, IptablesLegacyFilter } from '../linux/host-deps.js';
+import type { LinkState } from '../linux/link-state.js';
+import {
+  type AcceptRuleConfig,
+  chainDropsByDefault,
+  createChainJumpMatcher,
+  findLastDeliberateDrop,
+  findLegacyNetworkPolicyRules,
+  fingerprintRules,
+  getAcceptChainRef,
+  isJumpRuleCorrectlyPlaced,
+  isThirdPartySnatChain,
+  listDnsClientInterfaces,
+  needsAcceptRules,
+  renderAcceptRulesScript,
+  renderRuleDeletionScript,
+  selectThirdPartyFilterChains,
+  type ThirdPartyNftChain,
+  toThirdPartyChainRef,
+} from './third-party-chain-rules.js';
+
+/**
+ * Maximum number of other programs' chains to add accept rules to. A typical host has only a few.
+ */
+const MAX_CHAINS = 32;
+
+export class ThirdPartyChainManager {
+  readonly #bridge: string;
+  readonly #dockerBridges: readonly string[];
+  /** The port on which the DNS server listens, or null if DNS is disabled. */
+  dnsPort: number | null;
+  readonly #expectNpc: boolean;
+  readonly #deps: HostDeps;
+  /**
+   * The accept rules that were installed for each third-party chain. `text` is the configuration as
+   * JSON, and `fingerprint` is a hash of the resulting rules. Holds at most MAX_CHAINS entries.
+   */
+  readonly #applied = new Map<string, { readonly text: string; readonly fingerprint: string }>();
+  #hasNat = false;
+  #legacy: IptablesLegacyFilter | null = null;
+  /**
+   * Whether any firewall input chain has had a default-drop policy since the router started. Null
+   * until the chains have been checked for the first time.
+   */
+  #wasInputClosed: boolean | null = null;
+
+  constructor(
+    {
+      bridge,
+      dockerBridges,
+      dnsPort,
+      expectNpc,
+    }: {
+      readonly bridge: string;
+      readonly dockerBridges: readonly string[];
+      readonly dnsPort: number | null;
+      readonly expectNpc: boolean;
+    },
+    deps: HostDeps,
+  ) {
+    this.#bridge = bridge;
+    this.#dockerBridges = dockerBridges;
+    this.dnsPort = dnsPort;
+    this.#expectNpc = expectNpc;
+    this.#deps = deps;
+  }
+
+  /**
+   * Adds accept rules for overlay traffic to every chain that drops by default.
+   * @param networks The exposed IPv4 and IPv6 networks.
+   * @param links The host's links, used to find Docker's bridges.
+   * @returns Whether any rules were changed.
+   */
+  async apply(
+    networks: readonly string[],
+    links: readonly LinkState[],
+    { offered, unmasqueraded = [] }: AcceptRuleConfig['lans'],
+  ): Promise<boolean> {
+    let repaired = false;
+    const wanted = {
+      bridge: this.#bridge,
+      dnsPort: this.dnsPort,
+      networks,
+      lans: { offered, unmasqueraded },
+      bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
+      dnsInterfaces: listDnsClientInterfaces(links, this.#bridge, this.#dockerBridges),
+    };
+    const { nft, netns } = this.#deps;
+    const listed = nft.listChains(netns.host);
+    this.#hasNat = listed.some(isThirdPartySnatChain);
+    const chains = managedChains(listed);
+    // Keep Weave Net 2's network policy rules until this router's policy table exists, because the
+    // old rules still protect running pods.
+    const arePoliciesReplaced =
+      !this.#expectNpc || listed.some(({ table }) => table === NPC_NFT_TABLE);
+    for (const known of [...this.#applied.keys()]) {
+      if (!chains.some(({ key }) => key === known)) this.#applied.delete(known);
+    }
+    let isInputClosed = false;
+    const refused: Problem[] = [];
+    for (const chain of chains) {
+      try {
+        const rules = nft.readRules(netns.host, chain);
+        const others = rules.filter(
+          (rule) => !createChainJumpMatcher(getAcceptChainRef(this.#bridge, chain).name)(rule),
+        );
+        const isClosed = chainDropsByDefault(chain, others);
+        if (chain.hook === 'input' && isClosed) isInputClosed = true;
+        if (arePoliciesReplaced && (await this.#removeLegacyPolicies(chain, others)))
+          repaired = true;
+        const isNeeded = isClosed && needsAcceptRules(chain, wanted);
+        const hasChanged = isNeeded
+          ? await this.#ensureAcceptRules(chain, rules, wanted)
+          : await this.#removeAcceptRules(chain, listed);
+        if (hasChanged) repaired = true;
+      } catch (error) {
+        if (!this.#isTrusted(chain, networks)) refused.push(this.#explainRefusal(chain, error));
+      }
+    }
+    this.#legacy = this.#readLegacy(refused);
+    if (this.#legacy?.dropsInput === true) isInputClosed = true;
+    this.#wasInputClosed = this.#wasInputClosed === true || isInputClosed;
+    const legacy = this.#legacy === null ? [] : this.#legacyWarnings(this.#legacy);
+    this.#deps.env.health.set('other firewalls', [...legacy, ...refused]);
+    return repaired;
+  }
+
+  /**
+   * Whether the host's firewalls accept incoming packets by default, and have done so since the
+   * router started. VXLAN traffic may bypass conntrack only if this is true, because default-drop
+   * firewalls often accept only tracked connections.
+   */
+  get isInputOpen(): boolean {
+    return this.#wasInputClosed === false;
+  }
+
+  /** Whether another program's rules may apply source NAT. */
+  get hasNat(): boolean {
+    return this.#hasNat || this.#legacy !== null;
+  }
+
+  /** Returns whether firewalld is already configured to accept workload traffic in this chain. */
+  #isTrusted(
+    { family, table, name, hook }: ThirdPartyNftChain,
+    networks: readonly string[],
+  ): boolean {
+    if (table !== 'firewalld') return false;
+    // firewalld's prerouting chain performs IPv6 reverse path filtering. Workload packets pass that
+    // filter if this host has an IPv6 overlay address, because the host then has a route back to
+    // them.
+    if (hook === 'prerouting') return networks.some((network) => network.includes(':'));
+    const { nft, netns } = this.#deps;
+    // firewalld 1 selects the zone in the `_ZONES` chain, and firewalld 2 in the `_POLICIES` chain.
+    return ['ZONES', 'POLICIES']
+      .flatMap((suffix) => nft.readRules(netns.host, { family, table, name: `${name}_${suffix}` }))
+      .some(({ steps }) => {
+        const isFromBridge = steps[0] !== 'oifname' && steps[1] === `== ${this.#bridge}`;
+        return isFromBridge && /_trusted$/.test(steps.at(-1) ?? '');
+      });
+  }
+
+  #explainRefusal({ key, table, hook }: ThirdPartyNftChain, error: unknown): Problem {
+    const bridge = this.#bridge;
+    if (table !== 'firewalld') {
+      return createWarning(
+        'firewall-locked',
+        `firewall/${key}`,
+        `nftables chain "${key}" drops workload traffic and cannot be modified (${errorText(error)})`,
+        `allow traffic on "${bridge}" in the firewall that owns the chain`,
+      );
+    }
+    const text = 'firewalld drops workload traffic, and its rules are locked against changes';
+    if (hook === 'prerouting') {
+      const advice = 'run "weave expose --closed", or set IPv6_rpfilter=no in firewalld.conf';
+      const fix = fixByCommand('weave expose --closed', advice);
+      return createWarning('firewall-locked', 'firewall/firewalld rpfilter', text, fix);
+    }
+    const fix = runAll(
+      `firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload`,
+    );
+    return createWarning('firewall-locked', 'firewall/firewalld', text, fix);
+  }
+
+  /**
+   * Reads the iptables-legacy filter table, which `nft` can neither list nor modify. Docker sets
+   * its `FORWARD` policy to drop on hosts that use legacy iptables, such as Ubuntu 20.04.
+   */
+  #readLegacy(warnings: Problem[]): IptablesLegacyFilter | null {
+    const { netns } = this.#deps;
+    try {
+      return netns.legacyFilter(netns.host);
+    } catch (error) {
+      warnings.push(
+        createWarning(
+          'iptables-legacy-unreadable',
+          'firewall',
+          `failed to read iptables-legacy rules, which may drop workload traffic: ${errorText(error)}`,
+        ),
+      );
+      return null;
+    }
+  }
+
+  /**
+   * Returns warnings about iptables-legacy rules that drop workload traffic, with the commands that
+   * fix them.
+   */
+  #legacyWarnings({
+    dropsForwarded,
+    acceptedFrom,
+    droppedTo,
+    ...input
+  }: IptablesLegacyFilter): Problem[] {
+    const bridge = this.#bridge;
+    if (droppedTo.has(bridge)) {
+      const { text, command } = runAll(
+        `iptables-legacy -D FORWARD -o ${bridge} -j DROP`,
+        'iptables-legacy -F WEAVE-NPC-EGRESS',
+      );
+      return [
+        createWarning(
+          'iptables-legacy-drops',
+          'firewall/Weave Net 2',
+          'iptables-legacy rules left by Weave Net 2 drop traffic to new workloads, and the router cannot change them',
+          { text: `${text}, or reboot this host`, command },
+        ),
+      ];
+    }
+    const forward = 'iptables-legacy -I FORWARD';
+    const toHost = 'iptables-legacy -I INPUT';
+    const port = this.dnsPort;
+    const isOpen = input.openPorts.some(
+      ({ from, first, last }) =>
+        (from === '' || from === bridge) && port !== null && first <= port && port <= last,
+    );
+    return [
+      ...(dropsForwarded && !acceptedFrom.has(bridge)
+        ? [
+            createWarning(
+              'iptables-legacy-drops',
+              'firewall/FORWARD',
+              'iptables-legacy drops forwarded packets, including workload traffic, and the router cannot change its rules',
+              runAll(`${forward} -i ${bridge} -j ACCEPT`, `${forward} -o ${bridge} -j ACCEPT`),
+            ),
+          ]
+        : []),
+      ...(input.dropsInput && port !== null && !isOpen
+        ? [
+            createWarning(
+              'iptables-legacy-drops',
+              'firewall/INPUT',
+              'iptables-legacy drops incoming packets, including DNS queries from workloads, and the router cannot change its rules',
+              runAll(
+                `${toHost} -i ${bridge} -p udp --dport ${port} -j ACCEPT`,
+                `${toHost} -i ${bridge} -p tcp --dport ${port} -j ACCEPT`,
+              ),
+            ),
+          ]
+        : []),
+    ];
+  }
+
+  /** Removes Weave Net 2's network policy rules from the chain. Returns whether there were any. */
+  async #removeLegacyPolicies(
+    chain: ThirdPartyNftChain,
+    rules: readonly NftRuleInfo[],
+  ): Promise<boolean> {
+    const { nft, netns } = this.#deps;
+    const { log } = this.#deps.env;
+    const legacyRules = findLegacyNetworkPolicyRules(rules, this.#bridge);
+    if (legacyRules.length === 0) return false;
+    await nft.apply(netns.host, renderRuleDeletionScript(chain, legacyRules));
+    const text = 'removed Weave Net 2 network policy rules that would block new workloads';
+    log.info(text, { chain: chain.key, rules: legacyRules.length });
+    return true;
+  }
+
+  /** Installs or updates the accept rules for a chain. Returns whether anything changed. */
+  async #ensureAcceptRules(
+    chain: ThirdPartyNftChain,
+    rules: readonly NftRuleInfo[],
+    wanted: AcceptRuleConfig,
+  ): Promise<boolean> {
+    const { nft, netns } = this.#deps;
+    const { log } = this.#deps.env;
+    const acceptChain = getAcceptChainRef(this.#bridge, chain);
+    const read = (): string => fingerprintRules(nft.readRules(netns.host, acceptChain));
+    const text = JSON.stringify(wanted);
+    const applied = this.#applied.get(chain.key);
+    const isSame = applied?.text === text;
+    if (
+      isSame &&
+      isJumpRuleCorrectlyPlaced(chain.hook, rules, acceptChain.name) &&
+      applied.fingerprint === read()
+    )
+      return false;
+    const jumps = rules.filter(createChainJumpMatcher(acceptChain.name));
+    const guard = findLastDeliberateDrop(chain.hook, rules, acceptChain.name)?.handle;
+    await nft.apply(netns.host, renderAcceptRulesScript(chain, jumps, wanted, guard));
+    this.#applied.set(chain.key, { text, fingerprint: read() });
+    if (applied === undefined || isSame) {
+      const added =
+        'added accept rules for workload traffic to a firewall chain that drops packets by default';
+      log.info(added, { chain: chain.key });
+    }
+    return true;
+  }
+
+  /**
+   * Removes the accept rules that the router added for another program's chain. Returns whether any
+   * such rules existed.
+   */
+  async #removeAcceptRules(
+    chain: ThirdPartyNftChain,
+    listed: readonly NftChainInfo[],
+  ): Promise<boolean> {
+    const { key } = getAcceptChainRef(this.#bridge, chain);
+    this.#applied.delete(chain.key);
+    const acceptChain = listed.find((info) => toThirdPartyChainRef(info)?.key === key);
+    if (acceptChain === undefined) return false;
+    await removeAcceptChain(acceptChain, listed, this.#deps);
+    return true;
+  }
+}
+
+/** Deletes one of the router's accept chains, along with every jump to it in the same table. */
+export async function removeAcceptChain(
+  acceptChain: NftChainInfo,
+  listed: readonly NftChainInfo[],
+  { nft, netns }: Pick<HostDeps, 'nft' | 'netns'>,
+): Promise<void> {
+  const lines = listed
+    .filter(({ family, table }) => family === acceptChain.family && table === acceptChain.table)
+    .flatMap((chain) => toThirdPartyChainRef(chain) ?? [])
+    .map((chainRef) => {
+      return renderRuleDeletionScript(
+        chainRef,
+        nft.readRules(netns.host, chainRef).filter(createChainJumpMatcher(acceptChain.name)),
+      );
+    });
+  const key = toThirdPartyChainRef(acceptChain)?.key;
+  await nft.apply(netns.host, `${lines.join('')}flush chain ${key}\ndelete chain ${key}\n`);
+}
+
+const managedChains = (chains: readonly NftChainInfo[]): ThirdPartyNftChain[] =>
+  selectThirdPartyFilterChains(chains).slice(0, MAX_CHAINS);
+
+const runAll = (...commands: string[]): Fix =>
+  fixByCommand(commands.join('; '), `run "${commands.join('" and "')}"`);

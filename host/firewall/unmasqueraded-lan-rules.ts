@@ -1,0 +1,111 @@
+/**
+ * Builds a gateway's nftables chains for `weave route add --no-masquerade`. They keep the source
+ * address in both directions, and let the LAN's machines reach the other routed LANs.
+ * isolation-rules.ts admits the LAN's machines to the overlay, and
+ * policy/allow/lan-anti-spoofing-rules.ts stops workloads from spoofing the LAN's addresses.
+ */
+import { type Cidr, formatCidr } from '../../core/ip.js';
+import type { NftChains } from './nft-table-spec.js';
+
+export interface UnmasqueradedLan {
+  readonly network: Cidr;
+  /** The interface through which this host reaches the LAN, or null if it has none at present. */
+  readonly device: string | null;
+  /**
+   * Whether this host currently acts as a gateway for the LAN. The advertised route must be active
+   * and, if the overlay has a password, approved by an admin.
+   */
+  readonly isServed: boolean;
+}
+
+/**
+ * The packet mark bit for a LAN's traffic that this host forwards without using the overlay. Other
+ * programs' default-drop chains accept it. They cannot select this traffic themselves, because
+ * iptables cannot list a native conntrack match.
+ */
+const LOCAL_TRANSIT_MARK = 0x10;
+
+/** Returns the nftables expressions that match the packets from and to each served LAN. */
+export const matchServedLans = (
+  lans: readonly UnmasqueradedLan[] = [],
+): { readonly from: string; readonly to: string }[] =>
+  lans
+    .filter(({ isServed, device }) => isServed && device !== null)
+    .map(({ device, network }) => ({
+      from: `iifname "${device}" ip saddr ${formatCidr(network)}`,
+      to: `oifname "${device}" ip daddr ${formatCidr(network)}`,
+    }));
+
+/**
+ * Returns an IPv4 chain that marks the LANs' connections to this host's other destinations, and the
+ * replies.
+ * @param destinations nftables expressions that match the offered LANs and, on an exit node, the
+ *   Internet.
+ */
+export function buildLocalTransitChains(
+  bridge: string,
+  lans: readonly UnmasqueradedLan[],
+  destinations: readonly string[],
+): NftChains {
+  const served = matchServedLans(lans);
+  if (served.length === 0) return {};
+  const mark = `meta mark set meta mark | ${LOCAL_TRANSIT_MARK}`;
+  return {
+    'local-transit': {
+      hook: 'type filter hook forward priority -200; policy accept;',
+      rules: [
+        ...served.flatMap(({ from, to }) => [
+          // Leave traffic within a LAN to the other program, as Docker's `icc=false` requires.
+          `${from} ${to} return`,
+          `${from} oifname != "${bridge}" goto from-lan`,
+          `${to} iifname != "${bridge}" ct direction reply ${mark}`,
+        ]),
+      ],
+    },
+    'from-lan': { rules: [...destinations.map((destination) => `${destination} ${mark}`)] },
+  };
+}
+
+/** Returns the expressions with which another program's chain accepts the marked traffic. */
+export const matchLocalTransit = (lans: readonly UnmasqueradedLan[] = []): string[] =>
+  matchServedLans(lans)
+    .flatMap(({ from, to }) => [from, to])
+    .map((match) => `${match} meta mark & ${LOCAL_TRANSIT_MARK} == ${LOCAL_TRANSIT_MARK}`);
+
+/**
+ * Returns an IPv4 chain that exempts the LANs' traffic from masquerading. The chain applies a no-op
+ * SNAT, which makes the kernel skip all later NAT chains, including those of other programs.
+ * @param clients nftables expressions that match the sources that may use this host's routes.
+ * @param offered All networks for which this host is a gateway. If they overlap, the longest prefix
+ *   determines whether traffic is masqueraded.
+ */
+export function buildNoMasqueradeChain(
+  bridge: string,
+  clients: readonly string[],
+  lans: readonly UnmasqueradedLan[],
+  offered: readonly Cidr[],
+): NftChains {
+  const served = lans.filter(({ isServed }) => isServed).map(({ network }) => formatCidr(network));
+  if (served.length === 0) return {};
+  const rules = [...offered]
+    .sort((a, b) => b.prefixLength - a.prefixLength)
+    .map(formatCidr)
+    .flatMap((network) => {
+      const action = served.includes(network) ? 'snat to ip saddr' : 'return';
+      return [
+        ...clients.map((from) => `${from} ip daddr ${network} ${action}`),
+        `ip saddr ${network} oifname "${bridge}" ${action}`,
+      ];
+    });
+  return {
+    'unmasqueraded-lans': {
+      hook: 'type nat hook postrouting priority 5; policy accept;',
+      rules: [
+        // Connections with DNAT may need masquerading, so that their replies return through this
+        // host.
+        'ct status dnat return',
+        ...rules,
+      ],
+    },
+  };
+}

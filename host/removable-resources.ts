@@ -1,0 +1,334 @@
+/**
+ * Lists everything that Weave Net creates on a host, apart from its own directories and log. `weave
+ * reset`, `weave doctor` and the uninstaller all rely on this list. Resources are never identified
+ * by firewall rule comments, because other tools may drop those when they save and restore rules.
+ * test/e2e/host/leftovers.test.ts checks that the list is complete.
+ * Source: docs/reference/host-network.md 3.
+ */
+
+import { existsSync, readdirSync, readFileSync, readlinkSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import {
+  BUNDLED_LIBC_DIRECTORY,
+  CNI_PLUGIN_FILE_PREFIX,
+  CNI_PLUGIN_NAMES,
+  CNI_REFERENCE_PLUGIN_FILE_PREFIX,
+  CONFLIST_FILE,
+  LEGACY_CNI_CONFIG_FILE,
+} from '../api/cni-conflist.js';
+import {
+  ALLOW_RULES_NFT_TABLE,
+  BRIDGE_PORT_NFT_TABLE,
+  DOCKER_PLUGIN_SOCKET_PATHS,
+  EXIT_NFT_TABLE,
+  FIREWALL_PROBE_NFT_TABLE,
+  isWeaveRouterUnit,
+  NFT_TABLE,
+  NPC_NFT_TABLE,
+  SERVICES_NFT_TABLE,
+  WEAVE_INTERFACE_NAME_PREFIX,
+} from '../api/host-resources.js';
+import { errorCode, errorText, WeaveError } from '../core/errors.js';
+import {
+  HOSTS_FILE,
+  listManagedHostsLines,
+  replaceManagedHostsLines,
+} from '../core/etc-hosts/host-entries.js';
+import { editFile, readRegularFileOrNull } from '../core/io/edit-file.js';
+import {
+  findHostRootForNetns,
+  listManagedResolvConfs,
+  removeNetnsResolvConf,
+  resolveHostPath,
+} from '../core/io/netns-resolver.js';
+import type { NftChainInfo } from '../core/nftables.js';
+import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
+import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
+import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
+import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
+import { ENABLED_FORWARDING_CHAIN, TRANSIT_TABLES } from './firewall/transit-rules.js';
+import type { HostDeps, NftTableName } from './linux/host-deps.js';
+import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from './linux/interface-names.js';
+import type { LinkState } from './linux/link-state.js';
+import { describePolicyRouting, removePolicyRouting } from './linux/policy-routing.js';
+
+export interface RemovableHostResource {
+  /** A human-readable name for this kind of resource. */
+  readonly description: string;
+  /** Returns one description for each resource of this kind that exists on the host. */
+  find(): readonly string[];
+  /** Removes all resources of this kind. */
+  remove(): unknown;
+}
+
+/**
+ * Returns the kinds of host resources that `weave reset` removes, in removal order. All `vethwe*`
+ * interfaces are included, even if Weave Net 2 created them. Weave Net 2's iptables rules are not
+ * included.
+ */
+export function listRemovableHostResources(
+  bridge: string,
+  deps: HostDeps,
+): readonly RemovableHostResource[] {
+  const root = findHostRootForNetns(deps.netns.host.inode);
+  return [
+    forwardingLeftover(bridge, deps),
+    ...firewallLeftovers(bridge, deps),
+    ...kernelLeftovers(bridge, deps),
+    ...(root === null ? [] : fileLeftovers(root)),
+  ];
+}
+
+const TABLES: readonly NftTableName[] = [
+  { family: 'ip', name: NFT_TABLE },
+  { family: 'ip6', name: NFT_TABLE },
+  ...TRANSIT_TABLES,
+  { family: 'ip', name: SERVICES_NFT_TABLE },
+  { family: 'ip', name: EXIT_NFT_TABLE },
+  { family: 'ip6', name: EXIT_NFT_TABLE },
+  // The firewall probe tables are left behind if the router is killed during `weave trace`.
+  { family: 'ip', name: FIREWALL_PROBE_NFT_TABLE },
+  { family: 'ip6', name: FIREWALL_PROBE_NFT_TABLE },
+  { family: 'inet', name: FIREWALL_PROBE_NFT_TABLE },
+  { family: 'bridge', name: FIREWALL_PROBE_NFT_TABLE },
+  { family: 'inet', name: NPC_NFT_TABLE },
+  { family: 'bridge', name: NPC_NFT_TABLE },
+  { family: 'bridge', name: BRIDGE_PORT_NFT_TABLE },
+  { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
+  { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
+];
+
+/**
+ * Returns the IP forwarding setting if `weave route` enabled it. Forwarding stays enabled if the
+ * host has another bridge with an address, because Docker, Podman or libvirt may now depend on it.
+ */
+function forwardingLeftover(bridge: string, deps: HostDeps): RemovableHostResource {
+  const { ip, nft, netns, sysctl } = deps;
+  const key = 'net/ipv4/ip_forward';
+  const isRoutedBridge = ({ name, kind, addresses }: LinkState): boolean =>
+    kind === 'bridge' && name !== bridge && addresses.length > 0;
+  const isLeft = (): boolean =>
+    sysctl.read(netns.host, key) === '1' &&
+    nft.listChains(netns.host).some(({ name }) => name === ENABLED_FORWARDING_CHAIN) &&
+    !ip.links(netns.host).some(isRoutedBridge);
+  return {
+    description: 'IP forwarding',
+    find: () => (isLeft() ? [key] : []),
+    remove: () => sysctl.writeAll(netns.host, [[key, '0']]),
+  };
+}
+
+function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHostResource[] {
+  const { nft, netns } = deps;
+  const { host } = netns;
+  const chains = (): readonly NftChainInfo[] => nft.listChains(host);
+  const isManaged = ({ name }: NftChainInfo): boolean =>
+    name.startsWith(getAcceptChainPrefix(bridge));
+  const tables = (): string[] =>
+    TABLES.filter((table) => nft.fingerprint(host, [table]) !== '').map(
+      ({ family, name }) => `${family} ${name}`,
+    );
+  return [
+    {
+      description: 'rules in other firewalls',
+      find: () =>
+        chains()
+          .filter(isManaged)
+          .flatMap((chain) => toThirdPartyChainRef(chain)?.key ?? []),
+      remove: async () => {
+        for (const acceptChain of chains().filter(isManaged))
+          await removeAcceptChain(acceptChain, chains(), deps);
+      },
+    },
+    {
+      description: 'nftables tables',
+      find: tables,
+      remove: () =>
+        nft.apply(
+          host,
+          tables()
+            .map((table) => `delete table ${table}\n`)
+            .join(''),
+        ),
+    },
+  ];
+}
+
+function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHostResource[] {
+  const { ip, netns, sysctl } = deps;
+  const { host } = netns;
+  const isManaged = ({ name, group }: LinkState): boolean =>
+    name === bridge ||
+    name.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||
+    [OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP].includes(group);
+  const links = (): LinkState[] => ip.links(host).filter(isManaged);
+  const limits = () => planNeighbourTableLimitRestore((key) => sysctl.read(host, key));
+  return [
+    {
+      description: 'routes',
+      find: () => describePolicyRouting(host),
+      remove: () => removePolicyRouting(host),
+    },
+    {
+      description: 'interfaces',
+      find: () => links().map(({ name }) => name),
+      remove: async () => {
+        const all = ip.links(host);
+        const found = all.find(({ name }) => name === bridge);
+        // Remove the nftables rules inside workloads first, because the workloads cannot be found
+        // once their bridge ports are deleted.
+        const workloads = { require: () => ({ bridge: found as LinkState, links: all }) };
+        if (found !== undefined) await new AttachedWorkloadScanner(workloads, deps).removeRules();
+        const ends = await Promise.allSettled(links().map(({ index }) => ip.remove(index)));
+        for (const end of ends) if (end.status === 'rejected') throw end.reason;
+      },
+    },
+    {
+      description: 'sysctls',
+      find: () => limits().map(([key]) => key),
+      remove: () => sysctl.writeAll(host, limits()),
+    },
+  ];
+}
+
+/**
+ * Returns the kinds of files that `weave reset` must remove from the host. `root` is the path at
+ * which the host's file system is mounted.
+ */
+function fileLeftovers(root: string): readonly RemovableHostResource[] {
+  const hosts = (): string => resolveHostPath(root, HOSTS_FILE);
+  const sockets = Object.values(DOCKER_PLUGIN_SOCKET_PATHS);
+  /**
+   * The symlink that enables the systemd service. The path is determined by the unit's `WantedBy`
+   * setting.
+   */
+  const unit = '/etc/systemd/system/multi-user.target.wants/weave.service';
+  return [
+    {
+      description: `lines in ${HOSTS_FILE}`,
+      find: () => listManagedHostsLines(readRegularFileOrNull(hosts()) ?? ''),
+      remove: () =>
+        editFile(hosts(), (text) => replaceManagedHostsLines(text, []), { encoding: 'latin1' }),
+    },
+    files(
+      'resolv.conf files of network namespaces',
+      () => listManagedResolvConfs(root),
+      removeNetnsResolvConf,
+    ),
+    files('Docker plugin sockets', () => {
+      // Skip sockets that are in use. A router that is shutting down removes its own sockets.
+      const used = readFileSync('/proc/net/unix', 'utf8');
+      const idle = sockets.filter((path) => !used.includes(path));
+      return idle.map((path) => `${root}${path}`).filter(existsSync);
+    }),
+    files('enabled systemd unit', () =>
+      isWeaveRouterUnit(readRegularFileOrNull(unit) ?? '') ? [`${root}${unit}`] : [],
+    ),
+    createCniConfigRemover(`${root}/etc/cni/net.d`),
+    createCniPluginRemover(`${root}/opt/cni/bin`),
+  ];
+}
+
+/** Returns an object that finds and removes Weave Net's CNI configuration files in `directory`. */
+export const createCniConfigRemover = (directory: string): RemovableHostResource =>
+  files('CNI configuration', () =>
+    filesIn(directory, (name) => [CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE].includes(name)),
+  );
+
+/** Returns an object that finds and removes Weave Net's CNI plugin binaries in `directory`. */
+export const createCniPluginRemover = (directory: string): RemovableHostResource =>
+  files('CNI plugins', () =>
+    filesIn(
+      directory,
+      (name) =>
+        [...CNI_PLUGIN_NAMES, BUNDLED_LIBC_DIRECTORY].includes(name) ||
+        [name, linkTarget(join(directory, name))].some(
+          (file) =>
+            file.startsWith(CNI_PLUGIN_FILE_PREFIX) ||
+            file.startsWith(CNI_REFERENCE_PLUGIN_FILE_PREFIX),
+        ),
+    ),
+  );
+
+const files = (
+  what: string,
+  find: () => string[],
+  remove = (path: string): void => rmSync(path, { recursive: true, force: true }),
+): RemovableHostResource => ({
+  description: what,
+  find,
+  remove: () => {
+    for (const path of find()) remove(path);
+  },
+});
+
+const filesIn = (directory: string, isManaged: (name: string) => boolean): string[] =>
+  existsSync(directory)
+    ? readdirSync(directory)
+        .filter(isManaged)
+        .map((name) => join(directory, name))
+    : [];
+
+function linkTarget(path: string): string {
+  try {
+    return readlinkSync(path);
+  } catch {
+    return '';
+  }
+}
+
+/**
+ * Error codes that indicate a missing kernel feature. If the feature is missing, there is nothing
+ * to remove.
+ */
+const NO_SUCH_FEATURE = ['EPROTONOSUPPORT', 'EAFNOSUPPORT', 'EOPNOTSUPP', 'EINVAL'];
+
+/**
+ * Lists the resources of one kind that exist on the host. The list is empty if the kernel does not
+ * support that kind of resource.
+ * @throws {WeaveError} `leftovers-unknown` if the resources cannot be listed.
+ */
+function found({ description: what, find }: RemovableHostResource): readonly string[] {
+  try {
+    return find();
+  } catch (error) {
+    const { cause = error } = error as Error;
+    if (NO_SUCH_FEATURE.includes(errorCode(cause))) return [];
+    throw new WeaveError('leftovers-unknown', `failed to list ${what}: ${errorText(error)}`);
+  }
+}
+
+/**
+ * Returns a description of each resource that the router has left on the host.
+ * @throws {WeaveError} `leftovers-unknown` if any kind of resource cannot be listed.
+ */
+export const describeLeftoverResources = (leftovers: readonly RemovableHostResource[]): string[] =>
+  leftovers.flatMap((leftover) =>
+    found(leftover).map((resource) => `${leftover.description}: ${resource}`),
+  );
+
+/**
+ * Removes the resources that the router has left on the host. Returns an error message for each
+ * kind of resource that could not be listed or removed.
+ */
+export async function removeLeftoverResources(
+  leftovers: readonly RemovableHostResource[],
+): Promise<string[]> {
+  const problems: string[] = [];
+  for (const leftover of leftovers) {
+    await remove(leftover).catch((error: unknown) => problems.push(errorText(error)));
+  }
+  return problems;
+}
+
+async function remove(leftover: RemovableHostResource): Promise<void> {
+  if (found(leftover).length === 0) return;
+  let reason = 'another program recreated the resources after they were removed';
+  try {
+    await leftover.remove();
+  } catch (error) {
+    reason = errorText(error);
+  }
+  const left = found(leftover).join(', ');
+  if (left !== '') throw new Error(`cannot remove ${leftover.description} (${left}): ${reason}`);
+}

@@ -1,0 +1,308 @@
+/**
+ * Manages this host's overlay addresses (`weave expose`), on the bridge and on disk. The methods
+ * are not reentrant, so `HostNetwork` calls them through its queue.
+ * Source: docs/reference/host-network.md 6, 7.
+ */
+
+import { errorText, RequestError } from '../../core/errors.js';
+import {
+  cidrListIncludesAddress,
+  cidrListIncludesCidr,
+  parseInterfaceCidr,
+} from '../../core/host-cidr.js';
+import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../core/ip.js';
+import { IPV6_MIN_MTU } from '../../core/limits.js';
+import { createWarning } from '../../core/problem.js';
+import type { Bridge } from '../bridge/bridge.js';
+import { buildNeighbourSysctls } from '../bridge/sysctls.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import type { LinkState } from '../linux/link-state.js';
+
+/**
+ * Maximum number of overlay addresses that the host may have. Each address adds firewall rules to
+ * the forwarding path.
+ */
+const MAX_EXPOSURES = 256;
+
+/** A host overlay address (`weave expose`), as stored on disk. */
+export interface ExposedAddressRecord {
+  /**
+   * The address in CIDR notation. For an IPv4 address, the derived IPv6 address is also assigned
+   * but is not stored.
+   */
+  readonly cidr: string;
+  readonly masquerade: boolean;
+  /**
+   * Whether the address was assigned automatically, not by the user. See
+   * workloads/addresses/host-address-assigner.ts.
+   */
+  readonly automatic: boolean;
+  /** Whether the operator has opened the address's subnet to the underlay with `weave expose`. */
+  readonly open: boolean;
+}
+
+/**
+ * Persistent storage for the host's overlay addresses. The router keeps the bridge's addresses in
+ * sync with the stored list.
+ */
+export interface ExposedAddressStore {
+  /**
+   * Returns the stored addresses, or null if this host has never been assigned an overlay address.
+   */
+  read(): readonly ExposedAddressRecord[] | null;
+  /** Replaces the stored addresses. The caller flushes them to disk before it reports success. */
+  write(exposures: readonly ExposedAddressRecord[]): void;
+}
+
+/**
+ * A function that checks whether an address can be assigned to the bridge. It returns null if the
+ * address can be assigned, or otherwise a message that explains the conflict.
+ */
+export type AddressConflictChecker = (cidr: Cidr) => string | null;
+
+export interface ExposedAddressManagerOptions {
+  readonly store: ExposedAddressStore;
+  readonly isKubernetesNode: boolean;
+}
+
+export class ExposedAddressManager {
+  readonly #options: ExposedAddressManagerOptions;
+  readonly #bridge: Bridge;
+  readonly #deps: HostDeps;
+  /** This host's overlay addresses, keyed by CIDR. Holds at most MAX_EXPOSURES entries. */
+  readonly #exposures = new Map<
+    string,
+    Omit<ExposedAddressRecord, 'cidr'> & { readonly cidr: Cidr }
+  >();
+  /**
+   * The host's overlay addresses that could not be restored on the bridge because of a routing
+   * conflict. Each value describes the conflict.
+   */
+  #withheld: ReadonlyMap<string, string> = new Map();
+
+  constructor(options: ExposedAddressManagerOptions, bridge: Bridge, deps: HostDeps) {
+    this.#options = options;
+    this.#bridge = bridge;
+    this.#deps = deps;
+  }
+
+  list(): ExposedAddressRecord[] {
+    return [...this.#exposures].map(([cidr, { masquerade, automatic, open }]) => ({
+      cidr,
+      masquerade,
+      automatic,
+      open,
+    }));
+  }
+
+  /**
+   * Loads the host's saved overlay addresses at startup. Addresses that were added by keepalived or
+   * other programs are left alone. If no addresses have been saved yet, the bridge's current
+   * addresses are saved.
+   * @param isLegacyBridge Whether Weave Net 2 last used the bridge. If so, the bridge's current
+   *   addresses replace the saved ones.
+   */
+  adopt(isLegacyBridge: boolean): void {
+    const { log } = this.#deps.env;
+    const { bridge } = this.#bridge.require();
+    const stored = isLegacyBridge ? null : this.#options.store.read();
+    // Weave Net 2 gives a Kubernetes node an address automatically. On other hosts, assume that the
+    // operator ran `weave expose`, and may rely on routing through this host.
+    const open = isLegacyBridge && !this.#options.isKubernetesNode;
+    const found = this.#deps.ipv6Mapping
+      .withoutDerived(bridge.addresses)
+      .filter((cidr) => !isLinkLocal(cidr))
+      .map((cidr) => ({ cidr: formatCidr(cidr), masquerade: true, automatic: false, open }));
+    for (const { cidr, ...rest } of (stored ?? found).slice(0, MAX_EXPOSURES)) {
+      this.#exposures.set(cidr, { cidr: parseCidr(cidr), ...rest });
+      log.info('Re-exposing', {
+        cidr,
+        bridge: bridge.name,
+        masquerade: rest.masquerade,
+        open: rest.open,
+      });
+    }
+    if (isLegacyBridge || (stored === null && found.length > 0))
+      this.#options.store.write(this.list());
+    const { ip, netns, ipv6Mapping } = this.#deps;
+    const { stale } = ipv6Mapping.diff(
+      bridge.addresses,
+      this.list().map(({ cidr }) => parseCidr(cidr)),
+    );
+    ip.change(
+      netns.host,
+      stale.map((cidr) => ({ deleteAddress: cidr, dev: bridge.name })),
+    );
+  }
+
+  /**
+   * Puts the saved addresses on the bridge at startup. Call this only once the firewall rules are
+   * in place, because the route of an address lets other machines into the overlay.
+   */
+  restoreAddresses(createCheck: () => AddressConflictChecker): void {
+    this.#restoreMissing(this.#bridge.require().bridge, createCheck);
+  }
+
+  /**
+   * Adds an address to the bridge, or updates its options.
+   * @param applyFirewall Called once `list` includes the address, and before the bridge has it.
+   */
+  async expose(
+    text: string,
+    options: Omit<ExposedAddressRecord, 'cidr'>,
+    applyFirewall: () => Promise<void>,
+  ): Promise<void> {
+    const { netns } = this.#deps;
+    const { log } = this.#deps.env;
+    const cidr = parseInterfaceCidr(text);
+    const key = formatCidr(cidr);
+    const { bridge } = this.#bridge.require();
+    const before = this.#exposures.get(key);
+    if (before === undefined && this.#exposures.size >= MAX_EXPOSURES) {
+      throw new RequestError(
+        'too-many-addresses',
+        `a host can have at most ${MAX_EXPOSURES} exposed addresses`,
+      );
+    }
+    this.#exposures.set(key, { cidr, ...options });
+    try {
+      // The rules come first, because the address's route lets other machines into the overlay.
+      await applyFirewall();
+      this.#addAllOrNone(bridge, this.#missing(bridge, cidr));
+    } catch (error) {
+      if (before === undefined) this.#exposures.delete(key);
+      else this.#exposures.set(key, before);
+      throw error;
+    }
+    this.#options.store.write(this.list());
+    try {
+      await netns.announce(netns.host, bridge.name);
+    } catch (error) {
+      log.warn("failed to send a gratuitous ARP for this host's overlay address", {
+        address: key,
+        error: errorText(error),
+      });
+    }
+  }
+
+  /** Removes an exposed address. This succeeds even if the address is not exposed. */
+  hide(text: string): void {
+    const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
+    const cidr = parseInterfaceCidr(text);
+    const { bridge } = this.#bridge.require();
+    const others = this.list().filter((other) => other.cidr !== formatCidr(cidr));
+    const isShared = cidrListIncludesAddress(
+      others.map((other) => parseCidr(other.cidr)),
+      cidr,
+    );
+    const leaving = isShared ? [cidr] : ipv6Mapping.withDerived([cidr]);
+    const present = bridge.addresses.filter((assigned) =>
+      isIpv6(assigned.address)
+        ? cidrListIncludesAddress(leaving, assigned)
+        : cidrListIncludesCidr(leaving, assigned),
+    );
+    if (present.length > 0) {
+      // Set promote_secondaries first, or the kernel would also delete the other addresses in the
+      // subnet.
+      sysctl.writeAll(netns.host, buildNeighbourSysctls(bridge.name));
+      ip.change(
+        netns.host,
+        present.map((assigned) => ({ deleteAddress: assigned, dev: bridge.name })),
+      );
+    }
+    this.#exposures.delete(formatCidr(cidr));
+    this.#options.store.write(this.list());
+  }
+
+  /**
+   * Restores exposed addresses that another program removed from the bridge, and returns how many
+   * were restored.
+   */
+  repairAddresses(bridge: LinkState, createCheck: () => AddressConflictChecker): number {
+    const restored = this.#restoreMissing(bridge, createCheck);
+    const text =
+      'an overlay address of this host was removed from the bridge; restoring it (use "weave hide" to remove it)';
+    for (const cidr of restored) this.#deps.env.log.warn(text, { cidr, bridge: bridge.name });
+    return restored.length;
+  }
+
+  /**
+   * Adds the host's overlay addresses that are missing from the bridge, unless they conflict with
+   * a route. Returns the addresses that were added.
+   * @param createCheck Called only if an address is missing, because it lists the host's routes.
+   */
+  #restoreMissing(bridge: LinkState, createCheck: () => AddressConflictChecker): string[] {
+    const lost = [...this.#exposures].flatMap(([text, { cidr }]) => {
+      const missing = this.#missing(bridge, cidr);
+      return missing.length === 0 ? [] : [{ text, cidr, missing }];
+    });
+    const withheld = new Map<string, string>();
+    let check: AddressConflictChecker | undefined;
+    for (const { text, cidr, missing } of lost) {
+      check ??= createCheck();
+      const problem = check(cidr);
+      if (problem === null) this.#add(bridge, missing);
+      else withheld.set(text, problem);
+    }
+    this.#withheld = withheld;
+    this.#updateHealth();
+    return lost.map(({ text }) => text).filter((text) => !withheld.has(text));
+  }
+
+  /**
+   * Checks whether the bridge has the address `exposed` and the IPv6 address derived from it.
+   * Returns whichever of the two are missing. IPv6 addresses are compared without their prefix
+   * length, because Linux does not allow the same IPv6 address twice on an interface. They are
+   * omitted if the bridge's MTU is too low for IPv6.
+   */
+  #missing({ addresses, mtu }: LinkState, exposed: Cidr): readonly Cidr[] {
+    return this.#deps.ipv6Mapping
+      .withDerived([exposed])
+      .filter(({ address }) => mtu >= IPV6_MIN_MTU || !isIpv6(address))
+      .filter(
+        (cidr) =>
+          !(isIpv6(cidr.address) ? cidrListIncludesAddress : cidrListIncludesCidr)(addresses, cidr),
+      );
+  }
+
+  #add({ name }: LinkState, addresses: readonly Cidr[]): void {
+    const { ip, netns, sysctl } = this.#deps;
+    sysctl.writeAll(netns.host, buildNeighbourSysctls(name, addresses));
+    ip.change(
+      netns.host,
+      addresses.map((cidr) => ({ addAddress: cidr, dev: name })),
+    );
+  }
+
+  #addAllOrNone(bridge: LinkState, addresses: readonly Cidr[]): void {
+    const { ip, netns } = this.#deps;
+    try {
+      this.#add(bridge, addresses);
+    } catch (error) {
+      const present = ip.link(netns.host, bridge.name)?.addresses ?? [];
+      const added = addresses.filter((cidr) => cidrListIncludesCidr(present, cidr));
+      ip.change(
+        netns.host,
+        added.map((cidr) => ({ deleteAddress: cidr, dev: bridge.name })),
+      );
+      throw error;
+    }
+  }
+
+  #updateHealth(): void {
+    const { health } = this.#deps.env;
+    const withheld = [...this.#withheld].map(([cidr, why]) =>
+      createWarning(
+        'exposure-withheld',
+        `addresses/${cidr}`,
+        `cannot restore an exposed address on this host: ${why}`,
+      ),
+    );
+    health.set('exposed addresses', withheld);
+  }
+
+  /** Clears the in-memory list of exposed addresses. */
+  forget(): void {
+    this.#exposures.clear();
+  }
+}

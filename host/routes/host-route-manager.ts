@@ -1,0 +1,285 @@
+/** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
+
+import { LRUCache } from 'lru-cache';
+import { errorText } from '../../core/errors.js';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/host-cidr.js';
+import {
+  type Cidr,
+  cidrContains,
+  type Endpoint,
+  formatEndpoint,
+  getAddressBitLength,
+  type Ip,
+  isIpv6,
+  networkOf,
+  parseCidr,
+} from '../../core/ip.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { createWarning, type Problem } from '../../core/problem.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import type { RouteState } from '../linux/link-state.js';
+import type { AddressConflictChecker, ExposedAddressRecord } from './exposed-address-manager.js';
+import {
+  describeAddressConflicts,
+  describeIpRulesShadowingOverlay,
+  describeOverlappingRoutes,
+  describeRoutesShadowingOverlay,
+  findConflictWithSupernetRoute,
+  findSubnetConflict,
+} from './route-conflicts.js';
+
+/** Route checks are disabled on hosts with more routes than this, such as Internet routers. */
+const MAX_ROUTES = 20_000;
+/**
+ * Maximum number of distinct destination ports for peer connections. Each port needs a routing
+ * rule.
+ */
+const MAX_PEER_PORTS = 16;
+/** Maximum number of remembered peer endpoints. With an exit node, each needs a routing rule. */
+const MAX_PEER_ENDPOINTS = 256;
+/** The kernel rejects a routing rule for this port. */
+const UNMATCHABLE_PORT = 65_535;
+
+export interface HostRouteManagerDeps
+  extends Pick<HostDeps, 'ip' | 'netns' | 'ipv6Mapping' | 'env'> {
+  /** Returns this host's overlay addresses. */
+  readonly exposures: () => readonly ExposedAddressRecord[];
+  /** Returns the underlay addresses of the other hosts in the mesh. */
+  readonly neighbours: () => readonly Ip[];
+}
+
+export class HostRouteManager {
+  readonly #bridge: string;
+  readonly #meshPort: number;
+  readonly #deps: HostRouteManagerDeps;
+  #hasTooManyRoutes = false;
+  #isStopped = false;
+  /** The remote ports on which this router connects to its peers. Holds at most MAX_PEER_PORTS. */
+  #peerPorts: readonly number[] = [];
+  /** The endpoints that `handleDial` has recorded most recently. */
+  readonly #peerEndpoints = new LRUCache<string, Endpoint>({ max: MAX_PEER_ENDPOINTS });
+  /** Called before the router dials an endpoint that was not in `peerEndpoints`. */
+  onNewPeerEndpoint: () => void = () => {};
+
+  constructor(
+    { bridge, meshPort }: { readonly bridge: string; readonly meshPort: number },
+    deps: HostRouteManagerDeps,
+  ) {
+    this.#bridge = bridge;
+    this.#meshPort = meshPort;
+    this.#deps = deps;
+  }
+
+  /** Sets the remote ports used to dial peers, and updates the routing rules if they changed. */
+  setPeerPorts(ports: readonly number[]): void {
+    const before = `${this.#peerPorts}`;
+    const matchable = ports.filter((port) => port !== UNMATCHABLE_PORT);
+    this.#peerPorts = [...new Set(matchable)].sort((a, b) => a - b).slice(0, MAX_PEER_PORTS);
+    if (`${this.#peerPorts}` !== before) this.check();
+  }
+
+  /** The peers that the router has dialled on a port other than the default, in a stable order. */
+  get peerEndpoints(): readonly Endpoint[] {
+    return [...this.#peerEndpoints]
+      .sort(([a], [b]) => (a < b ? -1 : 1))
+      .map(([, endpoint]) => endpoint);
+  }
+
+  /** Records that the router is about to dial a peer. */
+  handleDial(endpoint: Endpoint): void {
+    if (endpoint.port === DEFAULT_MESH_PORT || endpoint.port === UNMATCHABLE_PORT) return;
+    const key = formatEndpoint(endpoint);
+    const isKnown = this.#peerEndpoints.has(key);
+    this.#peerEndpoints.set(key, endpoint);
+    if (!isKnown) this.onNewPeerEndpoint();
+  }
+
+  /** Ends the checks, so that a late route change cannot reinstall rules during `weave reset`. */
+  stop(): void {
+    this.#isStopped = true;
+  }
+
+  /**
+   * Checks for conflicts and updates the routing rules. Call this whenever the host's addresses or
+   * routes change.
+   */
+  check(): void {
+    if (this.#isStopped || this.#hasTooManyRoutes) return;
+    const { ip, netns } = this.#deps;
+    const { health } = this.#deps.env;
+    const all = this.#routes();
+    const foreign = this.#foreign(all);
+    this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
+    const exposed = this.#exposed();
+    this.#restore(exposed, all);
+    const parts = describeRoutesShadowingOverlay(exposed, foreign);
+    const deviceTo = (address: Ip): string => ip.egressDevice(netns.host, address);
+    const diverted =
+      parts.length > 0 ? parts : describeIpRulesShadowingOverlay(exposed, this.#bridge, deviceTo);
+    health.set('overlay route conflicts', diverted);
+    this.#syncUnderlayRoutes(exposed);
+    this.syncReplyRoutes(true);
+  }
+
+  /**
+   * Restores the overlay's subnet routes, which network managers sometimes flush. Re-adding an
+   * address makes the kernel recreate its route.
+   */
+  #restore(exposed: readonly Cidr[], routes: readonly RouteState[]): void {
+    const { ip, netns } = this.#deps;
+    const { log } = this.#deps.env;
+    const dev = this.#bridge;
+    const destinations = routes.map(({ destination }) => destination);
+    const bare = exposed.filter(
+      (cidr) =>
+        cidr.prefixLength < getAddressBitLength(cidr.address) &&
+        !cidrListIncludesCidr(destinations, networkOf(cidr)),
+    );
+    const bridge = bare.length === 0 ? null : ip.link(netns.host, dev);
+    // If the bridge is in a VRF, its routes are not in the main table.
+    const hasRoutes = bridge?.up && bridge.master === null;
+    const lost = hasRoutes
+      ? bridge.addresses.filter((cidr) => cidrListIncludesCidr(bare, cidr))
+      : [];
+    if (lost.length === 0) return;
+    log.warn('overlay route was removed by another program; restoring it');
+    ip.change(netns.host, [
+      ...lost.map((cidr) => ({ deleteAddress: cidr, dev })),
+      ...lost.map((cidr) => ({ addAddress: cidr, dev })),
+    ]);
+  }
+
+  /**
+   * Keeps mesh traffic on the underlay. Otherwise a default route over the overlay would disconnect
+   * this host.
+   */
+  #syncUnderlayRoutes(exposed: readonly Cidr[]): void {
+    const { ip, netns } = this.#deps;
+    const { health } = this.#deps.env;
+    const ports = { meshPort: this.#meshPort, peerPorts: this.#peerPorts };
+    const plan = {
+      bridge: this.#bridge,
+      overlay: exposed,
+      ...ports,
+      peerEndpoints: this.peerEndpoints,
+    };
+    let warning: Problem | null = null;
+    try {
+      ip.syncUnderlayRoutes(netns.host, plan);
+    } catch (error) {
+      warning = createWarning(
+        'underlay-rules-failed',
+        'routes',
+        `failed to install routing rules (${errorText(error)}); a route over the overlay may disconnect this host from its peers`,
+      );
+    }
+    health.set('underlay routes', warning);
+  }
+
+  /**
+   * Updates the routing rules that keep this host reachable by external clients whose addresses are
+   * in the overlay range.
+   *
+   * The rules are not installed if the user has run `weave expose`. The host may then be routing
+   * traffic for workloads, and the rules would mistake those workloads for external clients.
+   */
+  syncReplyRoutes(routesChanged = false): void {
+    const { ip, netns, exposures } = this.#deps;
+    const { health } = this.#deps.env;
+    const all = exposures();
+    const isWanted = !this.#hasTooManyRoutes && all.every(({ automatic }) => automatic);
+    // Reply routes are only needed for IPv4, because external clients never have addresses in the
+    // overlay's IPv6 prefix.
+    const local = isWanted ? all.find(({ cidr }) => !isIpv6(parseCidr(cidr).address)) : undefined;
+    let warning: Problem | null = null;
+    try {
+      ip.syncReplyRoutes(
+        netns.host,
+        local === undefined ? null : parseCidr(local.cidr),
+        routesChanged,
+      );
+    } catch (error) {
+      warning = createWarning(
+        'reply-rules-failed',
+        'routes',
+        `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`,
+      );
+    }
+    // Only warn if the rules should be installed. A failure to remove unneeded rules is harmless.
+    health.set('reply routes', local === undefined ? null : warning);
+  }
+
+  /**
+   * Returns the overlay subnet that contains the address, or null if this host does not route the
+   * address to the bridge.
+   */
+  overlayNetworkOf(address: Ip): Cidr | null {
+    const { ip, netns } = this.#deps;
+    const network = this.#exposed()
+      .map(networkOf)
+      .find((cidr) => cidrContains(cidr, address));
+    if (network === undefined) return null;
+    return ip.egressDevice(netns.host, address) === this.#bridge ? network : null;
+  }
+
+  /**
+   * Checks whether the address is the underlay address of this host or of a peer. Returns a phrase
+   * such as "another host in the mesh" for use in an error message, or null if it is neither.
+   */
+  describeUnderlayOwner(address: Ip): string | null {
+    const { ip, netns, neighbours } = this.#deps;
+    const local = ip
+      .links(netns.host)
+      .find(
+        (link) =>
+          link.name !== this.#bridge && link.addresses.some((cidr) => cidr.address === address),
+      );
+    if (local !== undefined) return `this host (interface "${local.name}")`;
+    return neighbours().includes(address) ? 'another host in the mesh' : null;
+  }
+
+  /** Returns a function that checks addresses against a snapshot of the host's current routes. */
+  addressCheck(): AddressConflictChecker {
+    const { ip, netns, neighbours } = this.#deps;
+    const others = ip.links(netns.host).filter(({ name }) => name !== this.#bridge);
+    const local = others.flatMap(({ addresses }) => addresses);
+    const foreign = this.#foreign();
+    return (cidr) => findSubnetConflict(cidr, foreign, local, neighbours());
+  }
+
+  /**
+   * Checks whether the address's subnet lies inside a larger network that this host already has a
+   * route to. Returns an error message if it does, or null otherwise.
+   */
+  widerRouteConflict(cidr: Cidr): string | null {
+    return findConflictWithSupernetRoute(cidr, this.#foreign());
+  }
+
+  /** Returns a message for each address that is covered by a route through another interface. */
+  conflicts(cidrs: readonly string[]): string[] {
+    const foreign = this.#foreign();
+    return cidrs.flatMap((text) => describeAddressConflicts(parseInterfaceCidr(text), foreign));
+  }
+
+  /**
+   * Describes the host's other routes that overlap the network, for example `10.40.0.0/16 over
+   * "eth1"`.
+   */
+  describeOverlaps(network: Cidr): string[] {
+    return describeOverlappingRoutes(network, this.#foreign());
+  }
+
+  #exposed(): readonly Cidr[] {
+    const { ipv6Mapping, exposures } = this.#deps;
+    return ipv6Mapping.withDerived(exposures().map(({ cidr }) => parseCidr(cidr)));
+  }
+
+  #routes(): readonly RouteState[] {
+    const { ip, netns } = this.#deps;
+    return [...ip.routes(netns.host, 4), ...ip.routes(netns.host, 6)];
+  }
+
+  #foreign(routes = this.#routes()): readonly RouteState[] {
+    return routes.filter(({ device }) => device !== this.#bridge);
+  }
+}

@@ -1,0 +1,138 @@
+/**
+ * Explains to a user why a connection is allowed or denied: which policies select each end, and
+ * which rule, if any, decides.
+ */
+import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
+import {
+  isSubjectToPolicies,
+  namespacedName,
+  type Pod,
+  type RuleAction,
+} from './cluster-objects.js';
+import type { ClusterState } from './cluster-state.js';
+import { NODE_SET_NAME_PREFIX } from './compile-policy.js';
+import { compileNodeRuleset } from './compiler.js';
+import {
+  type ConnectionAttempt,
+  type Evaluation,
+  type EvaluationStep,
+  evaluateConnection,
+} from './evaluate-connection.js';
+import { type Direction, LINK_SCOPE_RANGES, type Rule } from './ruleset.js';
+
+export interface PolicyExplanation {
+  /** Whether the connection is allowed, or null if that cannot be determined. */
+  readonly allowed: boolean | null;
+  readonly lines: readonly string[];
+}
+
+/**
+ * Explains the verdict for a connection. Egress is evaluated on the source's node, and ingress on
+ * the destination's node.
+ */
+export function explainConnection(
+  cluster: ClusterState,
+  attempt: ConnectionAttempt,
+): PolicyExplanation {
+  const { from, to, protocol, port } = attempt;
+  const source = podAt(cluster, from);
+  const target = podAt(cluster, to);
+  const lines = [
+    `${describeEndpoint(from, source)} to ${describeEndpoint(to, target)}, ${protocol} port ${port}`,
+  ];
+  if (source !== null && source === target) {
+    return { allowed: true, lines: [...lines, "a pod's traffic to itself is always allowed"] };
+  }
+  if (LINK_SCOPE_RANGES.some((range) => cidrContains(range, from) || cidrContains(range, to))) {
+    lines.push('unknown: multicast, broadcast and link-local addresses are not evaluated');
+    return { allowed: null, lines };
+  }
+  const evaluate = (direction: Direction, pod: Pod | null): boolean => {
+    if (pod === null) {
+      lines.push(
+        `${direction}: not filtered, because the address is not a pod that is subject to network policies`,
+      );
+      return true;
+    }
+    const node = cluster.nodes.get(`/${pod.node}`);
+    const isToNode =
+      direction === 'egress' && (node?.addresses.includes(to) || node?.bridges.includes(to));
+    if (isToNode) {
+      lines.push("egress: NetworkPolicy does not restrict connections to the pod's own node");
+    }
+    const ruleset = compileNodeRuleset(cluster, pod.node, { allowMulticast: true });
+    const evaluation = evaluateConnection(ruleset, isToNode ? 'toNode' : direction, attempt);
+    if (!isToNode || evaluation.steps.length > 0) {
+      lines.push(...describeEvaluation(direction, evaluation));
+    }
+    return evaluation.allowed;
+  };
+  const passesOut = evaluate('egress', source);
+  const passesIn = evaluate('ingress', target);
+  const allowed = passesOut && passesIn;
+  lines.push(allowed ? 'allowed' : 'denied');
+  return { allowed, lines };
+}
+
+function describeEvaluation(direction: Direction, { allowed, steps }: Evaluation): string[] {
+  if (steps.length === 0) return [`${direction}: allowed, because no policy isolates the pod`];
+  const lines = [...steps.flatMap(describeStep), allowed ? 'passes' : 'dropped'];
+  return lines.map((line) => `${direction}: ${line}`);
+}
+
+const ACTION_PHRASES: Readonly<Record<RuleAction, string>> = {
+  Accept: 'accepts it',
+  Deny: 'denies it',
+  Pass: 'skips the rest of the tier',
+};
+
+function describeStep(step: EvaluationStep): string[] {
+  if (step.kind === 'policy') {
+    return [
+      step.rule === undefined
+        ? `policy ${step.policy} isolates the pod and has no matching rule`
+        : `policy ${step.policy} allows it: ${describeRule(step.rule)}`,
+    ];
+  }
+  const { chain, rule } = step;
+  const policy = `ClusterNetworkPolicy ${chain.policy}`;
+  const outcome =
+    rule === undefined ? 'has no matching rule' : `${ACTION_PHRASES[rule.action]} in ${rule.label}`;
+  return [
+    `${policy} (${chain.tier} tier, priority ${chain.priority}) ${outcome}`,
+    ...chain.warnings.map((warning) => `warning: ${policy}: ${warning}`),
+  ];
+}
+
+function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
+  const parts: string[] = [];
+  if (peer === null) parts.push('any peer');
+  else if (peer.kind === 'broadcast') parts.push('broadcast');
+  else if (peer.kind === 'set')
+    parts.push(
+      peer.set.startsWith(NODE_SET_NAME_PREFIX)
+        ? 'a node whose address matches an ipBlock'
+        : 'a selected pod',
+    );
+  else {
+    const except =
+      peer.except.length === 0 ? '' : ` except ${peer.except.map(formatCidr).join(', ')}`;
+    parts.push(`addresses in ${formatCidr(peer.cidr)}${except}`);
+  }
+  if (endpoints !== null) parts.push(`a named ${protocol} port`);
+  else if (ports !== null) {
+    const ranges = ports.map(([first, last]) => (first === last ? `${first}` : `${first}-${last}`));
+    parts.push(`${protocol} ports ${ranges.join(', ')}`);
+  } else parts.push(protocol === null ? 'any port' : `any ${protocol} port`);
+  return parts.join(', ');
+}
+
+function podAt(cluster: ClusterState, address: Ip): Pod | null {
+  for (const pod of cluster.pods.values()) {
+    if (isSubjectToPolicies(pod) && pod.addresses.includes(address)) return pod;
+  }
+  return null;
+}
+
+const describeEndpoint = (address: Ip, pod: Pod | null): string =>
+  pod === null ? address : `${namespacedName(pod)} (${address})`;

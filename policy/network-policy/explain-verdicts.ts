@@ -1,0 +1,199 @@
+/**
+ * Describes policy verdicts in terms of pod names instead of IP addresses. The descriptions appear
+ * in the output of `weave npc explain` and in the log lines for dropped connections.
+ */
+import { invalidPortError, type PolicyExplanationReply, parsePort } from '../../api/policies.js';
+import { RequestError } from '../../core/errors.js';
+import { type Cidr, type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
+import {
+  isSubjectToPolicies,
+  type Node,
+  namespacedName,
+  type Pod,
+  type Protocol,
+  selectorMatches,
+} from '../compiler/cluster-objects.js';
+import { buildBroadcastSet, clusterPolicyId } from '../compiler/cluster-policy-rules.js';
+import type { ClusterState } from '../compiler/cluster-state.js';
+import { explainConnection, type PolicyExplanation } from '../compiler/explain-connection.js';
+import type { PacketFlow } from '../parse-flow.js';
+import type { DroppedFlowDetails } from './drop-log.js';
+
+/** Maximum number of unevaluated policies that an explanation names. */
+const MAX_GAPS = 10;
+
+/**
+ * Explains whether the policies allow a connection between two endpoints.
+ * @param from The source, as `namespace/pod` or an IP address. `to` has the same form.
+ * @param port A port such as `80` or `80/udp`, or a named port of the destination. Empty means
+ *   80/tcp.
+ * @throws {RequestError} If a pod is unknown or has no address, or if the port is invalid.
+ */
+export function explainConnectionBetweenEndpoints(
+  cluster: ClusterState,
+  from: string,
+  to: string,
+  port: string,
+  podSubnet?: Cidr,
+): PolicyExplanation {
+  const sources = endpoint(cluster, from);
+  const targets = endpoint(cluster, to);
+  const [pair, ...otherPairs] = sources.addresses.flatMap((source) =>
+    targets.addresses
+      .filter((target) => ipFamily(target) === ipFamily(source))
+      .map((target) => ({ source, target })),
+  );
+  if (pair === undefined) {
+    throw new RequestError('family-differs', `${from} and ${to} have no IP family in common`);
+  }
+  if (buildBroadcastSet(podSubnet).elements.has(pair.target)) {
+    return { allowed: null, lines: ['unknown: broadcast addresses are not evaluated'] };
+  }
+  const explanation = explainAddressPair(cluster, sources, targets, pair, port);
+  // A CIDR matches only one IP family, so dual-stack pods can get a different verdict for each.
+  const notes = otherPairs.flatMap((other) => {
+    const { allowed } = explainAddressPair(cluster, sources, targets, other, port);
+    if (allowed === null || allowed === explanation.allowed) return [];
+    const verdict = allowed ? 'allowed' : 'denied';
+    return `warning: the connection from ${other.source} to ${other.target} is ${verdict}`;
+  });
+  return { ...explanation, lines: [...explanation.lines, ...notes] };
+}
+
+function explainAddressPair(
+  cluster: ClusterState,
+  sources: Endpoint,
+  targets: Endpoint,
+  pair: { readonly source: Ip; readonly target: Ip },
+  port: string,
+): PolicyExplanation {
+  const notes = [sources, targets].flatMap(({ pod }) =>
+    pod?.hostNetwork
+      ? [`${namespacedName(pod)} is on the host network, so policies do not apply to it`]
+      : [],
+  );
+  const node = nodeAt(cluster, pair.source);
+  const target = podAt(cluster, pair.target);
+  if (node !== null && target?.node === node.name) {
+    const line = `${namespacedName(target)} runs on ${node.name}, and a node can always reach its own pods`;
+    return { allowed: true, lines: [line, ...notes] };
+  }
+  const bridge = node?.bridges.find((address) => ipFamily(address) === ipFamily(pair.source));
+  if (bridge !== undefined && target !== null) {
+    notes.push(`${node?.name} reaches pods on other nodes from its bridge address, ${bridge}`);
+  }
+  if (target === null && sources.pod !== null && nodeAt(cluster, pair.target) === null) {
+    notes.push(
+      `this assumes that ${pair.target} is not a Service address; for a Service, name one of its pods instead`,
+    );
+  }
+  const source = (target !== null && bridge) || pair.source;
+  const attempt = { from: source, to: pair.target, ...resolvePort(port, targets.pod) };
+  const { allowed, lines } = explainConnection(cluster, attempt);
+  return { allowed, lines: [...lines, ...notes] };
+}
+
+/**
+ * Adds warnings about policies that were not evaluated, and changes the verdict "allowed" to
+ * "unknown" if there are any.
+ * @param gaps One sentence about each such policy.
+ */
+export function qualifyVerdict(
+  { allowed, lines }: PolicyExplanation,
+  gaps: readonly string[],
+): PolicyExplanationReply {
+  if (gaps.length === 0) return { allowed, lines };
+  const warnings = gaps.slice(0, MAX_GAPS).map((gap) => `warning: ${gap}`);
+  if (!allowed) return { allowed, lines: [...lines, ...warnings] };
+  const verdict =
+    'unknown: the policies that were evaluated let this connection through, but others may deny it';
+  return {
+    allowed: null,
+    lines: [...lines.filter((line) => line !== 'allowed'), ...warnings, verdict],
+  };
+}
+
+interface Endpoint {
+  readonly pod: Pod | null;
+  readonly addresses: readonly Ip[];
+}
+
+function endpoint(cluster: ClusterState, text: string): Endpoint {
+  if (!text.includes('/')) {
+    const ip = parseIpOrNull(text);
+    if (ip !== null) return { pod: podAt(cluster, ip), addresses: [ip] };
+    const expected = 'expected NAMESPACE/POD or an address';
+    throw new RequestError('endpoint-invalid', `${expected}, got "${text.slice(0, 100)}"`);
+  }
+  const pod = cluster.pods.get(text);
+  if (pod === undefined) {
+    throw new RequestError('pod-unknown', `there is no pod "${text.slice(0, 300)}" in the cluster`);
+  }
+  if (pod.finished) {
+    throw new RequestError(
+      'pod-without-address',
+      `the pod ${text} has finished, so it has no address`,
+    );
+  }
+  if (pod.addresses.length === 0) {
+    throw new RequestError('pod-without-address', `the pod ${text} has no address yet`);
+  }
+  return { pod, addresses: pod.addresses };
+}
+
+function resolvePort(text: string, target: Pod | null): { protocol: Protocol; port: number } {
+  const { number, name, protocol } = parsePort(text === '' ? '80' : text);
+  const named = target?.ports.find((port) => port.name === name && port.protocol === protocol);
+  const port = named?.number ?? number;
+  if (port === null) throw invalidPortError(text);
+  return { protocol, port };
+}
+
+/**
+ * Identifies the pods and policies involved in a dropped flow. `prefix` is the NFLOG prefix, which
+ * names the direction. If a ClusterNetworkPolicy denied the flow, the policy's ID follows.
+ */
+export function explainDrop(
+  cluster: ClusterState,
+  flow: PacketFlow,
+  prefix: string,
+): DroppedFlowDetails {
+  const from = podAt(cluster, flow.source);
+  const to = podAt(cluster, flow.destination);
+  const [side, id] = prefix.split(' ');
+  const direction = side === 'ingress' || side === 'egress' ? side : null;
+  const isolated = direction === 'ingress' ? to : direction === 'egress' ? from : null;
+  const policies: string[] = [];
+  if (id !== undefined) {
+    for (const { name } of cluster.clusterPolicies.values()) {
+      if (clusterPolicyId(name) === id) policies.push(name);
+    }
+  } else if (isolated !== null && direction !== null) {
+    for (const policy of cluster.policies.values()) {
+      const applies = policy.namespace === isolated.namespace && policy[direction] !== null;
+      if (applies && selectorMatches(policy.pods, isolated.labels))
+        policies.push(namespacedName(policy));
+    }
+  }
+  return {
+    from: from === null ? (nodeAt(cluster, flow.source)?.name ?? null) : namespacedName(from),
+    to: to === null ? null : namespacedName(to),
+    direction,
+    policies,
+  };
+}
+
+/** Returns the node that has the given node address or bridge address, or null if there is none. */
+function nodeAt(cluster: ClusterState, address: Ip): Node | null {
+  for (const node of cluster.nodes.values()) {
+    if (node.bridges.includes(address) || node.addresses.includes(address)) return node;
+  }
+  return null;
+}
+
+function podAt(cluster: ClusterState, address: Ip): Pod | null {
+  for (const pod of cluster.pods.values()) {
+    if (isSubjectToPolicies(pod) && pod.addresses.includes(address)) return pod;
+  }
+  return null;
+}

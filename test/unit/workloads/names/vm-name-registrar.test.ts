@@ -1,0 +1,49 @@
+/** Tests that a VM cannot take a DNS name that is in use. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { Ip } from '../../../../core/ip.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { DnsNameRegistry } from '../../../../dns/name-registry.js';
+import { VmDnsNameRegistrar } from '../../../../workloads/names/vm-name-registrar.js';
+
+const DB = 'mac:52:54:00:00:00:50';
+const OTHER = 'mac:52:54:00:00:00:01';
+const DB_ADDRESS = ['10.32.0.7' as Ip];
+const OTHER_ADDRESS = ['10.32.0.8' as Ip];
+
+/**
+ * Returns the registrar of a second host, after the VM `DB` has registered `label` on the first.
+ */
+function secondHost(label: string): VmDnsNameRegistrar {
+  const [first, second] = [1, 2].map(
+    (peer) =>
+      new DnsNameRegistry(
+        { localPeer: peer as PeerName, domain: 'weave.local.' },
+        { clock: { nowMs: () => 0, wallMs: () => 1.7e12 }, isKnownPeer: () => true, warn() {} },
+      ),
+  ) as [DnsNameRegistry, DnsNameRegistry];
+  new VmDnsNameRegistrar(first).set(DB, label, DB_ADDRESS);
+  second.table.merge([...first.table.all()]);
+  return new VmDnsNameRegistrar(second);
+}
+
+test("a VM's DNS name gets a suffix if another VM has that name, even if their MAC addresses match", () => {
+  assert.equal(secondHost('db').set(OTHER, 'db', OTHER_ADDRESS), 'db-0001');
+  assert.equal(secondHost('db').set(DB, 'db', OTHER_ADDRESS), 'db-0050');
+});
+
+test('a VM keeps its DNS name when it migrates to another host', () => {
+  assert.equal(secondHost('db').set(DB, 'db', DB_ADDRESS), 'db');
+});
+
+test("a VM's DNS name gets a longer suffix if the name with the short suffix is also taken", () => {
+  const names = secondHost('db-0001');
+  names.set('mac:52:54:00:00:00:77', 'db', ['10.32.0.9' as Ip]);
+  for (let poll = 0; poll < 2; poll++) {
+    assert.equal(names.set(OTHER, 'db', OTHER_ADDRESS), 'db-525400000001');
+  }
+});
+
+test('a VM that was renamed after a DNS name conflict keeps the new name across a router restart', () => {
+  assert.equal(secondHost('web').set(OTHER, 'db', OTHER_ADDRESS, 'db-0001'), 'db-0001');
+});

@@ -1,0 +1,248 @@
+/** Tests how IPAM and DNS appear in the status report, warnings and metrics. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { DnsStatusReport, RouterStatusReport } from '../../../api/report.js';
+import { parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
+import { parsePeerName } from '../../../core/peer-name.js';
+import { createFault } from '../../../core/problem.js';
+import { DnsCounters } from '../../../dns/dns-counters.js';
+import type { IpamStatus } from '../../../ipam/interfaces.js';
+import { buildReport } from '../../../router/report/report.js';
+import { registerIpamMetrics } from '../../../workloads/addresses/ipam-metrics.js';
+import { updateIpamWarnings } from '../../../workloads/addresses/ipam-warnings.js';
+import { registerDnsMetrics } from '../../../workloads/names/dns-metrics.js';
+import type { DnsReportInput } from '../../../workloads/names/dns-report.js';
+import { updateDnsWarnings } from '../../../workloads/names/dns-warnings.js';
+import {
+  buildWorkloadsReport,
+  describeHostAddress,
+  type WorkloadsStatus,
+} from '../../../workloads/workloads-report.js';
+import { newHealth } from '../../support/env.js';
+import { scrapeReport } from '../../support/metrics.js';
+import { problemLines } from '../../support/problems.js';
+import { loadVectors } from '../../support/vectors.js';
+import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.js';
+
+function reportOf(changed: Partial<WorkloadsStatus>): RouterStatusReport {
+  const disabled = {
+    ipam: null,
+    dns: null,
+    dhcp: null,
+    hosts: [],
+    ownAddress: describeHostAddress([], null),
+  };
+  return buildReport(
+    sampleReportInput({ sections: [buildWorkloadsReport({ ...disabled, ...changed })] }),
+  );
+}
+
+const metrics = (
+  changed: Partial<WorkloadsStatus>,
+  parts: Partial<RouterStatusReport> = {},
+): Promise<string> =>
+  scrapeReport({ ...reportOf(changed), ...parts }, registerIpamMetrics, registerDnsMetrics);
+
+/** Reconstructs the name service state that would produce the given report. */
+function dnsInput(dns: DnsStatusReport): DnsReportInput {
+  const counters = new DnsCounters();
+  counters.answered('A', 'NOERROR');
+  counters.answered('A', 'NOERROR');
+  counters.drop('flood');
+  return {
+    domain: dns.Domain,
+    ttlSeconds: dns.TTL,
+    address: dns.Address,
+    entries: (dns.Entries ?? []).map((entry) => ({
+      hostname: entry.Hostname,
+      origin: parsePeerName(entry.Origin),
+      containerId: entry.ContainerID,
+      type: 'A',
+      data: entry.Address,
+      version: entry.Version,
+      tombstone: entry.Tombstone,
+    })),
+    tombstones: 1,
+    counters: { 'names-corrected': 2 },
+    clockSkewS: null,
+    server: {
+      upstreams: dns.Upstream ?? [],
+      addresses: ['192.0.2.1'],
+      failures: [],
+      loops: [],
+      silent: [],
+      emptyResolvConf: null,
+      counts: counters.read(),
+    },
+  };
+}
+
+test('IPAM and DNS metrics are omitted while those services are disabled, except for the query counter', async () => {
+  const { cases } = loadVectors<{ cases: { title: string; report: string }[] }>(
+    'status-pages.json',
+  );
+  const killed = cases.find(({ title }) => title.includes('killed'));
+  const { IPAM, DNS } = JSON.parse(killed?.report ?? '') as RouterStatusReport;
+  assert.ok(IPAM !== undefined && DNS !== undefined);
+  assert.deepEqual((await metrics({})).match(/^weave.*/gm), [
+    'weave_dns_queries_total{type="A",rcode="NOERROR"} 0',
+  ]);
+  const text = await metrics({ dns: dnsInput(DNS) }, { IPAM });
+  for (const expected of [
+    'weave_ips{state="local-used"} 2',
+    'weave_max_ips 1048576',
+    'weave_ipam_unreachable_count 2',
+    'weave_ipam_unreachable_percentage 50',
+    'weave_ipam_pending_allocates 0',
+    'weave_ipam_pending_claims 0',
+    'weave_dns_entries 2',
+    'weave_dns_tombstones 1',
+    'weave_dns_queries_total{type="A",rcode="NOERROR"} 2',
+    'weave_dns_drops_total{reason="flood"} 1',
+    'weave_dns_upstream_failures_total{reason="timeout"} 0',
+    'weave_dns_events_total{event="names-corrected"} 2',
+  ]) {
+    assert.ok(text.split('\n').includes(expected), `${expected}\nis not in\n${text}`);
+  }
+});
+
+const ipamStatus: IpamStatus = {
+  summary: 'waiting for IP(s) to become available',
+  universe: parseIpv4Cidr('10.32.0.0/24'),
+  universeAddresses: 256,
+  defaultSubnet: parseIpv4Cidr('10.32.0.0/25'),
+  activeAddresses: 3,
+  vote: null,
+  entries: [
+    {
+      token: parseIpv4('10.32.0.0'),
+      size: 128,
+      peer: HOST1_PEER,
+      nickname: 'host\u00071',
+      known: true,
+      version: 4,
+    },
+  ],
+  owners: [
+    {
+      peer: HOST1_PEER,
+      nickname: 'host1',
+      addresses: 128,
+      free: 125,
+      reachable: false,
+      isAbsenceExpected: false,
+      unreachableMs: 90_400,
+    },
+  ],
+  pendingClaims: [{ ident: 'c3', cidr: parseIpv4Cidr('10.32.0.9/24') }],
+  pendingAllocates: [{ ident: 'c1', subnet: parseIpv4Cidr('10.32.0.0/25') }],
+  conflicts: [
+    {
+      start: parseIpv4('10.32.0.128'),
+      end: parseIpv4('10.32.0.160'),
+      ours: HOST1_PEER,
+      theirs: HOST1_PEER,
+      sinceMs: 5_000,
+      reason: 'two peers own it',
+    },
+  ],
+  stranded: [{ ident: 'c4', cidr: parseIpv4Cidr('10.32.0.200/24'), owner: HOST1_PEER }],
+  unmanaged: [],
+  duplicates: [
+    { cidr: parseIpv4Cidr('10.32.0.200/24'), ident: 'c4', peer: HOST1_PEER, peerIdent: 'd4' },
+  ],
+  moved: [],
+  conflict: null,
+  pauseReason: 'isolated',
+};
+
+test('allocator status appears in the report, warnings and metrics', async () => {
+  const store = { saves: 7, failures: 2, error: 'disk full' };
+  const ipam = {
+    status: ipamStatus,
+    problems: [
+      createFault('allocation-delayed', 'addresses', 'a claim is pending'),
+      createFault('used-twice', 'addresses', '10.32.0.200 is in use twice', 'detach one'),
+    ],
+    store,
+    renumbered: [],
+    ipv6Range: 'fd00::/96',
+    counters: { grants: 5 },
+  };
+  const { IPAM, WeaveNet } = reportOf({ ipam });
+  assert.deepEqual(IPAM, {
+    Paxos: null,
+    Range: '10.32.0.0/24',
+    RangeNumIPs: 256,
+    ActiveIPs: 3,
+    DefaultSubnet: '10.32.0.0/25',
+    Entries: [
+      {
+        Token: '10.32.0.0',
+        Size: 128,
+        Peer: '82:00:00:00:00:01',
+        Nickname: 'host\\u00071',
+        IsKnownPeer: true,
+        Version: 4,
+      },
+    ],
+    PendingClaims: [{ Ident: 'c3', CIDR: { Addr: '10.32.0.9', PrefixLen: 24 } }],
+    PendingAllocates: ['c1 10.32.0.0/25'],
+  });
+  assert.equal(WeaveNet?.Ipam?.Owners[0]?.UnreachableSeconds, 90);
+  assert.equal(WeaveNet?.Ipam?.Conflicts[0]?.Size, 32);
+  const health = newHealth();
+  updateIpamWarnings(health, ipam);
+  assert.deepEqual(problemLines(health), ['10.32.0.200 is in use twice; detach one']);
+  assert.deepEqual(
+    WeaveNet?.Problems.filter(({ subject }) => subject === 'addresses'),
+    ipam.problems,
+  );
+  const lines = (await metrics({ ipam })).split('\n');
+  for (const expected of [
+    'weave_ipam_pending_claims 1',
+    'weave_ipam_conflicts 1',
+    'weave_ipam_stranded 1',
+    'weave_ipam_duplicates 1',
+    'weave_ipam_held{reason="isolated"} 1',
+    'weave_ipam_held{reason="cloned"} 0',
+    'weave_ipam_ring_entries 1',
+    'weave_ipam_events_total{event="grants"} 5',
+    'weave_ipam_saves_total{result="ok"} 7',
+    'weave_ipam_saves_total{result="failed"} 2',
+  ]) {
+    assert.ok(lines.includes(expected), expected);
+  }
+});
+
+test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnings', () => {
+  const dns = dnsInput({ Domain: 'weave.local.', Upstream: [], Address: '', TTL: 1, Entries: [] });
+  const health = newHealth();
+  const warningsOf = (names: DnsReportInput): readonly string[] => {
+    updateDnsWarnings(health, names);
+    return problemLines(health);
+  };
+  assert.deepEqual(warningsOf(dns), []);
+  const origin = parsePeerName('7a:00:00:00:00:02');
+  const entry = { origin, containerId: 'c', type: 'A', data: '10.0.0.1', version: 0 } as const;
+  const entries = ['a.Weave.Local.', 'b.corp.'].map((hostname, tombstone) => ({
+    ...entry,
+    hostname,
+    tombstone,
+  }));
+  assert.deepEqual(warningsOf({ ...dns, entries }), [], 'removed names cause no warning');
+  const others = entries.map((entry) => ({ ...entry, tombstone: 0 }));
+  const server = { ...dns.server, silent: ['192.0.2.53'], emptyResolvConf: '/etc/resolv.conf' };
+  const [file, resolver, skew, domain, ...rest] = warningsOf({
+    ...dns,
+    entries: others,
+    server,
+    clockSkewS: 1800,
+  });
+  assert.match(file ?? '', /^\/etc\/resolv\.conf lists no usable upstream resolver/);
+  assert.match(resolver ?? '', /^the upstream DNS resolver 192\.0\.2\.53 is not responding/);
+  assert.match(skew ?? '', /^this host's clock is 30 minutes behind a peer's/);
+  assert.match(domain ?? '', /^host 7a:00:00:00:00:02 uses a --dns-domain other than.* b\.corp\./);
+  assert.deepEqual(rest, []);
+});

@@ -1,0 +1,153 @@
+/**
+ * Automatically assigns an overlay address to this host when the router starts for the first time.
+ * Later starts only restore the stored addresses (host/routes/exposed-address-manager.ts), so an
+ * address removed with `weave hide` does not come back. The assignment runs in the background,
+ * because allocation may have to wait for other hosts.
+ */
+
+import type { Env } from '../../core/env.js';
+import { errorCode, errorText } from '../../core/errors.js';
+import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
+import { fromNumericIpv4Cidr } from '../../core/ipv4.js';
+import { createWarning } from '../../core/problem.js';
+import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
+import type { IpamStatus } from '../../ipam/interfaces.js';
+import { cidrSize } from '../../ipam/space/range.js';
+import type { ExposeOptions } from '../attach-operations.js';
+
+/**
+ * The maximum fraction of the allocation range that is automatically assigned to hosts. The rest is
+ * reserved for workloads.
+ */
+const MAX_HOST_FRACTION = 1 / 16;
+const WARNING_KEY = 'host address';
+/**
+ * While this host does not need an overlay address, the periodic check is skipped on all but one in
+ * every IDLE_CHECK_RATIO timer ticks. It then runs once every five seconds.
+ */
+const IDLE_CHECK_RATIO = 10;
+
+export interface MeshPeerCounts {
+  /** The number of peers that this router is configured to connect to. */
+  readonly targets: number;
+  /** The number of hosts in the mesh, including this one. */
+  readonly hosts: number;
+  /**
+   * Whether any directly connected peer runs Weave Net 2. If so, this host does not get an address
+   * automatically, which matches the behaviour of Weave Net 2.
+   */
+  readonly hasLegacyPeers: boolean;
+}
+
+export type HostAddressAssignmentStep =
+  | { readonly kind: 'rest' }
+  /**
+   * Do not allocate an address until another host has connected. That host may already own the
+   * whole allocation range.
+   */
+  | { readonly kind: 'wait' }
+  | { readonly kind: 'take' };
+
+export function decideHostAddressAssignment(
+  exposures: readonly ExposedAddressRecord[] | null,
+  { universe, defaultSubnet }: Pick<IpamStatus, 'universe' | 'defaultSubnet'>,
+  { targets, hosts, hasLegacyPeers }: MeshPeerCounts,
+): HostAddressAssignmentStep {
+  const size = Math.min(cidrSize(universe), cidrSize(defaultSubnet));
+  const isCrowded = hosts > size * MAX_HOST_FRACTION;
+  if (exposures !== null || hasLegacyPeers || isCrowded) return { kind: 'rest' };
+  return { kind: targets > 0 && hosts === 1 ? 'wait' : 'take' };
+}
+
+export interface HostAddressDeps {
+  readonly env: Env;
+  readonly exposures: () => readonly ExposedAddressRecord[] | null;
+  readonly ipam: () => IpamStatus;
+  readonly mesh: () => MeshPeerCounts;
+  readonly expose: (
+    addresses: readonly string[],
+    options: ExposeOptions & { readonly signal: AbortSignal },
+  ) => Promise<readonly string[]>;
+  /** Returns the remote addresses that this host currently communicates with. */
+  readonly correspondents: () => readonly Ip[];
+  /** Permanently disables automatic address assignment on this host. */
+  readonly disable: () => void;
+}
+
+export class HostAddressAssigner {
+  readonly #deps: HostAddressDeps;
+  readonly #end = new AbortController();
+  #step: HostAddressAssignmentStep = { kind: 'wait' };
+  #idleChecks = 0;
+  #warning: string | null = null;
+
+  constructor(deps: HostAddressDeps) {
+    this.#deps = deps;
+    deps.env.health.set(WARNING_KEY, null);
+  }
+
+  /**
+   * A message that explains why this host was not given an overlay address, or null if no problem
+   * has occurred since the router started.
+   */
+  get warning(): string | null {
+    return this.#warning;
+  }
+
+  /** Whether an address is about to be assigned, or will be once other hosts are reachable. */
+  get isPending(): boolean {
+    return this.#deps.exposures() === null && this.#step.kind !== 'rest';
+  }
+
+  start(): void {
+    this.#deps.env.scheduler.every(500, 'host address assignment', () => this.check());
+  }
+
+  stop(): void {
+    this.#end.abort();
+  }
+
+  async check(): Promise<void> {
+    const { exposures, ipam, mesh, expose } = this.#deps;
+    if (this.#end.signal.aborted) return;
+    if (this.#step.kind === 'rest' && ++this.#idleChecks % IDLE_CHECK_RATIO !== 0) return;
+    this.#step = decideHostAddressAssignment(exposures(), ipam(), mesh());
+    if (this.#step.kind !== 'take' || this.#findsConflict(ipam())) return;
+    const options = { masquerade: false, automatic: true, signal: this.#end.signal };
+    try {
+      await expose([], options);
+    } catch (error) {
+      // The `network-taken` error means that the range conflicts with a host route, such as the
+      // route to the default gateway.
+      if (errorCode(error) !== 'network-taken') throw error;
+      this.#giveUp(errorText(error));
+    }
+    this.#step = { kind: 'rest' };
+  }
+
+  /**
+   * Checks whether this host is talking to an underlay address that lies inside the default overlay
+   * subnet. If it is, disables automatic address assignment and returns true. Adding an overlay
+   * address would divert that traffic to the bridge, which could disconnect an administrator.
+   */
+  #findsConflict(status: IpamStatus): boolean {
+    const defaultSubnet = fromNumericIpv4Cidr(status.defaultSubnet);
+    const { correspondents } = this.#deps;
+    const lost = correspondents().find((address) => cidrContains(defaultSubnet, address));
+    if (lost === undefined) return false;
+    const network = formatCidr(defaultSubnet);
+    this.#giveUp(
+      `${lost} is in use on the underlay and is within ${network}. Set a different --ipalloc-range on all hosts`,
+    );
+    return true;
+  }
+
+  #giveUp(why: string): void {
+    const { disable } = this.#deps;
+    const { health } = this.#deps.env;
+    this.#warning = `not assigning an overlay address to this host: ${why}`;
+    health.set(WARNING_KEY, createWarning('no-host-address', 'addresses', this.#warning));
+    disable();
+    this.#step = { kind: 'rest' };
+  }
+}

@@ -1,0 +1,24 @@
+/** Passes the allocator's lasting problems to the health tracker, which logs them. */
+
+import type { HealthTracker } from '../../core/health-tracker.js';
+import { createWarning } from '../../core/problem.js';
+import { escapeUnprintable } from '../../core/text.js';
+import type { IpamReportInput } from './ipam-report.js';
+
+const LOGGED_CODES = new Set(['save-failed', 'range-disputed', 'used-twice']);
+
+export function updateIpamWarnings(
+  health: HealthTracker,
+  { problems, renumbered }: IpamReportInput,
+): void {
+  health.set(
+    'IPAM',
+    problems.filter(({ code }) => LOGGED_CODES.has(code)),
+  );
+  const list = renumbered.map(escapeUnprintable).join(', ');
+  const text = `local workloads were renumbered because their addresses conflicted with other hosts: ${list}`;
+  health.set(
+    'renumbered workloads',
+    list === '' ? null : createWarning('renumbered', 'addresses', text),
+  );
+}

@@ -1,0 +1,157 @@
+/** Registers each VM's self-reported hostname in the overlay's DNS domain. */
+import { canonicalizeDomainName, nameSuffixOf, toDnsLabel } from '../../core/domain-name.js';
+import type { Ip } from '../../core/ip.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
+import type { DnsNameRegistry } from '../../dns/name-registry.js';
+import { parseAddressRecord } from '../../dns/record-data.js';
+import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
+import { chooseUniqueDnsName, isReservedForHost } from './host-name-registrar.js';
+
+/**
+ * The maximum length of a VM's hostname before a hyphen and its MAC address are appended. The
+ * result must fit in a DNS label of 63 characters.
+ */
+const MAX_PREFIX_CHARS = 50;
+
+/**
+ * Returns the VM's full MAC address as a DNS name suffix. It is used if the name with the usual
+ * short suffix is also taken.
+ */
+export const longSuffixOf = (id: string): string =>
+  id.slice(VM_OWNER_ID_PREFIX.length).replaceAll(':', '');
+
+export class VmDnsNameRegistrar {
+  readonly #names: DnsNameRegistry;
+  readonly #pinnedLabelOf: (id: string) => string | null;
+
+  /** @param pinnedLabelOf Returns the name that a VM must keep, or null if it is free to choose. */
+  constructor(names: DnsNameRegistry, pinnedLabelOf: (id: string) => string | null = () => null) {
+    this.#pinnedLabelOf = pinnedLabelOf;
+    this.#names = names;
+  }
+
+  /**
+   * Looks up the hostname under which any host last registered the VM in DNS. The result excludes
+   * the domain and any suffix that was added for uniqueness. Returns null if the VM has no name.
+   */
+  labelOf(id: string): string | null {
+    const entries = [...this.#names.table.all()].filter(({ containerId }) => containerId === id);
+    const entry =
+      entries.find(isLiveNameEntry) ?? entries.sort((a, b) => b.tombstone - a.tombstone)[0];
+    const label = entry?.hostname.split('.')[0] ?? '';
+    const suffix = [nameSuffixOf(id), longSuffixOf(id)].find((candidate) =>
+      label.endsWith(`-${candidate}`),
+    );
+    return toDnsLabel(suffix === undefined ? label : label.slice(0, -suffix.length));
+  }
+
+  /** Returns the name under which allow rules protect the VM, or null if they do not. */
+  pinnedLabelOf(id: string): string | null {
+    return this.#pinnedLabelOf(id);
+  }
+
+  /** Returns whether allow rules protect the VM, so that it must keep its name. */
+  isPinned(id: string): boolean {
+    return this.#pinnedLabelOf(id) !== null;
+  }
+
+  /**
+   * Sets the VM's DNS records to the given addresses, or removes them if `requested` is null. A VM
+   * that access rules protect keeps its records while it is shut down, so that no other VM can take
+   * its name.
+   *
+   * Returns the registered DNS label, which has a suffix if the requested name was taken. Returns
+   * null if no name is registered.
+   * @param previous The result of the previous call, which may predate a router restart.
+   * @param mayDropSuffix Whether a VM with a suffix takes the requested name if that is now free.
+   */
+  set(
+    id: string,
+    requested: string | null,
+    addresses: readonly Ip[],
+    previous: string | null = null,
+    mayDropSuffix = false,
+  ): string | null {
+    const names = this.#names;
+    const present = [...names.table.entriesOfContainer(id)];
+    const pinned = requested === null ? null : this.#pinnedLabelOf(id);
+    const hasMoved = ({ hostname }: DnsNameEntry): boolean =>
+      [...names.table.lookUp(hostname)].some(
+        ({ containerId, origin }) => containerId === id && origin !== names.localPeer,
+      );
+    if (pinned !== null && addresses.length === 0 && !present.some(hasMoved)) return previous;
+    const label = pinned ?? requested;
+    const wanted =
+      label === null || addresses.length === 0
+        ? null
+        : this.#choose(id, label, addresses, { previous, mayDropSuffix });
+    for (const { hostname, data } of present) {
+      if (hostname === wanted && addresses.includes(data as Ip)) continue;
+      names.remove({ hostname, containerId: id, record: parseAddressRecord(data) });
+    }
+    if (wanted === null) return null;
+    const isKnown = (address: Ip): boolean =>
+      present.some(({ hostname, data }) => hostname === wanted && data === address);
+    for (const address of addresses.filter((ip) => !isKnown(ip))) {
+      names.register(wanted, id, parseAddressRecord(address));
+    }
+    return wanted.slice(0, wanted.indexOf('.'));
+  }
+
+  /** Returns whether any host currently has a DNS record for the VM. */
+  isRegistered(id: string): boolean {
+    return [...this.#names.table.all()].some(
+      (other) => other.containerId === id && isLiveNameEntry(other),
+    );
+  }
+
+  /**
+   * Chooses a name that no other host, workload or VM has, or returns null if there is none. VMs
+   * cloned from the same image often report the same hostname.
+   */
+  #choose(
+    id: string,
+    label: string,
+    addresses: readonly Ip[],
+    {
+      previous,
+      mayDropSuffix,
+    }: { readonly previous: string | null; readonly mayDropSuffix: boolean },
+  ) {
+    const { table, domain } = this.#names;
+    const present = [...table.entriesOfContainer(id)][0]?.hostname ?? null;
+    const entriesOf = (name: string) => [...table.lookUp(canonicalizeDomainName(name))];
+    // Another host's entry for the same MAC address is normally left over from a migration. If the
+    // addresses differ too, the entry belongs to a different VM that has the same MAC address.
+    const isOwn = ({ containerId, hostname }: DnsNameEntry): boolean =>
+      containerId === id &&
+      (hostname === present ||
+        entriesOf(hostname).some(
+          (other) => other.containerId === id && addresses.includes(other.data as Ip),
+        ));
+    const longName = `${label.slice(0, MAX_PREFIX_CHARS)}-${longSuffixOf(id)}.${domain}`;
+    // If the VM's DNS name had a suffix before the router restarted, keep the suffix. Otherwise,
+    // the VM could take the unsuffixed name before its real owner has registered it again.
+    const former =
+      present ?? (previous === label || previous === null ? null : `${previous}.${domain}`);
+    const name =
+      former === longName
+        ? longName
+        : chooseUniqueDnsName(this.#names, {
+            label,
+            present: former,
+            suffix: nameSuffixOf(id),
+            isOther: (entry) => !isOwn(entry),
+            hasPriority: ({ containerId }) =>
+              !containerId.startsWith(VM_OWNER_ID_PREFIX) || containerId < id,
+          });
+    // Check the suffixed names for conflicts too. A VM controls both its hostname and its MAC
+    // address, so it could make them collide with an existing name.
+    const isFree = (hostname: string): boolean =>
+      !isReservedForHost(this.#names, hostname) &&
+      (hostname === present || entriesOf(hostname).every(isOwn));
+    const plain = `${label}.${domain}`;
+    if (mayDropSuffix && name !== plain && isFree(plain)) return plain;
+    return [name, longName].find(isFree) ?? null;
+  }
+}

@@ -1,0 +1,72 @@
+/** Builds the section of the report that covers addresses, names and virtual machines. */
+
+import type { ReportSection } from '../api/feature.js';
+import type { ExtendedStatusReport } from '../api/report.js';
+import { parseCidr } from '../core/ip.js';
+import { formatPeerName } from '../core/peer-name.js';
+import type { Problem } from '../core/problem.js';
+import { escapeUnprintable } from '../core/text.js';
+import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
+import type { HostAddressAssigner } from './addresses/host-address-assigner.js';
+import {
+  buildExtendedIpamReport,
+  buildIpamReport,
+  type IpamReportInput,
+} from './addresses/ipam-report.js';
+import {
+  buildDnsReport,
+  buildExtendedDnsReport,
+  type DnsReportInput,
+  type HostDnsNameEntry,
+} from './names/dns-report.js';
+
+type OwnAddress = NonNullable<ExtendedStatusReport['OwnAddress']>;
+
+export interface WorkloadsStatus {
+  /** The status of the allocator, or null if it is disabled. */
+  readonly ipam: IpamReportInput | null;
+  /** The status of the name service, or null if it is disabled. */
+  readonly dns: DnsReportInput | null;
+  readonly dhcp: string | null;
+  readonly vmProblems?: readonly Problem[];
+  /** The names of the bridge ports that Weave Net did not create. */
+  readonly externalPorts?: readonly string[];
+  /** The hosts that have a name on the overlay. */
+  readonly hosts: readonly HostDnsNameEntry[];
+  readonly ownAddress: OwnAddress;
+}
+
+export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
+  const { ipam, dns, hosts, externalPorts = [] } = status;
+  return {
+    problems: [...(ipam?.problems ?? []), ...(status.vmProblems ?? [])],
+    legacy: {
+      IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
+      DNS: dns === null ? undefined : buildDnsReport(dns),
+    },
+    extras: {
+      Dhcp: status.dhcp,
+      ...(externalPorts.length > 0 && { ExternalPorts: externalPorts }),
+      Dns: dns && buildExtendedDnsReport(dns),
+      Ipam: ipam && buildExtendedIpamReport(ipam),
+      Hosts: hosts.map(({ peer, hostname, address }) => ({
+        Peer: formatPeerName(peer),
+        Hostname: escapeUnprintable(hostname),
+        Address: address,
+      })),
+      OwnAddress: status.ownAddress,
+    },
+  };
+}
+
+/** Describes this host's first overlay address, or the reason why the host has no address yet. */
+export function describeHostAddress(
+  [first]: readonly ExposedAddressRecord[],
+  automatic: Pick<HostAddressAssigner, 'isPending' | 'warning'> | null,
+): OwnAddress {
+  return {
+    Address: first === undefined ? null : parseCidr(first.cidr).address,
+    IsPending: automatic?.isPending ?? false,
+    Error: automatic?.warning ?? null,
+  };
+}
