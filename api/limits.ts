@@ -12,7 +12,7 @@ export const MAX_PEERS_PER_REQUEST = 1000;
 export const MAX_ATTACH_TARGET_LENGTH = 4096;
 /**
  * Maximum number of API requests on one listening socket that may be blocked waiting for an IP
- * address. The value is below the socket's connection limit (core/io/listen.ts), so that
+ * address. The value is below the socket's connection limit (core/io/http-listener.ts), so that
  * connections remain available for status requests.
  */
 export const MAX_WAITING_API_REQUESTS = 192;

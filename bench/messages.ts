@@ -7,8 +7,8 @@
  */
 import { ByteWriter, encodeUtf8 } from '../core/bytes.js';
 import { SigningKey } from '../core/crypto/host-key.js';
-import type { Ipv4 } from '../core/ipv4.js';
 import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../core/limits.js';
+import type { Ipv4 } from '../core/numeric-ipv4.js';
 import type { PeerName } from '../core/peer-name.js';
 import { nameserverGossipCodec } from '../dns/legacy/gossip-codec.js';
 import { encodeDnsNameEntries } from '../dns/name-replicator.js';

@@ -3,7 +3,7 @@
 import { PING_ENDPOINT } from '../api/ping.js';
 import type { RouterStatusReport } from '../api/report.js';
 import { WorkloadEndpoints } from '../api/workloads.js';
-import { EXTERNAL_ADDRESS_ID } from '../core/containers.js';
+import { EXTERNAL_ADDRESS_ID } from '../core/container-types.js';
 import { cidrContains, isIpv6, parseCidr, parseIp } from '../core/ip.js';
 import type { ResolvedEndpoint } from '../health/find-endpoint.js';
 import type { CommandContext } from './command-interface.js';

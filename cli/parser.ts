@@ -1,6 +1,6 @@
 /** Configures yargs, and lets it validate a command line and call the command's handler. */
 import yargs, { type Argv } from 'yargs';
-import { findClosestWord } from '../core/did-you-mean.js';
+import { findClosestWord } from '../core/find-closest-word.js';
 import { flag, value } from './argument-types.js';
 import {
   type Command,

@@ -5,8 +5,8 @@ import {
   type JoinTokenReply,
   type JoinTokenRequest,
 } from '../api/join/token-request.js';
-import { DEFAULT_MESH_PORT } from '../core/ports.js';
-import { formatTargetHost, replaceTargetPort } from '../core/target-address.js';
+import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
+import { formatTargetHost, replaceTargetPort } from '../core/peer-target-address.js';
 import type { CommandContext } from './command-interface.js';
 import { shellQuote } from './shell-quote.js';
 

@@ -5,7 +5,7 @@
  */
 import { RouterClient } from '../api/router-client.js';
 import type { RouterApiTransport } from '../api/transport.js';
-import { escapeTerminalOutput } from '../core/text.js';
+import { escapeTerminalOutput } from '../core/truncate-and-escape.js';
 import { assertLocalDockerHost } from './assert-local-docker-host.js';
 import type { CommandContext } from './command-interface.js';
 import { COMMANDS, findCommand, REMOVED_COMMANDS, UNSUPPORTED_COMMANDS } from './command-list.js';

@@ -9,7 +9,7 @@ import type { HostStatusSummary, NetworkOverview } from '../api/overview.js';
 import { formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
 import type { RouterStatusReport } from '../api/report.js';
 import { compareSeverities } from '../core/problem.js';
-import { escapeUnprintable } from '../core/text.js';
+import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import { formatProblemLines } from '../health/problem-list.js';
 import { joinLines } from './command-interface.js';
 import { formatTable } from './table.js';

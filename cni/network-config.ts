@@ -23,7 +23,7 @@ import {
   parseIpOrNull,
 } from '../core/ip.js';
 import { isMulticastOrBroadcastMac, type Mac, parseMac } from '../core/mac.js';
-import { createValidatorFromParser } from '../core/text.js';
+import { createValidatorFromParser } from '../core/truncate-and-escape.js';
 import type { BandwidthLimits, RateLimit } from '../host/linux/host-deps.js';
 
 /** Maximum number of routes in a CNI network configuration. */

@@ -1,9 +1,9 @@
 /** Types for declaring command-line options, and parsers for common option values. */
 
 import * as z from 'zod';
+import { isUnicastNetwork } from './cidr-validation.js';
 import type { ConfigError } from './errors.js';
 import { errorText } from './errors.js';
-import { isUnicastNetwork } from './host-cidr.js';
 import { type Cidr, networkOf, parseCidr } from './ip.js';
 import { isSocketPath, parseListenAddress } from './listen-address.js';
 

@@ -9,7 +9,7 @@
  * Weave Net 2 allows any text, and because the sender may only be relaying it. The encoding leaves
  * `%` alone, so a string is the same after any number of hops.
  */
-import { truncateText } from './text.js';
+import { truncateText } from './truncate-and-escape.js';
 
 /** Maximum nickname length. This is the length of the longest Kubernetes node name. */
 const MAX_NICKNAME_LENGTH = 253;

@@ -6,7 +6,7 @@
  */
 
 import type { Answer } from 'dns-packet';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/container-types.js';
 import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../core/ip.js';
 import { withoutDerivedRecords } from './derived-records.js';

@@ -3,7 +3,7 @@
  * a version. Entries are immutable, so a newer version replaces the whole object.
  * Source: docs/reference/weavedns.md 2, 4.3.
  */
-import { parseIpv4 } from '../core/ipv4.js';
+import { parseIpv4 } from '../core/numeric-ipv4.js';
 import type { PeerName } from '../core/peer-name.js';
 import { toSafeWord } from '../core/untrusted-text.js';
 import type { DnsRecordData } from './record-data.js';

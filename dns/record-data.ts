@@ -10,7 +10,7 @@
 import { parseHostName, toFullyQualifiedName } from '../core/domain-name.js';
 import { DecodeError } from '../core/errors.js';
 import { parseIp } from '../core/ip.js';
-import { truncateForErrorMessage } from '../core/text.js';
+import { truncateForErrorMessage } from '../core/truncate-and-escape.js';
 
 export const DNS_RECORD_TYPES = ['A', 'AAAA', 'CNAME', 'SRV'] as const;
 export type DnsRecordType = (typeof DNS_RECORD_TYPES)[number];

@@ -6,7 +6,7 @@
  */
 import { errorText, RequestError } from '../core/errors.js';
 import { type Cidr, cidrContains, formatCidr } from '../core/ip.js';
-import { fromNumericIpv4Cidr } from '../core/ipv4.js';
+import { fromNumericIpv4Cidr } from '../core/numeric-ipv4.js';
 import { parseSubnet } from '../ipam/space/range.js';
 
 export interface AddressPool {

@@ -19,7 +19,7 @@ import { connect, createServer, type Server, type Socket } from 'node:net';
 import { unescape as decodePath } from 'node:querystring';
 import type { SecureContextOptions } from 'node:tls';
 import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.js';
-import { bindServer } from '../core/io/listen.js';
+import { bindServer } from '../core/io/http-listener.js';
 import type { ListenAddress } from '../core/listen-address.js';
 import type { Logger } from '../core/log.js';
 import { isJsonObject, type JsonObject } from './container-rewrite.js';

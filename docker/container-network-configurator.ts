@@ -4,7 +4,7 @@
  * registering DNS names.
  */
 
-import { isContainerId } from '../core/containers.js';
+import { isContainerId } from '../core/container-types.js';
 import { parseHostName } from '../core/domain-name.js';
 import { formatCidr } from '../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';

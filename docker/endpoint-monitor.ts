@@ -3,7 +3,7 @@
  * route after a link flap, and reports the containers whose lease is missing from `workloads.json`.
  */
 
-import { isContainerId } from '../core/containers.js';
+import { isContainerId } from '../core/container-types.js';
 import type { Env } from '../core/env.js';
 import { createWarning } from '../core/problem.js';
 import { SHORT_CONTAINER_ID_LENGTH } from '../health/find-endpoint.js';

@@ -5,7 +5,7 @@
  */
 import type { RouterFeature } from '../api/feature.js';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/containers.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/container-types.js';
 import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 import { buildDockerReport } from './docker-report.js';

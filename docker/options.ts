@@ -5,7 +5,7 @@
  */
 import { resolve } from 'node:path/posix';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/containers.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/container-types.js';
 import { isSocketPath, type ListenAddress } from '../core/listen-address.js';
 import {
   commaSeparatedListSchema,

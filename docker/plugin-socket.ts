@@ -4,7 +4,7 @@
  */
 import { EventEmitter, once } from 'node:events';
 import type { RequestListener } from 'node:http';
-import { type HttpListener, listen } from '../core/io/listen.js';
+import { type HttpListener, listen } from '../core/io/http-listener.js';
 import {
   createPluginListener,
   type PluginCounters,

@@ -5,7 +5,7 @@
  */
 import { basename } from 'node:path';
 import { errorText } from '../core/errors.js';
-import { listen, type RequestListener } from '../core/io/listen.js';
+import { listen, type RequestListener } from '../core/io/http-listener.js';
 import { DockerEngineClient } from './engine-client.js';
 import { ADDRESS_SPACES } from './plugin-request-handler.js';
 

@@ -2,9 +2,9 @@
  * The sans-IO core of the data plane, which turns Ethernet frames into UDP datagrams and back.
  *
  * The data plane owns the tables, its internal buffers and the link supervisor. The I/O buffers
- * belong to the UDP and TAP implementations (port-interfaces.ts). The caller owns the devices,
- * sockets and clock, makes all calls from one thread, and ends every batch with `flush`. No input
- * from peers or workloads causes an exception. See README.md for the pipeline stages.
+ * belong to the UDP and TAP implementations (datagram-and-tap-ports.ts). The caller owns the
+ * devices, sockets and clock, makes all calls from one thread, and ends every batch with `flush`.
+ * No input from peers or workloads causes an exception. See README.md for the pipeline stages.
  */
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import {
@@ -27,34 +27,34 @@ import type {
 } from '../mesh/overlay.js';
 import { ActivePeerTracker } from './active-peer-tracker.js';
 import { DataPlaneCounters } from './counters.js';
+import type { DatagramPort, SendFailure, TapPort } from './datagram-and-tap-ports.js';
 import { DropReason, errnoToDropReason } from './drop-reason.js';
+import { ForwardingLoopDetector } from './forwarding-loop-detector.js';
 import { ForwardingTable } from './forwarding-table.js';
 import { InboundFrameDispatcher } from './inbound/frame-dispatcher.js';
 import { InboundPipeline } from './inbound/pipeline.js';
 import { ReceivedDatagram } from './inbound/received-datagram.js';
-import type { BpfMacTableMirror } from './kernel/mac-table-mirror.js';
 import {
   getDestinationPeerIdFromVni,
   getSourcePeerIdFromVni,
   isRelayedVni,
-} from './kernel/map-layout.js';
+} from './kernel/bpf-map-layout.js';
+import type { BpfMacTableMirror } from './kernel/mac-table-mirror.js';
 import { DecryptResult } from './keys/aead-keys.js';
 import type { Pong } from './link/rtt-prober.js';
 import { TCP_SOURCE } from './link/tcp-fallback.js';
 import { LinkSupervisor } from './link-supervisor.js';
-import { ForwardingLoopDetector } from './loop-detector.js';
 import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
+import { DirectedArp } from './outbound/arp-unicast-converter.js';
 import { OutboundDatagramBuilder } from './outbound/datagram-builder.js';
-import { DirectedArp } from './outbound/directed-arp.js';
+import { FrameSealer } from './outbound/end-to-end-frame-sealer.js';
 import { FrameForwarder } from './outbound/frame-forwarder.js';
-import { FrameSealer } from './outbound/frame-sealer.js';
 import { MulticastLinkSelector } from './outbound/multicast-link-selector.js';
 import { OutboundPipeline } from './outbound/pipeline.js';
 import { Frame, parseFrame } from './packet/frame.js';
 import type { GsoFrame } from './packet/gso-frame.js';
-import type { IcmpErrorSink } from './packet/icmp.js';
+import type { IcmpErrorSink } from './packet/icmp-too-big.js';
 import { buildMembershipQuery } from './packet/igmp-mld.js';
-import type { DatagramPort, SendFailure, TapPort } from './port-interfaces.js';
 import { RelayedPeerKeyStore } from './relayed-peer-key-store.js';
 import type { ObservedMac } from './shared-mac-table-reader.js';
 import type { DataPlaneStatus } from './status.js';

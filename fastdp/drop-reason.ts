@@ -97,7 +97,7 @@ export const DropReason = {
   unknownFlood: 37,
   /**
    * The frame appears to be in a forwarding loop, because an identical frame recently arrived on
-   * another link. See loop-detector.ts.
+   * another link. See forwarding-loop-detector.ts.
    */
   looping: 38,
   /**
@@ -112,7 +112,7 @@ export const DropReason = {
   notForLane: 40,
   /**
    * A relayed unicast frame lacks the end-to-end encryption that proves its source. If the source
-   * did flood the frame, it sends the frame again. See outbound/flooded-frames.ts.
+   * did flood the frame, it sends the frame again. See outbound/flooded-frame-resend-buffer.ts.
    */
   unsealed: 41,
 } as const;

@@ -11,15 +11,16 @@ import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { SocketAddress } from '../core/socket-address.js';
 import type { LinkTraffic, OverlayConnectionParams, OverlayEvent } from '../mesh/overlay.js';
 import type { DataPlaneCounters } from './counters.js';
+import type { DatagramPort } from './datagram-and-tap-ports.js';
 import type { ForwardingTable } from './forwarding-table.js';
-import {
-  LinkControlMessageType,
-  PEER_LIVENESS_CHECK_INTERVAL_MS,
-} from './link/contact-interface.js';
 import { GsoFallback } from './link/gso-fallback.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';
 import { LinkQualityMonitor } from './link/quality-monitor.js';
+import {
+  LinkControlMessageType,
+  PEER_LIVENESS_CHECK_INTERVAL_MS,
+} from './link/reachability-monitor.js';
 import {
   IDLE_PROBE_INTERVAL_MS,
   MAX_PROBE_INTERVAL_MS,
@@ -29,7 +30,6 @@ import {
 } from './link/rtt-prober.js';
 import type { OutboundDatagramBuilder } from './outbound/datagram-builder.js';
 import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.js';
-import type { DatagramPort } from './port-interfaces.js';
 import type { LinkStatus } from './status.js';
 
 const KEY_EXHAUSTED_REASON =

@@ -11,7 +11,7 @@ import { TokenBucket } from '../core/token-bucket.js';
 import type { PairKey } from '../mesh/overlay.js';
 import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';
-import { PairKeyring } from './keys/pair-keyring.js';
+import { PairKeyring } from './keys/peer-pair-keyring.js';
 import type { FrameBytes } from './packet/frame.js';
 
 /** Maximum number of peers with end-to-end keys. The least recently used peer is evicted. */

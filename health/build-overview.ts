@@ -14,7 +14,7 @@ import {
 } from '../api/overview.js';
 import type { MembershipReport, PeerStatusReport, RouterStatusReport } from '../api/report.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/workloads.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/container-types.js';
 import { areaOf, identifyProblem, type Problem } from '../core/problem.js';
 import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-descriptions.js';
 import {

@@ -6,9 +6,9 @@ import type {
   MembershipReport,
 } from '../api/report.js';
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
+import { formatTargetArgument, parseTargetHost } from '../core/peer-target-address.js';
 import { createFault, type Problem } from '../core/problem.js';
-import { formatTargetArgument, parseTargetHost } from '../core/target-address.js';
 
 /**
  * Whether this host is currently part of a network. `new` means that it has never joined a network.

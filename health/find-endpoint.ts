@@ -6,11 +6,11 @@
 
 import type { RouterStatusReport } from '../api/report.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/workloads.js';
-import { EXTERNAL_ADDRESS_ID } from '../core/containers.js';
+import { EXTERNAL_ADDRESS_ID } from '../core/container-types.js';
 import { RequestError } from '../core/errors.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import { isIpv6, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
-import { parseTargetHost } from '../core/target-address.js';
+import { parseTargetHost } from '../core/peer-target-address.js';
 import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './absent-hosts.js';
 
 /** API endpoint that resolves a host name, pod name, workload name or IP address. */

@@ -11,8 +11,8 @@ import type {
 } from '../api/report.js';
 import { nameSuffixOf } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
+import { parseTargetHost } from '../core/peer-target-address.js';
 import { createFault, createWarning, type Problem } from '../core/problem.js';
-import { parseTargetHost } from '../core/target-address.js';
 import {
   explainConnectionFault,
   getPeerUdpPort,

@@ -13,8 +13,8 @@ import type { HostState } from '../api/host-state.js';
 import type { HostStatusSummary, NetworkEvent } from '../api/overview.js';
 import { parseIpOrNull } from '../core/ip.js';
 import { MAX_PEERS } from '../core/limits.js';
+import { parseTargetHost } from '../core/peer-target-address.js';
 import { formatProblem, identifyProblem, type Problem } from '../core/problem.js';
-import { parseTargetHost } from '../core/target-address.js';
 import type { HostRun, NetworkSnapshot } from './build-overview.js';
 import { levelOf } from './host-health.js';
 

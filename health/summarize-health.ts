@@ -3,7 +3,7 @@
 import { joinLabels } from '../api/host-labels.js';
 import type { NetworkOverview } from '../api/overview.js';
 import { areaOf, identifyProblem, type Problem } from '../core/problem.js';
-import { truncateText } from '../core/text.js';
+import { truncateText } from '../core/truncate-and-escape.js';
 import { HOST_AREA, type HostHealth, levelOf } from './host-health.js';
 import { isIsolated } from './problem-list.js';
 

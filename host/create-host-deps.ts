@@ -1,6 +1,6 @@
 /** Creates the dependencies that `HostNetwork` uses on a real host. */
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
-import type { ContainerEngines } from '../core/containers.js';
+import type { ContainerEngines } from '../core/container-types.js';
 import type { Env } from '../core/env.js';
 import type { Cidr } from '../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';

@@ -7,8 +7,8 @@
  */
 
 import type { PacketVerdict, ProbePacket } from '../api/packet-filter.js';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../core/cidr-validation.js';
 import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
-import { cidrListIncludesCidr, parseInterfaceCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { formatMac, type Mac, parseMac } from '../core/mac.js';

@@ -3,7 +3,7 @@
  * host's overlay addresses.
  */
 import type { RouterFeature } from '../api/feature.js';
-import type { ContainerEngines } from '../core/containers.js';
+import type { ContainerEngines } from '../core/container-types.js';
 import type { Env } from '../core/env.js';
 import type { Cidr } from '../core/ip.js';
 import type { ListenAddress } from '../core/listen-address.js';

@@ -40,8 +40,8 @@ import {
   listManagedResolvConfs,
   removeNetnsResolvConf,
   resolveHostPath,
-} from '../core/io/netns-resolver.js';
-import type { NftChainInfo } from '../core/nftables.js';
+} from '../core/io/netns-resolv-conf.js';
+import type { NftChainInfo } from '../core/nftables-types.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';

@@ -12,8 +12,8 @@
 import { strict as assert } from 'node:assert';
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { RequestError } from '../core/errors.js';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/numeric-ipv4.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Problem } from '../core/problem.js';
 import type { DigestSyncState, GossipData } from '../mesh/gossip-channel.js';

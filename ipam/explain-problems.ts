@@ -1,11 +1,16 @@
 /** Lists every IPAM problem and blocked request, with its cause and a suggested fix. */
 
 import { formatDuration } from '../core/duration.js';
-import { formatIpv4, formatIpv4Cidr, type Ipv4, type NumericIpv4Cidr } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
+import {
+  formatIpv4,
+  formatIpv4Cidr,
+  type Ipv4,
+  type NumericIpv4Cidr,
+} from '../core/numeric-ipv4.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { createFault, type Problem } from '../core/problem.js';
-import { escapeUnprintable } from '../core/text.js';
+import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import type { IpamStatus } from './interfaces.js';
 import { findReasonNotToSuggestRemoval } from './peers/rmpeer-check.js';
 import { cidrToHostRange, cidrToRange, rangeSize, rangesOverlap } from './space/range.js';

@@ -11,9 +11,9 @@
  */
 
 import type { TimerDeadline } from '../core/clock.js';
-import type { Ipv4, NumericIpv4Cidr } from '../core/ipv4.js';
 import type { LogFields } from '../core/log.js';
 import type { Mac } from '../core/mac.js';
+import type { Ipv4, NumericIpv4Cidr } from '../core/numeric-ipv4.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Problem } from '../core/problem.js';
 import type { Random } from '../core/random.js';

@@ -3,7 +3,7 @@
  * docs/reference/ipam.md 11.
  */
 import { DecodeError, ProtocolError } from '../core/errors.js';
-import type { Ipv4 } from '../core/ipv4.js';
+import type { Ipv4 } from '../core/numeric-ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../core/peer-name.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type {

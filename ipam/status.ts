@@ -2,10 +2,11 @@
  * Builds the IPAM data for `weave status`, `weave report` and the metrics. Source:
  * docs/reference/ipam.md 17.
  */
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/ipv4.js';
+
 import { formatMac } from '../core/mac.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/numeric-ipv4.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
-import { escapeUnprintable } from '../core/text.js';
+import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type { PendingAddressRequests } from './allocation/pending-requests.js';
 import type { AllocationPauseTracker } from './allocation-pause-tracker.js';

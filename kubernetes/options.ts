@@ -4,15 +4,16 @@
  * (kubernetes/node/).
  * Source: docs/reference/kubernetes.md 4, 5.
  */
+
+import { parseInterfaceCidr } from '../core/cidr-validation.js';
 import { ConfigError } from '../core/errors.js';
-import { parseInterfaceCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, networkOf } from '../core/ip.js';
 import {
   flagOption,
   type OptionValuesAndPeers,
   type OptionValueWithSource,
 } from '../core/option-spec.js';
-import { createValidatorFromParser } from '../core/text.js';
+import { createValidatorFromParser } from '../core/truncate-and-escape.js';
 import type { IpamConfig } from '../workloads/addresses/options.js';
 
 export const kubernetesOptions = {

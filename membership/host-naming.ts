@@ -1,6 +1,6 @@
 /** Decides which host names an admin certifies, and implements `weave rename`. */
 import type { RenameHostReply, RenameHostRequest } from '../api/members.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/container-types.js';
 import { isCertifiableHostName } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';

@@ -17,12 +17,12 @@ import { equalBytes, fromHex, toHex } from '../core/bytes.js';
 import { computeHostId } from '../core/crypto/host-key.js';
 import type { Env } from '../core/env.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.js';
-import { DEFAULT_MESH_PORT } from '../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
 import {
   getTargetPortOrDefault,
   parseTargetAddress,
   replaceTargetPort,
-} from '../core/target-address.js';
+} from '../core/peer-target-address.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import { decodeTrustRecord } from '../mesh/members/trust-record.js';
 import type { MembersStore } from './members-store.js';

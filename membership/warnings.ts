@@ -3,8 +3,8 @@
 import { joinLabels } from '../api/host-labels.js';
 import { MAX_PEERS } from '../core/limits.js';
 import { formatPeerName } from '../core/peer-name.js';
+import { parseTargetHost } from '../core/peer-target-address.js';
 import { createWarning, type Problem } from '../core/problem.js';
-import { parseTargetHost } from '../core/target-address.js';
 import {
   adviseMergingSides,
   explainLocalMemberStatus,

@@ -12,7 +12,7 @@ import { equalBytes } from '../core/bytes.js';
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DecodeError } from '../core/errors.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { truncateForErrorMessage } from '../core/text.js';
+import { truncateForErrorMessage } from '../core/truncate-and-escape.js';
 import { CONTROL_TAG } from './control-message.js';
 import { MembershipExchange, type MembershipRejection } from './members/membership-exchange.js';
 import type { NetworkMembership } from './members/network-membership.js';

@@ -18,7 +18,7 @@ import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { Problem } from '../core/problem.js';
 import type { Random } from '../core/random.js';
 import type { RateLimitedLog } from '../core/rate-limited-log.js';
-import { truncateForErrorMessage } from '../core/text.js';
+import { truncateForErrorMessage } from '../core/truncate-and-escape.js';
 import {
   AdmissionControl,
   type AdmissionEvent,

@@ -2,7 +2,7 @@
 import type { MulticastStatusReport, PortSecurityReport } from '../api/report.js';
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { escapeUnprintable } from '../core/text.js';
+import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import type { MulticastStreamStats } from '../fastdp/status.js';
 import type { MulticastStatus } from './multicast-table.js';
 

@@ -7,7 +7,7 @@ import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
 import { HealthTracker } from '../core/health-tracker.js';
-import { findHostRootForNetns } from '../core/io/netns-resolver.js';
+import { findHostRootForNetns } from '../core/io/netns-resolv-conf.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { silentLogger as log } from '../core/log.js';
 import { removeLeftoverDockerNetworks } from '../docker/index.js';

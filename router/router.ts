@@ -5,7 +5,7 @@
 import { systemClock } from '../core/clock.js';
 import { errorText, WeaveError } from '../core/errors.js';
 import { Scheduler } from '../core/io/scheduler.js';
-import { ShutdownCoordinator } from '../core/shutdown.js';
+import { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
 import { type ConfiguredPassword, MembersStore } from '../membership/index.js';
 import { RouterInstance } from './compose.js';
 import type { LoadedConfig, RouterConfig } from './options/router-config.js';

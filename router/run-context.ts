@@ -6,7 +6,7 @@ import type { Env } from '../core/env.js';
 import type { HealthTracker } from '../core/health-tracker.js';
 import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
-import type { ShutdownCoordinator } from '../core/shutdown.js';
+import type { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
 import type { KubernetesNode } from '../kubernetes/index.js';
 import type { MembersStore } from '../membership/index.js';
 import type { RouterConfig } from './options/router-config.js';

@@ -5,8 +5,13 @@
  */
 import { openPacketSocket } from './ethernet/packet-socket.js';
 import { checkSyscall, Errno, errno, libc } from './libc.js';
-import { NativeMemory } from './memory.js';
-import { SO_ATTACH_FILTER, SO_RCVBUFFORCE, SOL_SOCKET, trySetIntSocketOption } from './socket.js';
+import { NativeMemory } from './native-memory.js';
+import {
+  SO_ATTACH_FILTER,
+  SO_RCVBUFFORCE,
+  SOL_SOCKET,
+  trySetIntSocketOption,
+} from './socket-options.js';
 import {
   attachSocketFilter,
   type ClassicBpfInstruction,

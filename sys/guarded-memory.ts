@@ -1,7 +1,7 @@
 /** Buffers that end at a guard page, with which the fuzzer detects overruns by native code. */
 import koffi from 'koffi';
 import { checkSyscall } from './libc.js';
-import { mmap, mprotect, NativeMemory } from './memory.js';
+import { mmap, mprotect, NativeMemory } from './native-memory.js';
 
 const PROT_NONE = 0;
 const PROT_READ_WRITE = 3;

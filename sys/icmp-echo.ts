@@ -3,8 +3,8 @@ import { randomInt } from 'node:crypto';
 import { readSync } from 'node:fs';
 import { type Ip, ipBytes, ipFromBytes } from '../core/ip.js';
 import { checkSyscall, libc } from './libc.js';
-import { NativeMemory } from './memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from './socket.js';
+import { NativeMemory } from './native-memory.js';
+import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from './socket-options.js';
 
 const IPPROTO_ICMP = 1;
 const ECHO_REPLY = 0;

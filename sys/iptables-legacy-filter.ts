@@ -4,8 +4,8 @@
  * Source: linux/netfilter_ipv4/ip_tables.h, linux/netfilter/x_tables.h.
  */
 import { checkSyscall, libc } from './libc.js';
-import { NativeMemory } from './memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_RAW } from './socket.js';
+import { NativeMemory } from './native-memory.js';
+import { AF_INET, SOCK_CLOEXEC, SOCK_RAW } from './socket-options.js';
 
 const IPPROTO_RAW = 255;
 const SOL_IP = 0;

@@ -9,7 +9,7 @@
 import { Buffer } from 'node:buffer';
 import { statSync } from 'node:fs';
 import { checkSyscall, Errno, errno, libc, sysError } from './libc.js';
-import { NativeMemory } from './memory.js';
+import { NativeMemory } from './native-memory.js';
 
 const PATH = '/dev/kmsg';
 /** The device number of /dev/kmsg (1:11). */

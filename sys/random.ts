@@ -5,7 +5,7 @@
  */
 import type { Random } from '../core/random.js';
 import { Errno, errno, libc, sysError } from './libc.js';
-import { NativeMemory } from './memory.js';
+import { NativeMemory } from './native-memory.js';
 
 const TWO_53 = 2 ** 53;
 

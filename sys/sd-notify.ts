@@ -3,8 +3,8 @@
  * because Node has no Unix datagram sockets. Source: sd_notify(3), unix(7).
  */
 import { checkSyscall, libc } from './libc.js';
-import { NativeMemory } from './memory.js';
-import { AF_UNIX, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_CLOEXEC, SOCK_DGRAM } from './socket.js';
+import { NativeMemory } from './native-memory.js';
+import { AF_UNIX, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_CLOEXEC, SOCK_DGRAM } from './socket-options.js';
 
 /** Size of `sun_path` in `struct sockaddr_un`. */
 const PATH_LIMIT_BYTES = 108;

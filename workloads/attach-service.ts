@@ -11,14 +11,14 @@ import type {
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
 } from '../api/workloads.js';
-import { isContainerId } from '../core/containers.js';
+import { isContainerId } from '../core/container-types.js';
 import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';
 import {
   findWritableHostRoot,
   type ResolverConfig,
   writeNetnsResolvConf,
-} from '../core/io/netns-resolver.js';
+} from '../core/io/netns-resolv-conf.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../core/ip.js';
 import { formatMac } from '../core/mac.js';

@@ -15,7 +15,7 @@ import type { RouterFeature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
 import { type Cidr, parseCidr } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
-import type { ShutdownCoordinator } from '../core/shutdown.js';
+import type { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
 import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';

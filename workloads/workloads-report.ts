@@ -5,7 +5,7 @@ import type { ExtendedStatusReport } from '../api/report.js';
 import { parseCidr } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
 import type { Problem } from '../core/problem.js';
-import { escapeUnprintable } from '../core/text.js';
+import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
 import type { HostAddressAssigner } from './addresses/host-address-assigner.js';
 import {

@@ -15,7 +15,7 @@
  */
 import { parseIp } from '../../core/ip.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
-import { NativeMemory } from '../../sys/memory.js';
+import { NativeMemory } from '../../sys/native-memory.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../sys/udp/send-batch.js';

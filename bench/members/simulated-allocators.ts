@@ -3,7 +3,7 @@
  * ring, because running a real allocator for each member would need quadratic time and memory.
  */
 import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
-import type { Ipv4 } from '../../core/ipv4.js';
+import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import { IPAM_CHANNEL, type RingEntry, type RingState } from '../../ipam/interfaces.js';
 import {

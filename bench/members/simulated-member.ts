@@ -2,10 +2,10 @@
 
 import { createHash } from 'node:crypto';
 import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/container-types.js';
 import { HostKey } from '../../core/crypto/host-key.js';
 import { readPackageVersion } from '../../core/io/package-file.js';
-import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { HOST_RECORD_TYPE, type SignedRecord, signRecord } from '../../mesh/records/record.js';

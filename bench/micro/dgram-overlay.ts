@@ -9,7 +9,7 @@ import { type Family, parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
-import type { DatagramPort, SendFailure } from '../../fastdp/port-interfaces.js';
+import type { DatagramPort, SendFailure } from '../../fastdp/datagram-and-tap-ports.js';
 import type {
   ForwardingTables,
   OverlayConnectionParams,

@@ -4,9 +4,9 @@
  */
 import type { Family } from '../../core/ip.js';
 import type { UnderlayPath } from '../../core/socket-address.js';
+import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/datagram-and-tap-ports.js';
 import { DATAGRAM_BUILDER_POOL_BYTES } from '../../fastdp/outbound/datagram-builder.js';
-import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/port-interfaces.js';
-import { NativeMemory } from '../../sys/memory.js';
+import { NativeMemory } from '../../sys/native-memory.js';
 
 const ARENA_BYTES = 512 * 1024;
 const FRAME_BYTES = 1376 + 14;

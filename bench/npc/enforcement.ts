@@ -9,7 +9,7 @@
 import { writeFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseProgramOptions } from '../../core/io/program-options.js';
-import { NetfilterSocket, waitReadable } from '../../sys/netlink/netfilter-socket.js';
+import { NetfilterSocket, waitReadable } from '../../sys/netlink/netlink-event-socket.js';
 import { parseNetlinkMessages } from '../../sys/netlink/netlink-message.js';
 import { withNetns } from '../../sys/netns.js';
 import { Lab } from '../../test/support/lab/lab.js';

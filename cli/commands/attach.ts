@@ -4,13 +4,13 @@
  */
 
 import { WorkloadEndpoints } from '../../api/workloads.js';
+import { parseUnicastIpOrNull } from '../../core/cidr-validation.js';
 import { errorText } from '../../core/errors.js';
 import {
   addHostsFileEntries,
   type ContainerHostsFile,
   removeHostsFileEntries,
 } from '../../core/etc-hosts/container-entries.js';
-import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
 import {
   ADDRESS_HELP,
   addressFromCidr,

@@ -7,7 +7,7 @@ import { isIPv6 } from 'node:net';
 import type { Argv } from 'yargs';
 import { type ContainerDnsRecord, isFeatureDisabledError } from '../../api/router-client.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
-import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
+import { EXTERNAL_ADDRESS_ID } from '../../core/container-types.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { findAttachments } from '../../health/find-endpoint.js';
 import { list, required, singleValue } from '../argument-types.js';

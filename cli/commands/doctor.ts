@@ -1,8 +1,8 @@
 /** `weave doctor` checks this host and its connections, and suggests a fix for each problem. */
 
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
+import { getTargetPortOrDefault, parseTargetAddress } from '../../core/peer-target-address.js';
 import { compareSeverities, type Problem } from '../../core/problem.js';
-import { getTargetPortOrDefault, parseTargetAddress } from '../../core/target-address.js';
 import { formatProblemLines } from '../../health/problem-list.js';
 import { optional } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';

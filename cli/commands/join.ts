@@ -14,12 +14,12 @@ import {
 } from '../../api/join/token-request.js';
 import { nameSuffixOf } from '../../core/domain-name.js';
 import { parseDuration } from '../../core/duration.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import {
   getTargetPortOrDefault,
   parseTargetAddress,
   replaceTargetPort,
-} from '../../core/target-address.js';
+} from '../../core/peer-target-address.js';
 import { flag, list, optional, required, value } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';

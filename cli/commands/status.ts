@@ -1,8 +1,8 @@
 /** `weave status [VIEW]` prints the state of the network. Source: docs/reference/cli.md 5. */
 import { OverviewEndpoints } from '../../api/overview.js';
 import type { RouterClient } from '../../api/router-client.js';
-import { findClosestWord } from '../../core/did-you-mean.js';
-import { escapeUnprintable } from '../../core/text.js';
+import { findClosestWord } from '../../core/find-closest-word.js';
+import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import { flag, optional } from '../argument-types.js';
 import { checkLiveness } from '../check-liveness.js';
 import { type CommandContext, defineCommand } from '../command-interface.js';

@@ -6,7 +6,14 @@
 import { DEFAULT_CONFIG_PATH } from '../../api/defaults.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { errorText } from '../../core/errors.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
+import {
+  formatTargetArgument,
+  getTargetPortOrDefault,
+  parseTargetAddress,
+  parseTargetHost,
+  replaceTargetPort,
+} from '../../core/peer-target-address.js';
 import {
   areaOf,
   createFault,
@@ -16,13 +23,6 @@ import {
   type Problem,
   removeDuplicateProblems,
 } from '../../core/problem.js';
-import {
-  formatTargetArgument,
-  getTargetPortOrDefault,
-  parseTargetAddress,
-  parseTargetHost,
-  replaceTargetPort,
-} from '../../core/target-address.js';
 import { explainConnectionError } from '../../health/connection-problems.js';
 import { assessHostHealth, HOST_AREA } from '../../health/host-health.js';
 import { explainNotReady, isCutOff, problemsOf } from '../../health/problem-list.js';

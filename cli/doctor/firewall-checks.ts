@@ -22,7 +22,7 @@ import {
   stripPrefixLength,
 } from '../../core/ip.js';
 import { MAX_LANES } from '../../core/limits.js';
-import { getLaneUdpPort } from '../../core/ports.js';
+import { getLaneUdpPort } from '../../core/mesh-ports.js';
 import { createFault, createWarning, fixByCommand, type Problem } from '../../core/problem.js';
 import {
   getPeerUdpPort,

@@ -10,8 +10,8 @@ import {
 } from '../../api/host-resources.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from '../../api/io/connect-options.js';
 import { errorCode } from '../../core/errors.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
-import { parseTargetAddress } from '../../core/target-address.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
+import { parseTargetAddress } from '../../core/peer-target-address.js';
 import type { ConnectionError } from '../../health/connection-problems.js';
 import type { HostInspector } from '../host-actions.js';
 import { findIpv4DefaultRouteDevice } from './default-route.js';

@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs';
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os';
 import { type Ip, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
-import { parseStableIpv6Addresses } from '../../core/stable-ipv6.js';
+import { parseStableIpv6Addresses } from '../../core/stable-ipv6-addresses.js';
 import { findIpv4DefaultRouteDevice, findIpv6DefaultRouteDevice } from './default-route.js';
 
 /** Interfaces whose addresses other hosts cannot reach, unless they have the default route. */

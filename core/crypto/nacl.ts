@@ -9,7 +9,7 @@ import sodium from 'libsodium-wrappers';
 import { concatBytes, wipeBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 import { SECRETBOX_OVERHEAD_BYTES } from './nacl-sizes.js';
-import './nacl-ready.js';
+import './await-libsodium.js';
 
 export interface KeyPair {
   readonly publicKey: Uint8Array;

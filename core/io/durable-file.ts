@@ -8,7 +8,7 @@ import { readFileSync, statSync } from 'node:fs';
 import * as z from 'zod';
 import { errorText, WeaveError } from '../errors.js';
 import type { Logger } from '../log.js';
-import { renameToBackup } from './move-aside.js';
+import { renameToBackup } from './backup-file.js';
 import { replaceFile, replaceFileSync } from './replace-file.js';
 
 /** The largest file that `peek` reads. A full membership store has about a third of this size. */

@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { RouterClient } from '../../api/router-client.js';
 import { parseEndpointIp, parseIpOrNull } from '../../core/ip.js';
-import { formatTargetHost } from '../../core/target-address.js';
+import { formatTargetHost } from '../../core/peer-target-address.js';
 
 const TIMEOUT_MS = 5000;
 const PAUSE_MS = 2000;

@@ -7,7 +7,7 @@
  * Source: docs/reference/weavedns.md 4.1.
  */
 import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
-import { formatIpv4, type Ipv4, parseIpv4 } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4, parseIpv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import {
   compareNameEntriesInWireOrder,

@@ -6,7 +6,7 @@
  */
 import type { Clock } from '../../core/clock.js';
 import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
-import { splitGobList } from '../../core/gob/split.js';
+import { splitGobList } from '../../core/gob/split-stream.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type {
   DigestSyncState,

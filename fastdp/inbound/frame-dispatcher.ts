@@ -8,12 +8,12 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DropReason } from '../drop-reason.js';
+import { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
 import type { ForwardingTable } from '../forwarding-table.js';
-import { isReachabilityFrame } from '../link/contact-interface.js';
 import type { Link } from '../link/link.js';
+import { isReachabilityFrame } from '../link/reachability-monitor.js';
 import { TCP_SOURCE } from '../link/tcp-fallback.js';
-import { ForwardingLoopDetector } from '../loop-detector.js';
-import { isResendRequest } from '../outbound/flooded-frames.js';
+import { isResendRequest } from '../outbound/flooded-frame-resend-buffer.js';
 import {
   type EncapsulatedFrameSink,
   FRAGMENTATION_PROBE_MARKER,
@@ -29,14 +29,14 @@ import {
   SEALED_FRAME_OVERHEAD_BYTES,
 } from '../packet/sealed-frame.js';
 import type { RelayedPeerKeyStore } from '../relayed-peer-key-store.js';
-import { InboundFlowCache } from './flow-cache.js';
-import { ReceivedDatagram } from './received-datagram.js';
 import {
   type BridgeWriteDeps,
   deliverInboundFrame,
   NO_CONNECTION_ID,
   writeToBridge,
-} from './write.js';
+} from './deliver-frame.js';
+import { InboundFlowCache } from './flow-cache.js';
+import { ReceivedDatagram } from './received-datagram.js';
 
 export interface FrameDispatcherOptions {
   readonly localPeer: PeerName;

@@ -12,7 +12,7 @@ import { TCP_SOURCE } from '../link/tcp-fallback.js';
 import { forEachEncapsulatedFrame } from '../packet/datagram-layout.js';
 import { findSenderLink } from './find-sender-link.js';
 import type { InboundFrameDispatcher } from './frame-dispatcher.js';
-import { openDatagram } from './open.js';
+import { openDatagram } from './open-datagram.js';
 import type { ReceivedDatagram } from './received-datagram.js';
 
 export interface InboundPipelineDeps {

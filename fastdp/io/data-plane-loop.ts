@@ -12,29 +12,29 @@ import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { SocketAddress } from '../../core/socket-address.js';
 import { TokenBucket } from '../../core/token-bucket.js';
+import { yieldCpu } from '../../sys/cpu-scheduling.js';
 import type { EventFd } from '../../sys/eventfd.js';
 import { errnoName } from '../../sys/libc.js';
 import { PollSet } from '../../sys/poll.js';
-import { yieldCpu } from '../../sys/scheduling.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import type { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
 import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';
-import { BpfMacAddressMap } from '../kernel/io/mac-map.js';
+import { BpfMacAddressMap } from '../kernel/io/bpf-mac-address-map.js';
 import { BpfMacTableMirror } from '../kernel/mac-table-mirror.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
 import { type ObservedMac, SharedMacTableReader } from '../shared-mac-table-reader.js';
 import { BusyPoller } from './busy-poller.js';
+import type { OffloadStateTracker } from './offload-state-tracker.js';
+import { TapDevice } from './tap-device.js';
+import { SharedMacTable } from './tap-queue-steering.js';
 import type {
   DataPlaneCommand,
   DataPlaneDeviceEvent,
   DataPlaneThreadMessage,
   DataPlaneThreadOptions,
   SleeveStatus,
-} from './messages.js';
-import type { OffloadStateTracker } from './offload-state-tracker.js';
-import { SharedMacTable } from './steering.js';
-import { TapDevice } from './tap-device.js';
+} from './thread-messages.js';
 import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from './udp-port.js';
 
 /**

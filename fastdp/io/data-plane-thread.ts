@@ -11,13 +11,13 @@ import {
 import { errorText } from '../../core/errors.js';
 import type { EventFd } from '../../sys/eventfd.js';
 import type { DataPlaneWorkerData } from './data-plane.worker.js';
-import { LoopLivenessTimestamp } from './loop-liveness.js';
+import { LoopLivenessTimestamp } from './loop-liveness-timestamp.js';
+import { TcpBacklog } from './tcp-backlog.js';
 import type {
   DataPlaneCommand,
   DataPlaneThreadMessage,
   DataPlaneThreadOptions,
-} from './messages.js';
-import { TcpBacklog } from './tcp-backlog.js';
+} from './thread-messages.js';
 import { ThreadStartBarrier } from './thread-start-barrier.js';
 
 export interface DataPlaneThreadDeps {

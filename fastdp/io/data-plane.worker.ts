@@ -9,22 +9,22 @@ import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { createForwardingLogger } from '../../core/log.js';
+import { requestShortTimeSlice, setThreadNice } from '../../sys/cpu-scheduling.js';
 import { loadAesGcmBackend, loadAndTestAegisBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { EventFd } from '../../sys/eventfd.js';
 import { enterNetns } from '../../sys/netns.js';
-import { requestShortTimeSlice, setThreadNice } from '../../sys/scheduling.js';
 import { ANY_ADDRESS, UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
 import { DataPlaneLoop, type DataPlaneLoopDeps } from './data-plane-loop.js';
-import { LoopLivenessTimestamp } from './loop-liveness.js';
+import { LoopLivenessTimestamp } from './loop-liveness-timestamp.js';
+import { runOffloadSelfTest } from './offload-self-test.js';
+import { OffloadStateTracker } from './offload-state-tracker.js';
+import { TcpBacklog } from './tcp-backlog.js';
 import type {
   DataPlaneCommand,
   DataPlaneThreadMessage,
   DataPlaneThreadOptions,
-} from './messages.js';
-import { runOffloadSelfTest } from './offload-self-test.js';
-import { OffloadStateTracker } from './offload-state-tracker.js';
-import { TcpBacklog } from './tcp-backlog.js';
+} from './thread-messages.js';
 import { ThreadStartBarrier } from './thread-start-barrier.js';
 
 /** Startup data passed from the main thread. */

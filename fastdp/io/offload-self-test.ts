@@ -13,7 +13,7 @@
 import { errorCode } from '../../core/errors.js';
 import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
 import { createUnderlayPath } from '../../core/socket-address.js';
-import { NativeMemory } from '../../sys/memory.js';
+import { NativeMemory } from '../../sys/native-memory.js';
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../sys/netns.js';
 import { PollSet } from '../../sys/poll.js';
@@ -21,13 +21,13 @@ import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../sys/udp/send-batch.js';
 import { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
-import { OffloadStateTracker } from './offload-state-tracker.js';
 import {
   TEST_MAC,
   type TestPacket,
   verifyTapOffloads,
   verifyUdpOffloads,
-} from './offload-test-data.js';
+} from './offload-self-test-traffic.js';
+import { OffloadStateTracker } from './offload-state-tracker.js';
 import { TapDevice } from './tap-device.js';
 
 const LOOPBACKS = ['127.0.0.1', '::1'].map(parseIp);

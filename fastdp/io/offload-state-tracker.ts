@@ -35,7 +35,7 @@ export const DATA_PATH_FEATURES = [
   'busy-poll',
   /**
    * Sending an ARP request as unicast if the target's MAC address is already known. See
-   * outbound/directed-arp.ts.
+   * outbound/arp-unicast-converter.ts.
    */
   'directed-arp',
 ] as const;

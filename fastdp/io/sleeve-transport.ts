@@ -24,14 +24,14 @@ import { EventFd } from '../../sys/eventfd.js';
 import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
 import { DataPlaneThread } from './data-plane-thread.js';
+import type { OffloadName } from './offload-state-tracker.js';
 import type {
   DataPlaneCommand,
   DataPlaneDeviceEvent,
   DataPlaneThreadMessage,
   DataPlaneThreadOptions,
   SleeveStatus,
-} from './messages.js';
-import type { OffloadName } from './offload-state-tracker.js';
+} from './thread-messages.js';
 
 /** Timeout for a status request. A healthy loop responds within milliseconds. */
 const STATUS_TIMEOUT_MS = 3000;

@@ -6,11 +6,10 @@
 import { errorCode } from '../../core/errors.js';
 import { Tap, type TapOptions } from '../../sys/ethernet/tap.js';
 import { Errno, errnoName } from '../../sys/libc.js';
-import { BufferAddressCache, NativeMemory } from '../../sys/memory.js';
-import { PUNT_HEADER_BYTES } from '../kernel/map-layout.js';
+import { BufferAddressCache, NativeMemory } from '../../sys/native-memory.js';
+import type { TapPort } from '../datagram-and-tap-ports.js';
+import { PUNT_HEADER_BYTES } from '../kernel/bpf-map-layout.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
-import type { TapPort } from '../port-interfaces.js';
-import type { DataPlaneDeviceEvent } from './messages.js';
 import {
   type FrameSink,
   GsoFrameSegmenter,
@@ -29,6 +28,7 @@ import {
   VnetHeaderOffset,
 } from './offload/vnet-header.js';
 import type { OffloadStateTracker } from './offload-state-tracker.js';
+import type { DataPlaneDeviceEvent } from './thread-messages.js';
 
 /**
  * Capture buffer size: the vnet header, a 65,535-byte IP packet, an Ethernet header and two VLAN

@@ -2,12 +2,12 @@
 import type { Family } from '../../core/ip.js';
 import type { UnderlayPath } from '../../core/socket-address.js';
 import { Errno } from '../../sys/libc.js';
-import { NativeMemory } from '../../sys/memory.js';
+import { NativeMemory } from '../../sys/native-memory.js';
 import { RECEIVE_SLOT_BYTES } from '../../sys/udp/receive-batch.js';
 import { SendBatch, type SendCounters } from '../../sys/udp/send-batch.js';
 import { getPathMtu, type UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
+import type { DatagramPort, SendFailure } from '../datagram-and-tap-ports.js';
 import { DATAGRAM_BUILDER_POOL_BYTES } from '../outbound/datagram-builder.js';
-import type { DatagramPort, SendFailure } from '../port-interfaces.js';
 import { CAPTURE_BUFFER_BYTES } from './tap-device.js';
 
 /**

@@ -38,7 +38,7 @@ export const LIVENESS_PROBE_FRAME_BYTES = {
 const MARK = 0x574e_4b01;
 /**
  * Offset in a heartbeat frame of the eight bytes that the eBPF program saves for user space. See
- * HEARTBEATS_MAP_LAYOUT in map-layout.ts.
+ * HEARTBEATS_MAP_LAYOUT in bpf-map-layout.ts.
  */
 const REST_AT = 22;
 

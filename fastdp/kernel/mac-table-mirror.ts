@@ -10,7 +10,7 @@
 import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 
-/** The kernel's MAC address map, implemented in io/mac-map.ts. */
+/** The kernel's MAC address map, implemented in io/bpf-mac-address-map.ts. */
 export interface BpfMacMapOperations {
   /** Maps a MAC address to a peer's short ID. Returns false if the map is full. */
   setAddress(mac: number, shortId: number): boolean;

@@ -21,12 +21,12 @@
 
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
-import { FastPathControlMessageType, LIVENESS_PROBE_FRAME_BYTES } from './heartbeat-frame.js';
 import {
   COUNTER_POLL_INTERVAL_MS,
   FastPathLivenessMonitor,
   MAX_ROUND_TRIP_MS,
-} from './liveness-monitor.js';
+} from './fast-path-liveness-monitor.js';
+import { FastPathControlMessageType, LIVENESS_PROBE_FRAME_BYTES } from './heartbeat-frame.js';
 import { VxlanMtuProber } from './vxlan-mtu-prober.js';
 
 const FIRST_WAITS_MS = [50, 100, 200];

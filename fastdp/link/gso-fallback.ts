@@ -3,7 +3,7 @@
  * is reported to the caller, which may then disable GSO for that neighbour or for the whole host.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import type { DatagramPort } from '../port-interfaces.js';
+import type { DatagramPort } from '../datagram-and-tap-ports.js';
 import type { Link } from './link.js';
 import { GSO_PROBE_BYTES } from './udp-gso-loss-detector.js';
 

@@ -22,14 +22,14 @@ import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import { TokenBucket } from '../../core/token-bucket.js';
 import type { DataCipher, OverlayAttributes } from '../../mesh/overlay.js';
 import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.js';
+import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.js';
+import { PathMtuDiscovery } from './path-mtu-discovery.js';
 import {
   LinkControlMessageType,
   type ReachabilityAction,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-} from './contact-interface.js';
-import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.js';
-import { PathMtuDiscovery } from './path-mtu-discovery.js';
+} from './reachability-monitor.js';
 import { TCP_PATH, TcpFallback } from './tcp-fallback.js';
 import { UdpPathSelector } from './udp-path-selector.js';
 

@@ -15,7 +15,7 @@ import type { OverlayConnectionParams } from '../../mesh/overlay.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';
 import { deriveEpochKeys, getAeadFactory, type KeyDerivationContext } from '../keys/epoch-keys.js';
-import { NaclReplayWindow } from '../keys/replay-window-nacl.js';
+import { NaclReplayWindow } from '../keys/nacl-replay-window.js';
 import { SecretboxKeys } from '../keys/secretbox-keys.js';
 import { DATAGRAM_LAYOUTS } from '../packet/datagram-layout.js';
 import { LinkLifecycle } from './link-lifecycle.js';

@@ -4,7 +4,7 @@
  */
 import { type Endpoint, ipBytes, ipFromBytes } from '../../core/ip.js';
 import type { SocketAddress } from '../../core/socket-address.js';
-import { LinkControlMessageType, type ReachabilityAction } from './contact-interface.js';
+import { LinkControlMessageType, type ReachabilityAction } from './reachability-monitor.js';
 
 /**
  * If the peer's datagrams arrive from an unexpected UDP port, this host probes that port. This is

@@ -25,7 +25,6 @@ import type { TimerDeadline } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.js';
-import { PathMtuSearch } from './path-mtu-search.js';
 import {
   COMMON_UNDERLAY_MTU,
   FIRST_MTU_INCREASE_PROBE_DELAY_MS,
@@ -45,7 +44,8 @@ import {
   MTU_VERIFY_TIMEOUTS_MS,
   OVERSIZED_PROBE_MTU,
   UNKNOWN_MTU,
-} from './pmtu-plan.js';
+} from './path-mtu-probe-plan.js';
+import { PathMtuSearch } from './path-mtu-search.js';
 
 export type PmtuState = 'idle' | 'probe' | 'verified' | 'verify' | 'sweep';
 

@@ -4,7 +4,7 @@
  * size means that the larger probes in that round were lost. Further rounds show whether those
  * probes were too large or were lost by chance.
  */
-import { LOST_PROBE_THRESHOLD } from './pmtu-plan.js';
+import { LOST_PROBE_THRESHOLD } from './path-mtu-probe-plan.js';
 
 export class PathMtuSearch {
   /** The overlay MTUs being probed, in descending order. */

@@ -10,7 +10,10 @@
  * second. An idle path has much longer, because a link failure makes every host recompute its
  * routes. The probes on an idle path also keep NAT mappings alive.
  */
-import { PEER_LIVENESS_CHECK_INTERVAL_MS, type ReachabilityOptions } from './contact-interface.js';
+import {
+  PEER_LIVENESS_CHECK_INTERVAL_MS,
+  type ReachabilityOptions,
+} from './reachability-monitor.js';
 
 /**
  * Number of probes sent in each retry when a neighbour does not reply. About 30 probes are sent in

@@ -11,7 +11,7 @@
 import type { TimerDeadline } from '../../core/clock.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
-import { LinkControlMessageType, type ReachabilityAction } from './contact-interface.js';
+import { LinkControlMessageType, type ReachabilityAction } from './reachability-monitor.js';
 
 /**
  * Sentinel values for the source address and underlay path of a datagram that is carried over TCP.

@@ -11,6 +11,7 @@
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
+import { NatPortDiscovery } from './nat-port-discovery.js';
 import {
   describeUdpFailure,
   LinkControlMessageType,
@@ -18,8 +19,7 @@ import {
   ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-} from './contact-interface.js';
-import { NatPortDiscovery } from './nat-port-discovery.js';
+} from './reachability-monitor.js';
 import { PROBES_PER_RETRY, REPEAT_MS, SilenceDetector } from './silence-detector.js';
 
 /**

@@ -8,7 +8,7 @@
 import { IPV6_MIN_MTU } from '../../core/limits.js';
 import { readU16, writeU16 } from '../packet/datagram-layout.js';
 import { type Frame, FrameKind } from '../packet/frame.js';
-import { TCP } from '../packet/transport.js';
+import { TCP } from '../packet/transport-protocol.js';
 
 const TCP_SYN = 0x02;
 const OPTION_END = 0;

@@ -13,6 +13,7 @@ import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { UnderlayPath } from '../../core/socket-address.js';
 import type { DataPlaneCounters } from '../counters.js';
+import type { DatagramPort } from '../datagram-and-tap-ports.js';
 import { DropReason } from '../drop-reason.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
 import { TCP_PATH } from '../link/tcp-fallback.js';
@@ -26,9 +27,8 @@ import {
 } from '../packet/datagram-layout.js';
 import type { FrameBytes } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
-import type { DatagramPort } from '../port-interfaces.js';
 import type { SendTarget } from './send-target.js';
-import { transmit } from './transmit.js';
+import { transmit } from './transmit-datagram.js';
 
 const BUILDER_COUNT = 16;
 /** Total memory required by all datagram builders. */

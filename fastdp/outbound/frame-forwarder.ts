@@ -25,16 +25,20 @@ import type { MacLookup } from '../mac-table.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
-import { buildIcmpTooBig, type IcmpErrorSink, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp.js';
+import {
+  buildIcmpTooBig,
+  type IcmpErrorSink,
+  MAX_ICMP_ERROR_FRAME_BYTES,
+} from '../packet/icmp-too-big.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import { isSealedFrame, SEALED_FRAME_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
+import { type DirectedArp, MAX_ARP_FRAME_BYTES } from './arp-unicast-converter.js';
 import { clampMss } from './clamp-mss.js';
 import type { OutboundDatagramBuilder } from './datagram-builder.js';
-import { type DirectedArp, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
+import type { FrameSealer } from './end-to-end-frame-sealer.js';
 import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-rate-limiter.js';
-import { FloodedFrames, isRequestFromMacOwner } from './flooded-frames.js';
+import { FloodedFrames, isRequestFromMacOwner } from './flooded-frame-resend-buffer.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
-import type { FrameSealer } from './frame-sealer.js';
 import type { MulticastLinkSelector } from './multicast-link-selector.js';
 import { SendTarget } from './send-target.js';
 

@@ -7,7 +7,7 @@
 import { TokenBucket } from '../../core/token-bucket.js';
 import { DropReason } from '../drop-reason.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
-import { TCP } from '../packet/transport.js';
+import { TCP } from '../packet/transport-protocol.js';
 
 /** Minimum TCP payload per segment, which is the smallest MSS that Linux accepts. */
 export const MIN_TCP_SEGMENT_PAYLOAD_BYTES = 48;

@@ -6,7 +6,7 @@
 import type { PeerName } from '../../core/peer-name.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
-import type { ForwardingLoopDetector } from '../loop-detector.js';
+import type { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
 import type { MacLookup } from '../mac-table.js';
 import { Frame, parseFrame } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';

@@ -6,7 +6,7 @@
  * Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { completeChecksum, foldChecksum, onesComplementSum } from './checksum.js';
-import { TCP, type TransportProtocol } from './transport.js';
+import { TCP, type TransportProtocol } from './transport-protocol.js';
 
 const TCP_FIN = 0x01;
 const TCP_PSH = 0x08;
@@ -33,8 +33,8 @@ export class GsoFrame {
   count = 0;
   transport: TransportProtocol = TCP;
   /**
-   * Whether the segments may keep partial checksums. They may not if `PartialChecksum` would fail to
-   * recognise them later, because of IPv6 extension headers or more than two VLAN tags.
+   * Whether the segments may keep partial checksums. They may not if `PartialChecksum` would fail
+   * to recognise them later, because of IPv6 extension headers or more than two VLAN tags.
    */
   allowsPartialChecksum = true;
   readonly #header = new Uint8Array(MAX_HEADER_BYTES);

@@ -14,7 +14,7 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { completeChecksum, DataViewCache } from './checksum.js';
 import { readU16 } from './datagram-layout.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from './frame.js';
-import { findTransportProtocol } from './transport.js';
+import { findTransportProtocol } from './transport-protocol.js';
 
 const ETHERTYPE_VLAN = 0x8100;
 const ETHERTYPE_QINQ = 0x88a8;

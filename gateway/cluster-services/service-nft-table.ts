@@ -3,7 +3,7 @@
  * cluster. Source addresses are not translated, so network policies see the real client.
  */
 import { SERVICES_NFT_TABLE } from '../../api/host-resources.js';
-import { formatUniqueSubnets } from '../../core/host-cidr.js';
+import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import type { NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import type { NftTableName } from '../../host/linux/host-deps.js';

@@ -9,7 +9,7 @@ import { parseHostName } from '../../core/domain-name.js';
 import { DecodeError } from '../../core/errors.js';
 import { ipBytes, isIpv6, parseCidr, parseIp, parseIpOrNull } from '../../core/ip.js';
 import { parsePeerName } from '../../core/peer-name.js';
-import { createValidatorFromParser } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
 import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/record.js';
 
 /**

@@ -4,9 +4,9 @@
  * overlay address.
  */
 import { EXIT_NFT_TABLE } from '../../api/host-resources.js';
-import { formatUniqueSubnets } from '../../core/host-cidr.js';
+import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { type Cidr, type Endpoint, type Family, type Ip, ipFamily } from '../../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import { REDIRECTED_DNS_MARK } from '../../host/firewall/isolation-rules.js';
 import type { NftChains, NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import type { NftTableName } from '../../host/linux/host-deps.js';

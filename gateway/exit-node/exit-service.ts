@@ -15,7 +15,7 @@ import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-na
 import { createFault, formatProblem, type Problem } from '../../core/problem.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { truncateForErrorMessage } from '../../core/text.js';
+import { truncateForErrorMessage } from '../../core/truncate-and-escape.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { NameLookup } from '../../mesh/io/resolve-target.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';

@@ -1,7 +1,7 @@
 /** The exit node feature's section of `state.json`. */
 import * as z from 'zod';
 import { parsePeerName } from '../../core/peer-name.js';
-import { createValidatorFromParser } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
 
 const choiceSchema = z.object({
   peer: z.string().refine(createValidatorFromParser(parsePeerName)),

@@ -11,7 +11,7 @@ import { queryUpstream } from '../../dns/io/query-upstream.js';
 import { parseNameServers } from '../../dns/resolv-conf.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isDefaultRoute } from '../../host/linux/link-state.js';
-import { openMarkedUdpSocket } from '../../sys/socket.js';
+import { openMarkedUdpSocket } from '../../sys/socket-options.js';
 import { PEER_LOOKUP_MARK } from './exit-plan.js';
 
 /** The host's resolv.conf, and the files in which local stub resolvers list their upstreams. */

@@ -1,8 +1,12 @@
 /** Validates the networks that `weave route` accepts. */
+
+import { describeReservedRangeOverlap } from '../../core/cidr-validation.js';
 import { RequestError } from '../../core/errors.js';
-import { describeReservedRangeOverlap } from '../../core/host-cidr.js';
 import { type Cidr, cidrsOverlap, isIpv6, networkOf, parseCidr } from '../../core/ip.js';
-import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
+import {
+  createValidatorFromParser,
+  truncateForErrorMessage,
+} from '../../core/truncate-and-escape.js';
 
 /**
  * The shortest prefix length that a gateway may advertise. A larger network would divert much of

@@ -16,7 +16,10 @@ import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
+import {
+  createValidatorFromParser,
+  truncateForErrorMessage,
+} from '../../core/truncate-and-escape.js';
 import {
   EnforcedPolicies,
   isEnforcedPolicy,

@@ -7,8 +7,8 @@
  * gateway (see ../cluster-services/).
  */
 import { EXIT_ROUTE, type ReturnRoute } from '../../api/rules.js';
+import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
-import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import {
   type Cidr,
   cidrContains,

@@ -3,7 +3,7 @@ import * as z from 'zod';
 import { decodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatCidr, isIpv6, parseCidr, parseIp, parseIpOrNull } from '../../core/ip.js';
-import { createValidatorFromParser } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
 import { parseRoutedNetwork } from './parse-routed-network.js';
 
 /** Maximum number of networks that one gateway may advertise. */

@@ -1,7 +1,7 @@
 /** Handles events from the TAP device and the data plane that reads it. */
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
-import type { DataPlaneDeviceEvent } from '../../fastdp/io/messages.js';
+import type { DataPlaneDeviceEvent } from '../../fastdp/io/thread-messages.js';
 
 export interface DeviceEventDeps {
   /** Attaches a newly created TAP device to the bridge. */

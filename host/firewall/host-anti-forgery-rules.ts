@@ -1,9 +1,9 @@
 /**
  * Firewall rules that block forged ICMP errors and stop local users from impersonating the router.
  */
-import { formatUniqueSubnets } from '../../core/host-cidr.js';
+import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { type Cidr, type Family, type Ip, ipBytes } from '../../core/ip.js';
-import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/map-layout.js';
+import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/bpf-map-layout.js';
 import type { NftChains } from './nft-table-spec.js';
 
 /**

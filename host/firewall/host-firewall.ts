@@ -6,8 +6,8 @@
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
+import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { errorCode, errorText, isResourceExhaustion } from '../../core/errors.js';
-import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import { createWarning } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';

@@ -8,9 +8,9 @@
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
-import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../core/host-cidr.js';
+import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../core/cidr-validation.js';
 import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
-import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/ports.js';
+import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/mesh-ports.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-anti-forgery-rules.js';

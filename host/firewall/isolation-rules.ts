@@ -9,8 +9,9 @@
  * router is stopped. Only the exemptions from these rules require the router to have detected an
  * interface.
  */
+
+import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { isDockerBridge, isPodmanBridge } from '../../core/docker-bridges.js';
-import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../core/ip.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { NftChains } from './nft-table-spec.js';

@@ -4,11 +4,11 @@
  * Source: nft(8).
  */
 
+import { MULTICAST_NETWORK } from '../../core/cidr-validation.js';
 import { errorText, WeaveError } from '../../core/errors.js';
-import { MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { parseCidr } from '../../core/ip.js';
-import { toIpv4Cidr } from '../../core/ipv4.js';
-import { NETLINK_NETFILTER, NetfilterSocket } from '../../sys/netlink/netfilter-socket.js';
+import { toIpv4Cidr } from '../../core/numeric-ipv4.js';
+import { NETLINK_NETFILTER, NetfilterSocket } from '../../sys/netlink/netlink-event-socket.js';
 import {
   acceptVerdict,
   counterExpression,
@@ -19,12 +19,12 @@ import {
   NftablesBatch,
 } from '../../sys/netlink/nftables-batch.js';
 import { NftablesChangeMonitor } from '../../sys/netlink/nftables-change-monitor.js';
-import { NftablesSetClient } from '../../sys/netlink/nftables-elements.js';
 import {
   hashNftablesTable,
   listNftablesChains,
   readNftablesRules,
 } from '../../sys/netlink/nftables-listing.js';
+import { NftablesSetClient } from '../../sys/netlink/nftables-set-client.js';
 import { withNetns } from '../../sys/netns.js';
 import type { NetnsHandle, NftTableName, NftTool } from '../linux/host-deps.js';
 import { runInsideNetns } from '../linux/run-inside-netns.js';

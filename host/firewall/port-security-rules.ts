@@ -30,7 +30,7 @@ import {
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../api/host-resources.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
-import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables.js';
+import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables-types.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.js';
 import {

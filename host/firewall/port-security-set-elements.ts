@@ -6,7 +6,7 @@
 import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resources.js';
 import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
-import type { NftSetElement, NftSetElementInfo } from '../../core/nftables.js';
+import type { NftSetElement, NftSetElementInfo } from '../../core/nftables-types.js';
 
 /** A pod's port on the bridge. Instances are immutable, so a changed port is a new object. */
 export interface PodBridgePort {

@@ -10,7 +10,7 @@ import type { PortSecurityReport } from '../../api/report.js';
 import { errorText, isResourceExhaustion } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
-import type { NftSetElementInfo } from '../../core/nftables.js';
+import type { NftSetElementInfo } from '../../core/nftables-types.js';
 import { createWarning } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';

@@ -19,7 +19,7 @@ import {
   parseCidr,
   parseIp,
 } from '../../core/ip.js';
-import type { NftTraceEvent } from '../../core/nftables.js';
+import type { NftTraceEvent } from '../../core/nftables-types.js';
 import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { AttachedWorkload, LinkState } from '../linux/link-state.js';

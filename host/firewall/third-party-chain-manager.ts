@@ -14,7 +14,7 @@
 
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import { errorText } from '../../core/errors.js';
-import type { NftChainInfo, NftRuleInfo } from '../../core/nftables.js';
+import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';
 import { createWarning, type Fix, fixByCommand, type Problem } from '../../core/problem.js';
 import type { HostDeps, IptablesLegacyFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';

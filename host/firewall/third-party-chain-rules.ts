@@ -5,9 +5,9 @@
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
+import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
-import { formatUniqueSubnets } from '../../core/host-cidr.js';
-import type { NftChainInfo, NftRuleInfo } from '../../core/nftables.js';
+import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { RoutedLanSubnets } from './host-ruleset.js';
 import { matchLocalTransit } from './unmasqueraded-lan-rules.js';

@@ -13,7 +13,7 @@
  *   ip forward         Drops packets from the recorded addresses, except replies and DNAT traffic.
  */
 import { OVERLAY_INTERFACE_NAME_PREFIX, TRANSIT_NFT_TABLE } from '../../api/host-resources.js';
-import { formatUniqueSubnets } from '../../core/host-cidr.js';
+import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { type Cidr, type Family, ipFamily } from '../../core/ip.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';

@@ -4,7 +4,7 @@
  * Errors carry a stable code.
  */
 
-import type { ContainerEngines } from '../../core/containers.js';
+import type { ContainerEngines } from '../../core/container-types.js';
 import type { Env } from '../../core/env.js';
 import type { Cidr, Endpoint, Family, Ip } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
@@ -16,7 +16,7 @@ import type {
   NftSetElement,
   NftSetElementInfo,
   NftTraceEvent,
-} from '../../core/nftables.js';
+} from '../../core/nftables-types.js';
 import type { RouteLookupPorts } from '../../sys/netlink/route-messages.js';
 import type { KernelTableUsage } from './kernel-table-monitor.js';
 import type { LinkState, RouteState } from './link-state.js';

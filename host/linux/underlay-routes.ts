@@ -20,7 +20,7 @@ import {
   isLinkLocal,
 } from '../../core/ip.js';
 import { MAX_LANES } from '../../core/limits.js';
-import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/mesh-ports.js';
 import {
   BUILTIN_ROUTING_TABLE_IDS,
   type KernelRouteEntry,

@@ -4,12 +4,12 @@
  * Source: docs/reference/host-network.md 6, 7.
  */
 
-import { errorText, RequestError } from '../../core/errors.js';
 import {
   cidrListIncludesAddress,
   cidrListIncludesCidr,
   parseInterfaceCidr,
-} from '../../core/host-cidr.js';
+} from '../../core/cidr-validation.js';
+import { errorText, RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../core/ip.js';
 import { IPV6_MIN_MTU } from '../../core/limits.js';
 import { createWarning } from '../../core/problem.js';

@@ -1,8 +1,8 @@
 /** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
 
 import { LRUCache } from 'lru-cache';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/cidr-validation.js';
 import { errorText } from '../../core/errors.js';
-import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/host-cidr.js';
 import {
   type Cidr,
   cidrContains,
@@ -14,7 +14,7 @@ import {
   networkOf,
   parseCidr,
 } from '../../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { RouteState } from '../linux/link-state.js';

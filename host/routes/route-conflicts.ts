@@ -9,7 +9,7 @@ import {
   isIpv6,
   networkOf,
 } from '../../core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4 } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4, toIpv4 } from '../../core/numeric-ipv4.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import { formatRouteDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
 

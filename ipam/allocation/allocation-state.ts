@@ -9,7 +9,7 @@
  * - It is outside the network's allocation range.
  * Source: docs/reference/ipam.md 1, 4.4.
  */
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type RingState } from '../interfaces.js';

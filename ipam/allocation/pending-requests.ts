@@ -6,7 +6,12 @@
  *    claim ───── local range? ── no ──> ask the owner          └> denied: ask the next peer
  */
 import type { TimerDeadline } from '../../core/clock.js';
-import { formatIpv4, formatIpv4Cidr, type Ipv4, type NumericIpv4Cidr } from '../../core/ipv4.js';
+import {
+  formatIpv4,
+  formatIpv4Cidr,
+  type Ipv4,
+  type NumericIpv4Cidr,
+} from '../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { IpamActionQueue } from '../action-queue.js';

@@ -5,7 +5,7 @@
  */
 import { DecodeError } from '../../core/errors.js';
 import { GobDecoder, gob } from '../../core/gob/index.js';
-import type { Ipv4, NumericIpv4Cidr } from '../../core/ipv4.js';
+import type { Ipv4, NumericIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
 import type { IpamSnapshot, RingState } from '../interfaces.js';
 import { decodeRing } from '../peers/codec.js';

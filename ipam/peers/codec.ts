@@ -18,8 +18,8 @@ import {
   gob,
   type ValueOf,
 } from '../../core/gob/index.js';
-import type { Ipv4 } from '../../core/ipv4.js';
 import { MAX_PEERS } from '../../core/limits.js';
+import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
 import { parseReasonCode, toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
 import type { RingEntry, RingState } from '../interfaces.js';

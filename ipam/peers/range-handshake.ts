@@ -24,8 +24,8 @@
  * `PeerHandshake` and `TransferLedger`, which other code reads through `RangeEvidence`.
  */
 
-import type { Ipv4 } from '../../core/ipv4.js';
 import { MAX_PEERS } from '../../core/limits.js';
+import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { RingState } from '../interfaces.js';

@@ -3,7 +3,7 @@
  * rings that cannot be merged. Conflicts are reported in the status and disputed ranges are
  * excluded from allocation, but connections stay open.
  */
-import type { Ipv4 } from '../../core/ipv4.js';
+import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { RangeConflictStatus } from '../interfaces.js';
 import type { RingConflict } from '../ring/ring-merge.js';

@@ -6,7 +6,7 @@
 import { formatDuration } from '../../core/duration.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { createValidatorFromParser } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { AllocationState } from '../allocation/allocation-state.js';
 import type { IpamRequestId, PeerRemovalOptions } from '../interfaces.js';

@@ -9,7 +9,7 @@
  * Source: docs/reference/ipam.md 4.
  */
 import { ProtocolError } from '../../core/errors.js';
-import { formatIpv4 } from '../../core/ipv4.js';
+import { formatIpv4 } from '../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { RingEntry, RingState } from '../interfaces.js';
 import type { AddressRange } from '../space/range.js';

@@ -9,7 +9,7 @@
  */
 import { strict as assert } from 'node:assert';
 import { ProtocolError } from '../../core/errors.js';
-import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4 } from '../../core/numeric-ipv4.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { RingEntry, RingState } from '../interfaces.js';

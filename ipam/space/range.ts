@@ -2,8 +2,9 @@
  * Arithmetic on IPv4 address ranges. Bounds go up to 2^32, so that a range can include
  * 255.255.255.255 without wrapping. Source: docs/reference/ipam.md 2.1.
  */
+
+import { describeReservedRangeOverlap } from '../../core/cidr-validation.js';
 import { RequestError } from '../../core/errors.js';
-import { describeReservedRangeOverlap } from '../../core/host-cidr.js';
 import {
   formatIpv4,
   formatIpv4Cidr,
@@ -11,7 +12,7 @@ import {
   type Ipv4,
   type NumericIpv4Cidr,
   parseIpv4Cidr,
-} from '../../core/ipv4.js';
+} from '../../core/numeric-ipv4.js';
 
 export const IPV4_ADDRESS_COUNT = 2 ** 32;
 /**

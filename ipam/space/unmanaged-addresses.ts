@@ -3,8 +3,9 @@
  * for example because they were configured manually. They are excluded from allocation until their
  * entry expires.
  */
-import type { Ipv4 } from '../../core/ipv4.js';
+
 import type { Mac } from '../../core/mac.js';
+import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import type { AddressRange } from './range.js';
 
 const AVOID_MS = 10 * 60_000;

@@ -8,7 +8,7 @@ import { generateNetworkPassword } from '../../core/crypto/network-password.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 import type { Logger } from '../../core/log.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import { systemRandom } from '../../sys/random.js';
 import type { PasswordSecret } from '../options.js';
 import type { ClusterApi } from './cluster-api.js';

@@ -5,7 +5,7 @@
  */
 import { WeaveError } from '../../core/errors.js';
 import { type Cidr, cidrsOverlap, formatCidr, parseCidr } from '../../core/ip.js';
-import { createValidatorFromParser } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
 
 /**
  * The addresses that the cluster uses, as CIDRs or single addresses. Invalid entries are ignored.

@@ -4,7 +4,7 @@
  */
 import { CniError, type CniReply, formatCniAttachmentId, formatPodId } from '../../api/cni.js';
 import type { CniService } from '../../cni/cni-service.js';
-import { MULTICAST_NETWORK } from '../../core/host-cidr.js';
+import { MULTICAST_NETWORK } from '../../core/cidr-validation.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import { NETWORK_NAME, type PodInterface } from '../client/second-network-annotation.js';
 import type { Sandbox } from '../runtime/sandbox.js';

@@ -3,7 +3,7 @@
  * network can resolve them.
  */
 import { parseHostName } from '../../core/domain-name.js';
-import { createValidatorFromParser } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import type { DnsNameOperations } from '../../workloads/names/dns-name-operations.js';
 import { runWithConcurrencyLimit } from './concurrency-limit.js';

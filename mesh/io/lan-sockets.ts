@@ -6,7 +6,7 @@ import { DgramAsPromised } from 'dgram-as-promised';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { type Ip, isIpv6, parseIpOrNull } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import type { LocalIpv6Address } from '../../core/stable-ipv6.js';
+import type { LocalIpv6Address } from '../../core/stable-ipv6-addresses.js';
 import { listInterfaceAddresses } from './own-addresses.js';
 
 /**

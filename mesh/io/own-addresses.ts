@@ -10,7 +10,7 @@ import {
   IPV6_ADDRESSES_FILE,
   type LocalIpv6Address,
   parseStableIpv6Addresses,
-} from '../../core/stable-ipv6.js';
+} from '../../core/stable-ipv6-addresses.js';
 import { selectSourceAddress } from '../../sys/udp/udp-socket-pair.js';
 
 /**

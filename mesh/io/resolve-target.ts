@@ -9,7 +9,7 @@ import {
 } from '../../core/etc-hosts/host-entries.js';
 import { readRegularFileOrNull } from '../../core/io/edit-file.js';
 import { type Ip, isIpv6, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
-import { parseTargetAddress } from '../../core/target-address.js';
+import { parseTargetAddress } from '../../core/peer-target-address.js';
 import type { ResolvedTarget } from '../peer/configured-peers.js';
 
 /**

@@ -5,7 +5,11 @@
  */
 import type { Socket } from 'node:net';
 import { WeaveError } from '../../core/errors.js';
-import { getUnacknowledgedBytes, limitUnsentBytes, readTcpAckState } from '../../sys/tcp-queue.js';
+import {
+  getUnacknowledgedBytes,
+  limitUnsentBytes,
+  readTcpAckState,
+} from '../../sys/tcp-send-queue.js';
 
 /**
  * Maximum size of one socket write. Small writes complete often enough to show that a slow peer is

@@ -16,7 +16,7 @@ import {
   parseIpOrNull,
 } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../sys/socket.js';
+import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../sys/socket-options.js';
 import { selectSourceAddress } from '../../sys/udp/udp-socket-pair.js';
 import type { DialAction } from '../peer/dialer.js';
 import { HappyEyeballs } from './happy-eyeballs.js';

@@ -6,7 +6,7 @@
  */
 import { isIpv6, parseEndpointIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { truncateForErrorMessage } from '../../core/text.js';
+import { truncateForErrorMessage } from '../../core/truncate-and-escape.js';
 import type { DataCipher } from '../overlay.js';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,

@@ -4,7 +4,7 @@
  * by the first address.
  */
 import { formatEndpoint, type Ip, parseEndpoint, parseIpOrNull } from '../../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 
 /**
  * Prefix that identifies dial targets found by LAN discovery. It cannot clash with a host name,

@@ -19,8 +19,8 @@
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { normalizeTargetAddress } from '../../core/peer-target-address.js';
 import type { Random } from '../../core/random.js';
-import { normalizeTargetAddress } from '../../core/target-address.js';
 import type { PeerState } from '../records/peer-state.js';
 import { listDiallableAddresses } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';

@@ -24,8 +24,8 @@
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { toSafeNickname } from '../../core/untrusted-text.js';
 import { toSafeLinkAddress } from './link-address.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';

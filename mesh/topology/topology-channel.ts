@@ -4,7 +4,7 @@
  * Source: docs/reference/wire-protocol.md 6.4, C31.
  */
 import { DecodeError, ProtocolError } from '../../core/errors.js';
-import { splitGobValues } from '../../core/gob/split.js';
+import { splitGobValues } from '../../core/gob/split-stream.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { DigestSyncState, GossipChannel, GossipData } from '../gossip-channel.js';
 import { isCompactTopologyUpdate, TOPOLOGY_UPDATE_CHUNK_BYTES } from './changes-codec.js';

@@ -5,7 +5,7 @@
 
 import { LRUCache } from 'lru-cache';
 import type { AllowRulesReport } from '../../api/rules.js';
-import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
+import { parseUnicastIpOrNull } from '../../core/cidr-validation.js';
 import { isFirewallProbePacket } from '../../host/firewall/probe-packet.js';
 import { parseFlow } from '../parse-flow.js';
 import { SPOOFED_LOG_PREFIX } from './compile-nft-tables.js';

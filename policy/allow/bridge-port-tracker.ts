@@ -4,7 +4,7 @@
  */
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
-import { isContainerId } from '../../core/containers.js';
+import { isContainerId } from '../../core/container-types.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { isWeaveBridgePort, isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';

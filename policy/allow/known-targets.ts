@@ -1,6 +1,6 @@
 /** Lists the names and networks that exist in the overlay, which a rule's target can match. */
 
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/container-types.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import { type Cidr, getAddressBitLength, parseCidr, parseIpOrNull } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';

@@ -11,7 +11,7 @@
  * If a protected host or VM renames itself, the existing rules for the new name do not apply to it.
  * Otherwise, it could become reachable by everyone by taking the name of a public server.
  */
-import { HOST_DNS_PSEUDO_CONTAINER_ID, isContainerId } from '../../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID, isContainerId } from '../../core/container-types.js';
 import { nameSuffixOf } from '../../core/domain-name.js';
 import { type Ip, isIpv6 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';

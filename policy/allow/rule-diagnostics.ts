@@ -10,7 +10,7 @@ import { RequestError } from '../../core/errors.js';
 import { type Ip, parseCidr, parseIpOrNull } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
-import { truncateText } from '../../core/text.js';
+import { truncateText } from '../../core/truncate-and-escape.js';
 import { createKnownTargets, type KnownTargetsDeps, listHostEntries } from './known-targets.js';
 import { formatAllowRule, isNamedEndpoint } from './rule.js';
 import { getLocalHostIdentityForRules, type LocalIdentitySources } from './rule-enforcer.js';

@@ -6,7 +6,7 @@
  *   nobody  vault
  */
 import { RequestError } from '../../core/errors.js';
-import { escapeUnprintable, truncateForErrorMessage } from '../../core/text.js';
+import { escapeUnprintable, truncateForErrorMessage } from '../../core/truncate-and-escape.js';
 import { type AllowRule, formatCanonicalRule, formatRuleArguments, MAX_RULES } from './rule.js';
 
 const HEADER = '# Access rules for Weave Net. Each line has the form: FROM TO[:PORT]';

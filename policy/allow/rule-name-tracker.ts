@@ -13,7 +13,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import { encodeUtf8 } from '../../core/bytes.js';
-import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/container-types.js';
 import type { HealthTracker } from '../../core/health-tracker.js';
 import { type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';

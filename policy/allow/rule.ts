@@ -2,9 +2,10 @@
  * Parses and formats `weave allow` rules. Rules are stored and replicated in their canonical text
  * form.
  */
+
+import { isUnicastNetwork } from '../../core/cidr-validation.js';
 import { parseHostName, ROOT_DOMAIN } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
-import { isUnicastNetwork } from '../../core/host-cidr.js';
 import {
   type Cidr,
   formatCidr,
@@ -13,7 +14,10 @@ import {
   parseCidr,
   parseIpOrNull,
 } from '../../core/ip.js';
-import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
+import {
+  createValidatorFromParser,
+  truncateForErrorMessage,
+} from '../../core/truncate-and-escape.js';
 import type { Protocol } from '../compiler/cluster-objects.js';
 
 export const ANY_SOURCE_KEYWORD = 'any';

@@ -9,7 +9,7 @@
  * from inheriting the access of a host that was renamed or removed.
  */
 
-import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/container-types.js';
 import { nameSuffixOf } from '../../core/domain-name.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { createWarning, type Problem } from '../../core/problem.js';

@@ -28,7 +28,7 @@ import {
   networkOf,
 } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import type { NftTraceEvent } from '../../core/nftables.js';
+import type { NftTraceEvent } from '../../core/nftables-types.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import {
   buildFirewallProbePacket,

@@ -13,7 +13,7 @@
  * and gateways relay them to hosts that missed them. A saved record is deleted by
  * `weave dns-remove`, when no rule refers to its name, or when its publisher or relay is removed.
  */
-import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
+import { EXTERNAL_ADDRESS_ID } from '../../core/container-types.js';
 import { cidrContains, type Ip, isIpv6, parseCidr, parseIpOrNull } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';

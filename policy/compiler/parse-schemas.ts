@@ -1,7 +1,7 @@
 /** Result types, errors and schemas that the Kubernetes object parsers share. */
 import * as z from 'zod';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
-import { createValidatorFromParser } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
 import { toSafeWord } from '../../core/untrusted-text.js';
 import type { LabelRequirement, LabelSelector } from './cluster-objects.js';
 

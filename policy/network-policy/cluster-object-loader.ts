@@ -7,7 +7,7 @@
 import type { Env } from '../../core/env.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { createWarning } from '../../core/problem.js';
-import { truncateText } from '../../core/text.js';
+import { truncateText } from '../../core/truncate-and-escape.js';
 import type { ReflectorSink } from '../../kubernetes/client/reflector.js';
 import type {
   ClusterObjectKind,

@@ -10,12 +10,12 @@ import { errorText } from '../../core/errors.js';
 import { singleFlight } from '../../core/io/single-flight.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { createWarning } from '../../core/problem.js';
-import type { ShutdownCoordinator } from '../../core/shutdown.js';
+import type { ShutdownCoordinator } from '../../core/shutdown-coordinator.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { LaneTransport } from '../../fastdp/io/lanes/lane-transport.js';
 import { getDefaultLaneCount, type Lanes, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
 import { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import { TapQueueSteering } from '../../fastdp/io/steering.js';
+import { TapQueueSteering } from '../../fastdp/io/tap-queue-steering.js';
 import {
   DEFAULT_TAP_NAME,
   type HostNetwork,

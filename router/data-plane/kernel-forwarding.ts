@@ -6,7 +6,7 @@
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { testKernelForwarding } from '../../fastdp/kernel/io/self-test.js';
+import { testKernelForwarding } from '../../fastdp/kernel/io/forwarding-self-test.js';
 import { removeVxlanDevice, VXLAN_MTU } from '../../fastdp/kernel/io/vxlan-device.js';
 import { VxlanTransport } from '../../fastdp/kernel/io/vxlan-transport.js';
 

@@ -4,9 +4,9 @@
  */
 
 import type { ExtendedStatusReport } from '../../api/report.js';
-import { toSortedDictionary } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { escapeUnprintable } from '../../core/text.js';
+import { toSortedDictionary } from '../../core/report-json.js';
+import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { OffloadState } from '../../fastdp/io/offload-state-tracker.js';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { FastPathCounters } from '../../fastdp/kernel/io/vxlan-transport.js';

@@ -5,7 +5,7 @@
 import type { Env } from '../../core/env.js';
 import type { Route } from '../../core/http/io/route-helpers.js';
 import { openOptionalListener } from '../../core/io/optional-listeners.js';
-import type { ShutdownCoordinator } from '../../core/shutdown.js';
+import type { ShutdownCoordinator } from '../../core/shutdown-coordinator.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { lookUpClientUid } from './client-uid.js';
 import { ApiRejectionCounters } from './counters.js';

@@ -7,7 +7,7 @@
  */
 
 import type { ListenerKind } from '../../core/http/io/route-helpers.js';
-import { type HttpListener, listen } from '../../core/io/listen.js';
+import { type HttpListener, listen } from '../../core/io/http-listener.js';
 import type { OptionalListenerName } from '../../core/io/optional-listeners.js';
 import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
 import {

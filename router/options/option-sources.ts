@@ -4,8 +4,8 @@
  * Source: docs/reference/cli.md 6 (syntax), 7 (variables).
  */
 import { createRequire } from 'node:module';
-import { findClosestWord } from '../../core/did-you-mean.js';
 import { ConfigError } from '../../core/errors.js';
+import { findClosestWord } from '../../core/find-closest-word.js';
 import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/option-spec.js';
 import { type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 

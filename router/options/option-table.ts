@@ -12,10 +12,11 @@ import {
   DEFAULT_SOCKET_PATH,
   DEFAULT_STATUS_ADDRESS,
 } from '../../api/defaults.js';
-import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
+import { parseUnicastIpOrNull } from '../../core/cidr-validation.js';
 import { ipFamily, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
 import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import {
   absolutePathSchema,
   anyStringSchema,
@@ -33,7 +34,6 @@ import {
   valueOption,
 } from '../../core/option-spec.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { dockerOptions } from '../../docker/options.js';
 import { DATA_PATH_FEATURES } from '../../fastdp/io/offload-state-tracker.js';
 import { portSecurityOptions, procPathOptions } from '../../host/options.js';

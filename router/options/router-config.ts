@@ -11,7 +11,7 @@ import { formatHelpTable } from '../../core/help-table.js';
 import { isLoopback } from '../../core/listen-address.js';
 import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/option-spec.js';
 import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
-import { parseTargetAddress } from '../../core/target-address.js';
+import { parseTargetAddress } from '../../core/peer-target-address.js';
 import { toSafeNickname } from '../../core/untrusted-text.js';
 import { buildDockerConfig, findProxyOptionErrors } from '../../docker/options.js';
 import { buildHostConfig } from '../../host/options.js';

@@ -9,8 +9,8 @@ import { generateNetworkPassword } from '../../core/crypto/network-password.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
 import { isUnprivilegedRelay } from '../../core/io/router-requirements.js';
+import { formatTargetArgument } from '../../core/peer-target-address.js';
 import type { Random } from '../../core/random.js';
-import { formatTargetArgument } from '../../core/target-address.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
 /**

@@ -29,7 +29,7 @@ import {
   sendText,
 } from '../../core/http/io/route-helpers.js';
 import { parsePeerName } from '../../core/peer-name.js';
-import { createValidatorFromParser } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
 import type { MemberService } from '../../membership/index.js';
 import type { PeerCommands } from './peer-commands.js';
 

@@ -5,9 +5,9 @@
 
 import { WeaveError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { parseTargetHost } from '../../core/peer-target-address.js';
 import { createWarning, type Problem } from '../../core/problem.js';
-import { parseTargetHost } from '../../core/target-address.js';
-import { truncateForErrorMessage } from '../../core/text.js';
+import { truncateForErrorMessage } from '../../core/truncate-and-escape.js';
 import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import type { PeersState } from './state.js';
 

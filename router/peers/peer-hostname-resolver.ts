@@ -9,7 +9,7 @@ import { systemClock } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { waitAtMost } from '../../core/io/wait-at-most.js';
 import type { Logger } from '../../core/log.js';
-import { parseTargetAddress } from '../../core/target-address.js';
+import { parseTargetAddress } from '../../core/peer-target-address.js';
 import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { ConnectionStatus } from '../../mesh/status.js';

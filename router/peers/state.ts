@@ -3,7 +3,7 @@ import * as z from 'zod';
 import { DecodeError } from '../../core/errors.js';
 import { parseEndpoint } from '../../core/ip.js';
 import { parsePeerName } from '../../core/peer-name.js';
-import { truncateForErrorMessage } from '../../core/text.js';
+import { truncateForErrorMessage } from '../../core/truncate-and-escape.js';
 import { membershipStateSchema } from '../../membership/state.js';
 
 export const peersStateSchema = z.object({

@@ -6,7 +6,7 @@ import type { HealthTracker } from '../../core/health-tracker.js';
 import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { createWarning, type Problem } from '../../core/problem.js';
-import { escapeUnprintable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { HostNetwork } from '../../host/index.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/status.js';

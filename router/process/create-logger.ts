@@ -8,7 +8,7 @@
 import { createRequire } from 'node:module';
 import type { Clock } from '../../core/clock.js';
 import type { LogFields, Logger, LogThreshold } from '../../core/log.js';
-import { escapeUnprintable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 
 export interface LogOptions {
   readonly level: LogThreshold;

@@ -5,7 +5,7 @@
  * host, the higher priority also makes startup four times faster.
  */
 import type { Logger } from '../../core/log.js';
-import { setAutogroupNice, setThreadNice } from '../../sys/scheduling.js';
+import { setAutogroupNice, setThreadNice } from '../../sys/cpu-scheduling.js';
 
 /**
  * The nice value of the control thread. It gives that thread three times the scheduler weight of a

@@ -8,7 +8,6 @@ import { ApiPath, fillPathPlaceholders } from '../../api/http-paths.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { RequestError } from '../../core/errors.js';
-import { splitReportJson } from '../../core/exact-json.js';
 import {
   type HttpRequest,
   type HttpResponse,
@@ -22,6 +21,7 @@ import {
   sendJsonText,
   sendText,
 } from '../../core/http/io/route-helpers.js';
+import { splitReportJson } from '../../core/report-json.js';
 import {
   findEndpoint,
   NAME_LOOKUP_API_ENDPOINT,

@@ -16,11 +16,11 @@ import type {
   RoundTripTimeReport,
   RouterStatusReport,
 } from '../../api/report.js';
-import { preserveEmptyJsonArrays, toSortedDictionary } from '../../core/exact-json.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Problem } from '../../core/problem.js';
-import { escapeUnprintable } from '../../core/text.js';
+import { preserveEmptyJsonArrays, toSortedDictionary } from '../../core/report-json.js';
+import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import { explainUnmatchedRules } from '../../health/absent-hosts.js';
 import { assembleProblems, explainNotReady } from '../../health/problem-list.js';

@@ -7,7 +7,7 @@
  * access fields of the current value, so its length bounds the amount of work.
  */
 import { RequestError } from '../../core/errors.js';
-import { isDictionaryObject, stringifyReportJson } from '../../core/exact-json.js';
+import { isDictionaryObject, stringifyReportJson } from '../../core/report-json.js';
 
 const MAX_TEMPLATE_CHARS = 4096;
 const MAX_OUTPUT_CHARS = 16 * 1024 * 1024;

@@ -18,8 +18,8 @@ import {
 import { StateFileName } from '../../api/host-resources.js';
 import { listStateFiles } from '../../api/io/stored-files.js';
 import { errorText, WeaveError } from '../../core/errors.js';
+import { renameToBackup } from '../../core/io/backup-file.js';
 import { checkStateVersion } from '../../core/io/durable-file.js';
-import { renameToBackup } from '../../core/io/move-aside.js';
 import type { Logger } from '../../core/log.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 

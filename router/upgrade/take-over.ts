@@ -13,7 +13,7 @@ import { RouterUnreachableError } from '../../api/transport.js';
 import type { Env } from '../../core/env.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
-import { parseTargetAddress } from '../../core/target-address.js';
+import { parseTargetAddress } from '../../core/peer-target-address.js';
 import { StateLock } from '../../host/index.js';
 import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
 import { LingeringRouter } from './lingering.js';

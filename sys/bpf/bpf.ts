@@ -5,7 +5,7 @@
  */
 import { type SysError, WeaveError } from '../../core/errors.js';
 import { declareCFunction, Errno, errno, libc, sysError } from '../libc.js';
-import { NativeMemory } from '../memory.js';
+import { NativeMemory } from '../native-memory.js';
 import { BPF_INSTRUCTION_BYTES } from './bpf-assembler.js';
 
 const BPF_SYSCALL: Readonly<Record<string, number>> = { x64: 321, arm64: 280 };

@@ -6,7 +6,7 @@
  * Source: linux/bpf.h, kernel/bpf/tcx.c.
  */
 import { Errno, errno, libc } from '../libc.js';
-import { NativeMemory } from '../memory.js';
+import { NativeMemory } from '../native-memory.js';
 import {
   BpfAttr,
   BpfCommand,

@@ -12,7 +12,7 @@ import {
   type AeadSealer,
   MAX_BATCH_DATAGRAMS,
 } from '../../core/crypto/datagram-ciphers.js';
-import { BufferAddressCache } from '../memory.js';
+import { BufferAddressCache } from '../native-memory.js';
 
 export const AEAD_KEY_BYTES = 32;
 export const AEAD_NONCE_SALT_BYTES = 4;

@@ -12,7 +12,7 @@
 import { readFileSync } from 'node:fs';
 import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
 import { resolvePackageFile } from '../../core/io/package-file.js';
-import { BufferAddressCache, NativeMemory } from '../memory.js';
+import { BufferAddressCache, NativeMemory } from '../native-memory.js';
 import {
   AAD_BYTES,
   AEAD_KEY_BYTES,

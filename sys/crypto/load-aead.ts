@@ -11,8 +11,8 @@ import {
   TAG_BYTES,
 } from './aead.js';
 import { loadAegisBackend } from './aegis.js';
-import { loadOpensslGcmBackend } from './libcrypto.js';
-import { createNodeCryptoGcmBackend } from './node-crypto.js';
+import { createNodeCryptoGcmBackend } from './node-crypto-gcm.js';
+import { loadOpensslGcmBackend } from './openssl-gcm.js';
 
 const SECRETS = [
   new Uint8Array(AEAD_KEY_BYTES).map((_, i) => i),

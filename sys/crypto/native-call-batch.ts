@@ -10,7 +10,7 @@
  */
 import koffi from 'koffi';
 import { declareCFunction } from '../libc.js';
-import { mmap, mprotect, NativeMemory } from '../memory.js';
+import { mmap, mprotect, NativeMemory } from '../native-memory.js';
 
 const ENTRY_WORDS = 12;
 /** Maximum number of calls in one batch. */

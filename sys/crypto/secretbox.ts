@@ -10,7 +10,7 @@ import {
   NONCE_BYTES,
   SECRETBOX_OVERHEAD_BYTES,
 } from '../../core/crypto/nacl-sizes.js';
-import { BufferAddressCache } from '../memory.js';
+import { BufferAddressCache } from '../native-memory.js';
 
 /** Sonames of libsodium 1.0.18 and later. */
 export const LIBSODIUM_SONAMES = ['libsodium.so.23', 'libsodium.so.26'];

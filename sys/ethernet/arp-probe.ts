@@ -5,11 +5,11 @@
  * Source: packet(7), RFC 5227 section 2.1.1.
  */
 import type { Ip } from '../../core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4 } from '../../core/ipv4.js';
 import type { Mac } from '../../core/mac.js';
+import { formatIpv4, type Ipv4, toIpv4 } from '../../core/numeric-ipv4.js';
 import { checkSyscall, Errno, errno, libc } from '../libc.js';
-import { NativeMemory } from '../memory.js';
-import { SO_ATTACH_FILTER } from '../socket.js';
+import { NativeMemory } from '../native-memory.js';
+import { SO_ATTACH_FILTER } from '../socket-options.js';
 import {
   attachSocketFilter,
   type ClassicBpfInstruction,

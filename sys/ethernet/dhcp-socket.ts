@@ -3,8 +3,8 @@
  * servers and bypasses the firewall. Source: packet(7).
  */
 import { checkSyscall, Errno, errno, libc } from '../libc.js';
-import { NativeMemory } from '../memory.js';
-import { SO_ATTACH_FILTER } from '../socket.js';
+import { NativeMemory } from '../native-memory.js';
+import { SO_ATTACH_FILTER } from '../socket-options.js';
 import {
   attachSocketFilter,
   type ClassicBpfInstruction,

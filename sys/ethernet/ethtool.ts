@@ -3,7 +3,7 @@
  * linux/ethtool.h, netdevice(7).
  */
 
-import { NativeMemory } from '../memory.js';
+import { NativeMemory } from '../native-memory.js';
 import { createIfreq, runInterfaceIoctl } from './interface-ioctl.js';
 
 const SIOCETHTOOL = 0x8946;

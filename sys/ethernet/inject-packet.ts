@@ -7,7 +7,7 @@ import { SocketAddress } from '../../core/socket-address.js';
 import { BpfProgram } from '../bpf/bpf.js';
 import { BpfAssembler } from '../bpf/bpf-assembler.js';
 import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
-import { NativeMemory } from '../memory.js';
+import { NativeMemory } from '../native-memory.js';
 import {
   AF_INET,
   AF_INET6,
@@ -15,7 +15,7 @@ import {
   SOCK_RAW,
   SOL_SOCKET,
   setIntSocketOption,
-} from '../socket.js';
+} from '../socket-options.js';
 
 const CLONE_REDIRECT = 13;
 /** BPF_F_INGRESS: redirects the frame to the device's receive path instead of transmitting it. */

@@ -1,7 +1,7 @@
 /** Runs the interface ioctls that arp.ts and ethtool.ts need. Source: netdevice(7). */
 import { checkSyscall, libc } from '../libc.js';
-import { NativeMemory } from '../memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket.js';
+import { NativeMemory } from '../native-memory.js';
+import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket-options.js';
 
 /** Size of `struct ifreq`: the interface name followed by a request-specific union. */
 const IFREQ_BYTES = 40;

@@ -1,7 +1,7 @@
 /** Sends and captures raw Ethernet frames with AF_PACKET sockets. Source: packet(7). */
 import { checkSyscall, libc, sysError } from '../libc.js';
-import { NativeMemory } from '../memory.js';
-import { AF_PACKET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../socket.js';
+import { NativeMemory } from '../native-memory.js';
+import { AF_PACKET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../socket-options.js';
 
 const SOCKADDR_LL_BYTES = 20;
 const MAC_BYTES = 6;

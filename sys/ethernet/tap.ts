@@ -6,8 +6,8 @@
 import { totalmem } from 'node:os';
 import { type SysError, WeaveError } from '../../core/errors.js';
 import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
-import { NativeMemory } from '../memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket.js';
+import { NativeMemory } from '../native-memory.js';
+import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket-options.js';
 
 const DEVICE_NODE = '/dev/net/tun';
 const O_RDWR_NONBLOCK_CLOEXEC = 0x2 | 0x800 | 0x80000;

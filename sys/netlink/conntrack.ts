@@ -3,8 +3,8 @@
  */
 import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
 import { Errno } from '../libc.js';
-import { NETLINK_NETFILTER } from './netfilter-socket.js';
 import { hasErrno, Netlink } from './netlink.js';
+import { NETLINK_NETFILTER } from './netlink-event-socket.js';
 import {
   type NetlinkMessage,
   NetlinkWriter,

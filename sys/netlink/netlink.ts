@@ -13,10 +13,10 @@ import {
   libc,
   sysError,
 } from '../libc.js';
-import { NativeMemory } from '../memory.js';
-import { SOCK_CLOEXEC, SOCK_RAW, trySetIntSocketOption } from '../socket.js';
+import { NativeMemory } from '../native-memory.js';
+import { SOCK_CLOEXEC, SOCK_RAW, trySetIntSocketOption } from '../socket-options.js';
 import { closeInBackground } from './background-close.js';
-import { NETLINK_NETFILTER } from './netfilter-socket.js';
+import { NETLINK_NETFILTER } from './netlink-event-socket.js';
 import {
   type NetlinkMessage,
   type NetlinkWriter,

@@ -4,8 +4,8 @@
  * Source: rtnetlink(7), `RTM_GETNSID` in linux/rtnetlink.h, linux/net_namespace.h.
  */
 import { checkSyscall, libc, sysError } from '../libc.js';
-import { NativeMemory } from '../memory.js';
-import { SOCK_CLOEXEC, SOCK_RAW } from '../socket.js';
+import { NativeMemory } from '../native-memory.js';
+import { SOCK_CLOEXEC, SOCK_RAW } from '../socket-options.js';
 
 const AF_NETLINK = 16;
 const NETLINK_ROUTE = 0;

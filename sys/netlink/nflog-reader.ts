@@ -3,7 +3,7 @@
  * can bind to a group. Source: linux/netfilter/nfnetlink_log.h.
  */
 import { sysError } from '../libc.js';
-import { NetfilterSocket } from './netfilter-socket.js';
+import { NetfilterSocket } from './netlink-event-socket.js';
 import {
   NetlinkWriter,
   NLM_F_ACK,

@@ -8,7 +8,7 @@
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
 import { Errno, sysError } from '../libc.js';
-import type { NetfilterSocket } from './netfilter-socket.js';
+import type { NetfilterSocket } from './netlink-event-socket.js';
 import {
   NetlinkWriter,
   NLM_F_APPEND,

@@ -2,7 +2,7 @@
  * Monitors nftables changes made by any process in a network namespace.
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
-import { NetfilterSocket, waitReadable } from './netfilter-socket.js';
+import { NetfilterSocket, waitReadable } from './netlink-event-socket.js';
 import {
   NetlinkWriter,
   NLM_F_REQUEST,

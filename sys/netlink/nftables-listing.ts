@@ -4,9 +4,9 @@
  * Source: linux/netfilter/nf_tables.h, nfnetlink.h.
  */
 import { createHash } from 'node:crypto';
-import type { NftChainInfo, NftRuleInfo } from '../../core/nftables.js';
-import { NETLINK_NETFILTER } from './netfilter-socket.js';
+import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';
 import { Netlink } from './netlink.js';
+import { NETLINK_NETFILTER } from './netlink-event-socket.js';
 import {
   type NetlinkMessage,
   NetlinkWriter,

@@ -3,8 +3,8 @@
  * trace`. The events cover iptables-nft rules, but not iptables-legacy rules.
  * Source: linux/netfilter/nf_tables.h, NFT_MSG_TRACE.
  */
-import type { NftTraceEvent } from '../../core/nftables.js';
-import { NetfilterSocket, waitReadable } from './netfilter-socket.js';
+import type { NftTraceEvent } from '../../core/nftables-types.js';
+import { NetfilterSocket, waitReadable } from './netlink-event-socket.js';
 import {
   parseNetlinkAttributes,
   parseNetlinkMessages,

@@ -5,8 +5,8 @@
  */
 
 import { ipFromBytes, isLinkLocal } from '../../core/ip.js';
-import { NetfilterSocket } from './netfilter-socket.js';
 import { NETLINK_ROUTE } from './netlink.js';
+import { NetfilterSocket } from './netlink-event-socket.js';
 import {
   parseNetlinkAttributes,
   parseNetlinkMessages,

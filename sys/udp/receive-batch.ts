@@ -10,8 +10,8 @@
  */
 import type { SocketAddress } from '../../core/socket-address.js';
 import { Errno, errno, libc } from '../libc.js';
-import { NativeMemory, SOCKADDR_BYTES } from '../memory.js';
-import { MSG_DONTWAIT } from '../socket.js';
+import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.js';
+import { MSG_DONTWAIT } from '../socket-options.js';
 import { SenderAddressCache } from './sender-address-cache.js';
 
 const HEADER_BYTES = 64;

@@ -14,10 +14,10 @@
  */
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import { Errno, errno, libc } from '../libc.js';
-import { NativeMemory } from '../memory.js';
+import { NativeMemory } from '../native-memory.js';
 import { POLLOUT, PollSet } from '../poll.js';
-import { MSG_DONTWAIT, MSG_NOSIGNAL } from '../socket.js';
-import { GsoFailureTracker } from './gso-failures.js';
+import { MSG_DONTWAIT, MSG_NOSIGNAL } from '../socket-options.js';
+import { GsoFailureTracker } from './gso-failure-tracker.js';
 
 const HEADER_BYTES = 64;
 const SEND_FLAGS = MSG_DONTWAIT | MSG_NOSIGNAL;

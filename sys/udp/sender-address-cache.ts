@@ -4,8 +4,8 @@
  * entries but cannot increase memory use.
  */
 import type { SocketAddress } from '../../core/socket-address.js';
-import type { NativeMemory } from '../memory.js';
-import { AF_INET6 } from '../socket.js';
+import type { NativeMemory } from '../native-memory.js';
+import { AF_INET6 } from '../socket-options.js';
 
 const SLOT_BITS = 10;
 

@@ -3,8 +3,8 @@
  * or to filter received packets. Source: socket(7), linux/filter.h, linux/bpf_common.h.
  */
 import { checkSyscall, libc } from '../libc.js';
-import { NativeMemory } from '../memory.js';
-import { SO_ATTACH_REUSEPORT_CBPF, SOL_SOCKET } from '../socket.js';
+import { NativeMemory } from '../native-memory.js';
+import { SO_ATTACH_REUSEPORT_CBPF, SOL_SOCKET } from '../socket-options.js';
 
 const INSTRUCTION_BYTES = 8;
 

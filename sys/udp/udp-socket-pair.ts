@@ -7,10 +7,10 @@
 import { totalmem } from 'node:os';
 import { WeaveError } from '../../core/errors.js';
 import { type Family, formatEndpoint, type Ip } from '../../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { checkSyscall, Errno, libc, sysError } from '../libc.js';
-import { NativeMemory, SOCKADDR_BYTES } from '../memory.js';
+import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.js';
 import {
   AF_INET,
   AF_INET6,
@@ -26,7 +26,7 @@ import {
   SOL_SOCKET,
   setIntSocketOption,
   trySetIntSocketOption,
-} from '../socket.js';
+} from '../socket-options.js';
 import {
   attachSocketFilter,
   type ClassicBpfInstruction,

@@ -12,13 +12,13 @@ import type { UnderlayPath } from '../../core/socket-address.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
-import { openDatagram } from '../../fastdp/inbound/open.js';
+import { openDatagram } from '../../fastdp/inbound/open-datagram.js';
 import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
 import { GsoFrameSegmenter } from '../../fastdp/io/offload/gso-frame-segmenter.js';
 import { SegmentCoalescer } from '../../fastdp/io/offload/segment-coalescer.js';
-import { PairKeyring } from '../../fastdp/keys/pair-keyring.js';
-import { LinkControlMessageType } from '../../fastdp/link/contact-interface.js';
+import { PairKeyring } from '../../fastdp/keys/peer-pair-keyring.js';
 import { Link, NONCE_SEQUENCE_OFFSET } from '../../fastdp/link/link.js';
+import { LinkControlMessageType } from '../../fastdp/link/reachability-monitor.js';
 import {
   NACL_SECRETBOX_OFFSET,
   NACL_SEQUENCE_NUMBER_OFFSET,

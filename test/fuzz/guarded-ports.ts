@@ -5,14 +5,14 @@
 import assert from 'node:assert/strict';
 import { type Family, parseIp } from '../../core/ip.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
+import type { DatagramPort, SendFailure } from '../../fastdp/datagram-and-tap-ports.js';
 import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from '../../fastdp/io/udp-port.js';
 import { OUTER_HEADER_BYTES } from '../../fastdp/packet/datagram-layout.js';
-import type { DatagramPort, SendFailure } from '../../fastdp/port-interfaces.js';
 import { mapGuardedMemory } from '../../sys/guarded-memory.js';
 import { declareCFunction, Errno, errnoName } from '../../sys/libc.js';
-import { NativeMemory } from '../../sys/memory.js';
+import { NativeMemory } from '../../sys/native-memory.js';
 import { PollSet } from '../../sys/poll.js';
-import { MSG_DONTWAIT } from '../../sys/socket.js';
+import { MSG_DONTWAIT } from '../../sys/socket-options.js';
 import { RECEIVE_SLOT_BYTES, ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import { UdpSocketPair } from '../../sys/udp/udp-socket-pair.js';
 

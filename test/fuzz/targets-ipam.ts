@@ -1,7 +1,7 @@
 /** Fuzzes IPAM gossip against a complete allocator that has addresses in use. */
 import { ByteReader } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
-import { type Ipv4, parseIpv4Cidr } from '../../core/ipv4.js';
+import { type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
 import type { IpamInitMode } from '../../ipam/interfaces.js';

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../core/ipv4.js';
+import { parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { ClusterWorld } from './world/cluster-world.js';
 import { expectNoLeakedAddresses } from './world/ipam-final.js';

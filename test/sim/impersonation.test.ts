@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
-import { formatIpv4 } from '../../core/ipv4.js';
+import { formatIpv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import { searchSize } from '../support/thoroughness.js';

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { RingEntry } from '../../ipam/interfaces.js';
 import { decodeIpamState, type IpamGossipState } from '../../ipam/peers/codec.js';

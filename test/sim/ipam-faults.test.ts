@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseIpv4Cidr } from '../../core/ipv4.js';
+import { type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../ipam/tuning.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';

@@ -5,8 +5,8 @@
  * @suite short
  */
 import { test } from 'node:test';
-import { type NumericIpv4Cidr, parseIpv4, parseIpv4Cidr } from '../../core/ipv4.js';
 import type { Mac } from '../../core/mac.js';
+import { type NumericIpv4Cidr, parseIpv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { IpamInitMode } from '../../ipam/interfaces.js';
 import { assertGolden, showStatus } from '../support/golden.js';

@@ -11,7 +11,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { makeVni } from '../../fastdp/kernel/map-layout.js';
+import { makeVni } from '../../fastdp/kernel/bpf-map-layout.js';
 import { writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';

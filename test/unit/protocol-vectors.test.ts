@@ -29,7 +29,7 @@ import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-repli
 import { DropReason } from '../../fastdp/drop-reason.js';
 import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.js';
 import { deriveEpochKeys, getAeadFactory } from '../../fastdp/keys/epoch-keys.js';
-import { PairKeyring } from '../../fastdp/keys/pair-keyring.js';
+import { PairKeyring } from '../../fastdp/keys/peer-pair-keyring.js';
 import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
 import { createDigestSyncRequest, respondToDigests } from '../../mesh/gossip/digests.js';

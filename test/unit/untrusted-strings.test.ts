@@ -11,7 +11,7 @@ import { decodeNetworkSecrets } from '../../api/join/exchange.js';
 import { concatBytes, encodeUtf8 } from '../../core/bytes.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import { WeaveError } from '../../core/errors.js';
-import type { Ipv4 } from '../../core/ipv4.js';
+import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { toSafeNickname, toSafeWord } from '../../core/untrusted-text.js';
 import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';

@@ -3,10 +3,10 @@
  * Source: docs/reference/cli.md 3.
  */
 
+import { parseInterfaceCidr } from '../../core/cidr-validation.js';
 import { RequestError } from '../../core/errors.js';
-import { parseInterfaceCidr } from '../../core/host-cidr.js';
 import { type Cidr, parseCidr } from '../../core/ip.js';
-import { fromNumericIpv4Cidr } from '../../core/ipv4.js';
+import { fromNumericIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { parseSubnet } from '../../ipam/space/range.js';
 
 export type AddressArgument =

@@ -13,8 +13,8 @@
 import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
-import { toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import { toIpv4, toIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';

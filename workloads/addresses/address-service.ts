@@ -10,7 +10,7 @@ import { isDeepStrictEqual } from 'node:util';
 import type { Env } from '../../core/env.js';
 import { errorCode, RequestError } from '../../core/errors.js';
 import { type Cidr, cidrContains, formatCidr } from '../../core/ip.js';
-import { formatIpv4, fromNumericIpv4Cidr, type Ipv4, toIpv4Cidr } from '../../core/ipv4.js';
+import { formatIpv4, fromNumericIpv4Cidr, type Ipv4, toIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { HostNetwork } from '../../host/host-network.js';

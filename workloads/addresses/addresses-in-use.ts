@@ -1,8 +1,8 @@
 /** Finds the overlay addresses that are in use on this host, regardless of who configured them. */
 
 import { type Cidr, type Ip, parseCidr } from '../../core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../core/ipv4.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PortSecurity } from '../../host/firewall/port-security.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { isWeaveBridgePort } from '../../host/linux/interface-names.js';

@@ -8,7 +8,7 @@
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
-import { fromNumericIpv4Cidr } from '../../core/ipv4.js';
+import { fromNumericIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { createWarning } from '../../core/problem.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
 import type { IpamStatus } from '../../ipam/interfaces.js';

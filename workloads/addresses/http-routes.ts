@@ -19,7 +19,7 @@ import {
   sendText,
 } from '../../core/http/io/route-helpers.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
-import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
+import { formatIpv4, parseIpv4 } from '../../core/numeric-ipv4.js';
 import { ANONYMOUS_OWNER_ID } from '../../ipam/interfaces.js';
 import { parseNetwork } from './address-arguments.js';
 import type { IpamOperations } from './ipam-operations.js';

@@ -4,11 +4,11 @@
  */
 
 import type { ExtendedIpamReport, IpamStatusReport } from '../../api/report.js';
-import { toSortedDictionary } from '../../core/exact-json.js';
-import { formatIpv4, formatIpv4Cidr } from '../../core/ipv4.js';
+import { formatIpv4, formatIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { formatPeerName } from '../../core/peer-name.js';
 import type { Problem } from '../../core/problem.js';
-import { escapeUnprintable } from '../../core/text.js';
+import { toSortedDictionary } from '../../core/report-json.js';
+import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { IpamStatus } from '../../ipam/interfaces.js';
 import type { IpamStoreStatus } from '../../ipam/io/runner.js';
 

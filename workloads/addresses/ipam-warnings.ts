@@ -2,7 +2,7 @@
 
 import type { HealthTracker } from '../../core/health-tracker.js';
 import { createWarning } from '../../core/problem.js';
-import { escapeUnprintable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { IpamReportInput } from './ipam-report.js';
 
 const LOGGED_CODES = new Set(['save-failed', 'range-disputed', 'used-twice']);

@@ -14,8 +14,8 @@ import {
   networkOf,
   parseCidr,
 } from '../../core/ip.js';
-import { fromNumericIpv4Cidr } from '../../core/ipv4.js';
 import { DERIVED_IPV6_PREFIX_BITS, deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
+import { fromNumericIpv4Cidr } from '../../core/numeric-ipv4.js';
 import {
   flagOption,
   optionSchemaFromThrowingParser,

@@ -11,12 +11,12 @@
  */
 
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
-import type { ContainerEngines } from '../../core/containers.js';
+import type { ContainerEngines } from '../../core/container-types.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { formatCidr, type Ip, networkOf, parseCidr, stripPrefixLength } from '../../core/ip.js';
-import { formatIpv4 } from '../../core/ipv4.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import { formatIpv4 } from '../../core/numeric-ipv4.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
 import { type AddressInPeerRangeStatus, EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';

@@ -2,7 +2,7 @@
  * Derives a container's DNS name from its name, hostname and labels.
  * Source: docs/reference/weavedns.md 10.1, docs/reference/docker.md 3.
  */
-import type { ContainerInfo } from '../../core/containers.js';
+import type { ContainerInfo } from '../../core/container-types.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { replaceAllGoStyle } from './go-regexp.js';
 import type { ContainerNamingRules } from './options.js';

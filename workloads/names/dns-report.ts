@@ -3,10 +3,10 @@
  * and the fields added in version 3.
  */
 import type { DnsStatusReport, ExtendedDnsReport } from '../../api/report.js';
-import { EXTERNAL_ADDRESS_ID } from '../../core/containers.js';
-import { toSortedDictionary } from '../../core/exact-json.js';
+import { EXTERNAL_ADDRESS_ID } from '../../core/container-types.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { escapeUnprintable } from '../../core/text.js';
+import { toSortedDictionary } from '../../core/report-json.js';
+import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { DnsServerStatus } from '../../dns/io/dns-server.js';
 import {
   compareNameEntriesForDisplay,

@@ -6,7 +6,7 @@
  * In a network with a password, the nickname is the certified host name, which is already unique.
  */
 
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../core/container-types.js';
 import {
   canonicalizeDomainName,
   isValidHostnameLabel,

@@ -9,7 +9,7 @@ import { errorText } from '../../core/errors.js';
 import { HOSTS_FILE, replaceManagedHostsLines } from '../../core/etc-hosts/host-entries.js';
 import type { HealthTracker } from '../../core/health-tracker.js';
 import { editFile } from '../../core/io/edit-file.js';
-import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.js';
+import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resolv-conf.js';
 import { createWarning } from '../../core/problem.js';
 
 const findOwnHostRoot = (): string | null =>

@@ -3,9 +3,9 @@
  * Source: docs/reference/weavedns.md 11, test/vectors/data/http-api-calls.json.
  */
 import { ApiPath } from '../../api/http-paths.js';
+import { assertAssignableAddress } from '../../core/cidr-validation.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
-import { assertAssignableAddress } from '../../core/host-cidr.js';
 import type { HttpRequest, HttpResponse } from '../../core/http/io/http-routes.js';
 import {
   getParameterValues,

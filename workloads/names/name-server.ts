@@ -3,10 +3,10 @@
  * local programs can reach it.
  */
 
+import { cidrListIncludesCidr } from '../../core/cidr-validation.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import { cidrListIncludesCidr } from '../../core/host-cidr.js';
-import type { ResolverConfig } from '../../core/io/netns-resolver.js';
+import type { ResolverConfig } from '../../core/io/netns-resolv-conf.js';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
 import { DnsServer } from '../../dns/io/dns-server.js';

@@ -12,7 +12,7 @@ import {
   EXTERNAL_ADDRESS_ID,
   HOST_DNS_PSEUDO_CONTAINER_ID,
   isContainerId,
-} from '../../core/containers.js';
+} from '../../core/container-types.js';
 import { isSingleLabel } from '../../core/domain-name.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {

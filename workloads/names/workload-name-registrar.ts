@@ -4,7 +4,7 @@
  * exits.
  * Source: docs/reference/weavedns.md 10.2, 10.3.
  */
-import { type ContainerInfo, isContainerId } from '../../core/containers.js';
+import { type ContainerInfo, isContainerId } from '../../core/container-types.js';
 import { canonicalizeDomainName, isSingleLabel } from '../../core/domain-name.js';
 import { errorText } from '../../core/errors.js';
 import { stripPrefixLength } from '../../core/ip.js';

@@ -6,7 +6,7 @@
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
 import { nextBackoffMs } from '../../core/backoff.js';
-import type { ContainerState } from '../../core/containers.js';
+import type { ContainerState } from '../../core/container-types.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import {

@@ -3,7 +3,7 @@ import type {
   ContainerEngines,
   RunningContainer,
   SidecarContainer,
-} from '../../core/containers.js';
+} from '../../core/container-types.js';
 import { RequestError } from '../../core/errors.js';
 import { toSafeWord } from '../../core/untrusted-text.js';
 import { getContainerEngineJson } from './container-engine-api.js';

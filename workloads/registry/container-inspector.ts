@@ -3,7 +3,7 @@
  * Source: Docker Engine API, "Inspect a container".
  */
 import * as z from 'zod';
-import type { ContainerInfo } from '../../core/containers.js';
+import type { ContainerInfo } from '../../core/container-types.js';
 import { getContainerEngineJson } from './container-engine-api.js';
 import { isContainerEngineAvailable } from './engine-availability.js';
 

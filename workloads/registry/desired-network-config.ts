@@ -3,7 +3,7 @@
  * current state. reconciler.ts applies the result when the workload is attached, and whenever the
  * entry or the host's state changes.
  */
-import type { ResolverConfig } from '../../core/io/netns-resolver.js';
+import type { ResolverConfig } from '../../core/io/netns-resolv-conf.js';
 import { type Cidr, cidrContains, type Ip, ipFamily, parseCidr } from '../../core/ip.js';
 import type { GatewayRoute, StoredWorkload } from './workload-registry.js';
 

@@ -1,7 +1,7 @@
 /** Reports the namespaces and containers that are attached, but missing from `workloads.json`. */
 import { readFileSync } from 'node:fs';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
-import { isContainerId } from '../../core/containers.js';
+import { isContainerId } from '../../core/container-types.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import { SHORT_CONTAINER_ID_LENGTH } from '../../health/find-endpoint.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';

@@ -7,10 +7,10 @@
  */
 
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
-import { isContainerId } from '../../core/containers.js';
+import { isContainerId } from '../../core/container-types.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { ResolverConfig } from '../../core/io/netns-resolver.js';
+import type { ResolverConfig } from '../../core/io/netns-resolv-conf.js';
 import {
   type Cidr,
   cidrContains,

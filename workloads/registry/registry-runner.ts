@@ -8,8 +8,8 @@
  */
 
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
-import type { ContainerState } from '../../core/containers.js';
-import { isContainerId } from '../../core/containers.js';
+import type { ContainerState } from '../../core/container-types.js';
+import { isContainerId } from '../../core/container-types.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';

@@ -5,7 +5,7 @@
 import type { EtcHostsSpec } from '../../api/workloads.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { addHostsFileEntries } from '../../core/etc-hosts/container-entries.js';
-import { findContainerHostsFile } from '../../core/etc-hosts/io/edit-container-hosts.js';
+import { findContainerHostsFile } from '../../core/etc-hosts/io/container-hosts-file.js';
 import { stripPrefixLength } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { sendContainerEngineRequest } from './container-engine-api.js';

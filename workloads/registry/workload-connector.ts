@@ -10,12 +10,12 @@
  */
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import { NFT_TABLE } from '../../api/host-resources.js';
-import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import {
   cidrListIncludesAddress,
   cidrListIncludesCidr,
   MULTICAST_NETWORK,
-} from '../../core/host-cidr.js';
+} from '../../core/cidr-validation.js';
+import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '../../core/ip.js';
 import { type Mac, parseMac } from '../../core/mac.js';
 import { SerialQueue } from '../../core/serial-queue.js';

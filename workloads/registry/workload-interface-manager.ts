@@ -3,8 +3,9 @@
  * namespace, and configures the `ethwe` interface in that namespace. Source:
  * docs/reference/host-network.md 4.
  */
+
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/cidr-validation.js';
 import { RequestError } from '../../core/errors.js';
-import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/host-cidr.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
 import {

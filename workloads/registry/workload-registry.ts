@@ -12,7 +12,7 @@
  */
 
 import type { EtcHostsSpec } from '../../api/workloads.js';
-import { type ContainerState, isContainerId } from '../../core/containers.js';
+import { type ContainerState, isContainerId } from '../../core/container-types.js';
 import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import type { ContainerEvent } from './container-engine-api.js';

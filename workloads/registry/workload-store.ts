@@ -7,9 +7,9 @@
 import * as z from 'zod';
 import { StateFileName } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
+import { createBackupHardLink } from '../../core/io/backup-file.js';
 import { DebouncedSaver } from '../../core/io/debounced-saver.js';
 import { DurableFile } from '../../core/io/durable-file.js';
-import { createBackupHardLink } from '../../core/io/move-aside.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DNS_RECORD_TYPES } from '../../dns/record-data.js';
 

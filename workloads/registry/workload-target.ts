@@ -5,7 +5,7 @@
  * Source: docs/reference/cli.md 9.
  */
 
-import type { ContainerEngines } from '../../core/containers.js';
+import type { ContainerEngines } from '../../core/container-types.js';
 import { isResourceExhaustion, RequestError } from '../../core/errors.js';
 import { assertCanEnterNamespaces } from '../../core/io/router-requirements.js';
 import type { NetnsHandle, NetnsManager } from '../../host/linux/host-deps.js';

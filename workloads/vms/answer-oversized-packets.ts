@@ -8,7 +8,7 @@
 import { OVERSIZED_NFLOG_GROUP } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp.js';
+import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-too-big.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isVmBridgePort } from '../../host/linux/interface-names.js';

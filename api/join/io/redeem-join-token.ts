@@ -8,10 +8,10 @@ import * as z from 'zod';
 import { toHex } from '../../../core/bytes.js';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../../../core/crypto/host-key.js';
 import { errorText, ProtocolError, WeaveError } from '../../../core/errors.js';
+import { DEFAULT_MESH_PORT } from '../../../core/mesh-ports.js';
 import { formatPeerName, type PeerName, peerNameFromBytes } from '../../../core/peer-name.js';
-import { DEFAULT_MESH_PORT } from '../../../core/ports.js';
+import { parseTargetAddress, replaceTargetPort } from '../../../core/peer-target-address.js';
 import type { Random } from '../../../core/random.js';
-import { parseTargetAddress, replaceTargetPort } from '../../../core/target-address.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/connect-options.js';
 import {
   JoinExchange,

@@ -3,17 +3,17 @@
  * connection can use it as an extra transport.
  */
 
+import { getLaneUdpPort } from '../../../core/mesh-ports.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { getLaneUdpPort } from '../../../core/ports.js';
 import type {
   ForwardingTables,
   OverlayConnectionParams,
   OverlayEvent,
   OverlayTransport,
 } from '../../../mesh/overlay.js';
-import { LinkControlMessageType } from '../../link/contact-interface.js';
+import { LinkControlMessageType } from '../../link/reachability-monitor.js';
 import type { SleeveTransport } from '../sleeve-transport.js';
-import type { TapQueueSteering } from '../steering.js';
+import type { TapQueueSteering } from '../tap-queue-steering.js';
 
 const MAX_PORT = 65_535;
 

@@ -7,10 +7,10 @@ import { availableParallelism } from 'node:os';
 import { errorText } from '../../../core/errors.js';
 import { MAX_LANES } from '../../../core/limits.js';
 import type { Logger } from '../../../core/log.js';
-import { getLaneUdpPort } from '../../../core/ports.js';
-import type { DataPlaneThreadOptions } from '../messages.js';
+import { getLaneUdpPort } from '../../../core/mesh-ports.js';
 import { SleeveTransport } from '../sleeve-transport.js';
-import type { TapQueueSteering } from '../steering.js';
+import type { TapQueueSteering } from '../tap-queue-steering.js';
+import type { DataPlaneThreadOptions } from '../thread-messages.js';
 import { LaneTransport } from './lane-transport.js';
 
 /**

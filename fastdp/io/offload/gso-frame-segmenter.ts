@@ -9,7 +9,7 @@
 import { completeChecksum } from '../../packet/checksum.js';
 import { GsoFrame } from '../../packet/gso-frame.js';
 import { PartialChecksum } from '../../packet/partial-checksum.js';
-import { TCP, UDP } from '../../packet/transport.js';
+import { TCP, UDP } from '../../packet/transport-protocol.js';
 import {
   findNetworkHeaderOffset,
   GSO_ECN,

@@ -1,8 +1,9 @@
 /**
  * Parses frames that the kernel fast path passes ("punts") to user space. Each frame is prefixed
- * with a header that contains its VXLAN network identifier (VNI). See ../../kernel/map-layout.ts.
+ * with a header that contains its VXLAN network identifier (VNI). See
+ * ../../kernel/bpf-map-layout.ts.
  */
-import { PUNT_HEADER_BYTES } from '../../kernel/map-layout.js';
+import { PUNT_HEADER_BYTES } from '../../kernel/bpf-map-layout.js';
 import { VNET_HEADER_BYTES, VnetHeaderOffset } from './vnet-header.js';
 
 const VNI_AT = 10;

@@ -12,7 +12,12 @@
  */
 import { foldChecksum, onesComplementSum } from '../../packet/checksum.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from '../../packet/frame.js';
-import { findTransportProtocol, TCP, type TransportProtocol, UDP } from '../../packet/transport.js';
+import {
+  findTransportProtocol,
+  TCP,
+  type TransportProtocol,
+  UDP,
+} from '../../packet/transport-protocol.js';
 import {
   GSO_TCPV4,
   GSO_TCPV6,

@@ -1,5 +1,6 @@
 /**
- * Typed access to the eBPF maps of the kernel fast path. See ../map-layout.ts for their layouts.
+ * Typed access to the eBPF maps of the kernel fast path. See ../bpf-map-layout.ts for their
+ * layouts.
  */
 import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../core/ip.js';
 import {
@@ -15,13 +16,13 @@ import {
   SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
   TunnelFlag,
-} from '../map-layout.js';
+} from '../bpf-map-layout.js';
 import type {
   FastPathMapOperations,
   RecordedHeartbeats,
   VxlanPeerRoute,
   VxlanSender,
-} from '../tunnel-manager.js';
+} from '../vxlan-tunnel-manager.js';
 import type { FastPathBpfMaps } from './vxlan-device.js';
 
 const TTL = 64;

@@ -24,16 +24,16 @@ import {
   SENDER_CACHE_MAP_LAYOUT,
   SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
-} from '../map-layout.js';
+} from '../bpf-map-layout.js';
+import { MAC_ADDRESS_MAP_SPEC } from './bpf-mac-address-map.js';
 import {
   buildEgressProgram,
   buildIngressProgram,
   buildTapToBridgeBpfProgram,
   buildTunnelSourceIpFeatureProbe,
   type FastPathMapFds,
-} from './ebpf-programs.js';
-import { MAC_ADDRESS_MAP_SPEC } from './mac-map.js';
-import { disableFaultyChecksumOffload } from './nic-checksum-faults.js';
+} from './bpf-programs.js';
+import { disableFaultyChecksumOffload } from './faulty-checksum-offload.js';
 
 const MAX_PAIRS = 16_384;
 /**

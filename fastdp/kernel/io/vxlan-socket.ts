@@ -7,7 +7,7 @@ import { type Family, type Ip, ipFamily } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
 import { createUnderlayPath } from '../../../core/socket-address.js';
 import { checkSyscall, errno, errnoName, libc } from '../../../sys/libc.js';
-import { NativeMemory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/native-memory.js';
 import {
   AF_INET,
   AF_INET6,
@@ -15,11 +15,11 @@ import {
   SOCK_DGRAM,
   SOL_SOCKET,
   setIntSocketOption,
-} from '../../../sys/socket.js';
+} from '../../../sys/socket-options.js';
 import { SendBatch } from '../../../sys/udp/send-batch.js';
 import { ANY_ADDRESS } from '../../../sys/udp/udp-socket-pair.js';
 import { encodeHeartbeat } from '../heartbeat-frame.js';
-import type { VxlanSender } from '../tunnel-manager.js';
+import type { VxlanSender } from '../vxlan-tunnel-manager.js';
 
 const SO_NO_CHECK = 11;
 const IPPROTO_IP = 0;

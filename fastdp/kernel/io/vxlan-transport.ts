@@ -17,8 +17,8 @@ import {
 } from '../../../mesh/overlay.js';
 import { getPathMtu } from '../../../sys/udp/udp-socket-pair.js';
 import type { PeerTraffic } from '../../status.js';
-import { getSourcePeerIdFromVni, type KernelDropReason } from '../map-layout.js';
-import { type VxlanPeerRoute, VxlanTunnelManager } from '../tunnel-manager.js';
+import { getSourcePeerIdFromVni, type KernelDropReason } from '../bpf-map-layout.js';
+import { type VxlanPeerRoute, VxlanTunnelManager } from '../vxlan-tunnel-manager.js';
 import { BpfMaps, type KernelTrafficCounters } from './bpf-maps.js';
 import { removeVxlanDevice, supportsTunnelSourceAddress, VxlanDevice } from './vxlan-device.js';
 import { VxlanSocket } from './vxlan-socket.js';

@@ -17,7 +17,7 @@ import {
   ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-} from '../contact-interface.js';
+} from '../reachability-monitor.js';
 
 const FAST_HEARTBEAT_MS = 500;
 /**

@@ -11,8 +11,8 @@ import { closeSync, existsSync, fstatSync, openSync, readFileSync } from 'node:f
 import { LEGACY_DATABASE_FILES } from '../../../api/host-resources.js';
 import { errorCode, errorText, WeaveError } from '../../../core/errors.js';
 import { type Cidr, formatCidr } from '../../../core/ip.js';
-import { toIpv4Cidr } from '../../../core/ipv4.js';
 import type { Logger } from '../../../core/log.js';
+import { toIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { Random } from '../../../core/random.js';
 import { legacyStateToSnapshot } from '../../../ipam/legacy/persisted-state.js';

@@ -12,7 +12,7 @@ import { parseMac } from '../../../core/mac.js';
 import { readBridgeMac } from '../../../host/bridge/bridge.js';
 import { createHostDeps } from '../../../host/create-host-deps.js';
 import { Tap } from '../../../sys/ethernet/tap.js';
-import { NativeMemory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/native-memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { testEnv } from '../../support/env.js';

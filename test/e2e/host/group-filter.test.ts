@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { Tap } from '../../../sys/ethernet/tap.js';
-import { NativeMemory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/native-memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { COUNTER_POLL_INTERVAL_MS } from '../../../fastdp/kernel/liveness-monitor.js';
+import { COUNTER_POLL_INTERVAL_MS } from '../../../fastdp/kernel/fast-path-liveness-monitor.js';
 import { attachWorkloadPerHost, e2e, startMesh, waitFullMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';

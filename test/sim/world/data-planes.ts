@@ -9,8 +9,8 @@ import { type Endpoint, type Family, formatEndpoint, type Ip, parseIp } from '..
 import type { PeerName } from '../../../core/peer-name.js';
 import { SocketAddress, type UnderlayPath } from '../../../core/socket-address.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
+import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/datagram-and-tap-ports.js';
 import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
-import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/port-interfaces.js';
 import type {
   DataCipher,
   ForwardingTables,

@@ -8,7 +8,7 @@
  * v3 peer.
  */
 import assert from 'node:assert/strict';
-import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../core/ipv4.js';
+import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { IpamStatus } from '../../../ipam/interfaces.js';
 import type { IpamHost } from './ipam-host.js';

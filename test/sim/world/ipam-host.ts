@@ -3,7 +3,7 @@
  * can happen between any two allocator actions, and preserves only the disk and the workloads.
  */
 import assert from 'node:assert/strict';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type {

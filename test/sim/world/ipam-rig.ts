@@ -5,7 +5,7 @@ import {
   type NumericIpv4Cidr,
   parseIpv4,
   parseIpv4Cidr,
-} from '../../../core/ipv4.js';
+} from '../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type {

@@ -4,7 +4,7 @@
  * checked after each step.
  */
 import assert from 'node:assert/strict';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { IpamInitMode, IpamStatus } from '../../../ipam/interfaces.js';
 import {

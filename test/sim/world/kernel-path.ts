@@ -13,7 +13,7 @@ import {
   type VxlanPeerRoute,
   type VxlanSender,
   VxlanTunnelManager,
-} from '../../../fastdp/kernel/tunnel-manager.js';
+} from '../../../fastdp/kernel/vxlan-tunnel-manager.js';
 import type {
   ForwardingTables,
   OverlayConnectionParams,

@@ -2,7 +2,7 @@
  * Adds the DNS and IPAM state machines to a simulated router. Add them before advancing time, so
  * that they are registered before the first connection.
  */
-import type { Ipv4, NumericIpv4Cidr } from '../../../core/ipv4.js';
+import type { Ipv4, NumericIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { registerDnsReplication } from '../../../dns/legacy/name-channel.js';
 import { DnsNameRegistry } from '../../../dns/name-registry.js';

@@ -4,8 +4,8 @@
  */
 import type { Ip } from '../../../core/ip.js';
 import { SocketAddress } from '../../../core/socket-address.js';
+import type { SendFailure } from '../../../fastdp/datagram-and-tap-ports.js';
 import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
-import type { SendFailure } from '../../../fastdp/port-interfaces.js';
 import type { SentDatagram } from './data-planes.js';
 import type { EventQueue } from './event-queue.js';
 import type { SeededRandom } from './seeded-random.js';

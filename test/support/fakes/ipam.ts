@@ -2,7 +2,7 @@
 
 import { RequestError } from '../../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../core/ipv4.js';
+import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import type { Problem } from '../../../core/problem.js';
 import type { PeerRemovalOptions } from '../../../ipam/interfaces.js';
 import type {

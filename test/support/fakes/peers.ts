@@ -5,7 +5,7 @@ import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join/token-r
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../../api/members.js';
 import type { PingReply, PingTarget } from '../../../api/ping.js';
 import { errorText } from '../../../core/errors.js';
-import { parseTargetAddress } from '../../../core/target-address.js';
+import { parseTargetAddress } from '../../../core/peer-target-address.js';
 import type { PeerRemovalOptions } from '../../../ipam/interfaces.js';
 import type { PeerRemovalResult } from '../../../membership/remove-peer.js';
 import type { PeerCommandHandlers } from '../../../router/peers/http-routes.js';

@@ -9,7 +9,7 @@ import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import { declareCFunction } from '../../../sys/libc.js';
-import { getNativeAddress } from '../../../sys/memory.js';
+import { getNativeAddress } from '../../../sys/native-memory.js';
 import { projectRoot } from '../vectors.js';
 
 const PRELOAD = new URL('load-filter.js', import.meta.url).href;

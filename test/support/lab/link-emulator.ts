@@ -7,11 +7,11 @@
  *   node link-emulator.js NETNS_A NETNS_B DEVICE SEED SETTINGS_FILE
  */
 import { existsSync, readFileSync, rmSync } from 'node:fs';
+import { requestShortTimeSlice, setThreadNice } from '../../../sys/cpu-scheduling.js';
 import { Tap } from '../../../sys/ethernet/tap.js';
-import { getNativeAddress } from '../../../sys/memory.js';
+import { getNativeAddress } from '../../../sys/native-memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
-import { requestShortTimeSlice, setThreadNice } from '../../../sys/scheduling.js';
 import { ImpairedDirection, type Impairments } from './impairments.js';
 
 /** Maximum number of frames that are read in one direction before the other direction is served. */

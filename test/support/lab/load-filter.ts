@@ -8,7 +8,7 @@
 import { readFileSync } from 'node:fs';
 import { isMainThread } from 'node:worker_threads';
 import { checkSyscall, declareCFunction } from '../../../sys/libc.js';
-import { getNativeAddress } from '../../../sys/memory.js';
+import { getNativeAddress } from '../../../sys/native-memory.js';
 
 const SECCOMP_CALL = process.arch === 'arm64' ? 277 : 317;
 const SET_MODE_FILTER = 1;

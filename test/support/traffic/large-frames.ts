@@ -4,8 +4,13 @@
  */
 import { readFileSync } from 'node:fs';
 import { checkSyscall, libc, sysError } from '../../../sys/libc.js';
-import { NativeMemory } from '../../../sys/memory.js';
-import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW, setIntSocketOption } from '../../../sys/socket.js';
+import { NativeMemory } from '../../../sys/native-memory.js';
+import {
+  AF_PACKET,
+  SOCK_CLOEXEC,
+  SOCK_RAW,
+  setIntSocketOption,
+} from '../../../sys/socket-options.js';
 import { buildIpFrame, pseudoHeaderSum } from '../../unit/fastdp/io/offload/frames.js';
 import { macBytes } from './frames.js';
 

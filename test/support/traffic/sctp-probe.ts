@@ -11,8 +11,8 @@
  */
 import { type Ip, ipBytes, ipFamily, ipFromBytes, isIpv6 } from '../../../core/ip.js';
 import { libc } from '../../../sys/libc.js';
-import { NativeMemory, SOCKADDR_IN_BYTES } from '../../../sys/memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../../../sys/socket.js';
+import { NativeMemory, SOCKADDR_IN_BYTES } from '../../../sys/native-memory.js';
+import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../../../sys/socket-options.js';
 
 const IPPROTO_SCTP = 132;
 const AF_INET6 = 10;

@@ -11,7 +11,7 @@ import {
   SOCK_DGRAM,
   SOCK_NONBLOCK,
   setIntSocketOption,
-} from '../../../sys/socket.js';
+} from '../../../sys/socket-options.js';
 import { seededBytes } from './garbage.js';
 
 const AF_INET = 2;

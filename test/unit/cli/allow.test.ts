@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../api/report.js';
-import { preserveEmptyJsonArrays } from '../../../core/exact-json.js';
+import { preserveEmptyJsonArrays } from '../../../core/report-json.js';
 import { fixture } from './fixture.js';
 
 test('weave allow lists hosts whose version cannot enforce access rules, instead of printing "no rules"', async (t) => {

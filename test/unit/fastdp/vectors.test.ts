@@ -10,13 +10,16 @@ import { formatMac, type Mac } from '../../../core/mac.js';
 import { UNKNOWN_PEER } from '../../../core/peer-name.js';
 import { DataPlaneCounters } from '../../../fastdp/counters.js';
 import { DropReason } from '../../../fastdp/drop-reason.js';
-import { openDatagram } from '../../../fastdp/inbound/open.js';
+import { openDatagram } from '../../../fastdp/inbound/open-datagram.js';
 import { Link } from '../../../fastdp/link/link.js';
 import { OutboundDatagramBuilder } from '../../../fastdp/outbound/datagram-builder.js';
 import { fragmentFrame } from '../../../fastdp/outbound/fragment.js';
 import { forEachEncapsulatedFrame } from '../../../fastdp/packet/datagram-layout.js';
 import { Frame, type FrameBytes, FrameKind, parseFrame } from '../../../fastdp/packet/frame.js';
-import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../../fastdp/packet/icmp.js';
+import {
+  buildIcmpTooBig,
+  MAX_ICMP_ERROR_FRAME_BYTES,
+} from '../../../fastdp/packet/icmp-too-big.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../sim/world/data-planes.js';
 import { loadVectors } from '../../support/vectors.js';
 import {

@@ -8,7 +8,7 @@ import {
   type Ipv4,
   parseIpv4,
   parseIpv4Cidr,
-} from '../../../core/ipv4.js';
+} from '../../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type { IpamAction, IpamPeerInfo, IpamSnapshot } from '../../../ipam/interfaces.js';

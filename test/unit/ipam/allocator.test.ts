@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
 import type { Mac } from '../../../core/mac.js';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { AllocationState } from '../../../ipam/allocation/allocation-state.js';
 import { encodeIpamUnicast } from '../../../ipam/peers/codec.js';

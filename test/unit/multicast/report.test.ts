@@ -5,9 +5,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PortSecurityReport, RouterStatusReport } from '../../../api/report.js';
-import { stringifyReportJson } from '../../../core/exact-json.js';
 import { parseMac } from '../../../core/mac.js';
 import type { PeerName } from '../../../core/peer-name.js';
+import { stringifyReportJson } from '../../../core/report-json.js';
 import type { MulticastStreamStats } from '../../../fastdp/status.js';
 import { buildDashboardOverview } from '../../../health/build-overview.js';
 import { registerMulticastMetrics } from '../../../multicast/metrics.js';

@@ -4,9 +4,9 @@ import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../core/log.js';
 import { SystemdNotifier } from '../../../router/process/systemd-notifier.js';
 import { libc } from '../../../sys/libc.js';
-import { NativeMemory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/native-memory.js';
 import { sdNotify } from '../../../sys/sd-notify.js';
-import { AF_UNIX, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK } from '../../../sys/socket.js';
+import { AF_UNIX, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK } from '../../../sys/socket-options.js';
 
 /**
  * Binds an abstract socket. Returns a function that reads the next message, or an empty string if

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { DnsStatusReport, RouterStatusReport } from '../../../api/report.js';
-import { parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
+import { parseIpv4, parseIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { createFault } from '../../../core/problem.js';
 import { DnsCounters } from '../../../dns/dns-counters.js';

@@ -14,7 +14,7 @@ import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseIp } from '../../../../core/ip.js';
 import { libc } from '../../../../sys/libc.js';
-import { getNativeAddress, NativeMemory } from '../../../../sys/memory.js';
+import { getNativeAddress, NativeMemory } from '../../../../sys/native-memory.js';
 import {
   AF_PACKET,
   SO_RCVBUFFORCE,
@@ -23,7 +23,7 @@ import {
   SOCK_RAW,
   SOL_SOCKET,
   trySetIntSocketOption,
-} from '../../../../sys/socket.js';
+} from '../../../../sys/socket-options.js';
 import { marked, markOf } from '../../traffic/frames.js';
 import { SctpProbe } from '../../traffic/sctp-probe.js';
 

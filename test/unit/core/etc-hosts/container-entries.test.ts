@@ -8,7 +8,7 @@ import {
   addHostsFileEntries,
   removeHostsFileEntries,
 } from '../../../../core/etc-hosts/container-entries.js';
-import { findContainerHostsFile } from '../../../../core/etc-hosts/io/edit-container-hosts.js';
+import { findContainerHostsFile } from '../../../../core/etc-hosts/io/container-hosts-file.js';
 import { requireRoot } from '../../../support/requirements.js';
 
 test("a container's own entries are disabled while it is attached, however many it has", () => {

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import { DecodeError } from '../../../../core/errors.js';
-import { splitGobList } from '../../../../core/gob/split.js';
+import { splitGobList } from '../../../../core/gob/split-stream.js';
 import { nameserverGossipCodec } from '../../../../dns/legacy/gossip-codec.js';
 import {
   compareNameEntriesForDisplay,

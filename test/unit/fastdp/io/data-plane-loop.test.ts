@@ -6,14 +6,14 @@ import { concatBytes } from '../../../../core/bytes.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DataPlaneLoop } from '../../../../fastdp/io/data-plane-loop.js';
+import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
 import type {
   DataPlaneCommand,
   DataPlaneThreadMessage,
   SleeveStatus,
-} from '../../../../fastdp/io/messages.js';
-import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
-import { MAC_ADDRESS_MAP_SPEC } from '../../../../fastdp/kernel/io/mac-map.js';
-import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
+} from '../../../../fastdp/io/thread-messages.js';
+import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/bpf-map-layout.js';
+import { MAC_ADDRESS_MAP_SPEC } from '../../../../fastdp/kernel/io/bpf-mac-address-map.js';
 import { BpfMap } from '../../../../sys/bpf/bpf.js';
 import { loadAesGcmBackend } from '../../../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../../../sys/crypto/secretbox.js';

@@ -8,20 +8,20 @@ import { readdirSync, readlinkSync } from 'node:fs';
 import { test } from 'node:test';
 import { runOffloadSelfTest } from '../../../../fastdp/io/offload-self-test.js';
 import {
-  OFFLOAD_NAMES,
-  type OffloadName,
-  OffloadStateTracker,
-} from '../../../../fastdp/io/offload-state-tracker.js';
-import {
   findPacketMismatch,
   makeTestFrame,
   makeTestSegments,
   type TestPacket,
   verifyTapOffloads,
   verifyUdpOffloads,
-} from '../../../../fastdp/io/offload-test-data.js';
+} from '../../../../fastdp/io/offload-self-test-traffic.js';
+import {
+  OFFLOAD_NAMES,
+  type OffloadName,
+  OffloadStateTracker,
+} from '../../../../fastdp/io/offload-state-tracker.js';
 import { PartialChecksum } from '../../../../fastdp/packet/partial-checksum.js';
-import { TCP, UDP } from '../../../../fastdp/packet/transport.js';
+import { TCP, UDP } from '../../../../fastdp/packet/transport-protocol.js';
 import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.js';
 import { requireNetns, requireTun } from '../../../support/requirements.js';
 

@@ -20,17 +20,17 @@ import {
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
 } from '../../../../fastdp/io/offload/vnet-header.js';
+import { ANY_VNI, makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/bpf-map-layout.js';
+import { BpfMacAddressMap } from '../../../../fastdp/kernel/io/bpf-mac-address-map.js';
 import { BpfMaps } from '../../../../fastdp/kernel/io/bpf-maps.js';
-import { BpfMacAddressMap } from '../../../../fastdp/kernel/io/mac-map.js';
-import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
+import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/faulty-checksum-offload.js';
 import { removeVxlanDevice, VxlanDevice } from '../../../../fastdp/kernel/io/vxlan-device.js';
-import { ANY_VNI, makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
-import type { VxlanPeerRoute } from '../../../../fastdp/kernel/tunnel-manager.js';
+import type { VxlanPeerRoute } from '../../../../fastdp/kernel/vxlan-tunnel-manager.js';
 import { hasTxChecksumOffload } from '../../../../sys/ethernet/ethtool.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { Tap } from '../../../../sys/ethernet/tap.js';
 import { libc } from '../../../../sys/libc.js';
-import { NativeMemory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/native-memory.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import { detachProgram } from '../../../../sys/netlink/traffic-control.js';
 import { withNetns } from '../../../../sys/netns.js';

@@ -7,7 +7,6 @@ import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
 import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
-import { ReachabilityFrame } from '../../../../fastdp/link/contact-interface.js';
 import { SLOW_HEARTBEAT_INTERVAL_MS } from '../../../../fastdp/link/legacy/heartbeat-monitor.js';
 import {
   LINK_DOWN_REPORT_DELAY_MS,
@@ -15,6 +14,7 @@ import {
   LinkLifecycle,
   type LinkLifecycleOptions,
 } from '../../../../fastdp/link/link-lifecycle.js';
+import { ReachabilityFrame } from '../../../../fastdp/link/reachability-monitor.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { UID } from '../../../sim/world/data-planes.js';
 

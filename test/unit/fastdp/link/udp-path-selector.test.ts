@@ -7,7 +7,7 @@ import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
 import {
   LinkControlMessageType,
   ReachabilityFrame,
-} from '../../../../fastdp/link/contact-interface.js';
+} from '../../../../fastdp/link/reachability-monitor.js';
 import { UdpPathSelector } from '../../../../fastdp/link/udp-path-selector.js';
 
 test('a silent hole-punched link without an RTT sample fails after twice its setup time', () => {

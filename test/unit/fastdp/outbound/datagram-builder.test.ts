@@ -8,7 +8,7 @@ import fc from 'fast-check';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DataPlaneCounters } from '../../../../fastdp/counters.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
-import { openDatagram } from '../../../../fastdp/inbound/open.js';
+import { openDatagram } from '../../../../fastdp/inbound/open-datagram.js';
 import { Link } from '../../../../fastdp/link/link.js';
 import { OutboundDatagramBuilder } from '../../../../fastdp/outbound/datagram-builder.js';
 import { forEachEncapsulatedFrame } from '../../../../fastdp/packet/datagram-layout.js';

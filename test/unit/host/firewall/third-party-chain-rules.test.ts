@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NftChainInfo } from '../../../../core/nftables.js';
+import type { NftChainInfo } from '../../../../core/nftables-types.js';
 import {
   chainDropsByDefault,
   isJumpRuleCorrectlyPlaced,

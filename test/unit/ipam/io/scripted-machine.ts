@@ -3,7 +3,7 @@
  * them pending.
  */
 import { RequestError } from '../../../../core/errors.js';
-import type { Ipv4, NumericIpv4Cidr } from '../../../../core/ipv4.js';
+import type { Ipv4, NumericIpv4Cidr } from '../../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type {
   AllocateAddressRequest,

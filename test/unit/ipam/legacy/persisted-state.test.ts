@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DecodeError } from '../../../../core/errors.js';
-import { formatIpv4Cidr } from '../../../../core/ipv4.js';
+import { formatIpv4Cidr } from '../../../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import {
   decodeLegacyAllocations,

@@ -1,7 +1,7 @@
 /** Tests ring merging against vectors recorded from Weave Net 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4 } from '../../../../core/ipv4.js';
+import { parseIpv4 } from '../../../../core/numeric-ipv4.js';
 import { Ring } from '../../../../ipam/ring/ring.js';
 import {
   breakTieByFreeAddressCount,

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4 } from '../../../../core/ipv4.js';
+import { parseIpv4 } from '../../../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { PEER_LEAVE_VERSION_INCREMENT, Ring } from '../../../../ipam/ring/ring.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';

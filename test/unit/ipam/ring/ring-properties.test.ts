@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import type { Ipv4 } from '../../../../core/ipv4.js';
+import type { Ipv4 } from '../../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { RingState } from '../../../../ipam/interfaces.js';
 import { Ring, TAKEOVER_VERSION_INCREMENT } from '../../../../ipam/ring/ring.js';

@@ -1,5 +1,5 @@
 /** Converts addresses, ranges and rings from the format of the test vectors. */
-import { parseIpv4 } from '../../../../core/ipv4.js';
+import { parseIpv4 } from '../../../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { RingState } from '../../../../ipam/interfaces.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ipv4 } from '../../../../core/ipv4.js';
+import type { Ipv4 } from '../../../../core/numeric-ipv4.js';
 import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
 
 test('the most recently freed address is the last one to be allocated again', () => {

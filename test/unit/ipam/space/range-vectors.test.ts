@@ -1,7 +1,7 @@
 /** Tests address arithmetic and free space tracking against Weave Net 2 vectors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../../core/ipv4.js';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
 import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
 import {
   type AddressRange,

@@ -27,7 +27,7 @@ import { TcpSession } from '../../../../mesh/io/tcp-session.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
 import type { OverlayEvent, OverlayTransport } from '../../../../mesh/overlay.js';
 import type { DialAction } from '../../../../mesh/peer/dialer.js';
-import { getIntSocketOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../sys/socket.js';
+import { getIntSocketOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../sys/socket-options.js';
 import { type NewMeshOptions, newMesh } from '../../../sim/world/new-mesh.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { SimChannel, WordSetGossip } from '../../../sim/world/sim-channel.js';

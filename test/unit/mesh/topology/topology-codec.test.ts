@@ -5,7 +5,7 @@ import fc from 'fast-check';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { GobEncoder, gob } from '../../../../core/gob/index.js';
-import { splitGobValues } from '../../../../core/gob/split.js';
+import { splitGobValues } from '../../../../core/gob/split-stream.js';
 import { decodeTopology, encodeTopology } from '../../../../mesh/topology/topology-codec.js';
 import {
   comparable,

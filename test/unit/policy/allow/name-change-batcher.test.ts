@@ -1,7 +1,7 @@
 /** Tests which changes to the name table may wait before the allow rules are rebuilt. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { EXTERNAL_ADDRESS_ID } from '../../../../core/containers.js';
+import { EXTERNAL_ADDRESS_ID } from '../../../../core/container-types.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../../core/bytes.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../core/container-types.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { type Logger, silentLogger } from '../../../../core/log.js';
-import { ShutdownCoordinator } from '../../../../core/shutdown.js';
+import { ShutdownCoordinator } from '../../../../core/shutdown-coordinator.js';
 import { lookUpClientUid } from '../../../../router/http/client-uid.js';
 import { ApiRejectionCounters } from '../../../../router/http/counters.js';
 import { createRouterHttpApi } from '../../../../router/http/index.js';

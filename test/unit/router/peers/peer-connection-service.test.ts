@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parsePeerName } from '../../../../core/peer-name.js';
-import { ShutdownCoordinator } from '../../../../core/shutdown.js';
+import { ShutdownCoordinator } from '../../../../core/shutdown-coordinator.js';
 import { PeerCommands, type PeerCommandsDeps } from '../../../../router/peers/peer-commands.js';
 import {
   PeerConnectionService,

@@ -3,10 +3,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../../api/report.js';
-import { stringifyReportJson } from '../../../../core/exact-json.js';
 import { parseMac } from '../../../../core/mac.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { createWarning, fixByCommand } from '../../../../core/problem.js';
+import { stringifyReportJson } from '../../../../core/report-json.js';
 import type { ConnectionStatus } from '../../../../mesh/status.js';
 import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
 import { buildReport } from '../../../../router/report/report.js';

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { RequestError } from '../../../../core/errors.js';
-import { preserveEmptyJsonArrays, toSortedDictionary } from '../../../../core/exact-json.js';
+import { preserveEmptyJsonArrays, toSortedDictionary } from '../../../../core/report-json.js';
 import { renderReportTemplate } from '../../../../router/report/template.js';
 
 const report = {

@@ -7,7 +7,7 @@ import { type TestContext, test } from 'node:test';
 import { BpfMap, BpfProgram, openProgramMaps } from '../../../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../../../sys/bpf/bpf-assembler.js';
 import { declareCFunction, libc } from '../../../../sys/libc.js';
-import { NativeMemory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/native-memory.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import {
   attachFilter,

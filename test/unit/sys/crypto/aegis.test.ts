@@ -10,7 +10,7 @@ import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import { loadAegisBackend } from '../../../../sys/crypto/aegis.js';
 import { loadAndTestAegisBackend } from '../../../../sys/crypto/load-aead.js';
-import { createNodeCryptoGcmBackend } from '../../../../sys/crypto/node-crypto.js';
+import { createNodeCryptoGcmBackend } from '../../../../sys/crypto/node-crypto-gcm.js';
 import { requireAegis } from '../../../support/requirements.js';
 import { openAegis } from './libaegis.js';
 

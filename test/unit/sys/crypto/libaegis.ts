@@ -4,7 +4,7 @@ import {
   findNativeFunctionAddress,
   NativeCallBatch,
 } from '../../../../sys/crypto/native-call-batch.js';
-import { NativeMemory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/native-memory.js';
 
 const TAG_BYTES = 16;
 

@@ -1,14 +1,14 @@
 /** Tests building and sending gratuitous ARP packets. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4 } from '../../../../core/ipv4.js';
 import type { Mac } from '../../../../core/mac.js';
+import { parseIpv4 } from '../../../../core/numeric-ipv4.js';
 import { sendGratuitousArp, writeGratuitousArp } from '../../../../sys/ethernet/arp.js';
 import { libc } from '../../../../sys/libc.js';
-import { NativeMemory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/native-memory.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
-import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../sys/socket.js';
+import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../sys/socket-options.js';
 import { requireNetns } from '../../../support/requirements.js';
 import { addNetns, addVethPair } from '../netns-lab.js';
 

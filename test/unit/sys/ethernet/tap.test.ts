@@ -11,7 +11,7 @@ import { SysError } from '../../../../core/errors.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { Tap, type TapOptions } from '../../../../sys/ethernet/tap.js';
 import { Errno } from '../../../../sys/libc.js';
-import { NativeMemory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/native-memory.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
 import { requireNetns, requireTun } from '../../../support/requirements.js';

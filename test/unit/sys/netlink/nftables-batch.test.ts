@@ -1,7 +1,7 @@
 /** Tests nftables transactions whose netlink reply is lost. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetlinkReceiveResult } from '../../../../sys/netlink/netfilter-socket.js';
+import type { NetlinkReceiveResult } from '../../../../sys/netlink/netlink-event-socket.js';
 import { NftablesBatch } from '../../../../sys/netlink/nftables-batch.js';
 
 test('an nftables transaction fails with ENOBUFS if the kernel drops its reply', () => {

@@ -1,7 +1,7 @@
 /** Tests reading nftables packet traces, which workloads can generate in unlimited numbers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NetfilterSocket } from '../../../../sys/netlink/netfilter-socket.js';
+import { NetfilterSocket } from '../../../../sys/netlink/netlink-event-socket.js';
 import { NftablesTraceReader } from '../../../../sys/netlink/nftables-trace-reader.js';
 
 test('a flood of traced packets does not block the event loop', (t) => {

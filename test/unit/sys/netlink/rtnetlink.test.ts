@@ -3,14 +3,14 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
 import { formatCidr, isLinkLocal, networkOf, parseCidr, parseIp } from '../../../../core/ip.js';
-import { parseIpv4 } from '../../../../core/ipv4.js';
+import { parseIpv4 } from '../../../../core/numeric-ipv4.js';
 import { libc } from '../../../../sys/libc.js';
-import { NativeMemory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/native-memory.js';
 import type { KernelRouteEntry } from '../../../../sys/netlink/route-messages.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
-import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../sys/socket.js';
+import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../sys/socket-options.js';
 import { requireNetns } from '../../../support/requirements.js';
 import { addNetns, addVethPair, sysctl } from '../netns-lab.js';
 

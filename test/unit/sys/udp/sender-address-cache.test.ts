@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, ipFromBytes } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
-import { NativeMemory, SOCKADDR_BYTES } from '../../../../sys/memory.js';
+import { NativeMemory, SOCKADDR_BYTES } from '../../../../sys/native-memory.js';
 import { SenderAddressCache } from '../../../../sys/udp/sender-address-cache.js';
 
 /** Returns a distinct IP address for each number from 0 to 65535. */

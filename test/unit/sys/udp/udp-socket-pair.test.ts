@@ -6,11 +6,11 @@ import { test } from 'node:test';
 import { type Family, type Ip, parseIp } from '../../../../core/ip.js';
 import { SocketAddress, type UnderlayPath } from '../../../../core/socket-address.js';
 import { Errno } from '../../../../sys/libc.js';
-import { NativeMemory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/native-memory.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
-import { SOL_SOCKET, setIntSocketOption } from '../../../../sys/socket.js';
-import { GsoFailureTracker } from '../../../../sys/udp/gso-failures.js';
+import { SOL_SOCKET, setIntSocketOption } from '../../../../sys/socket-options.js';
+import { GsoFailureTracker } from '../../../../sys/udp/gso-failure-tracker.js';
 import { ReceiveBatch } from '../../../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../../../sys/udp/send-batch.js';
 import {

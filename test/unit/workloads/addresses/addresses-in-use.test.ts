@@ -3,9 +3,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, parseCidr, parseIp } from '../../../../core/ip.js';
-import { formatIpv4, fromNumericIpv4Cidr, toIpv4Cidr } from '../../../../core/ipv4.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { Mac } from '../../../../core/mac.js';
+import { formatIpv4, fromNumericIpv4Cidr, toIpv4Cidr } from '../../../../core/numeric-ipv4.js';
 import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
 import {
   findConfiguredAddresses,

@@ -3,8 +3,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../../core/ip.js';
-import { parseIpv4Cidr } from '../../../../core/ipv4.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { AttachedWorkload } from '../../../../host/linux/link-state.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../../../ipam/interfaces.js';

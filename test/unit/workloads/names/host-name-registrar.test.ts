@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../core/containers.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../core/container-types.js';
 import { toDnsLabel } from '../../../../core/domain-name.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';

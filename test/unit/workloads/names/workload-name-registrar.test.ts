@@ -1,7 +1,7 @@
 /** Tests how the DNS names of workloads and containers are derived, registered and removed. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ContainerInfo } from '../../../../core/containers.js';
+import type { ContainerInfo } from '../../../../core/container-types.js';
 import { parseCidr } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { silentLogger } from '../../../../core/log.js';

@@ -4,7 +4,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ContainerState } from '../../../../core/containers.js';
+import type { ContainerState } from '../../../../core/container-types.js';
 import { formatProblem } from '../../../../core/problem.js';
 import {
   type AttachSpec,

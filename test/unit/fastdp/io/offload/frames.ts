@@ -4,7 +4,7 @@
  */
 import { toHex } from '../../../../../core/bytes.js';
 import { GsoFrame } from '../../../../../fastdp/packet/gso-frame.js';
-import { TCP, UDP } from '../../../../../fastdp/packet/transport.js';
+import { TCP, UDP } from '../../../../../fastdp/packet/transport-protocol.js';
 
 export interface IpFrameSpec {
   /** Whether to build a UDP frame instead of TCP. The TCP-specific fields are then ignored. */

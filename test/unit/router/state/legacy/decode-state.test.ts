@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { DecodeError } from '../../../../../core/errors.js';
-import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../../../core/ipv4.js';
+import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../../../core/numeric-ipv4.js';
 import { formatPeerName } from '../../../../../core/peer-name.js';
 import { readBoltBucket } from '../../../../../router/state/legacy/bolt.js';
 import {

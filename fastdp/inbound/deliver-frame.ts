@@ -1,0 +1,105 @@
+/**
+ * Last inbound stage: handles frames that are addressed to this host. It writes each frame to the
+ * bridge, and also forwards broadcasts along the source peer's broadcast tree.
+ * Source: docs/reference/wire-protocol.md 12.2 steps 2 to 4.
+ */
+import { BROADCAST_MAC, isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { ActivePeerTracker } from '../active-peer-tracker.js';
+import type { DataPlaneCounters } from '../counters.js';
+import type { TapPort } from '../datagram-and-tap-ports.js';
+import { DropReason } from '../drop-reason.js';
+import type { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
+import type { Link } from '../link/link.js';
+import type { MacLookup } from '../mac-table.js';
+import { type DirectedArp, MAX_ARP_FRAME_BYTES } from '../outbound/arp-unicast-converter.js';
+import type { FrameForwarder } from '../outbound/frame-forwarder.js';
+import type { MulticastLinkSelector } from '../outbound/multicast-link-selector.js';
+import { writeU48 } from '../packet/datagram-layout.js';
+import type { Frame } from '../packet/frame.js';
+import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
+
+export interface BridgeWriteDeps {
+  readonly macs: MacLookup;
+  readonly tap: TapPort;
+  readonly forwarding: FrameForwarder;
+  readonly counters: DataPlaneCounters;
+  readonly active: ActivePeerTracker;
+  readonly arp: DirectedArp | null;
+  readonly groups: MulticastLinkSelector;
+  readonly loops: ForwardingLoopDetector;
+}
+
+/** Placeholder connection ID for frames that did not arrive on a link. */
+export const NO_CONNECTION_ID = -1;
+
+/**
+ * Delivers a frame to the bridge, and floods it onwards unless its destination is local. Returns
+ * true if the frame was for the local bridge only.
+ * @param from The link that received the frame, or null for VXLAN frames and local ICMP errors.
+ * @param isPrivate Whether the frame was sealed, and so must not be forwarded.
+ */
+export function deliverInboundFrame(
+  deps: BridgeWriteDeps,
+  frame: Frame,
+  source: PeerName,
+  from: Link | null,
+  nowMs: number,
+  isPrivate = false,
+): boolean {
+  const { macs, forwarding } = deps;
+  // Learn the source MAC address before writing to the bridge. If the bridge sends the frame back,
+  // the outbound pipeline can then recognise it as remote and drop it.
+  macs.learnRemote(frame.sourceMac, source, nowMs);
+  if (frame.bytes <= MAX_ARP_FRAME_BYTES) deps.arp?.noteRemote(frame);
+  const isLocalDestination = forwarding.isLocalDestination(frame.destinationMac);
+  if (frame.mayBePartial && !isLocalDestination) {
+    // Complete the offloaded checksum before queueing the frame for the TAP device. If the frame is
+    // then forwarded to a Weave Net 2 peer, the forwarding code will not need to modify the queued
+    // buffer.
+    forwarding.completeChecksum(frame);
+  }
+  const connId = from?.connId ?? NO_CONNECTION_ID;
+  if (!isLocalDestination && deps.loops.isLooping(frame, source, connId, nowMs)) {
+    deps.counters.drop(DropReason.looping);
+    return false;
+  }
+  if (isLocalDestination || !isMulticastOrBroadcastMac(frame.destinationMac as Mac)) {
+    writeToBridge(deps, frame.buffer, frame.offset, frame.bytes, frame.mayBePartial);
+  } else writeToGroup(deps, frame);
+  if (isLocalDestination) {
+    deps.active.note(source, nowMs);
+    return true;
+  }
+  if (!isPrivate) forwarding.broadcast(frame, source, from, nowMs);
+  return false;
+}
+
+/** Writes a multicast frame to the bridge, with special handling for IGMP and MLD. */
+function writeToGroup(deps: BridgeWriteDeps, frame: Frame): void {
+  const { buffer, offset, bytes, mayBePartial } = frame;
+  const kind = classifyMulticastFrame(frame);
+  if (kind === MulticastFrameKind.report && !deps.groups.deliversReports) return;
+  if (kind !== MulticastFrameKind.router) {
+    writeToBridge(deps, buffer, offset, bytes, mayBePartial);
+    return;
+  }
+  // Hide the query from the bridge's multicast snooping by changing its destination MAC address to
+  // broadcast. An MLD query would make the bridge start filtering IPv6 neighbour discovery. A
+  // forged group-specific IGMP query could make the bridge remove listeners from the group.
+  const copy = buffer.slice(offset, offset + bytes);
+  writeU48(copy, 0, BROADCAST_MAC);
+  writeToBridge(deps, copy, 0, bytes, mayBePartial);
+}
+
+/** Writes a frame to the TAP device and counts it, without learning its source address. */
+export function writeToBridge(
+  { tap, counters }: BridgeWriteDeps,
+  buffer: Uint8Array,
+  offset: number,
+  frameBytes: number,
+  mayBePartial: boolean,
+): void {
+  if (tap.write(buffer, offset, frameBytes, mayBePartial)) counters.framesInjected += 1;
+  else counters.drop(DropReason.tapRefused);
+}

@@ -1,0 +1,201 @@
+/**
+ * Messages between the main thread and the data plane thread. The main thread sends commands
+ * through a MessagePort, and signals an eventfd to wake the data plane thread from poll(2). The
+ * data plane thread sends reports back through the same MessagePort. All messages must support
+ * structured cloning.
+ */
+import type { Ip } from '../../core/ip.js';
+import type { LogFields, LogLevel } from '../../core/log.js';
+import type { Mac } from '../../core/mac.js';
+import type {
+  MulticastMembershipQuery,
+  MulticastSnoopingEvent,
+} from '../../core/multicast-group.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type {
+  ForwardingTables,
+  LinkTraffic,
+  OverlayConnectionParams,
+  OverlayEvent,
+  PairKey,
+} from '../../mesh/overlay.js';
+import type { ObservedMac } from '../shared-mac-table-reader.js';
+import type { DataPlaneStatus } from '../status.js';
+import type { DataPathFeature, OffloadState } from './offload-state-tracker.js';
+import type { QueueSteeringHandles } from './tap-queue-steering.js';
+
+export interface DataPlaneThreadOptions {
+  readonly localPeer: PeerName;
+  /** The UDP port to bind. It has the same number as the TCP port for peer connections. */
+  readonly port: number;
+  /**
+   * Addresses to bind, at most one per family. Defaults to the IPv4 and IPv6 wildcard addresses.
+   */
+  readonly addresses?: readonly Ip[];
+  /** Name of the TAP device. */
+  readonly tapName: string;
+  /** Whether the TAP device persists after the process exits. */
+  readonly persistTap?: boolean;
+  /**
+   * Path of the network namespace for the device and sockets. Defaults to the current namespace.
+   */
+  readonly netnsPath?: string;
+  /** Whether to check the source address of unencrypted frames. See DataPlaneOptions. */
+  readonly strictSource?: boolean;
+  /** Size of each socket's send and receive buffers. */
+  readonly socketBufferBytes?: number;
+  /** Offloads and other optimisations that the user turned off with `--disable`. */
+  readonly disabled?: readonly DataPathFeature[];
+  /** Whether the offloads already passed the self-test on the running kernel. Defaults to false. */
+  readonly offloadsTested?: boolean;
+  /**
+   * Handles to the eBPF program that distributes frames across the TAP device's queues. Set this
+   * only if several data plane threads share the device. `persistTap` must then be true.
+   */
+  readonly steering?: QueueSteeringHandles;
+  /**
+   * Index of the data plane thread. The primary thread has index 0. Any other index requires the
+   * `steering` option.
+   */
+  readonly lane?: number;
+}
+
+export type DataPlaneCommand =
+  | { readonly type: 'prepare'; readonly peering: OverlayConnectionParams }
+  | { readonly type: 'confirm'; readonly connId: number }
+  | {
+      readonly type: 'control';
+      readonly connId: number;
+      readonly subTag: number;
+      readonly data: Uint8Array;
+    }
+  | {
+      readonly type: 'renew-key';
+      readonly connId: number;
+      readonly epoch: number;
+      readonly key: Uint8Array;
+    }
+  /** Delivers a datagram that arrived over the connection's TCP session. */
+  | { readonly type: 'datagram'; readonly connId: number; readonly datagram: Uint8Array }
+  | { readonly type: 'use-new-key'; readonly connId: number }
+  | { readonly type: 'traffic'; readonly connId: number; readonly traffic: LinkTraffic }
+  | { readonly type: 'test-path'; readonly connId: number }
+  | { readonly type: 'stop'; readonly connId: number }
+  | { readonly type: 'forwarding'; readonly tables: ForwardingTables }
+  | { readonly type: 'pair-key'; readonly peer: PeerName; readonly key: PairKey }
+  | { readonly type: 'workload-mtu'; readonly mtu: number }
+  | { readonly type: 'pair-mtu'; readonly peer: PeerName; readonly mtu: number }
+  | {
+      readonly type: 'branches';
+      readonly source: PeerName;
+      readonly branches: ReadonlyMap<PeerName, PeerName>;
+    }
+  | { readonly type: 'forget-peer'; readonly peer: PeerName }
+  /** Enables the kernel fast path. `addressesFd` is its eBPF map of MAC addresses. */
+  | { readonly type: 'use-kernel'; readonly addressesFd: number }
+  /**
+   * Disables the kernel fast path. Afterwards, the data plane assumes that every frame on the TAP
+   * device comes from the local bridge.
+   */
+  | { readonly type: 'leave-kernel' }
+  /** Passes a MAC address seen by a lane to the primary thread. */
+  | { readonly type: 'heard'; readonly heard: ObservedMac }
+  /**
+   * Tells a lane to reopen its queue after the TAP device was recreated. Queues must be opened in
+   * order, so this command is sent only after the preceding thread has opened its queue.
+   */
+  | { readonly type: 'reopen-tap' }
+  /** Disables UDP GSO for one peer, or for all peers if `peer` is null. */
+  | { readonly type: 'send-singly'; readonly peer: PeerName | null; readonly reason: string }
+  /**
+   * The next three commands control multicast. They invoke `sendMulticastQuery`, `setGroups` and
+   * `setReportDelivery` on the data plane.
+   */
+  | { readonly type: 'ask-groups'; readonly question: MulticastMembershipQuery }
+  | { readonly type: 'groups'; readonly host: PeerName; readonly macs: readonly Mac[] | null }
+  | { readonly type: 'hear-reports'; readonly isWanted: boolean }
+  | { readonly type: 'status'; readonly requestId: number }
+  | {
+      readonly type: 'ping';
+      readonly requestId: number;
+      readonly peer: PeerName;
+      readonly frameBytes: number;
+    }
+  | { readonly type: 'close' };
+
+/** Monotonic I/O counters of the data plane loop. */
+interface IoCounters {
+  /** Number of loop iterations. */
+  readonly rounds: number;
+  /** Number of times that busy polling found input before the thread had to sleep. */
+  readonly busyWaits: number;
+  readonly tapReads: number;
+  readonly tapWrites: number;
+  /** Number of frames lost because the TAP device was down, deleted or out of memory. */
+  readonly tapWriteFailures: number;
+  /** Number of frames read from the TAP device whose virtio-net header was invalid. */
+  readonly tapMalformed: number;
+  readonly tapReopens: number;
+  /**
+   * Number of datagrams queued for sending. This can exceed `messagesSent`, because with UDP GSO
+   * one sendmmsg(2) message carries several datagrams.
+   */
+  readonly datagramsSent: number;
+  readonly messagesSent: number;
+  readonly sendFailures: number;
+  /**
+   * Number of UDP GSO batches that the kernel rejected and that were resent as single datagrams.
+   */
+  readonly groupRefusals: number;
+  readonly datagramsReceived: number;
+  readonly receiveFailures: number;
+  /** Number of exceptions caught by the loop. */
+  readonly loopErrors: number;
+}
+
+export interface SleeveStatus extends DataPlaneStatus {
+  readonly io: IoCounters;
+  readonly tapName: string;
+  readonly offloads: readonly OffloadState[];
+}
+
+/** A change in the state of the TAP device or the loop that the caller must handle. */
+export type DataPlaneDeviceEvent =
+  /** The TAP device was deleted. The loop tries to recreate it every second. */
+  | { readonly type: 'tap-lost'; readonly code: string }
+  /** The TAP device was recreated and must be added to the bridge. */
+  | { readonly type: 'tap-opened'; readonly name: string }
+  /** The TAP device is down and rejects frames. A `tap-up` event follows when it recovers. */
+  | { readonly type: 'tap-down' }
+  | { readonly type: 'tap-up' }
+  /** The data plane thread exited unexpectedly, so forwarding has stopped. */
+  | { readonly type: 'loop-ended'; readonly text: string };
+
+export type DataPlaneThreadMessage =
+  | {
+      readonly type: 'ready';
+      readonly tapName: string;
+      readonly port: number;
+      readonly cryptoLibrary: string;
+      readonly offloads: readonly OffloadState[];
+    }
+  | { readonly type: 'start-failed'; readonly code: string; readonly text: string }
+  | { readonly type: 'event'; readonly event: OverlayEvent }
+  | { readonly type: 'device'; readonly event: DataPlaneDeviceEvent }
+  | { readonly type: 'heard'; readonly heard: ObservedMac }
+  /** UDP GSO batches sent to this peer are being lost. */
+  | { readonly type: 'groups-lost'; readonly peer: PeerName }
+  /** An IGMP or MLD event snooped from a local workload. */
+  | { readonly type: 'group-message'; readonly message: MulticastSnoopingEvent }
+  | { readonly type: 'status'; readonly requestId: number; readonly status: SleeveStatus }
+  /**
+   * The result of a ping. `roundTripMs` is null if this host has no direct connection to the peer.
+   * No report is sent if the ping is lost.
+   */
+  | { readonly type: 'pong'; readonly requestId: number; readonly roundTripMs: number | null }
+  | {
+      readonly type: 'log';
+      readonly level: LogLevel;
+      readonly text: string;
+      readonly fields: LogFields;
+    };

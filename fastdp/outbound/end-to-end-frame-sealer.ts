@@ -1,0 +1,113 @@
+/**
+ * Builds sealed frames for a peer that is reachable only through relays, so that the relays cannot
+ * read them. Fragmentation and ICMP errors are handled here, because relays cannot see the inner
+ * packet.
+ */
+
+import type { PeerName } from '../../core/peer-name.js';
+import type { DataPlaneCounters } from '../counters.js';
+import { DropReason } from '../drop-reason.js';
+import type { Link } from '../link/link.js';
+import { copyBytes, MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
+import type { Frame, FrameBytes } from '../packet/frame.js';
+import {
+  buildIcmpTooBig,
+  type IcmpErrorSink,
+  MAX_ICMP_ERROR_FRAME_BYTES,
+} from '../packet/icmp-too-big.js';
+import { PartialChecksum } from '../packet/partial-checksum.js';
+import { SEALED_FRAME_HEADER_BYTES, SEALED_FRAME_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
+import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-peer-key-store.js';
+import { clampMss } from './clamp-mss.js';
+import type { OutboundDatagramBuilder } from './datagram-builder.js';
+import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
+import type { SendTarget } from './send-target.js';
+
+const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };
+
+export interface FrameSealerDeps {
+  readonly pairs: RelayedPeerKeyStore;
+  readonly sealer: OutboundDatagramBuilder;
+  readonly counters: DataPlaneCounters;
+}
+
+export class FrameSealer implements FragmentSink {
+  /** Receives locally generated ICMP errors. Must be set before the first frame. */
+  onIcmpError: IcmpErrorSink = () => {};
+  readonly #deps: FrameSealerDeps;
+  readonly #partialChecksum = new PartialChecksum();
+  readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
+  readonly #fragment = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
+  readonly #sealed = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
+  /** Destination and keys of the frame that is being fragmented. */
+  #target: SendTarget | null = null;
+  #pair: RelayedPeerKeyState | null = null;
+  #fragmentResult: DropReason = DropReason.none;
+  /** The highest MTU that ICMP errors advertise. `FrameForwarder` sets it. */
+  workloadMtu = Number.POSITIVE_INFINITY;
+
+  constructor(deps: FrameSealerDeps) {
+    this.#deps = deps;
+  }
+
+  /**
+   * Encrypts and sends a frame, or queues a copy if there is no key yet. The caller counts any
+   * drop.
+   * @param target The source, destination and next-hop link, all of which must be set.
+   */
+  send(target: SendTarget, frame: Frame, nowMs: number): DropReason {
+    const { pairs, counters } = this.#deps;
+    const { path } = target.link as Link;
+    if (path.way === null) return DropReason.noAddress;
+    const pair = pairs.toSeal(target.destination as PeerName, nowMs);
+    if (pair === null) return pairs.hold(target.destination as PeerName, frame, nowMs);
+    const mtu = Math.min(path.mtu - SEALED_FRAME_OVERHEAD_BYTES, pair.mtu);
+    if (clampMss(frame, mtu, this.#partialChecksum)) counters.mssClamped += 1;
+    const fit = chooseMtuAction(frame, mtu, path, false);
+    if (fit === MtuAction.df || fit === MtuAction.nonDf)
+      return this.#seal(target, pair, fit === MtuAction.df, frame);
+    this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);
+    if (fit === MtuAction.fragment) {
+      this.#target = target;
+      this.#pair = pair;
+      const isFragmented = fragmentFrame(frame, mtu, this.#fragment, this);
+      return isFragmented ? this.#fragmentResult : DropReason.notFragmentable;
+    }
+    const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, Math.min(mtu, this.workloadMtu));
+    if (bytes === 0) return DropReason.tooBigSilent;
+    const { source, destination } = target;
+    this.onIcmpError(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
+    return DropReason.tooBigAnswered;
+  }
+
+  /** Sends an empty encrypted frame to confirm the key, so that the peer starts using it. */
+  confirmKey(target: SendTarget, nowMs: number): void {
+    const pair = this.#deps.pairs.toSeal(target.destination as PeerName, nowMs);
+    const { path } = target.link as Link;
+    if (pair !== null && path.way !== null) this.#seal(target, pair, true, EMPTY);
+  }
+
+  handleFragment(fragment: FrameBytes): boolean {
+    this.#fragmentResult = this.#seal(
+      this.#target as SendTarget,
+      this.#pair as RelayedPeerKeyState,
+      true,
+      fragment,
+    );
+    return this.#fragmentResult === DropReason.none;
+  }
+
+  #seal(
+    target: SendTarget,
+    { keys }: RelayedPeerKeyState,
+    df: boolean,
+    frame: FrameBytes,
+  ): DropReason {
+    const sealed = this.#sealed;
+    sealed.bytes = frame.bytes + SEALED_FRAME_OVERHEAD_BYTES;
+    if (sealed.bytes > MAX_FRAME_BYTES) return DropReason.exceedsDatagram;
+    copyBytes(frame.buffer, frame.offset, sealed.buffer, SEALED_FRAME_HEADER_BYTES, frame.bytes);
+    keys.seal(sealed.buffer, 0, frame.bytes);
+    return this.#deps.sealer.append(target, df, sealed);
+  }
+}

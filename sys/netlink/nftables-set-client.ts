@@ -1,0 +1,190 @@
+/**
+ * Reads and modifies nftables set elements over netlink. This avoids the cost of running `nft` in
+ * latency-sensitive operations.
+ *
+ * Each message consists of a 16-byte netlink header, a 4-byte `struct nfgenmsg`, and attributes for
+ * the table, the set and the elements. In a concatenated key, each field is padded to a multiple of
+ * 4 bytes. Element comments use the same encoding as nft(8).
+ * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
+ */
+import type {
+  NftBaseChainSpec,
+  NftSetElement,
+  NftSetElementInfo,
+} from '../../core/nftables-types.js';
+import { sysError } from '../libc.js';
+import { NetfilterSocket } from './netlink-event-socket.js';
+import {
+  NetlinkWriter,
+  NLM_F_CREATE,
+  NLM_F_DUMP,
+  NLM_F_DUMP_INTR,
+  NLM_F_REQUEST,
+  NLMSG_DONE,
+  NLMSG_ERROR,
+  parseAttributeList,
+  parseNetlinkAttributes,
+  parseNetlinkMessages,
+  parseStringAttribute,
+} from './netlink-message.js';
+import {
+  NFGENMSG_BYTES,
+  NFNL_SUBSYS_NFTABLES,
+  NFT_DATA_ATTRIBUTES,
+  NFT_EXPRESSION_ATTRIBUTES,
+  NFT_USERDATA_COMMENT_TYPE,
+  NFTA_LIST_ELEM,
+} from './nftables-attributes.js';
+import { gotoVerdict, NftablesBatch } from './nftables-batch.js';
+
+const MESSAGE_NEW_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 12;
+const MESSAGE_GET_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 13;
+const MESSAGE_DELETE_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 14;
+const ATTRIBUTE = { table: 1, set: 2, elements: 3 } as const;
+const ELEMENT = { key: 1, timeout: 4, userdata: 6, expression: 7 } as const;
+const COUNTER_PACKETS = 2;
+const MAX_ATTEMPTS = 5;
+
+export class NftablesSetClient {
+  readonly #socket = NetfilterSocket.open([]);
+  readonly #family: number;
+
+  /**
+   * Opens a netfilter socket in the calling thread's network namespace.
+   * @param family The address family of the tables, such as 7 for `bridge`.
+   */
+  constructor(family: number) {
+    this.#family = family;
+  }
+
+  /** The socket's netlink port ID, which identifies its changes in nftables events. */
+  get port(): number {
+    return this.#socket.port;
+  }
+
+  /**
+   * Removes and adds set elements in one transaction. Removing an absent element is not an error.
+   * @param hooks Base chains to create (if `isHooked` is true) or delete in the same transaction.
+   *   Each base chain has a single `goto` rule that sends all packets to the regular chain named by
+   *   its `chain` field.
+   * @throws {SysError} `ENOENT` if a table, set or chain is missing. In that case, nothing has
+   *   changed.
+   */
+  change(
+    removed: readonly NftSetElement[],
+    added: readonly NftSetElement[],
+    hooks?: { readonly chains: readonly NftBaseChainSpec[]; readonly isHooked: boolean },
+  ): void {
+    const batch = new NftablesBatch(this.#family);
+    for (const element of removed) {
+      // Deleting an absent element would fail the whole transaction, but adding an existing element
+      // is harmless. So add each element just before deleting it.
+      this.#write(batch.add(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
+      this.#write(batch.add(MESSAGE_DELETE_ELEMENTS), element, false);
+    }
+    for (const element of added) {
+      this.#write(batch.add(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
+    }
+    for (const { table, name, hook, priority, chain } of hooks?.chains ?? []) {
+      const place = { table, name };
+      // First make sure that the chain exists and is empty. The next step can then add the rule
+      // without duplicating it, or delete the chain without failing.
+      batch.addChain({ ...place, hook, priority }).deleteRules(place);
+      if (hooks?.isHooked === true) batch.addRule(place, [gotoVerdict(chain)]);
+      else batch.deleteChain(place);
+    }
+    batch.commit(this.#socket, 'update set elements');
+  }
+
+  /**
+   * Returns the elements of a set.
+   * @throws {SysError} `ENOENT` if the set does not exist.
+   */
+  list(set: string, table: string): NftSetElementInfo[] {
+    for (let attempt = 1; ; attempt++) {
+      const request = new NetlinkWriter(MESSAGE_GET_ELEMENTS, NLM_F_REQUEST | NLM_F_DUMP)
+        .u8(this.#family, 0, 0, 0)
+        .attributeText(ATTRIBUTE.table, table)
+        .attributeText(ATTRIBUTE.set, set);
+      this.#socket.send(request.finish(attempt));
+      const { elements, isInterrupted } = this.#receiveDump(`set ${set} of ${table}`);
+      if (!isInterrupted || attempt === MAX_ATTEMPTS) return elements;
+    }
+  }
+
+  /**
+   * Reads a netlink dump of set elements. The non-blocking socket needs no polling here, because
+   * the kernel queues the next part of a dump while the previous part is being read.
+   */
+  #receiveDump(what: string): { elements: NftSetElementInfo[]; isInterrupted: boolean } {
+    const elements: NftSetElementInfo[] = [];
+    let isInterrupted = false;
+    for (;;) {
+      const received = this.#socket.receive();
+      if (!(received instanceof Uint8Array)) return { elements, isInterrupted: true };
+      for (const { type, flags, body } of parseNetlinkMessages(Buffer.from(received))) {
+        isInterrupted ||= (flags & NLM_F_DUMP_INTR) !== 0;
+        if (type === NLMSG_DONE) return { elements, isInterrupted };
+        if (type === NLMSG_ERROR) {
+          throw sysError('nftables', what, -body.readInt32LE(0));
+        }
+        elements.push(...parseElements(body));
+      }
+    }
+  }
+
+  close(): void {
+    this.#socket.close();
+  }
+
+  #write(message: NetlinkWriter, element: NftSetElement, isNew: boolean): void {
+    const { table, set, key, comment, timeoutMs } = element;
+    message
+      .attributeText(ATTRIBUTE.table, table)
+      .attributeText(ATTRIBUTE.set, set)
+      .nest(ATTRIBUTE.elements, (list) => {
+        list.nest(NFTA_LIST_ELEM, (writer) => {
+          writer.nest(ELEMENT.key, (data) => {
+            data.attribute(NFT_DATA_ATTRIBUTES.value, key);
+          });
+          if (comment !== undefined && isNew) writer.attribute(ELEMENT.userdata, tlv(comment));
+          if (timeoutMs !== undefined && isNew) writer.attribute(ELEMENT.timeout, u64(timeoutMs));
+        });
+      });
+  }
+}
+
+function parseElements(body: Buffer): NftSetElementInfo[] {
+  const list = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES)).get(ATTRIBUTE.elements);
+  return parseAttributeList(list).map((element) => {
+    const attributes = parseNetlinkAttributes(element);
+    const key =
+      parseNetlinkAttributes(attributes.get(ELEMENT.key) ?? EMPTY).get(NFT_DATA_ATTRIBUTES.value) ??
+      EMPTY;
+    const userdata = attributes.get(ELEMENT.userdata);
+    const expression = parseNetlinkAttributes(attributes.get(ELEMENT.expression) ?? EMPTY);
+    const counter = parseNetlinkAttributes(
+      expression.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY,
+    ).get(COUNTER_PACKETS);
+    return {
+      key,
+      comment: userdata === undefined ? '' : parseStringAttribute(userdata.subarray(2)),
+      packets: counter?.length === 8 ? Number(counter.readBigUInt64BE()) : 0,
+      expires: attributes.has(ELEMENT.timeout),
+    };
+  });
+}
+
+const EMPTY = Buffer.alloc(0);
+
+function u64(value: number): Uint8Array {
+  const bytes = Buffer.alloc(8);
+  bytes.writeBigUInt64BE(BigInt(value));
+  return bytes;
+}
+
+/** Encodes a comment as `nft` does: a type byte, a length byte and a NUL-terminated string. */
+function tlv(comment: string): Uint8Array {
+  const text = Buffer.from(`${comment}\0`, 'utf8');
+  return Buffer.concat([Uint8Array.of(NFT_USERDATA_COMMENT_TYPE, text.length), text]);
+}

@@ -1,0 +1,68 @@
+/** Socket constants and helpers for integer socket options. Source: socket(7), ip(7), tcp(7). */
+import { checkSyscall, libc } from './libc.js';
+import { NativeMemory } from './native-memory.js';
+
+export const AF_UNIX = 1;
+export const AF_INET = 2;
+export const AF_INET6 = 10;
+export const AF_PACKET = 17;
+export const SOCK_DGRAM = 2;
+export const SOCK_RAW = 3;
+export const SOCK_NONBLOCK = 0x800;
+export const SOCK_CLOEXEC = 0x80000;
+export const MSG_DONTWAIT = 0x40;
+export const MSG_NOSIGNAL = 0x4000;
+
+export const SOL_SOCKET = 1;
+export const SO_SNDBUF = 7;
+export const SO_RCVBUF = 8;
+export const SO_REUSEPORT = 15;
+export const SO_ATTACH_FILTER = 26;
+export const SO_SNDBUFFORCE = 32;
+export const SO_RCVBUFFORCE = 33;
+const SO_MARK = 36;
+export const SO_ATTACH_REUSEPORT_CBPF = 51;
+export const IPPROTO_TCP = 6;
+export const TCP_MAXSEG = 2;
+
+/** Opens an IPv4 UDP socket whose packets carry an fwmark, and returns its descriptor. */
+export function openMarkedUdpSocket(mark: number): number {
+  const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'UDP');
+  try {
+    setIntSocketOption(fd, SOL_SOCKET, SO_MARK, mark);
+    return fd;
+  } catch (error) {
+    libc.close(fd);
+    throw error;
+  }
+}
+
+/** Sets an integer socket option, and throws a SysError on failure. */
+export function setIntSocketOption(fd: number, level: number, option: number, value: number): void {
+  if (!trySetIntSocketOption(fd, level, option, value)) {
+    checkSyscall(-1, 'setsockopt', `level ${level} option ${option}`);
+  }
+}
+
+/** Sets an integer socket option. Returns false on failure, with the cause in `errno()`. */
+export function trySetIntSocketOption(
+  fd: number,
+  level: number,
+  option: number,
+  value: number,
+): boolean {
+  const memory = new NativeMemory(4);
+  memory.setInt(0, value);
+  return libc.setsockopt(fd, level, option, memory.address, 4) === 0;
+}
+
+/** Reads an integer socket option, and throws a SysError on failure. */
+export function getIntSocketOption(fd: number, level: number, option: number): number {
+  const memory = new NativeMemory(8);
+  memory.setInt(4, 4);
+  checkSyscall(
+    libc.getsockopt(fd, level, option, memory.address, memory.address + 4),
+    'getsockopt',
+  );
+  return memory.getInt(0);
+}
