@@ -153,7 +153,7 @@ printRow(
   counts.map((lanes) => `--lanes=${lanes}`),
 );
 for (const [name, title] of Object.entries(ROWS) as [keyof Measurements, string][]) {
-  const medians = samples.map((all) => median(all.flatMap((one) => one[name] ?? [])) ?? 0);
+  const medians = samples.map((all) => median(all.flatMap((sample) => sample[name] ?? [])) ?? 0);
   const [first = 0] = medians;
   const ratio = (value: number): string => (first > 0 ? ` (${(value / first).toFixed(2)})` : '');
   printRow(

@@ -50,7 +50,7 @@ const entries = (count: number, links: number) =>
   );
 
 const changes = (count: number, links: number): Uint8Array =>
-  encodeCompactTopology(entries(count, links).map((one) => ({ kind: 'complete', entry: one })));
+  encodeCompactTopology(entries(count, links).map((entry) => ({ kind: 'complete', entry: entry })));
 
 function recordsFrom(typeId: number, content: (number: number) => Uint8Array): Uint8Array {
   const signed = times(hostRecords.MAX_RECORDS_PER_MESSAGE, (number) => {
@@ -163,7 +163,8 @@ const cpuMs = (): number => {
  * event. Returns a function that reports the longest time so far, in milliseconds.
  */
 function watch({ node: { mesh } }: FullHost): () => number {
-  let [stepMs, longestMs] = [0, 0];
+  let stepMs = 0;
+  let longestMs = 0;
   for (const name of ['handleBytes', 'handleTimeout', 'pollAction'] as const) {
     const method = mesh[name].bind(mesh) as (...args: unknown[]) => unknown;
     const timed = (...args: unknown[]): unknown => {
@@ -195,7 +196,7 @@ function measure([, name, make]: Kind): { bytes: number; ms: number } {
 
 const rows = KINDS.map((kind) => {
   const results = times(ROUNDS, () => measure(kind));
-  const ms = Math.min(...results.map((one) => one.ms));
+  const ms = Math.min(...results.map((result) => result.ms));
   return [kind[0], ((results[0]?.bytes ?? 0) / 1000).toFixed(0), ms.toFixed(1)];
 });
 console.log(alignColumns([['message', 'KB', 'ms'], ...rows]));

@@ -46,7 +46,8 @@ export class BenchNetwork {
     this.keepDirectory = keepFolder;
     this.workloadMtu = options.jumbo ? JUMBO_WORKLOAD_MTU : WORKLOAD_MTU;
     this.underlayMtu = options.jumbo ? 9000 : 1500;
-    const [left, right] = [this.lab.addNetns('h1'), this.lab.addNetns('h2')];
+    const left = this.lab.addNetns('h1');
+    const right = this.lab.addNetns('h2');
     this.lab.addVethPair(
       { netns: left, device: 'eth0' },
       { netns: right, device: 'eth0' },

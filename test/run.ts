@@ -49,7 +49,9 @@ async function runPlan({ computing, hosts, clusters }: TestPlan, verbose: boolea
     progress.finished(name, result);
     if (verbose || result.failed.length > 0) progress.print(describeFile(name, result));
   };
-  const [toCompute, withHosts, withCluster] = [[...computing], [...hosts], [...clusters]];
+  const toCompute = [...computing];
+  const withHosts = [...hosts];
+  const withCluster = [...clusters];
   const work = async (...queues: string[][]): Promise<void> => {
     const next = () => queues.find((queue) => queue.length > 0)?.shift();
     for (let name = next(); name !== undefined; name = next()) await runFile(name);
@@ -97,7 +99,8 @@ function printSlowest(): void {
   const slowest = [...results].sort(([, a], [, b]) => b.seconds - a.seconds);
   console.log('\nSlowest files, in seconds of wall time and of CPU time:');
   for (const [name, result] of slowest.slice(0, SLOWEST_SHOWN)) {
-    const [wall, cpu] = [result.seconds.toFixed(1), result.cpuSeconds.toFixed(1)];
+    const wall = result.seconds.toFixed(1);
+    const cpu = result.cpuSeconds.toFixed(1);
     console.log(`${wall.padStart(7)} ${cpu.padStart(7)}  ${name}`);
   }
 }

@@ -82,7 +82,8 @@ function printTable(samples: readonly CniCallTiming[], labels: readonly string[]
       for (const percent of [50, 99]) {
         const of = (label: string): number => {
           const these = samples.filter(
-            (one) => one.contender === label && one.mode === mode && one.command === command,
+            (result) =>
+              result.contender === label && result.mode === mode && result.command === command,
           );
           return percentile(
             these.map(({ ms }) => ms),

@@ -14,7 +14,8 @@ export const IDLE_CPU_UTILISATION_THRESHOLD = 0.1;
  */
 function startShare(parse: (stat: string) => number): () => number {
   const read = (): number => parse(readFileSync('/proc/stat', 'utf8'));
-  const [beganMs, before] = [performance.now(), read()];
+  const beganMs = performance.now();
+  const before = read();
   return () => {
     const seconds = (performance.now() - beganMs) / 1000;
     return Math.min(1, Math.max(0, (read() - before) / seconds / availableParallelism()));

@@ -120,7 +120,8 @@ class RouterMeter {
         do await sleep(QUIET_MS);
         while (!this.#isQuiet() && !isLate());
       }
-      const [after, endMs] = [this.#sample(), nowMs()];
+      const after = this.#sample();
+      const endMs = nowMs();
       const differences = members ? await this.#check(members) : [];
       if (differences.length === 0 || isLate()) {
         this.costs.push({
@@ -188,7 +189,10 @@ class RouterMeter {
     for (const { startMs, endMs, busyMs, cpuMs } of this.#readStalls()) {
       const isCounted =
         startMs >= this.connectedMs && endMs > period.startMs && endMs <= period.endMs;
-      if (!isCounted || excluded.some((one) => endMs > one.startMs && startMs < one.endMs))
+      if (
+        !isCounted ||
+        excluded.some((interval) => endMs > interval.startMs && startMs < interval.endMs)
+      )
         continue;
       stallMs = Math.max(stallMs, busyMs);
       if (cpuMs > cpuStall.cpuMs) cpuStall = { startMs, endMs, cpuMs };

@@ -125,7 +125,7 @@ export class SimulatedNetwork {
   /** Passes a connection to the member whose address the router has dialled. */
   accept(socket: Socket): void {
     const member = [...this.#members.values()].find(
-      (one) => one.underlayIp === socket.localAddress,
+      (peer) => peer.underlayIp === socket.localAddress,
     );
     if (member === undefined) socket.destroy();
     else (this.#dialled.get(member.underlayIp) ?? this.#createNeighbour(member)).accept(socket);
@@ -212,7 +212,7 @@ export class SimulatedNetwork {
   }
 
   #setLink(name: PeerName, remote: PeerName, isUp: boolean): void {
-    const others = this.#linksOf(name).filter((one) => one !== remote);
+    const others = this.#linksOf(name).filter((neighbour) => neighbour !== remote);
     this.#setLinks(name, isUp ? [...others, remote] : others);
   }
 
@@ -241,7 +241,8 @@ export class SimulatedNetwork {
     payload: Uint8Array,
     from: Iterable<SimulatedNeighbour> = this.#connected,
   ): void {
-    for (const one of from) one.send({ kind: 'gossip', channel, source: one.member.name, payload });
+    for (const link of from)
+      link.send({ kind: 'gossip', channel, source: link.member.name, payload });
   }
 
   #gossipLastTrustRecord(): void {

@@ -15,7 +15,7 @@ export function listDifferences(
   const { Router, DNS, IPAM, WeaveNet } = report;
   const names = members.flatMap(listNamesOf);
   const remoteNames = (DNS?.Entries ?? []).filter(
-    (one) => one.Tombstone === 0 && one.Origin !== Router.Name,
+    (entry) => entry.Tombstone === 0 && entry.Origin !== Router.Name,
   );
   const learnt = new Set(remoteNames.map(({ Hostname, Address }) => `${Hostname} ${Address}`));
   const sources = names.filter(({ hostname }) => hostname.startsWith('web.'));
@@ -30,7 +30,7 @@ export function listDifferences(
     ['names', learnt.size, names.length],
     [
       'correct names',
-      names.filter((one) => learnt.has(`${one.hostname} ${one.address}`)).length,
+      names.filter((name) => learnt.has(`${name.hostname} ${name.address}`)).length,
       names.length,
     ],
     ['rules', WeaveNet?.Rules?.Rules.length, RULES.length],

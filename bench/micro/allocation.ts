@@ -56,7 +56,8 @@ class Pair {
   constructor(cipher: DataCipher) {
     this.#frame.set(makeFrame());
     const make = (index: 0 | 1): DataPlane => {
-      const [datagrams, tap] = [this.#ports[index], this.#taps[index]];
+      const datagrams = this.#ports[index];
+      const tap = this.#taps[index];
       const localPeer = index === 0 ? BENCH_LOCAL_PEER : BENCH_REMOTE_PEER;
       const plane = new DataPlane({ localPeer }, { datagrams, tap, secretbox, aead });
       plane.setForwarding({

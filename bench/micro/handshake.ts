@@ -24,7 +24,8 @@ const measureMs = (run: () => void): number =>
 
 const cost: HandshakeCost = {
   handshakeMs: measureMs(() => {
-    const [initiator, responder] = [start(true), start(false)];
+    const initiator = start(true);
+    const responder = start(false);
     exchange(initiator, responder);
     if (responder.introduction?.version !== 3)
       throw new Error('the handshake did not negotiate protocol version 3');

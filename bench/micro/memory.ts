@@ -29,7 +29,8 @@ const POLL_INTERVAL_MS = 1_000;
 
 const lab = new Lab();
 try {
-  const [left, right] = [lab.addNetns('h1'), lab.addNetns('peers')];
+  const left = lab.addNetns('h1');
+  const right = lab.addNetns('peers');
   lab.addVethPair({ netns: left, device: 'eth0' }, { netns: right, device: 'eth0' }, 1500);
   lab.ip(left, [`addr add ${ROUTER_IP}/24 dev eth0`]);
   const addresses = Array.from({ length: PEERS }, (_, index) => `${NETWORK}.${index + 1}`);

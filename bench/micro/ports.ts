@@ -109,10 +109,8 @@ export class InMemoryDatagramPort implements DatagramPort {
   /** Creates two fake sockets that are connected to each other. */
   static pair(): readonly [InMemoryDatagramPort, InMemoryDatagramPort] {
     const { bytes } = NativeMemory.low(2 * PORT_BYTES);
-    const [a, b] = [
-      new InMemoryDatagramPort(bytes, 0),
-      new InMemoryDatagramPort(bytes, PORT_BYTES),
-    ];
+    const a = new InMemoryDatagramPort(bytes, 0);
+    const b = new InMemoryDatagramPort(bytes, PORT_BYTES);
     a.#other = b;
     b.#other = a;
     return [a, b];

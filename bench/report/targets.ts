@@ -66,7 +66,8 @@ function computeMedianRatio(
   const rounds = [...new Set(samples.map((sample) => sample.round))];
   const ratios = rounds.map((number) => {
     const round = samples.filter((sample) => sample.round === number);
-    const [top, bottom] = [findResult(round, system, key), denominator(round, key)];
+    const top = findResult(round, system, key);
+    const bottom = denominator(round, key);
     return top === null || bottom === null || bottom === 0 ? null : top / bottom;
   });
   return median(finiteValues(ratios));

@@ -56,10 +56,8 @@ function panel(
 /** Returns the charts as an SVG document, with `caption` printed below them. */
 export function drawScaleChart(rows: readonly ScaleSimulationResult[], caption: string): string {
   const metrics = SCALE_METRICS.filter(({ key }) => CHARTED.includes(key));
-  const [width, height] = [
-    COLUMNS * PANEL.width,
-    Math.ceil(metrics.length / COLUMNS) * PANEL.height + 30,
-  ];
+  const width = COLUMNS * PANEL.width;
+  const height = Math.ceil(metrics.length / COLUMNS) * PANEL.height + 30;
   const panels = metrics.map((metric, i) =>
     panel(rows, metric, (i % COLUMNS) * PANEL.width, Math.floor(i / COLUMNS) * PANEL.height),
   );

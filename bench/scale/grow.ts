@@ -209,7 +209,8 @@ export function runScaleSimulation(
     );
   }
 
-  const [bytesBefore, idleCpuBefore] = [simulation.bytes(), cpuMs()];
+  const bytesBefore = simulation.bytes();
+  const idleCpuBefore = cpuMs();
   network.run(MINUTE_MS);
   const idleBytes = (simulation.bytes() - bytesBefore) / count;
   const idleCpuMs = (cpuMs() - idleCpuBefore) / count;

@@ -32,7 +32,8 @@ const at = (network: BenchNetwork, name: string): string =>
 function makeCertificates(network: BenchNetwork): void {
   if (existsSync(join(network.keepDirectory, 'nebula'))) return;
   mkdirSync(join(network.keepDirectory, 'nebula'), { mode: 0o700 });
-  const [crt, key] = [at(network, 'ca.crt'), at(network, 'ca.key')];
+  const crt = at(network, 'ca.crt');
+  const key = at(network, 'ca.key');
   runSync(['nebula-cert', 'ca', '-name', 'bench', '-out-crt', crt, '-out-key', key]);
   for (const host of network.hosts) {
     const name = `h${host.index}`;

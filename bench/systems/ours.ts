@@ -58,7 +58,7 @@ const VARIANTS: readonly Variant[] = [
 
 /** Returns a copy of an IPv4 variant that uses an IPv6 underlay. */
 function overIpv6(id: string): Variant {
-  const variant = OVER_IPV4.find((one) => one.id === id) as Variant;
+  const variant = OVER_IPV4.find((candidate) => candidate.id === id) as Variant;
   const label = `${variant.label}, over IPv6`;
   return { ...variant, id: `${id}-ipv6`, label, isOverIpv6: true, optional: true };
 }

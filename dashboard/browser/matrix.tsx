@@ -284,7 +284,8 @@ function orderBySite({ hosts, rtts }: Network): readonly number[] {
   for (let at = 0; left.size > 0; ) {
     left.delete(at);
     order.push(at);
-    let [next, nearest] = [[...left][0] ?? 0, Infinity];
+    let next = [...left][0] ?? 0;
+    let nearest = Infinity;
     for (const other of left) {
       const far = rtts.between(at, other) ?? Infinity;
       if (far < nearest) [next, nearest] = [other, far];

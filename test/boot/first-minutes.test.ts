@@ -57,7 +57,9 @@ async function startStream(
   );
   const count = `n=0; while busybox usleep ${INTERVAL_MS}000; do n=$((n+1)); echo $n; done`;
   const sender = start(from, `(${count}) | exec busybox nc ${address} 5000`);
-  let [text, lastMs, pauseMs] = ['', performance.now(), 0];
+  let text = '';
+  let lastMs = performance.now();
+  let pauseMs = 0;
   listener.stdout.on('data', (chunk) => {
     const nowMs = performance.now();
     pauseMs = Math.max(pauseMs, nowMs - lastMs);

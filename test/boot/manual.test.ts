@@ -183,12 +183,14 @@ const SCENARIOS: Readonly<Record<string, Scenario>> = {
 test('hosts installed from the package behave as the manual describes', async (t) => {
   const built = requireTool(t, 'busybox') ? await providePackages(t) : null;
   if (built === null) return;
-  const [p1, p2] = [await Machine.boot(t, built), await Machine.boot(t, built)];
+  const p1 = await Machine.boot(t, built);
+  const p2 = await Machine.boot(t, built);
   if (p1 === null || p2 === null) return;
   const settings = ['ip_forward=1', 'conf.all.send_redirects=0', 'conf.cable.send_redirects=0'];
   await runOk(['sysctl', '-w', ...settings.map((setting) => `net.ipv4.${setting}`)]);
   for (const [index, machine] of [p1, p2].entries()) {
-    const [network, number] = [NETWORKS[index], index + 1];
+    const network = NETWORKS[index];
+    const number = index + 1;
     await runOk(['ip', 'address', 'add', `${network}.254/24`, 'dev', built.bridge]);
     copyFileSync('/bin/busybox', machine.fileOf('/usr/bin/busybox'));
     await machine.ok(`set -e

@@ -109,7 +109,8 @@ const fetchFromGuest = (port: number): string =>
 test('an nspawn container, an access rule and a LAN route work after a reboot without manual intervention', async (t) => {
   const built = requireTool(t, 'busybox') ? await providePackages(t) : null;
   if (built === null) return;
-  const [p1, p2] = [await Machine.boot(t, built), await Machine.boot(t, built)];
+  const p1 = await Machine.boot(t, built);
+  const p2 = await Machine.boot(t, built);
   if (p1 === null || p2 === null) return;
   const machines = [p1, p2];
   for (const [index, machine] of machines.entries()) {

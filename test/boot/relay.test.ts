@@ -44,7 +44,9 @@ test('a relay runs as an unprivileged user with only NET_ADMIN and NET_RAW', asy
   const built = await providePackages(t);
   if (built === null) return;
   const boot = () => Machine.boot(t, built);
-  const [p1, relay, p3] = [await boot(), await boot(), await boot()];
+  const p1 = await boot();
+  const relay = await boot();
+  const p3 = await boot();
   if (p1 === null || relay === null || p3 === null) return;
   const connect = (id: number): string =>
     `ip address add 192.0.2.${id}/24 dev host0; ip link set host0 up`;
@@ -103,10 +105,8 @@ test('a relay runs as an unprivileged user with only NET_ADMIN and NET_RAW', asy
 
   await t.test('a host can switch to root, and back once it has no workloads', async () => {
     const restart = 'systemctl daemon-reload; systemctl reset-failed; systemctl restart weave';
-    const [disable, enable] = [
-      `mv ${DROP_IN} /root/off; ${restart}`,
-      `mv /root/off ${DROP_IN}; ${restart}`,
-    ];
+    const disable = `mv ${DROP_IN} /root/off; ${restart}`;
+    const enable = `mv /root/off ${DROP_IN}; ${restart}`;
     await relay.ok(`${disable} && ip netns add db && weave attach db`);
     assert.notEqual((await relay.sh(enable)).code, 0);
     await expectOutput(relay, 'journalctl -t weave', /relay cannot have workloads/);

@@ -80,7 +80,7 @@ function judge(
       neededRules.some((rule) => output.includes(`--remove ${formatRule(rule)}'`)) &&
       host.formerNames.length === 0 &&
       found('advises-removing-rule', 'the target of the rule still exists'),
-  ].filter((one) => one !== false);
+  ].filter((violation) => violation !== false);
 }
 
 /**
@@ -121,7 +121,8 @@ function checkTrace(sandbox: Sandbox, model: Model, seen: Observation, random: R
   const endpoints = listOverlayEndpoints(model).filter(({ host }) => isMember(host));
   const sources = endpoints.filter(({ host }) => isRunning(host));
   if (sources.length === 0) return [];
-  const [from, to] = [random.pick(sources), random.pick(endpoints)];
+  const from = random.pick(sources);
+  const to = random.pick(endpoints);
   const expected = expectTraffic(model, from, to, 'tcp', seen.forwarders);
   if (expected === null || expected.result === 'unspecified') return [];
   const command = `on ${from.host.id} weave trace ${addressOf(from, seen)} ${addressOf(to, seen)} 80`;
@@ -140,7 +141,8 @@ function checkTrace(sandbox: Sandbox, model: Model, seen: Observation, random: R
 function checkTraceToDownHost(sandbox: Sandbox, model: Model, random: Random): Check[] {
   const down = members(model).filter(({ router }) => router === 'killed');
   if (down.length === 0 || runningMembers(model).length === 0) return [];
-  const [from, to] = [random.pick(runningMembers(model)), random.pick(down)];
+  const from = random.pick(runningMembers(model));
+  const to = random.pick(down);
   const command = `on ${from.id} weave trace ${from.name} ${to.name}`;
   return [
     async () => {
@@ -156,7 +158,8 @@ function checkTraceToDownHost(sandbox: Sandbox, model: Model, random: Random): C
 function checkSweep(sandbox: Sandbox, model: Model, random: Random): Check[] {
   const isPlain = isWhole(model) && !model.environment.usesKernelPath;
   if (!isPlain || model.hosts.some(({ isUdpBlocked }) => isUdpBlocked)) return [];
-  const [from, to] = [random.pick(members(model)), random.pick(members(model))];
+  const from = random.pick(members(model));
+  const to = random.pick(members(model));
   const mtu = Math.min(from.mtu, to.mtu);
   const isDirect = from !== to && !isCut(model, from, to) && !(from.isBehindNat && to.isBehindNat);
   if (!isDirect || mtu === 1500) return [];
@@ -182,7 +185,7 @@ function checkWorkloadList(sandbox: Sandbox, model: Model, host: Host, seen: Obs
       .filter((workload) => workload.isRunning)
       .every(({ id }) => output.includes(` ${seen.ipv4.get(id)?.[0]}/`));
     const listed = output.match(/^w\d(?= )/gm) ?? [];
-    return isComplete && listed.every((id) => workloads.some((one) => one.id === id))
+    return isComplete && listed.every((id) => workloads.some((workload) => workload.id === id))
       ? []
       : [violation('wrong-workload-list', host.id, output)];
   };

@@ -74,8 +74,12 @@ export function generateEnvironment(random: Random): Environment {
     const isPresent = random.chance(probability);
     return () => isPresent && random.chance(0.6);
   };
-  const [nat, narrow, firewall] = [sometimes(0.4), sometimes(0.2), sometimes(0.4)];
-  const [noIpv6, resolver, takenPort] = [sometimes(0.3), sometimes(0.25), sometimes(0.2)];
+  const nat = sometimes(0.4);
+  const narrow = sometimes(0.2);
+  const firewall = sometimes(0.4);
+  const noIpv6 = sometimes(0.3);
+  const resolver = sometimes(0.25);
+  const takenPort = sometimes(0.2);
   const hosts = Array.from({ length: 3 + random.below(3) }, (_, index): HostEnvironment => {
     return {
       id: `host${index + 1}`,

@@ -53,7 +53,7 @@ function listProblems(model: Model, host: Host): string[] {
       const routes = model.routes.filter((route) => route.lan === lan && route.isApproved);
       const isNeeded = !host.lans.includes(lan) && !host.declinedLans.includes(lan);
       const gateways = routes.map(({ gateway }) => hostById(model, gateway));
-      return isNeeded && routes.length > 0 && !gateways.some((one) => isUsable(one, lan));
+      return isNeeded && routes.length > 0 && !gateways.some((gateway) => isUsable(gateway, lan));
     }).map((lan) => `${lan} has no working gateway`),
     ...(['blocked', 'broken'].includes(expectInternet(model, host).result)
       ? ['the exit node is unavailable']
@@ -65,7 +65,11 @@ export function expectHealth(model: Model, host: Host): ExpectedHealth {
   const all = members(model);
   const others = all.filter((other) => other !== host);
   const conditions: [Limit, boolean, RegExp][] = [
-    ['udpBlocked', all.some((one) => one.isUdpBlocked || one.hasClosedPorts), /UDP|TCP|heartbeat/],
+    [
+      'udpBlocked',
+      all.some((candidate) => candidate.isUdpBlocked || candidate.hasClosedPorts),
+      /UDP|TCP|heartbeat/,
+    ],
     ['narrowPath', all.some(({ mtu }) => mtu < 1500), /MTU/],
     ['badLink', true, /avoided|packet loss/],
     ['portTaken', host.takenPort !== null, /another program|in use/],

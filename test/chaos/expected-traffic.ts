@@ -297,7 +297,8 @@ export function findNameLimit(model: Model, name: string): Limit | null {
  */
 export function expectName(model: Model, host: Host, name: string) {
   const owners = listOverlayEndpoints(model).filter(({ names }) => names.includes(name));
-  const [certain, possible] = [reachableFrom(model, host), reachableFrom(model, host, true)];
+  const certain = reachableFrom(model, host);
+  const possible = reachableFrom(model, host, true);
   return {
     required: owners.filter((owner) => certain.includes(owner.host)),
     permitted: owners.filter((owner) => possible.includes(owner.host)),

@@ -387,7 +387,7 @@ const WORKLOADS: Record<string, Operation> = {
         const has = workload.names.includes(name);
         const verb = has ? 'dns-remove' : 'dns-add';
         const names = has
-          ? workload.names.filter((one) => one !== name)
+          ? workload.names.filter((existing) => existing !== name)
           : [...workload.names, name];
         return {
           title: `${verb} ${workload.id} ${name}`,
@@ -575,7 +575,7 @@ const ROUTES: Record<string, Operation> = {
         const others = routes.filter(({ gateway }) => gateway !== host.id);
         // Several gateways without masquerading would need VRRP for the return route.
         if (others.some(({ masquerades }) => !masquerades)) return [];
-        const wasApproved = routes.some((one) => one.gateway === host.id && one.isApproved);
+        const wasApproved = routes.some((route) => route.gateway === host.id && route.isApproved);
         return (others.length > 0 ? [true] : [true, false]).map((masquerades) => {
           const option = masquerades ? '' : ' --no-masquerade';
           return {

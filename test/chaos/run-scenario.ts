@@ -105,7 +105,7 @@ class ScenarioRun {
   }
 
   #assertNone(violations: readonly Violation[]): void {
-    const reported = violations.filter((one) => this.#isReported(one));
+    const reported = violations.filter((violation) => this.#isReported(violation));
     if (reported.length > 0) throw new ViolationsFound(reported);
   }
 
@@ -117,7 +117,9 @@ class ScenarioRun {
       const results = await Promise.all(failing.map((check) => check()));
       if (waitedMs > SETTLE_MS) this.#assertNone(results.flat());
       if (waitedMs > SLOW_MS) this.#slowest = results.flat()[0] ?? this.#slowest;
-      failing = failing.filter((_, index) => results[index]?.some((one) => this.#isReported(one)));
+      failing = failing.filter((_, index) =>
+        results[index]?.some((violation) => this.#isReported(violation)),
+      );
       if (failing.length > 0) await delay(RETRY_INTERVAL_MS + waitedMs / 6);
     }
   }
@@ -138,13 +140,16 @@ class ScenarioRun {
 
   /** @param next The state of the model if the step succeeds. */
   async #runStep(step: Step, next: Model): Promise<void> {
-    const [sandbox, model] = [this.#sandbox, this.#model];
+    const sandbox = this.#sandbox;
+    const model = this.#model;
     const before = structuredClone(model);
     if (!step.suspendsProtection) await startBeacons(sandbox, [before, next], this.#seen);
     for (const command of step.commands.slice(0, -1)) await this.#execute(command);
     if (await this.#execute(step.commands.at(-1) ?? 'true', step.outcome)) step.apply?.();
     gossip(model);
-    for (const host of model.hosts.filter((one) => one.hasClosedPorts && isRunning(one))) {
+    for (const host of model.hosts.filter(
+      (candidate) => candidate.hasClosedPorts && isRunning(candidate),
+    )) {
       const paste = (command: string) => this.#execute(command);
       this.#assertNone(await openFirewall(sandbox, model, host, paste));
     }
@@ -156,7 +161,8 @@ class ScenarioRun {
   }
 
   async #check(before: Model): Promise<void> {
-    const [sandbox, model] = [this.#sandbox, this.#model];
+    const sandbox = this.#sandbox;
+    const model = this.#model;
     await this.#settle([
       async () => {
         this.#seen = await observe(sandbox, model);
@@ -179,7 +185,8 @@ class ScenarioRun {
   }
 
   async #finish(): Promise<void> {
-    const [sandbox, model] = [this.#sandbox, this.#model];
+    const sandbox = this.#sandbox;
+    const model = this.#model;
     await this.#settle([checkAllocations(sandbox, model)]);
     await this.#settle(members(model).map((host) => checkIdleCpu(sandbox, host)));
     const hosts = model.hosts.filter(isRunning);

@@ -60,7 +60,8 @@ if (isolation().kind !== 'root') exitWith(2, 'The chaos test creates hosts, so r
 
 const checkout = resolve(values.checkout);
 const ignore = values.ignore === undefined ? undefined : new RegExp(values.ignore, 's');
-const [firstSeed, length] = [numberOption('seed'), numberOption('steps')];
+const firstSeed = numberOption('seed');
+const length = numberOption('steps');
 const endSeed = firstSeed + numberOption('scenarios');
 const reduceMs = numberOption('reduce-minutes') * 60_000;
 const runs: (readonly StepReference[])[] = [];

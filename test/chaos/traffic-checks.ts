@@ -55,7 +55,8 @@ const localAddressOf = (endpoint: Endpoint): string | undefined =>
   endpoint.kind === 'outsider' ? `192.0.2.20${endpoint.id.slice(-1)}` : undefined;
 
 export async function observe(sandbox: Sandbox, model: Model): Promise<Observation> {
-  const [ipv4, ipv6] = [new Map<string, string[]>(), new Map<string, string[]>()];
+  const ipv4 = new Map<string, string[]>();
+  const ipv6 = new Map<string, string[]>();
   const forwarders = new Set<string>();
   await Promise.all(
     listEndpoints(model).map(async (endpoint) => {
@@ -78,10 +79,11 @@ export function checkAddresses(model: Model, seen: Observation): Violation[] {
     const { id, kind, host } = endpoint;
     const [ipv4 = [], ipv6 = []] = [seen.ipv4.get(id), seen.ipv6.get(id)];
     const duplicate = endpoints.find(
-      (other) => other.id < id && seen.ipv4.get(other.id)?.some((one) => ipv4.includes(one)),
+      (other) =>
+        other.id < id && seen.ipv4.get(other.id)?.some((address) => ipv4.includes(address)),
     );
     const needsForwarding =
-      kind === 'host' && (host.exit !== null || model.routes.some((one) => one.gateway === id));
+      kind === 'host' && (host.exit !== null || model.routes.some((route) => route.gateway === id));
     return [
       ipv4.length !== 1 && violation('wrong-address-count', id, `has the addresses [${ipv4}]`),
       hasIpv6(endpoint) &&
@@ -92,7 +94,7 @@ export function checkAddresses(model: Model, seen: Observation): Violation[] {
       needsForwarding &&
         !seen.forwarders.has(id) &&
         violation('forwarding-disabled', id, 'uses or offers a route, but does not forward'),
-    ].filter((one) => one !== false);
+    ].filter((violation) => violation !== false);
   });
 }
 

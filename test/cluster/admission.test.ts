@@ -114,7 +114,9 @@ async function check(
     readonly refused: readonly (() => Promise<unknown>)[];
   },
 ): Promise<void> {
-  const documents = parseAllDocuments(manifestText(manifest)).map((one) => one.toJS() as Manifest);
+  const documents = parseAllDocuments(manifestText(manifest)).map(
+    (document) => document.toJS() as Manifest,
+  );
   const messages = documents.flatMap(
     ({ spec }) => spec?.validations?.map(({ message }) => message) ?? [],
   );
@@ -123,7 +125,7 @@ async function check(
     // An admission policy takes a few seconds to take effect.
     await waitFor(`refusal ${index} of ${manifest}`, LIMIT_MS, async () => {
       const errorMessage = await attempt().then(() => '', String);
-      const message = messages.find((one) => errorMessage.includes(one));
+      const message = messages.find((candidate) => errorMessage.includes(candidate));
       if (message !== undefined) seenMessages.add(message);
       return message !== undefined;
     });
@@ -174,8 +176,10 @@ async function rolloutSteps(cluster: Cluster, { client }: Account) {
     parseRolloutPod(
       JSON.parse(await cluster.kubectlOk('get', 'pod', name, '-n', namespace, '-ojson')),
     );
-  const [own, next] = [await read('agent-node-1'), await read('next-node-1')];
-  const [foreign, unrelated] = [await read('agent-node-2'), await read('unrelated')];
+  const own = await read('agent-node-1');
+  const next = await read('next-node-1');
+  const foreign = await read('agent-node-2');
+  const unrelated = await read('unrelated');
   const api = new RolloutApi(client, namespace);
   const relabel = (): Promise<unknown> =>
     client.json({

@@ -115,7 +115,7 @@ async function podsReady(
   return await waitFor(`pods ${names.join()}`, LIMIT_MS, async () => {
     const text = await cluster.kubectlOk('get', 'pods', '-o', 'json');
     const { items } = JSON.parse(text) as { items: PodView[] };
-    const ready = new Map(items.filter(isReady).map((one) => [one.metadata.name, one]));
+    const ready = new Map(items.filter(isReady).map((pod) => [pod.metadata.name, pod]));
     return names.every((name) => ready.has(name)) ? ready : null;
   });
 }
@@ -221,7 +221,8 @@ step('annotated pods have an encrypted overlay interface when they start', async
     pod('b', second, '198.18.7.7, 02:00:00:00:07:07, lan0'),
   ]);
   const pods = await podsReady(current, ['a', 'b']);
-  const [a, b] = [net1Of(pods.get('a')), net1Of(pods.get('b'))];
+  const a = net1Of(pods.get('a'));
+  const b = net1Of(pods.get('b'));
   assert.equal(a.interface, 'net1');
   assert.deepEqual([b.interface, b.mac], ['lan0', '02:00:00:00:07:07']);
   assert.equal(b.ips[0], '198.18.7.7');
@@ -413,7 +414,7 @@ step(
     assert.equal(new Set(reported).size, BURST, 'an address twice');
     const actual = await Promise.all(nodes.map(addressesOfPods));
     for (const address of reported)
-      assert.equal(actual.flat().filter((one) => one === address).length, 1);
+      assert.equal(actual.flat().filter((candidate) => candidate === address).length, 1);
     await cluster.kubectlOk('delete', 'pods', ...names, '--wait=false');
     await waitFor('the end of all of them', BURST_LIMIT_MS, async () => {
       const rest = await Promise.all(nodes.map((node) => weave(current, node, 'ps')));

@@ -67,7 +67,7 @@ if (values.size > 0) {
 }
 if (changes.size > 0) {
   const change = (spec: PodSpec): void => {
-    for (const one of changes.values()) one(spec);
+    for (const applyChange of changes.values()) applyChange(spec);
   };
   rollsOut([...changes.keys()].join(', '), { change, rolls: true });
 }

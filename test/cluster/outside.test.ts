@@ -30,7 +30,8 @@ const OUTSIDE = '198.51.100.50';
 /** The cluster IPs of the Services. `web` selects both pods. */
 const SERVICES = { a: '10.96.1.1', b: '10.96.1.2', web: '10.96.1.3' } as const;
 /** The command prefixes that run a client on the outside host and in its workload. */
-const [ON_HOST, IN_WORKLOAD] = ['', 'ip netns exec client'];
+const ON_HOST = '';
+const IN_WORKLOAD = 'ip netns exec client';
 
 /** Returns the commands of each `sh` block in the guide's section. */
 function readGuideCommands(): string[] {
@@ -98,7 +99,8 @@ test('a host outside the cluster reaches Services and resolves their names', asy
       t.diagnostic(title);
       await run();
     };
-    let [hostAddress, workloadAddress] = ['', ''];
+    let hostAddress = '';
+    let workloadAddress = '';
 
     await step(
       'the documented commands join an external host to the cluster and resolve a Service name',

@@ -70,12 +70,13 @@ function checkResults(t: TestContext, results: readonly GoTestResult[]): void {
   const failures = results.filter(
     ({ name, verdict, log }) =>
       verdict === 'FAIL' &&
-      (log.includes('Error Trace:') || !subtestsOf(name).some((one) => one.verdict === 'FAIL')),
+      (log.includes('Error Trace:') ||
+        !subtestsOf(name).some((subtest) => subtest.verdict === 'FAIL')),
   );
-  const unexpected = failures.filter((one) => !stoppedAtSctp(one));
+  const unexpected = failures.filter((failure) => !stoppedAtSctp(failure));
   const tests = results.filter(({ name }) => name.split('/').length === 2);
   for (const { name, verdict } of tests) {
-    const isBroken = unexpected.some((one) => `${one.name}/`.startsWith(`${name}/`));
+    const isBroken = unexpected.some((failure) => `${failure.name}/`.startsWith(`${name}/`));
     t.diagnostic(`${verdict === 'FAIL' && !isBroken ? 'NEEDS SCTP' : verdict}: ${name}`);
   }
   for (const { name, log } of unexpected) t.diagnostic(`${name}\n${log.slice(-3000)}`);
@@ -100,7 +101,8 @@ function stoppedAtSctp({ log }: GoTestResult): boolean {
 }
 
 async function checkUnenforcedKind(cluster: Cluster): Promise<void> {
-  const [plural, kind] = ['adminnetworkpolicies', 'AdminNetworkPolicy'];
+  const plural = 'adminnetworkpolicies';
+  const kind = 'AdminNetworkPolicy';
   const schema = { openAPIV3Schema: { type: 'object' } };
   await cluster.apply([
     {

@@ -81,7 +81,8 @@ async function startPrometheus(
   const metrics = { podMonitor: { enabled: true }, prometheusRule: { enabled: true } };
   const objects = renderChart(helm, { metrics });
   const find = (kind: string): unknown => objects.find((object) => object.kind === kind);
-  const [rules, file] = [join(directory, 'rules.yml'), join(directory, 'prometheus.yml')];
+  const rules = join(directory, 'rules.yml');
+  const file = join(directory, 'prometheus.yml');
   writeFileSync(rules, JSON.stringify((find('PrometheusRule') as { spec: object }).spec));
   await runOk(['promtool', 'check', 'rules', rules]);
   const podJob = (name: string, relabelling: readonly object[]): object => ({
@@ -116,7 +117,7 @@ async function checkAllMetricsAreScraped(cluster: Cluster): Promise<void> {
   const hasAll = async (): Promise<boolean> => {
     const series = await query(cluster, selector);
     const found = series.map(({ job, instance, __name__ }) => `${job} ${instance} ${__name__}`);
-    missing = expected.filter((one) => !found.includes(one));
+    missing = expected.filter((metric) => !found.includes(metric));
     return missing.length === 0;
   };
   let missing = expected;

@@ -76,7 +76,7 @@ const waitForRule = (host: Host, target: string): Promise<boolean> =>
 /** Returns the fingerprints of the unrevoked keys that `observer` has for the member's name. */
 async function keysOf(member: Host, observer: Host): Promise<string[]> {
   const hosts = (await observer.report()).WeaveNet?.Members?.Hosts ?? [];
-  return hosts.flatMap((one) => (one.Peer === member.name ? one.Fingerprint : []));
+  return hosts.flatMap((host) => (host.Peer === member.name ? host.Fingerprint : []));
 }
 
 interop(
@@ -87,7 +87,9 @@ interop(
     const rotate = await startAdmin(admin);
     for (const host of [worker, old]) await restart(host, PASSWORD, admin);
     await waitFullMesh(hosts);
-    const [w1, w2, w3] = [plug(admin, 1), plug(worker, 2), plug(old, 3)];
+    const w1 = plug(admin, 1);
+    const w2 = plug(worker, 2);
+    const w3 = plug(old, 3);
     await waitForReply(w2, w3);
 
     // The rotation turns the second admin into a worker.
@@ -115,7 +117,8 @@ interop(
     const rotate = await startAdmin(h1);
     await restart(relay, PASSWORD, h1);
     await restart(h3, PASSWORD, relay);
-    const [w1, w3] = [plug(h1, 1), plug(h3, 3)];
+    const w1 = plug(h1, 1);
+    const w3 = plug(h3, 3);
     await waitFor('both certificates', DEADLINE_MS, async () => {
       const keys = await Promise.all([keysOf(h1, h3), keysOf(h3, h1)]);
       return keys.every(({ length }) => length === 1);
@@ -144,7 +147,8 @@ interop('a host can be rolled back to Weave Net 2 and upgraded again', async (la
   const { hosts } = switchedHosts(lab, 3, { kinds: [v3, v3, switchable] });
   const [h1, h2, h3] = hosts as ThreeHosts;
   await startMesh(hosts, { password: PASSWORD });
-  const [w1, w3] = [plug(h1, 1), plug(h3, 3)];
+  const w1 = plug(h1, 1);
+  const w3 = plug(h3, 3);
   const [firstKey] = await keysOf(h3, h1);
   assert.ok(firstKey);
 

@@ -179,7 +179,8 @@ for (const password of [PASSWORD, null]) {
       const apart = kinds.length === 3 ? { apart: [0, 2] as const } : {};
       const scenario = { password, version: 3, ...apart };
       const { hosts, workloads } = await startAll(lab, kinds, scenario);
-      const [first, last] = [workloads[0] as Workload, workloads.at(-1) as Workload];
+      const first = workloads[0] as Workload;
+      const last = workloads.at(-1) as Workload;
       await assertCarries(first, last);
       await assertCarriesFlows(first, last);
       for (const host of hosts.filter(({ kind }) => kind === v3)) {

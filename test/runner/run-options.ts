@@ -38,7 +38,8 @@ const SWITCHES = ['--all-tools', '--yes', '--verbose', '--thorough', '--in-kerne
 export function parseRunOptions(argv: readonly string[]): RunOptions {
   const groups: string[] = [];
   const switches = new Set<string>();
-  let [only, underlay] = ['', '4'];
+  let only = '';
+  let underlay = '4';
   let suite: Suite | undefined;
   for (let at = 0; at < argv.length; at++) {
     const argument = argv[at] as string;

@@ -39,7 +39,8 @@ for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) {
 
 export async function runTestFile(file: string): Promise<FileResult> {
   const folder = mkdtempSync(join(tmpdir(), 'wt-'));
-  const [resultsPath, outputPath] = [join(folder, 'results'), join(folder, 'output')];
+  const resultsPath = join(folder, 'results');
+  const outputPath = join(folder, 'output');
   const startedMs = performance.now();
   try {
     const argv = [

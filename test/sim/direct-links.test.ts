@@ -69,7 +69,8 @@ class NatScenario {
   /** Pings h4 from h1 for the given time and returns the longest outage in milliseconds. */
   ping(forMs: number): number {
     const [h1, , , h4] = this.hosts;
-    let [outageMs, longestMs] = [0, 0];
+    let outageMs = 0;
+    let longestMs = 0;
     for (let ms = 0; ms < forMs; ms += STEP_MS) {
       const before = h1.workload.answered.size;
       h1.workload.ping(h4.workload.ip, ++this.#pings);

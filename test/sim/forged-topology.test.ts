@@ -90,8 +90,8 @@ const canReachAll = (nodes: readonly SimNode[]): boolean =>
 function halves(random: SeededRandom, password: Uint8Array | null = null) {
   const network = new SimNetwork(random, { blockProbability: 0, password });
   const members = [1, 2, 3, 4, 5, 6].map((name) => membersOf(name as PeerName, password));
-  const nodes = members.map((one, i) =>
-    network.addNode({ name: (i + 1) as PeerName, members: one, discovery: false }),
+  const nodes = members.map((membership, i) =>
+    network.addNode({ name: (i + 1) as PeerName, members: membership, discovery: false }),
   );
   const legacy = network.addNode({ name: 99 as PeerName, ...LEGACY, discovery: false });
   for (const half of [nodes.slice(0, 3), nodes.slice(3)]) {
@@ -127,8 +127,8 @@ test('v3 peers that are connected only through a legacy peer can route to each o
 test("v3 peers that are connected only through a legacy peer learn each other's public keys", () => {
   forSeeds(9750, 5, (random) => {
     const { network, nodes, members } = halves(random, encodeUtf8('secret'));
-    const knowsAll = (one: NetworkMembership | null): boolean =>
-      nodes.every(({ name }) => (one?.keyOf(name) ?? null) !== null);
+    const knowsAll = (membership: NetworkMembership | null): boolean =>
+      nodes.every(({ name }) => (membership?.keyOf(name) ?? null) !== null);
     network.runUntil(() => members.every(knowsAll), 10_000, 'all keys');
   });
 });
@@ -137,8 +137,8 @@ test("a legacy peer cannot make other peers discard a host's public key by imper
   const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
   const password = encodeUtf8('secret');
   const members = [1, 2, 3].map((name) => membersOf(name as PeerName, password));
-  const nodes = members.map((one, i) =>
-    network.addNode({ name: (i + 1) as PeerName, members: one, discovery: false }),
+  const nodes = members.map((membership, i) =>
+    network.addNode({ name: (i + 1) as PeerName, members: membership, discovery: false }),
   );
   const [victim, middle, other] = nodes as [SimNode, SimNode, SimNode];
   for (const node of [victim, other]) node.connect([middle]);
@@ -150,7 +150,7 @@ test("a legacy peer cannot make other peers discard a host's public key by imper
   );
   attacker.connect([other]);
   network.run(10_000);
-  for (const one of members) assert.notEqual(one?.keyOf(name) ?? null, null);
+  for (const membership of members) assert.notEqual(membership?.keyOf(name) ?? null, null);
 });
 
 test("a member that connects with another member's name and UID is refused", () => {
@@ -193,8 +193,8 @@ test('a forged topology entry with the same version as the real one is replaced 
   const password = encodeUtf8('secret');
   const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
   const members = [1, 2, 3, 4].map((name) => membersOf(name as PeerName, password));
-  const nodes = members.map((one, i) =>
-    network.addNode({ name: (i + 1) as PeerName, members: one, discovery: false }),
+  const nodes = members.map((membership, i) =>
+    network.addNode({ name: (i + 1) as PeerName, members: membership, discovery: false }),
   );
   const [victim, middle, other, attacker] = nodes as [SimNode, SimNode, SimNode, SimNode];
   for (const node of [victim, other, attacker]) node.connect([middle]);

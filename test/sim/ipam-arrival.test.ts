@@ -166,7 +166,8 @@ test('three standalone hosts that connect almost simultaneously never use duplic
 
 test("a host keeps its workloads' addresses when it connects to a host that has no workloads", () => {
   forSeedsOfBothSizes(315_000, SEEDS, (random) => {
-    const [busy, dialer] = [random.pick([1, 2]), random.pick([1, 2])];
+    const busy = random.pick([1, 2]);
+    const dialer = random.pick([1, 2]);
     const fixture = start(random, 2, (host) => (host === dialer ? 1 : 0));
     const { world, workloads } = fixture;
     const running = world.hosts.find(({ name }) => name === busy) as IpamHost;

@@ -49,9 +49,11 @@ class Scenario {
       path.onEvent = (event) => event.type !== 'cost' && onEvent(event);
       node.mesh.records.onGossip = node.mesh.records.onGossipBroadcast = () => null;
     }
-    for (const { node } of isBehindNat ? this.hosts.slice(0, 2) : []) {
-      network.underlay.translate(node.ip, true);
-      network.closed.add(node.ip);
+    if (isBehindNat) {
+      for (const { node } of this.hosts.slice(0, 2)) {
+        network.underlay.translate(node.ip, true);
+        network.closed.add(node.ip);
+      }
     }
     for (const { node } of this.hosts.slice(0, -1)) node.connect([this.host(hosts).node]);
     network.run(20 * SECOND);
@@ -92,7 +94,8 @@ class Scenario {
   ping(seconds: number): { loss: number; pauses: number; changes: number } {
     const { workload } = this.host(1);
     const sent: number[] = [];
-    let [hop, changes] = [this.nextHop(), 0];
+    let hop = this.nextHop();
+    let changes = 0;
     for (let ms = 0; ms < seconds * SECOND; ms += this.intervalMs) {
       sent.push(++this.#pings);
       workload.ping(this.host(2).workload.ip, this.#pings, this.frameBytes);

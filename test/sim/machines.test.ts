@@ -16,7 +16,8 @@ import type { IpamHost } from './world/ipam-host.js';
 import { IpamWorld } from './world/ipam-world.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 
-const [HOSTS, MACHINES] = [20, 500];
+const HOSTS = 20;
+const MACHINES = 500;
 const SECOND = 1_000;
 
 interface Machine {
@@ -49,8 +50,8 @@ class Fixture {
   }
 
   #held({ allocator }: IpamHost, clientMac: Mac): Ip[] {
-    return (allocator?.lookup(vmIdForMac(clientMac), null) ?? []).map((one) =>
-      formatIpv4(one.address),
+    return (allocator?.lookup(vmIdForMac(clientMac), null) ?? []).map((cidr) =>
+      formatIpv4(cidr.address),
     );
   }
 
@@ -91,14 +92,14 @@ class Fixture {
 
   #drive(host: IpamHost, machine: Machine): void {
     const server = this.#servers.get(host) as DhcpServer;
-    for (let one = server.pollAction(); one !== null; one = server.pollAction()) {
-      if (host.isUp) this.#perform(host, this.#owner(one) ?? machine, one);
+    for (let action = server.pollAction(); action !== null; action = server.pollAction()) {
+      if (host.isUp) this.#perform(host, this.#owner(action) ?? machine, action);
     }
   }
 
   #owner(action: DhcpAction): Machine | undefined {
     const clientMac = 'clientMac' in action ? action.clientMac : action.message.clientMac;
-    return this.machines.find((one) => one.clientMac === clientMac);
+    return this.machines.find((candidate) => candidate.clientMac === clientMac);
   }
 
   #perform(host: IpamHost, machine: Machine, action: DhcpAction): void {

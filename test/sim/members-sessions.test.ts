@@ -117,7 +117,8 @@ scenario('a removed host cannot keep its session open by announcing the new CA k
 
 scenario('a worker that poses as a legacy peer cannot make a host give up its name', (world) => {
   const admin = world.launch(1);
-  const [victim, worker] = [world.join(2, admin), world.join(3, admin)];
+  const victim = world.join(2, admin);
+  const worker = world.join(3, admin);
   victim.members.receive([...admin.members.store.records.values()], 'gossip');
   // The raw peer does not announce a name priority, like Weave Net 2.
   const [peer] = connectAs(world, worker, victim);

@@ -107,7 +107,8 @@ test('a partitioned mesh reconnects and exchanges missed gossip when the partiti
   forSeeds(500, 4, (random) => {
     const { network, nodes } = star(random, 6);
     converge(network, nodes, 2 * MINUTE);
-    const [left, right] = [nodes.slice(0, 3), nodes.slice(3)];
+    const left = nodes.slice(0, 3);
+    const right = nodes.slice(3);
     network.partition(left, right);
     network.runUntil(
       () => isConverged(left) && isConverged(right),

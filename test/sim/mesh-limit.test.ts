@@ -46,7 +46,7 @@ test('hosts can join one at a time through peers that are at their connection li
     const network = new SimNetwork(random);
     const nodes: SimNode[] = [];
     for (let name = 1; name <= 14; name++) {
-      const [node] = [network.addNode({ name: name as SimNode['name'], connLimit: limit })];
+      const node = network.addNode({ name: name as SimNode['name'], connLimit: limit });
       if (nodes.length > 0) node.connect([random.pick(nodes)]);
       nodes.push(node);
       network.run(random.below(20_000));

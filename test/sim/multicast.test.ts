@@ -99,9 +99,9 @@ class Host {
       this.#report(mac, group, false);
     }
     const listened = new Set([...this.#listening.values()].flatMap((all) => [...all]));
-    for (const one of this.joinedMs.keys()) if (!listened.has(one)) this.joinedMs.delete(one);
-    for (const one of listened) {
-      if (!this.joinedMs.has(one)) this.joinedMs.set(one, this.#network.nowMs);
+    for (const group of this.joinedMs.keys()) if (!listened.has(group)) this.joinedMs.delete(group);
+    for (const group of listened) {
+      if (!this.joinedMs.has(group)) this.joinedMs.set(group, this.#network.nowMs);
     }
   }
 
@@ -234,7 +234,8 @@ test('multicast recovers after restarts, connection resets and partitions', () =
   forSeeds(8100, searchSize(6, 20), (random) => {
     const mesh = new MulticastMesh(random, 6);
     for (let round = 0; round < 10; round++) {
-      const [left, right] = [mesh.hosts.slice(0, 3), mesh.hosts.slice(3)];
+      const left = mesh.hosts.slice(0, 3);
+      const right = mesh.hosts.slice(3);
       const isDivided = random.chance(0.4);
       if (isDivided) mesh.network.partition(mesh.nodes.slice(0, 3), mesh.nodes.slice(3));
       for (let i = 0; i < 20; i++) {

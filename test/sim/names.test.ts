@@ -115,7 +115,8 @@ test('both sides of a partition keep updating DNS names and converge after it he
     converge(mesh.network, nodesOf(mesh.peers), 2 * MINUTE);
     for (let i = 0; i < 20; i++) mesh.change();
     mesh.network.runUntil(() => mesh.agrees(), MINUTE, 'convergence before the partition');
-    const [left, right] = [mesh.peers.slice(0, 3), mesh.peers.slice(3)];
+    const left = mesh.peers.slice(0, 3);
+    const right = mesh.peers.slice(3);
     mesh.network.partition(nodesOf(left), nodesOf(right));
     for (let i = 0; i < 20; i++) {
       mesh.change();

@@ -243,7 +243,8 @@ test('a clone started during a partition gives up its peer name when the partiti
   forSeeds(7600, 8, (random) => {
     const { network, nodes } = mesh(random, 6);
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
-    const [left, right] = [others.slice(0, 2), others.slice(2)];
+    const left = others.slice(0, 2);
+    const right = others.slice(2);
     network.partition([owner, ...left], right);
     network.run(3 * MINUTE);
     const copy = copyOf(network, owner);
@@ -318,7 +319,8 @@ test('if two long-running hosts have the same peer name, only one keeps it after
   forSeeds(7620, 3, (random) => {
     const { network, nodes } = mesh(random, 5, { password: PASSWORD });
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
-    const [left, right] = [others.slice(0, 2), others.slice(2)];
+    const left = others.slice(0, 2);
+    const right = others.slice(2);
     network.partition([owner, ...left], right);
     const other = network.addNode({ name: owner.name, members: withOtherKey(owner) }, COPY_IP);
     network.partition([other], [owner, ...left]);
@@ -360,14 +362,14 @@ test('peer names end up unique after a random sequence of host cloning, restarts
     hosts[0]?.connect(others);
     for (let i = 1; i <= 12; i++) {
       network.run(random.below(15_000));
-      const one = random.pick(hosts);
+      const chosen = random.pick(hosts);
       const kind = random.below(5);
-      if (kind === 0) network.partition([one], others.slice(random.below(others.length)));
+      if (kind === 0) network.partition([chosen], others.slice(random.below(others.length)));
       else if (kind === 1) network.heal();
       else if (kind === 2) {
-        const again = network.restart(one, one.ip === '10.0.9.0' ? {} : COPIED_HOST);
+        const again = network.restart(chosen, chosen.ip === '10.0.9.0' ? {} : COPIED_HOST);
         again.connect(others);
-        hosts = hosts.map((host) => (host === one ? again : host));
+        hosts = hosts.map((host) => (host === chosen ? again : host));
       } else {
         const copy = network.addNode({ name, ...COPIED_HOST }, `10.0.9.${i}`);
         copy.connect([random.pick(others), random.pick(hosts)]);

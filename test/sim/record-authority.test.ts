@@ -34,11 +34,9 @@ function start() {
   const store = new MemoryState({ ruleNames: EMPTY_RULE_NAMES });
   /** Returns whether the rules for `db` apply to ADDRESS, which `origin` publishes if given. */
   const isTarget = ({ name, mesh, members }: MemberNode, origin?: PeerName): boolean => {
-    const [table, domain, rules] = [
-      new DnsNameTable(name),
-      'weave.local.',
-      [parseRule('web', 'db')],
-    ];
+    const table = new DnsNameTable(name);
+    const domain = 'weave.local.';
+    const rules = [parseRule('web', 'db')];
     if (origin) table.merge([toNameEntry({ name: 'db', data: ADDRESS, origin }, domain)], true);
     const names = new RuleNames({
       store,

@@ -46,7 +46,8 @@ test('all hosts converge on the genuine replicated records despite restarts, par
       const node = nodes[at] as SimNode;
       const roll = random.float();
       if (roll < 0.6) {
-        const [subject, number] = [random.pick(RECORD_TYPES), random.below(3)];
+        const subject = random.pick(RECORD_TYPES);
+        const number = random.below(3);
         const text = random.chance(0.2) ? '' : `${node.name} ${step}`;
         node.input(() => node.mesh.records.publish(subject, number, encodeUtf8(text)));
         published.get(node.name)?.set(`${subject} ${number}`, text);

@@ -109,7 +109,8 @@ test('a host removed on one side of a partition is disconnected everywhere when 
     const { network, hosts } = mesh(random, 10);
     const stolen = hosts.pop() as Host;
     const nodes = hosts.map(({ node }) => node);
-    const [left, right] = [nodes.slice(0, 4), [...nodes.slice(4), stolen.node]];
+    const left = nodes.slice(0, 4);
+    const right = [...nodes.slice(4), stolen.node];
     network.partition(left, right);
     network.run(3 * MINUTE);
     removeHosts((hosts[0] as Host).members, [stolen.node.name]);

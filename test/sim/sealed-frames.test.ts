@@ -65,7 +65,8 @@ test('traffic fails over to an end-to-end encrypted relay path within 1.6 s of a
       h2.node.connect([h1.node, h3.node]);
       network.run(20_000);
       const { answered } = h1.workload;
-      let [pauseMs, longestMs] = [0, 0];
+      let pauseMs = 0;
+      let longestMs = 0;
       for (let ms = 0; ms < 6000; ms += 10) {
         const [from, to] = isForward ? [h1, h3] : [h3, h1];
         if (ms === 2000) {

@@ -87,7 +87,8 @@ function scenario(
   test(title, () => {
     forSeeds(5600, 1, (random: SeededRandom) => {
       const network = new SimNetwork(random);
-      const [h1, h2] = [new Host(network, 1), new Host(network, 2)];
+      const h1 = new Host(network, 1);
+      const h2 = new Host(network, 2);
       const run = (seconds = 90): void => {
         for (let count = 0; count < seconds; count++) {
           network.run(1000);

@@ -137,8 +137,12 @@ class Attack {
       const former = new SigningKey(networkPassword(encodeUtf8(password)).caSeed);
       const record = signTrustRecord(former, { isSnapshot: false, author: name, entries });
       const link = signCaKeyLink(former, toHex(next.publicKey));
-      const snapshots = [link, { ...link, from: target.members.caKey }].map((one) =>
-        signTrustRecord(next, { isSnapshot: true, author: name, entries: [one, ...entries] }),
+      const snapshots = [link, { ...link, from: target.members.caKey }].map((signedLink) =>
+        signTrustRecord(next, {
+          isSnapshot: true,
+          author: name,
+          entries: [signedLink, ...entries],
+        }),
       );
       return [record, claimCaKey(record, target.members.caKey), ...snapshots];
     });
@@ -210,7 +214,10 @@ const MEMBERSHIP_MESSAGES: Record<MembershipMessage['kind'], Surface> = {
   hello: (attack) => {
     const { target, bystander } = attack.fixture;
     const own = target.members.store.findCertificate(target.name, target.members.hostKey.publicKey);
-    for (const records of [own?.records ?? [], ...attack.forgeRecords().map((one) => [one])]) {
+    for (const records of [
+      own?.records ?? [],
+      ...attack.forgeRecords().map((record) => [record]),
+    ]) {
       attack.connect().send(attack.hello([...records]), { kind: 'accept' });
     }
     // The signing half of a host key is not authenticated by the handshake.
@@ -221,7 +228,7 @@ const MEMBERSHIP_MESSAGES: Record<MembershipMessage['kind'], Surface> = {
   records: (attack) => {
     for (const records of [
       attack.fixture.formerRecords,
-      ...attack.forgeRecords().map((one) => [one]),
+      ...attack.forgeRecords().map((record) => [record]),
     ]) {
       attack.connect().send(attack.hello(), { kind: 'records', records }, { kind: 'accept' });
     }
@@ -294,7 +301,9 @@ function listIdentities({ world, target, bystander, stolen }: Fixture): RawPeerO
 /** Asserts that the target has sent only its own certificate and a refusal. */
 function assertNothingLeaked(peer: RawPeer, target: MemberNode): void {
   for (const { isSnapshot, entries } of peer.receivedRecords) {
-    const isOwn = entries.every((one) => one.type === 'certificate' && one.name === target.name);
+    const isOwn = entries.every(
+      (entry) => entry.type === 'certificate' && entry.name === target.name,
+    );
     assert.ok(isOwn && !isSnapshot, 'the attacker was sent a record about other hosts');
   }
   assert.ok(peer.rig.messages.every(({ tag }) => tag === CONTROL_TAG.members));
@@ -350,7 +359,9 @@ test('an unauthorised peer at a configured address cannot stop the router from r
     world.run(30_000);
     assert.deepEqual(target.status().targets, [RAW_PEER_IP]);
     assert.ok(dials >= 3, `the address was dialled only ${dials} times`);
-    const shown = target.status().connections.find((one) => one.address === RAW_PEER_ADDRESS);
+    const shown = target
+      .status()
+      .connections.find((connection) => connection.address === RAW_PEER_ADDRESS);
     assert.equal(shown?.peer, null);
   }
 });

@@ -59,16 +59,16 @@ class World {
 
   step(): void {
     const random = this.#random;
-    const one = random.pick(this.containers);
+    const container = random.pick(this.containers);
     const roll = random.below(12);
-    if (roll < 3) this.#start(one);
-    else if (roll < 5) this.#end(one, 'stopped');
-    else if (roll === 5 && random.chance(0.3)) this.#end(one, 'gone');
+    if (roll < 3) this.#start(container);
+    else if (roll < 5) this.#end(container, 'stopped');
+    else if (roll === 5 && random.chance(0.3)) this.#end(container, 'gone');
     else if (roll < 9) {
       // Commands for the same workload are serialised.
       this.#finishPending();
-      if (roll < 8) this.#attachByUser(one);
-      else this.#detachByUser(one);
+      if (roll < 8) this.#attachByUser(container);
+      else this.#detachByUser(container);
     } else if (roll === 9) this.#switchEngine(!this.#isEngineUp);
     else if (roll === 10) this.#registry = null;
     else this.#startRouter();
@@ -104,7 +104,8 @@ class World {
   #startRouter(): void {
     if (this.#registry !== null) return;
     this.#isListed = false;
-    const stateOf = (id: string) => this.containers.find((one) => one.id === id)?.state ?? 'gone';
+    const stateOf = (id: string) =>
+      this.containers.find((container) => container.id === id)?.state ?? 'gone';
     this.#registry = new WorkloadRegistry(this.#stored, {
       containerState: (id, engine) => {
         if (this.#isListed) return stateOf(id);
@@ -113,7 +114,8 @@ class World {
       engineOf: (id) => (this.#isListed && stateOf(id) !== 'gone' ? 'theirs' : null),
       namespaceExists: () => false,
     });
-    const portOf = (id: string) => this.containers.find((one) => one.id === id)?.port ?? null;
+    const portOf = (id: string) =>
+      this.containers.find((container) => container.id === id)?.port ?? null;
     const owners = new Map([...this.held.keys()].map((id) => [id, portOf(id)]));
     this.#drive((registry) => registry.begin(owners, this.#interfaces(), this.#nowMs));
     for (const id of this.names) if (!this.#registry.isAttached(id)) this.names.delete(id);
@@ -136,59 +138,63 @@ class World {
       this.#drive((registry) => registry.handleContainer({ kind, id }, this.#nowMs));
   }
 
-  #start(one: Container): void {
-    if (one.state !== 'stopped') return;
-    one.state = 'running';
-    this.#emit('started', one);
+  #start(container: Container): void {
+    if (container.state !== 'stopped') return;
+    container.state = 'running';
+    this.#emit('started', container);
   }
 
-  #end(one: Container, state: 'stopped' | 'gone'): void {
-    if (one.state === 'gone') return;
-    const wasRunning = one.state === 'running';
-    if (one.port !== null) {
+  #end(container: Container, state: 'stopped' | 'gone'): void {
+    if (container.state === 'gone') return;
+    const wasRunning = container.state === 'running';
+    if (container.port !== null) {
       const untilMs = this.#nowMs + this.#random.below(8 * SECOND);
-      this.#lingering.push({ port: one.port, untilMs });
+      this.#lingering.push({ port: container.port, untilMs });
     }
-    Object.assign(one, { state, port: null });
-    if (wasRunning) this.#emit('died', one);
+    Object.assign(container, { state, port: null });
+    if (wasRunning) this.#emit('died', container);
     if (state === 'gone') {
-      one.isWanted = false;
-      this.#emit('destroyed', one);
+      container.isWanted = false;
+      this.#emit('destroyed', container);
     }
   }
 
-  #attachByUser(one: Container): void {
+  #attachByUser(container: Container): void {
     // Attaching requires the engine, which provides the container's network namespace.
-    if (one.state !== 'running' || this.#registry === null || !this.#isListed) return;
-    const cidr = this.#attach(one, [this.held.get(one.id) ?? 'net:default']);
-    one.isWanted = true;
-    this.#drive((registry) => registry.addSpec(one.id, { ...EMPTY_ATTACH_SPEC, cidrs: [cidr] }));
+    if (container.state !== 'running' || this.#registry === null || !this.#isListed) return;
+    const cidr = this.#attach(container, [this.held.get(container.id) ?? 'net:default']);
+    container.isWanted = true;
+    this.#drive((registry) =>
+      registry.addSpec(container.id, { ...EMPTY_ATTACH_SPEC, cidrs: [cidr] }),
+    );
   }
 
-  #detachByUser(one: Container): void {
-    const cidr = this.held.get(one.id);
-    if (one.port === null || cidr === undefined || this.#registry === null) return;
-    Object.assign(one, { port: null, isWanted: false });
-    this.held.delete(one.id);
-    this.names.delete(one.id);
-    this.#drive((registry) => registry.detach(one.id, [cidr], true));
+  #detachByUser(container: Container): void {
+    const cidr = this.held.get(container.id);
+    if (container.port === null || cidr === undefined || this.#registry === null) return;
+    Object.assign(container, { port: null, isWanted: false });
+    this.held.delete(container.id);
+    this.names.delete(container.id);
+    this.#drive((registry) => registry.detach(container.id, [cidr], true));
   }
 
   /**
    * Allocates an address and creates the interface.
    * @throws {Error} With code `ipam-not-free` if the address is taken, as the router does.
    */
-  #attach(one: Container, [wanted = '']: readonly string[]): string {
-    const taken = new Set([...this.held].flatMap(([id, cidr]) => (id === one.id ? [] : [cidr])));
+  #attach(container: Container, [wanted = '']: readonly string[]): string {
+    const taken = new Set(
+      [...this.held].flatMap(([id, cidr]) => (id === container.id ? [] : [cidr])),
+    );
     if (taken.has(wanted)) throw Object.assign(new Error('taken'), { code: 'ipam-not-free' });
     const free = Array.from({ length: COUNT + 1 }, (_, index) => `10.0.0.${index + 1}/24`);
     const cidr = wanted.startsWith('net:')
-      ? (this.held.get(one.id) ?? (free.find((each) => !taken.has(each)) as string))
+      ? (this.held.get(container.id) ?? (free.find((each) => !taken.has(each)) as string))
       : wanted;
-    one.port ??= `p${++this.#ports}`;
-    this.held.set(one.id, cidr);
-    this.names.add(one.id);
-    this.#drive((registry) => registry.expect(one.id, one.port));
+    container.port ??= `p${++this.#ports}`;
+    this.held.set(container.id, cidr);
+    this.names.add(container.id);
+    this.#drive((registry) => registry.expect(container.id, container.port));
     return cidr;
   }
 
@@ -206,32 +212,32 @@ class World {
       this.#stored = structuredClone(registry.list());
       return;
     }
-    const one = this.containers.find(({ id }) => id === action.id) as Container;
-    const runs = one.state === 'running' && one.port !== null;
+    const container = this.containers.find(({ id }) => id === action.id) as Container;
+    const runs = container.state === 'running' && container.port !== null;
     if (action.type === 'ended') {
       assert.ok(!runs, 'a running workload has lost its names');
-      this.names.delete(one.id);
+      this.names.delete(container.id);
     } else if (action.type === 'release-addresses') {
       assert.ok(!runs, 'a running workload has lost its address');
-      this.held.delete(one.id);
+      this.held.delete(container.id);
     } else {
       // Skip the attach if the router has exited in the meantime.
       this.#pending.push(() => {
-        if (this.#registry === registry) this.#reattach(one, action.addresses, registry);
+        if (this.#registry === registry) this.#reattach(container, action.addresses, registry);
       });
     }
   }
 
-  #reattach(one: Container, addresses: readonly string[], registry: WorkloadRegistry): void {
+  #reattach(container: Container, addresses: readonly string[], registry: WorkloadRegistry): void {
     try {
       const ended = Object.assign(new Error('ended'), { code: 'container-not-running' });
-      if (one.state !== 'running') throw ended;
-      const cidr = this.#attach(one, addresses);
-      this.#drive(() => registry.handleAttached(one.id, [cidr], this.#nowMs));
+      if (container.state !== 'running') throw ended;
+      const cidr = this.#attach(container, addresses);
+      this.#drive(() => registry.handleAttached(container.id, [cidr], this.#nowMs));
     } catch (error) {
       const { code, message: text } = error as Error & { code: string };
       if (code === undefined || error instanceof assert.AssertionError) throw error;
-      this.#drive(() => registry.handleRefused(one.id, { code, text }, this.#nowMs));
+      this.#drive(() => registry.handleRefused(container.id, { code, text }, this.#nowMs));
     }
   }
 }

@@ -16,7 +16,8 @@ const { values } = parseProgramOptions({
     seed: { type: 'string', default: '1' },
   },
 });
-const [frames, seed] = [Number(values.frames), Number(values.seed)];
+const frames = Number(values.frames);
+const seed = Number(values.seed);
 if (!(frames >= 1) || !Number.isInteger(seed)) {
   console.error('usage: soak isolation [--frames N] [--seed N]');
   process.exit(2);

@@ -250,7 +250,8 @@ export class ClusterSoakTest {
       );
       for (const pod of routerPods) {
         const containerLogDir = join(podLogsDir, pod, 'weave');
-        for (const name of existsSync(containerLogDir) ? readdirSync(containerLogDir) : []) {
+        if (!existsSync(containerLogDir)) continue;
+        for (const name of readdirSync(containerLogDir)) {
           for (const line of readFileSync(join(containerLogDir, name), 'utf8').split('\n')) {
             const atMs = Date.parse(line.split(' ')[0] ?? '');
             if (!(atMs >= fromMs && atMs <= toMs)) continue;

@@ -18,11 +18,9 @@ const { values } = parseProgramOptions({
     rate: { type: 'string', default: '50' },
   },
 });
-const [seconds, seed, rate] = [
-  Number(values.minutes) * 60,
-  Number(values.seed),
-  Number(values.rate),
-];
+const seconds = Number(values.minutes) * 60;
+const seed = Number(values.seed);
+const rate = Number(values.rate);
 if (!(seconds >= 1) || !Number.isInteger(seed) || !(rate > 0)) {
   console.error('usage: soak npc [--minutes N] [--seed N] [--rate CHANGES_PER_SECOND]');
   process.exit(2);

@@ -92,13 +92,15 @@ function checkDescriptors(warm: readonly SoakSample[]): SoakCheckResult {
   const middle = warm.length >> 1;
   const least = (part: readonly SoakSample[]): number =>
     Math.min(...part.map(({ descriptors }) => descriptors));
-  const [first, last] = [least(warm.slice(0, middle)), least(warm.slice(middle))];
+  const first = least(warm.slice(0, middle));
+  const last = least(warm.slice(middle));
   return { what: 'no file descriptor leaks', ok: last <= first, detail: `${first} → ${last}` };
 }
 
 function checkProgress(samples: readonly SoakSample[]): SoakCheckResult {
   for (let i = 1; i < samples.length; i++) {
-    const [before, after] = [samples[i - 1] as SoakSample, samples[i] as SoakSample];
+    const before = samples[i - 1] as SoakSample;
+    const after = samples[i] as SoakSample;
     const stuck = PROGRESS_COUNTERS.find((counter) => after[counter] <= before[counter]);
     if (stuck !== undefined) {
       const detail = `the ${stuck} counter stopped increasing at ${after.seconds.toFixed(0)} s`;

@@ -22,7 +22,8 @@ const { values } = parseProgramOptions({
     sizes: { type: 'boolean', default: false },
   },
 });
-const [count, minutes] = [Number(values.hosts), Number(values.minutes)];
+const count = Number(values.hosts);
+const minutes = Number(values.minutes);
 if (!(count >= 2 && count <= 200) || !(minutes >= 1)) {
   console.error('usage: soak wire [--hosts 2…200] [--minutes N] [--in-kernel] [--sizes]');
   process.exit(2);
@@ -54,7 +55,8 @@ function watch(lab: Lab, hosts: readonly Host[]): (work: () => Promise<unknown>)
   });
   const cpuMs = (): number => hosts.reduce((sum, host) => sum + 1000 * host.cpuSeconds(), 0);
   return async (work) => {
-    const [starts, startMs] = [logs.map((path) => statSync(path).size), cpuMs()];
+    const starts = logs.map((path) => statSync(path).size);
+    const startMs = cpuMs();
     await work();
     const bytes = new Map<string, number>();
     for (const [index, path] of logs.entries()) {

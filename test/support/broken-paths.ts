@@ -44,14 +44,14 @@ function drop(host: Host, ...what: readonly string[]): void {
     `table inet broken {
       chain arrive {
         type filter hook prerouting priority -450;
-        ${what.map((one) => `iifname eth0 ${one} drop`).join('\n')}
+        ${what.map((match) => `iifname eth0 ${match} drop`).join('\n')}
       }
     }`,
   );
 }
 
 const addressOf = ({ addresses }: Host, family: 4 | 6): string =>
-  addresses.find((one) => one.includes(':') === (family === 6)) ?? '';
+  addresses.find((address) => address.includes(':') === (family === 6)) ?? '';
 
 /** Returns an nftables expression that matches packets from the host. */
 const from = (host: Host, family: 4 | 6): string =>
@@ -99,8 +99,9 @@ const FAULTS: Readonly<Record<string, Fault>> = {
     end: ([, h2]) => ip(h2, `addr add ${addressOf(h2, 4)}/24 dev eth0`),
   },
   'h1 has no route to h2': {
-    begin: ([h1, h2]) => ip(h1, ...h2.addresses.map((one) => `route add unreachable ${one}`)),
-    end: ([h1, h2]) => ip(h1, ...h2.addresses.map((one) => `route del unreachable ${one}`)),
+    begin: ([h1, h2]) =>
+      ip(h1, ...h2.addresses.map((address) => `route add unreachable ${address}`)),
+    end: ([h1, h2]) => ip(h1, ...h2.addresses.map((address) => `route del unreachable ${address}`)),
   },
   'long answers get lost': {
     bytes: 1_340,
@@ -197,7 +198,9 @@ async function breakPath(
   const flows = (): boolean => stream.countSince(Date.now() - 1_000) > 0;
   try {
     await waitFor('replies', 5_000, () => stream.answered().length > 50);
-    const [relay, held, startedMs] = [await nextHop(hosts), await timesHeld(h1), Date.now()];
+    const relay = await nextHop(hosts);
+    const held = await timesHeld(h1);
+    const startedMs = Date.now();
     assert.equal(relay === h2, fault.before === undefined);
     fault.begin?.(hosts, relay);
     setMtu(fault.mtu ?? MTU);

@@ -79,7 +79,9 @@ function cipherState(key: Buffer): (seals: boolean, ad: Buffer, input: Buffer) =
 // Step 1: choose an identity, and split the password.
 const nameText = '82:00:00:00:00:63';
 const name = hex(nameText);
-const [uid, connId, seed] = [crypto.randomBytes(8), crypto.randomBytes(8), crypto.randomBytes(32)];
+const uid = crypto.randomBytes(8);
+const connId = crypto.randomBytes(8);
+const seed = crypto.randomBytes(32);
 const signingKey = keyPair('ed25519', seed);
 const staticSeed = hkdf('sha256', seed, EMPTY, cat('weave-net 3 agreement key'), 32);
 const staticKey = keyPair('x25519', staticSeed);
@@ -131,7 +133,8 @@ function sendHandshake(...parts: Buffer[]): void {
 }
 
 mixHash(cat(opening, await read(7 + 32)));
-const [ephemeral, kem] = [keyPair('x25519', crypto.randomBytes(32)), ml_kem768.keygen()];
+const ephemeral = keyPair('x25519', crypto.randomBytes(32));
+const kem = ml_kem768.keygen();
 mixKey(hkdf('sha512', password.subarray(0, 16), EMPTY, cat('weave-net 3 session psk'), 32), true);
 sendHandshake(
   mixEphemeral(ephemeral.publicKey),
@@ -172,7 +175,8 @@ mixKey(agree(staticKey, routerEphemeral));
 sendHandshake(sealedStaticKey, cryptAndHash(true, cat(signingKey.publicKey, featureMap)));
 
 const split = hkdf('sha256', EMPTY, ck, EMPTY, 64);
-const [outbound, inbound] = [cipherState(split.subarray(0, 32)), cipherState(split.subarray(32))];
+const outbound = cipherState(split.subarray(0, 32));
+const inbound = cipherState(split.subarray(32));
 function sendControl(message: Buffer): void {
   tcp.write(cat(be(4, message.length + 16), outbound(true, EMPTY, message)));
 }
@@ -209,7 +213,8 @@ function sendFrame(frame: Buffer): void {
   udp.send(cat(name, be(2, 1), counter, cryptDatagram(true, counter, record)), PORT, routerIp);
 }
 const heartbeat = cat(Buffer.alloc(14), connectionUid);
-const [pathProbe, pathReply] = [cat(heartbeat, hex('00')), cat(heartbeat, hex('00 00'))];
+const pathProbe = cat(heartbeat, hex('00'));
+const pathReply = cat(heartbeat, hex('00 00'));
 udp.on('message', (datagram) => {
   let records = cryptDatagram(false, datagram.subarray(8, 16), datagram.subarray(16));
   while (records.length > 0) {

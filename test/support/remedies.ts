@@ -352,9 +352,12 @@ async function applyFix(
     return await newcomer.ok(line);
   }
   const advice = fix.split('; if that host no longer exists')[isOtherCase ? 1 : 0] ?? '';
-  const quoted = [...advice.matchAll(/(?<=^|[ (])'([^']+)'/g)].map(([, one]) => one as string);
+  const quoted = [...advice.matchAll(/(?<=^|[ (])'([^']+)'/g)].map(
+    ([, command]) => command as string,
+  );
   // Skip commands that contain a placeholder such as HOST.
-  const commands = pasted !== null ? [pasted] : quoted.filter((one) => !/[A-Z]{4}/.test(one));
+  const commands =
+    pasted !== null ? [pasted] : quoted.filter((command) => !/[A-Z]{4}/.test(command));
   let output = '';
   for (const host of on === 'both' ? [here, there] : [hostPair[on]]) {
     for (const command of commands) output += (await host.type(command)).output;
@@ -396,7 +399,8 @@ async function runScenario(name: string, scenario: Scenario, hostPair: HostPair)
 
 async function bootPair(hosts: readonly Host[], names: Readonly<Record<string, string>>) {
   const [here, there] = await Promise.all(hosts.map((host) => WholeHost.boot(host, names)));
-  const [nickname, target] = [hosts[0]?.nickname, hosts[1]?.address];
+  const nickname = hosts[0]?.nickname;
+  const target = hosts[1]?.address;
   return { here, there, nickname, target } as HostPair;
 }
 

@@ -267,9 +267,10 @@ chartTest(
     const manifests = render({}, '1.36.0', 'network');
     const placeOf = (kind: string, name: string): unknown =>
       manifests.find(
-        (one) => one.kind === kind && (one['metadata'] as { name: string }).name === name,
+        (object) => object.kind === kind && (object['metadata'] as { name: string }).name === name,
       )?.['metadata'];
-    const [secret, role] = [placeOf('Secret', 'weave-password'), placeOf('Role', 'weave-password')];
+    const secret = placeOf('Secret', 'weave-password');
+    const role = placeOf('Role', 'weave-password');
     assert.deepEqual(secret, { name: 'weave-password', namespace: 'network', labels });
     assert.deepEqual(role, secret);
     // The peer list ConfigMap stays in kube-system, where every version looks for it.

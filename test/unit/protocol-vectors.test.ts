@@ -201,7 +201,7 @@ function trustRecord(input: Input): object {
   const parts = new TrustRecordChannel(members, () => []).parts;
   const knownKeys = new Set(parts.digests().keys());
   assert.deepEqual(members.receive([record], 'gossip').added, [record]);
-  const [key, digest] = [...parts.digests()].find(([one]) => !knownKeys.has(one)) ?? [];
+  const [key, digest] = [...parts.digests()].find(([candidate]) => !knownKeys.has(candidate)) ?? [];
   return { record: record.bytes, id: record.id, part_key: key, part_digest: digest };
 }
 
@@ -240,7 +240,8 @@ function digests({ channel: name, count, parts }: Input): object {
     const sums = new Map(all.map(([key, sum]) => [parsePeerName(key), BigInt(sum)]));
     return { name, parts: { digests: () => sums, stateOf: () => null } };
   };
-  const [local, remote] = [channelOf(Object.entries(parts)), channelOf([])];
+  const local = channelOf(Object.entries(parts));
+  const remote = channelOf([]);
   const replyOf = (channel: PartialGossipChannel, payload: Uint8Array): Uint8Array => {
     const [answer] = respondToDigests(payload, new Map([[name, channel]]));
     return concatBytes(...(answer?.reply?.encode() ?? []));
@@ -254,11 +255,9 @@ function topology(input: Input): object {
   const links = (input.links as Input[]).map(({ name, address, ...flags }) => {
     return { remotePeer: parsePeerName(name), remoteTcpAddr: address, ...flags };
   });
-  const [name, uid, version] = [
-    parsePeerName(input.name),
-    BigInt(input.uid),
-    BigInt(input.version),
-  ];
+  const name = parsePeerName(input.name);
+  const uid = BigInt(input.uid);
+  const version = BigInt(input.version);
   const connections = new Map(links.map((link) => [link.remotePeer, link]));
   const { nickname, short_id: shortId } = input;
   const entry = { name, uid, version, nickname, shortId, connections };
@@ -281,14 +280,16 @@ function topology(input: Input): object {
 }
 
 function datagram(input: Input): object {
-  const [sender, receiver] = [parsePeerName(input.sender), parsePeerName(input.receiver)];
+  const sender = parsePeerName(input.sender);
+  const receiver = parsePeerName(input.receiver);
   const { cipher, epoch, counter } = input;
   const direction = { cipher, connectionUid: BigInt(input.connection_uid), sender, receiver };
   const keys = () => deriveEpochKeys({ ...direction, lane: 0 }, epoch, fromHex(input.session_key));
   const frame = fromHex(input.frame);
   const plain = new Uint8Array(16 + 14 + frame.length + 16);
   writeU48(plain, 0, sender);
-  const [source, destination] = [parsePeerName(input.source), parsePeerName(input.destination)];
+  const source = parsePeerName(input.source);
+  const destination = parsePeerName(input.destination);
   plain.set(frame, writeEncapsulationHeader(plain, 16, source, destination, frame.length));
   const sealer = new SendKeys(keys(), getAeadFactory(ciphers, cipher));
   let sealed = plain;
@@ -306,7 +307,8 @@ function datagram(input: Input): object {
  * address.
  */
 function pair({ initiator, responder }: Input): object {
-  const [sent, agreed] = [[] as Uint8Array[], [] as Uint8Array[]];
+  const sent = [] as Uint8Array[];
+  const agreed = [] as Uint8Array[];
   const [a, b] = [
     [initiator, responder],
     [responder, initiator],
@@ -538,7 +540,8 @@ test('control message tags and record types keep their assigned numbers', () => 
 test('a trust record with an unknown entry and an extended entry is stored unchanged', () => {
   const [{ input, output }] = vectors['5.1 trust record'] as Input;
   const known = trust.decodeTrustRecord(fromHex(output.record));
-  const [header, entryType] = [known.bytes.subarray(0, 39), known.bytes[39] as number];
+  const header = known.bytes.subarray(0, 39);
+  const entryType = known.bytes[39] as number;
   const content = concatBytes(known.bytes.subarray(42, -64), encodeUtf8('more'));
   const writer = new ByteWriter().bytes(header).u8(200).u16be(1).u8(0);
   const unsigned = writer.u8(entryType).u16be(content.length).bytes(content).finish();

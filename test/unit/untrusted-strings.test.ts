@@ -60,7 +60,7 @@ type Decoder = readonly [file: string, decode: (s: Field) => unknown];
 
 /** Encodes a value as JSON, and marks every string in it. */
 const json = (s: Field, value: unknown): Uint8Array =>
-  encodeUtf8(JSON.stringify(value, (_, one) => (typeof one === 'string' ? s(one) : one)));
+  encodeUtf8(JSON.stringify(value, (_, field) => (typeof field === 'string' ? s(field) : field)));
 const afterHeader = (bytes: number, text: string): Uint8Array =>
   concatBytes(new Uint8Array(bytes).fill(1), encodeUtf8(text));
 const withLength = (text: string): string => String.fromCharCode(Buffer.byteLength(text)) + text;
@@ -154,7 +154,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
 };
 
 const DECODERS: readonly Decoder[] = [
-  ...Object.values(RECORDS).filter((one) => one !== 'no strings'),
+  ...Object.values(RECORDS).filter((record) => record !== 'no strings'),
   [
     'mesh/peer/features.ts',
     (s) => {
@@ -273,8 +273,8 @@ const EXEMPT = {
 function flatten(value: unknown): string[] {
   if (typeof value !== 'object' || value === null) return [String(value)];
   if (value instanceof Map || value instanceof Set) return flatten([...value]);
-  return Object.entries(value).flatMap(([key, one]) =>
-    key === 'wireContainerId' ? [] : [key, ...flatten(one)],
+  return Object.entries(value).flatMap(([key, field]) =>
+    key === 'wireContainerId' ? [] : [key, ...flatten(field)],
   );
 }
 
@@ -314,7 +314,9 @@ for (const decoder of DECODERS) {
 test('every source file that decodes text is tested here or exempt', () => {
   const listed = [...DECODERS.map(([file]) => file), ...Object.values(EXEMPT).flat()];
   const missing = readdirSync(projectRoot, { withFileTypes: true })
-    .filter((one) => one.isDirectory() && !/^(\.|dist|node_modules|test|bench)/.test(one.name))
+    .filter(
+      (entry) => entry.isDirectory() && !/^(\.|dist|node_modules|test|bench)/.test(entry.name),
+    )
     .flatMap(({ name }) =>
       readdirSync(join(projectRoot, name), { recursive: true }).map((file) => `${name}/${file}`),
     )
@@ -329,7 +331,8 @@ test('any text becomes one word, which further hops do not change', () => {
   const texts = fc.oneof(fc.string(), fc.string({ unit: 'binary', maxLength: 300, size: 'max' }));
   fc.assert(
     fc.property(texts, (text) => {
-      const [word, nickname] = [toSafeWord(text), toSafeNickname(text)];
+      const word = toSafeWord(text);
+      const nickname = toSafeNickname(text);
       assert.match(word, /^(?!-)[\w.:/@+%-]{0,100}$/);
       assert.match(nickname, /^(?!-)[\w.%-]{0,253}$/);
       assert.deepEqual([toSafeWord(word), toSafeNickname(nickname)], [word, nickname]);

@@ -183,22 +183,22 @@ e2e(
     if (chain === null) return;
     lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
     await h1.weaveOk('expose', '10.77.0.1/24');
-    const [one, two] = ['p1', 'p2'].map((id) => ({ id, netns: lab.addNetns(id) })) as [
+    const [firstPod, two] = ['p1', 'p2'].map((id) => ({ id, netns: lab.addNetns(id) })) as [
       { id: string; netns: string },
       { id: string; netns: string },
     ];
-    const first = addressOf(await chain.add(one, PORTS));
+    const first = addressOf(await chain.add(firstPod, PORTS));
     const second = addressOf(await chain.add(two));
     assert.deepEqual([first, second], ['10.77.0.20', '10.77.0.21']);
-    await stream(h1, one.netns, two.netns, first, POD_PORT);
-    await stream(h1, one.netns, h2.netns, h1.address, HOST_PORT);
+    await stream(h1, firstPod.netns, two.netns, first, POD_PORT);
+    await stream(h1, firstPod.netns, h2.netns, h1.address, HOST_PORT);
     assert.deepEqual(
       [...(await getAddressOwners(h1)).keys()],
       ['10.77.0.1'],
       'only the bridge address remains allocated',
     );
-    await chain.del(one, PORTS);
+    await chain.del(firstPod, PORTS);
     // host-local does not reuse an address until it wraps around its range.
-    assert.equal(addressOf(await chain.add(one)), '10.77.0.22');
+    assert.equal(addressOf(await chain.add(firstPod)), '10.77.0.22');
   },
 );

@@ -53,10 +53,12 @@ e2eOnEitherPath(
   async (lab) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
     await startMesh([h1, h2], { args: ARGS });
-    const [one, two] = [new CniRuntime(h1), new CniRuntime(h2)];
-    const [p1, p2] = [one.pod('p1'), two.pod('p2')];
-    await one.ok('STATUS', null);
-    const added = await one.ok('ADD', p1);
+    const runtime1 = new CniRuntime(h1);
+    const two = new CniRuntime(h2);
+    const p1 = runtime1.pod('p1');
+    const p2 = two.pod('p2');
+    await runtime1.ok('STATUS', null);
+    const added = await runtime1.ok('ADD', p1);
     const gateway = added.ips?.[0]?.gateway as string;
     assert.equal(added.cniVersion, '1.1.0');
     assert.equal(added.ips?.[0]?.interface, 1);
@@ -72,22 +74,22 @@ e2eOnEitherPath(
     );
     // The bridge has been exposed as the gateway, so it responds to pings.
     await waitFor('reply from the gateway', DEADLINE_MS, () => reaches(h1, p1, gateway));
-    assert.deepEqual(await one.ok('ADD', p1), added, 'a repeated ADD returns the same result');
+    assert.deepEqual(await runtime1.ok('ADD', p1), added, 'a repeated ADD returns the same result');
     const other = addressOf(await two.ok('ADD', p2));
     await waitFor('reply from the other host', DEADLINE_MS, () => reaches(h1, p1, other));
     assert.match(await portsOf(h1), /hairpin on/);
 
-    await one.ok('CHECK', p1, { prevResult: added });
+    await runtime1.ok('CHECK', p1, { prevResult: added });
     const wrong = { ...added, ips: [{ address: '10.36.9.9/16', interface: 1 }] };
-    assert.equal((await one.call('CHECK', p1, { prevResult: wrong })).result?.code, 101);
+    assert.equal((await runtime1.call('CHECK', p1, { prevResult: wrong })).result?.code, 101);
     // An address that is in use is not allocated to another pod.
-    const again = one.pod('p3');
-    assert.notEqual(addressOf(await one.ok('ADD', again)), addressOf(added));
-    await one.ok('DEL', again);
-    await one.ok('DEL', p1);
-    await one.ok('DEL', p1);
+    const again = runtime1.pod('p3');
+    assert.notEqual(addressOf(await runtime1.ok('ADD', again)), addressOf(added));
+    await runtime1.ok('DEL', again);
+    await runtime1.ok('DEL', p1);
+    await runtime1.ok('DEL', p1);
     assert.doesNotMatch(await inPod(h1, p1, 'ip', 'link'), /eth0/);
-    assert.equal((await one.call('CHECK', p1, { prevResult: added })).result?.code, 101);
+    assert.equal((await runtime1.call('CHECK', p1, { prevResult: added })).result?.code, 101);
     assert.deepEqual(await allocatedAddresses(h1), [gateway]);
     assert.doesNotMatch(await portsOf(h1), /alias cni:/);
   },
@@ -101,7 +103,8 @@ e2e(
     await h1.startRouter({ args: ARGS });
     await h1.weaveOk('expose');
     const runtime = new CniRuntime(h1);
-    const [p1, p2] = [runtime.pod('p1'), runtime.pod('p2')];
+    const p1 = runtime.pod('p1');
+    const p2 = runtime.pod('p2');
     const requested = { ips: ['10.36.5.5'], mac: '02:00:00:36:05:05' };
     const capabilities = { ips: true, mac: true };
     const added = await runtime.ok('ADD', p1, { capabilities, runtimeConfig: requested });
@@ -192,7 +195,9 @@ e2e(
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
     await h1.startRouter({ args: ARGS });
     const runtime = new CniRuntime(h1);
-    const [p1, p2, p3] = [runtime.pod('p1'), runtime.pod('p2'), runtime.pod('p3')];
+    const p1 = runtime.pod('p1');
+    const p2 = runtime.pod('p2');
+    const p3 = runtime.pod('p3');
     const kept = await runtime.ok('ADD', p1);
     await runtime.ok('ADD', p2);
     const added = await runtime.ok('ADD', p3);
@@ -237,7 +242,8 @@ e2e('addresses of pods that did not survive a reboot are released', [], async (l
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   await h1.startRouter({ args: ARGS });
   const runtime = new CniRuntime(h1);
-  const [p1, p2] = [runtime.pod('p1'), runtime.pod('p2')];
+  const p1 = runtime.pod('p1');
+  const p2 = runtime.pod('p2');
   const gateway = (await runtime.ok('ADD', p1)).ips?.[0]?.gateway as string;
   const kept = addressOf(await runtime.ok('ADD', p2));
   await h1.stopRouter('SIGKILL');

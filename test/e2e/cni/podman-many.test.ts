@@ -93,7 +93,8 @@ e2e(
         [...(await allocatedAddresses(h1)).entries()].sort(),
         ids.map((id, index) => [id, addresses[MONITORS_KILLED + index]]).sort(),
       );
-      const [first, second] = [living[0] as string, addresses[MONITORS_KILLED + 1] as string];
+      const first = living[0] as string;
+      const second = addresses[MONITORS_KILLED + 1] as string;
       await waitFor('a reply between two containers', DEADLINE_MS, () =>
         podman.reaches(first, second),
       );

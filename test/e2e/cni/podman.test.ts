@@ -35,12 +35,14 @@ e2e(
   async (lab, t) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
     if (!requirePodman(t, h1)) return;
-    const [one, two] = [new PodmanHost(h1), new PodmanHost(h2)];
+    const podman1 = new PodmanHost(h1);
+    const two = new PodmanHost(h2);
     try {
       await startMesh([h1, h2], { args: ARGS });
-      const [a, b] = [await one.start('a'), await two.start('b')];
+      const a = await podman1.start('a');
+      const b = await two.start('b');
       assert.deepEqual([await allocatedAddresses(h1), await allocatedAddresses(h2)], [[a], [b]]);
-      await waitFor('reply from the other host', DEADLINE_MS, () => one.reaches('a', b));
+      await waitFor('reply from the other host', DEADLINE_MS, () => podman1.reaches('a', b));
 
       // Containers keep running when the router is killed, and the new router recovers their state.
       await h1.stopRouter('SIGKILL');
@@ -49,7 +51,7 @@ e2e(
       assert.deepEqual(await allocatedAddresses(h1), [a]);
       await waitFor('reply after the restart', DEADLINE_MS, () => two.reaches('b', a));
       const names = Array.from({ length: CONCURRENT_CONTAINERS }, (_, index) => `c${index}`);
-      const more = await Promise.all(names.map((name) => one.start(name)));
+      const more = await Promise.all(names.map((name) => podman1.start(name)));
       assert.equal(
         new Set([a, b, ...more]).size,
         CONCURRENT_CONTAINERS + 2,
@@ -61,17 +63,17 @@ e2e(
       );
 
       // Removal releases the address even if the container was killed or the router is down.
-      await one.ok('kill', '-s', 'KILL', 'c0');
-      await one.remove(...names);
+      await podman1.ok('kill', '-s', 'KILL', 'c0');
+      await podman1.remove(...names);
       assert.deepEqual(await allocatedAddresses(h1), [a]);
       await h1.stopRouter();
-      await one.remove('a');
+      await podman1.remove('a');
       await h1.startRouter({ args: ARGS, peers: [h2.address] });
       await two.remove('b');
       assert.deepEqual([await allocatedAddresses(h1), await allocatedAddresses(h2)], [[], []]);
       assert.deepEqual([await portsOf(h1), await portsOf(h2)], [0, 0]);
     } finally {
-      await one.close();
+      await podman1.close();
       await two.close();
     }
   },
@@ -92,7 +94,8 @@ e2e(
       const own = await podman.start('a');
       await podman.start('b');
       const attached = await h1.weaveOk('attach', '--rewrite-hosts', 'a');
-      const [a, b] = [attached.trim(), (await h1.weaveOk('attach', 'b')).trim()];
+      const a = attached.trim();
+      const b = (await h1.weaveOk('attach', 'b')).trim();
       assert.notEqual(a, own);
       assert.ok(await podman.reaches('a', b));
       assert.match(await podman.ok('exec', 'a', 'cat', '/etc/hosts'), new RegExp(`^${a}\t`, 'm'));

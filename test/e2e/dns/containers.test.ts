@@ -82,15 +82,17 @@ e2e(
   TOOLS,
   async (lab) => {
     const { host, engine, options, run, becomes, ask } = await start(lab, []);
-    const [one, two, three] = [run({ name: 'one' }), run({ name: 'two' }), run({ name: 'three' })];
-    for (const [index, { id }] of [one, two, three].entries()) {
+    const container = run({ name: 'one' });
+    const two = run({ name: 'two' });
+    const three = run({ name: 'three' });
+    for (const [index, { id }] of [container, two, three].entries()) {
       await host.weaveOk('attach', `10.40.0.${index + 1}/16`, id);
     }
     const { id } = run({ name: 'quiet' });
     await host.weaveOk('attach', '10.40.0.9/16', '--without-dns', id);
     await becomes('three.weave.local', ['10.40.0.3']);
     // The network namespace outlives the container, as it does when other containers share it.
-    engine.die(one);
+    engine.die(container);
     await becomes('one.weave.local', []);
     engine.dropStreams();
     engine.die(two);

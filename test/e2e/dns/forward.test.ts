@@ -59,7 +59,8 @@ e2e(
     assert.deepEqual(await ask('www.example', '+tcp', '+time=4'), ['192.0.2.80']);
     // Change the host's address, as on a roaming laptop. Sockets opened earlier would use the old
     // source address.
-    const [before, after] = [`${h1.address}/24`, '198.51.100.77/24'];
+    const before = `${h1.address}/24`;
+    const after = '198.51.100.77/24';
     lab.ip(h1.netns, [`address del ${before} dev eth0`, `address add ${after} dev eth0`]);
     assert.deepEqual(await ask('www.example', '+tries=1', '+time=4'), ['192.0.2.80']);
     const nothing = await dig(lab, h1.netns, '127.0.0.1', 'nope.example');

@@ -50,13 +50,14 @@ e2e('two hosts resolve each other by name, including after a reboot', [], async 
   prepare(hosts);
   await start(h1);
   await start(h2, [h1.address]);
-  const [one, two] = [await addressOf(h2, 'host1'), await addressOf(h1, 'host2')];
-  await expectPing(h2, one);
+  const host1Address = await addressOf(h2, 'host1');
+  const two = await addressOf(h1, 'host2');
+  await expectPing(h2, host1Address);
   await expectPing(h1, two);
   const status = await h2.weaveOk('status');
   assert.match(
     status,
-    new RegExp(`Hosts: ${one} +host1\\.weave\\.local\n +${two} +host2.*this host`),
+    new RegExp(`Hosts: ${host1Address} +host1\\.weave\\.local\n +${two} +host2.*this host`),
   );
   for (const host of hosts) {
     await host.stopRouter('SIGKILL');
@@ -64,7 +65,7 @@ e2e('two hosts resolve each other by name, including after a reboot', [], async 
   }
   await start(h1);
   await start(h2, [h1.address]);
-  await expectPing(h2, one);
+  await expectPing(h2, host1Address);
   assert.equal(await addressOf(h1, 'host2'), two);
   // `weave hide` removes the host's name from all hosts, and persists across restarts.
   await h2.weaveOk('hide');

@@ -48,7 +48,8 @@ function buildPlugin(folder: string, image: string, own: Readonly<Record<string,
   }));
   for (const name of readdirSync(image)) {
     if (OWN_FOLDERS.includes(name)) continue;
-    const [source, destination] = [join(image, name), `/${name}`];
+    const source = join(image, name);
+    const destination = `/${name}`;
     mounts.push({ type: 'bind', source, destination, options: ['rbind', 'ro'] });
   }
   writeFileSync(join(folder, 'config.json'), JSON.stringify({ ...config, mounts }));
@@ -132,7 +133,8 @@ e2e(
         waitFor(`task of ${name}`, START_MS, async () => {
           return (await docker.ok('ps', '-q', '-f', `name=${name}.`)) || null;
         });
-      const [web, db] = [await taskOf(manager, 'web'), await taskOf(worker, 'db')];
+      const web = await taskOf(manager, 'web');
+      const db = await taskOf(worker, 'db');
       await waitFor('web to reach db', START_MS, () => reaches(manager, web, 'db'));
       await waitFor('db to reach web', START_MS, () => reaches(worker, db, 'web'));
       await checkContainers(manager);

@@ -76,7 +76,8 @@ pluginTest(
   async ({ host, docker }) => {
     await docker.run('c1', '--net=weave');
     await docker.run('c2', '--net=weave', '--net-alias=shop', '--hostname=web');
-    const [first, second] = [await docker.addressOf('c1'), await docker.addressOf('c2')];
+    const first = await docker.addressOf('c1');
+    const second = await docker.addressOf('c2');
     assert.deepEqual([first, second], ['10.36.0.1', '10.36.0.2']);
     assert.deepEqual([...(await getAddressOwners(host)).keys()], [first, second]);
     assert.ok(await reaches(docker, 'c1', second));

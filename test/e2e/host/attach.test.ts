@@ -32,7 +32,8 @@ async function processIn(t: TestContext, netns: string): Promise<ChildProcess> {
 test('attached workloads are reachable and have the documented MTU, routes and sysctls', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   const network = await rig.up();
   assert.deepEqual(await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN), ['10.2.1.1/24']);
   await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
@@ -50,7 +51,8 @@ test('attached workloads are reachable and have the documented MTU, routes and s
 test('a bridge inside a workload learns MAC addresses on the correct ports', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const [outer, inner] = [await rig.addNetns('outer'), await rig.addNetns('inner')];
+  const outer = await rig.addNetns('outer');
+  const inner = await rig.addNetns('inner');
   const network = await rig.up();
   await network.weaveAttach.attach(outer, ['10.2.1.1/24'], PLAIN);
   const commands = [
@@ -94,7 +96,8 @@ test('attaching and detaching a workload spawns no child processes', async (t) =
 test('attaching a workload sends a gratuitous ARP, even if its bridge port is slow to come up', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   await rig.inside(a, 'nft', 'add table arp seen');
@@ -196,7 +199,8 @@ test('an attach that fails partway through is rolled back', async (t) => {
 test('attach and detach do not touch an interface that Weave Net did not create', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   const network = await rig.up();
   // Test both a veth whose peer is not on the bridge and a TUN device.
   const pair = ['elsewhere', 'type', 'veth', 'peer', 'name', 'ethwe', 'netns', b];
@@ -241,7 +245,8 @@ test('an attach that was interrupted by a router crash completes when it is retr
     const all = [await run('ip', '-n', netns, '-4', 'addr'), await run('ip', '-n', netns, 'route')];
     return [...all, await rig.rules(netns)].join('').replace(/ethwe@if\d+/g, 'ethwe');
   };
-  let [whole, isKilled] = ['', true];
+  let whole = '';
+  let isKilled = true;
   let halfAttached = 0;
   for (let count = 0; isKilled; count++) {
     const netns = await rig.addNetns(`a${count}`);
@@ -268,7 +273,9 @@ test('retrying CNI ADD finishes attaching a pod, even if the alias of its bridge
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const { pods } = await rig.up();
-  const [ident, netns, ifName] = ['cni:weave:c1:eth0', `/run/netns/${a}`, 'eth0'];
+  const ident = 'cni:weave:c1:eth0';
+  const netns = `/run/netns/${a}`;
+  const ifName = 'eth0';
   const plan = { ident, netns, ifName, addresses: [parseCidr('10.2.1.1/24')], routes: [] };
   const bandwidth = { ingress: null, egress: null };
   const attach = () =>

@@ -53,7 +53,8 @@ e2e(
     const [h1, h2] = await start(lab);
     const web = await Workload.join(h1, 'web', '--name', 'web');
     const app = await Workload.join(h2, 'app', '--name', 'app');
-    const [v4, v6] = [web.address, deriveIpv6(web.address)];
+    const v4 = web.address;
+    const v6 = deriveIpv6(web.address);
     for (const address of [v4, v6]) {
       assert.equal((await app.ping(address)).received, 3, address);
       // Workloads without a configured DNS server use the one on their host.

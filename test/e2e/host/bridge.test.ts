@@ -164,7 +164,8 @@ test('STP and the multicast querier are disabled again after being enabled on th
 test("a pod's veth is added back to the bridge, with its firewall rules, if it is removed", async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   const network = await rig.up({ portSecurity: { checksPods: true, expectNpc: false } });
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
@@ -203,10 +204,12 @@ test('the router adopts a Weave Net 2 bridge and its workloads, and deletes the 
   const rig = await HostFixture.create(t);
   // Create a decoy veth pair in other namespaces, with the same interface indexes as the workload's
   // pair.
-  const [decoy, decoyHost] = [await rig.addNetns('0'), await rig.addNetns('1')];
+  const decoy = await rig.addNetns('0');
+  const decoyHost = await rig.addNetns('1');
   const decoyPair = ['index', '5', 'type', 'veth', 'peer', 'name', 'ethwe', 'index', '2'];
   await run('ip', '-n', decoyHost, 'link', 'add', 'clone', ...decoyPair, 'netns', decoy);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   await addLegacyBridge(rig);
   await rig.ip('link', 'add', 'vethwepl4711', 'type', 'veth', 'peer', 'name', 'ethwe', 'netns', a);
   await rig.ip('link', 'set', 'vethwepl4711', 'mtu', '65535', 'master', 'weave', 'up');
@@ -259,7 +262,8 @@ test("setup fails if a non-bridge interface already has the bridge's name", asyn
 test('a deleted bridge is recreated with its workloads, addresses and rules', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   const network = await rig.up();
   await rig.ip('tuntap', 'add', 'dev', 'vethwe-tap', 'mode', 'tap');
   await network.attachTap();

@@ -15,7 +15,10 @@ import { requireNetns, requireTool } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
 import { HostFixture, run } from './rig.js';
 
-const [HOST, POD, FORGED, SERVICE] = ['10.32.0.1', '10.32.0.5', '10.32.0.9', '10.96.0.7'];
+const HOST = '10.32.0.1';
+const POD = '10.32.0.5';
+const FORGED = '10.32.0.9';
+const SERVICE = '10.96.0.7';
 
 const service = (address: string, pods: readonly string[]): ServicePort => ({
   address: parseIp(address),
@@ -27,7 +30,8 @@ const service = (address: string, pods: readonly string[]): ServicePort => ({
 
 async function createFixture(t: TestContext) {
   const rig = await HostFixture.create(t);
-  const [pod, lan] = [await rig.addNetns('pod'), await rig.addNetns('lan')];
+  const pod = await rig.addNetns('pod');
+  const lan = await rig.addNetns('lan');
   const sh = (netns: string, script: string) => rig.inside(netns, 'bash', '-ec', script);
   await sh(
     rig.host,

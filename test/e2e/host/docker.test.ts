@@ -74,7 +74,8 @@ dockerTest(
     assert.equal(await lookup(host, 'c1'), '10.36.0.2');
     assert.equal(await lookup(host, 'web'), '10.36.0.3');
     assert.equal(await lookup(host, 'c2'), '');
-    const [first, second] = [byName.slice(0, 12), byHostname.slice(0, 12)];
+    const first = byName.slice(0, 12);
+    const second = byHostname.slice(0, 12);
     const line = (id: string, address: string) =>
       `${id} [0-9a-f:]{17} ${address}/16 fd[0-9a-f:]+/112\n`;
     const lines = [

@@ -122,7 +122,8 @@ test('weave hide removes one exposed address without removing others in the same
 test('traffic between workloads through a service IP keeps its source address', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=1');
   const policies = { portSecurity: { checksPods: false, expectNpc: true } };
   const network = await rig.up(policies);
@@ -258,7 +259,8 @@ test("outbound workload traffic uses the host's address only if masquerading is 
 test('traffic between workloads is not masqueraded when the host exposes an address with a longer prefix', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   await addExternalNetwork(rig);
   await rig.ip('route', 'add', 'default', 'via', '192.0.2.2');
   const network = await rig.up();
@@ -275,7 +277,8 @@ test('traffic between workloads is not masqueraded when the host exposes an addr
 test('a third-party masquerade rule for 10.0.0.0/8 does not affect traffic between workloads', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   await rig.inside(rig.host, 'nft', 'add table ip user');
   const chain = 'out { type nat hook postrouting priority 100; }';
   await rig.inside(rig.host, 'nft', `add chain ip user ${chain}`);
@@ -583,8 +586,11 @@ test('an overlay address appears only after the rules that isolate it, also at b
     nft: {
       ...deps.nft,
       apply: async (netns, script) => {
-        const [addresses, rules] = [await rig.addresses(rig.host, 'weave'), await rig.rules()];
-        unguarded.push(...addresses.filter((one) => !rules.includes(one.replace('100/', '0/'))));
+        const addresses = await rig.addresses(rig.host, 'weave');
+        const rules = await rig.rules();
+        unguarded.push(
+          ...addresses.filter((address) => !rules.includes(address.replace('100/', '0/'))),
+        );
         await deps.nft.apply(netns, script);
       },
     },

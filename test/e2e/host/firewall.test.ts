@@ -39,7 +39,8 @@ interface Site {
 
 async function build(t: TestContext): Promise<Site> {
   const rig = await HostFixture.create(t);
-  const [external, workload] = [await rig.addNetns('world'), await rig.addNetns('a')];
+  const external = await rig.addNetns('world');
+  const workload = await rig.addNetns('a');
   await rig.ip('link', 'add', 'up0', 'type', 'veth', 'peer', 'name', 'eth0', 'netns', external);
   await rig.ip('addr', 'add', '192.0.2.1/24', 'dev', 'up0');
   await rig.ip('link', 'set', 'up0', 'up');
@@ -119,10 +120,8 @@ test("workloads cannot reach the router's UDP ports over IPv4 or IPv6", async (t
     rules.push(`add rule inet seen input udp dport ${port} counter`);
   await rig.inside(rig.host, 'nft', rules.join('; '));
   const macs = { from: '02:00:00:00:00:01', to: PEER_MAC };
-  const [over4, over6] = [
-    { from: '10.2.1.1', to: '192.0.2.1' },
-    { from: '2001:db8:1::1', to: '2001:db8::1' },
-  ];
+  const over4 = { from: '10.2.1.1', to: '192.0.2.1' };
+  const over6 = { from: '2001:db8:1::1', to: '2001:db8::1' };
   for (const port of [9, 6783, 6784]) {
     const [to4, to6] = [over4, over6].map((ends) => udp(ends, [9, port], Buffer.alloc(8)));
     const frames = [

@@ -42,7 +42,8 @@ e2e(
     await h1.startRouter({ args: RANGE });
     await h2.startRouter({ args: RANGE, peers: [h1.address] });
     await waitFullMesh(hosts);
-    const [web, client] = [lab.addNetns('web'), lab.addNetns('client')];
+    const web = lab.addNetns('web');
+    const client = lab.addNetns('client');
     const address = (await h1.weaveOk('attach', '--name', 'web', web)).trim();
     // resolv.conf must be readable by other users, regardless of root's umask.
     const attach = ['sh', '-c', 'umask 077; exec "$@"', 'sh', process.execPath, WEAVE, 'attach'];

@@ -77,7 +77,8 @@ class Fixture {
    * received it.
    */
   async reached(group: { readonly ip: string; readonly mac: string }): Promise<[boolean, boolean]> {
-    const [mark, last] = [++this.#lastMark, ++this.#lastMark];
+    const mark = ++this.#lastMark;
+    const last = ++this.#lastMark;
     this.write(this.frameTo(group, mark));
     this.write(this.frameTo(LINK_GROUP, last));
     const both = [this.listener, this.idle] as const;

@@ -19,7 +19,8 @@ async function createRig(t: TestContext): Promise<HostFixture> {
 test('workloads get IPv4 and IPv6 addresses, even if the container engine has disabled IPv6', async (t) => {
   if (!ready(t)) return;
   const rig = await createRig(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   for (const key of ['all', 'default']) {
     await rig.inside(a, 'sysctl', '-q', `net.ipv6.conf.${key}.disable_ipv6=1`);
   }
@@ -55,7 +56,8 @@ test('an existing IPv4-only workload gets its IPv6 address when it is attached a
 test('a workload can be attached with only an IPv6 address', async (t) => {
   if (!ready(t)) return;
   const rig = await createRig(t);
-  const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
+  const a = await rig.addNetns('a');
+  const b = await rig.addNetns('b');
   const network = await rig.up();
   const alone = 'fd00:1:2::a02:101/120';
   assert.deepEqual(await network.weaveAttach.attach(a, [alone], PLAIN), [alone]);

@@ -65,11 +65,11 @@ function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept
       renderChange: (before, after) =>
         element(
           'delete',
-          before.filter((one) => !after.includes(one)),
+          before.filter((line) => !after.includes(line)),
         ) +
           element(
             'add',
-            after.filter((one) => !before.includes(one)),
+            after.filter((line) => !before.includes(line)),
           ) || null,
     },
   });

@@ -144,7 +144,9 @@ async function launch(
   await machine.weave('allow 192.0.2.7 blue');
   return await waitFor('all leftovers', REPAIR_MS, async () => {
     const leftovers = await machine.leftovers();
-    const missing = kinds.filter((kind) => !leftovers.some((one) => one.startsWith(kind)));
+    const missing = kinds.filter(
+      (kind) => !leftovers.some((leftover) => leftover.startsWith(kind)),
+    );
     if (missing.length > 0) throw new Error(`no ${missing.join(', ')}`);
     return leftovers;
   });

@@ -301,7 +301,8 @@ async function compareAll(
     const compare = async ([kind, attach]: [string, (typeof KINDS)[string]]): Promise<void> => {
       if (SKIPPED_EVENTS[kind]?.includes(event)) return;
       const fresh = await attach(fixture);
-      let [was, is] = ['', ''];
+      let was = '';
+      let is = '';
       const isSame = async (): Promise<boolean> => {
         was = await describeNetwork(fixture, old.get(kind) as Sample);
         is = await describeNetwork(fixture, fresh);

@@ -134,7 +134,8 @@ e2e('a failed attach leaves no address allocated', [], async (lab) => {
   assert.deepEqual(await allocatedAddresses(h1), [w1.address]);
   // Allocate both usable addresses of a /30, then request a third.
   const small = ['net:10.36.7.0/30'];
-  const [a, b] = [await Workload.join(h1, 'a', ...small), await Workload.join(h1, 'b', ...small)];
+  const a = await Workload.join(h1, 'a', ...small);
+  const b = await Workload.join(h1, 'b', ...small);
   assert.deepEqual([a.address, b.address], ['10.36.7.1', '10.36.7.2']);
   const argv = [process.execPath, WEAVE, '--socket', h1.socketPath, 'attach', ...small];
   const late = lab.start(h1.netns, [...argv, lab.addNetns('c')], { label: 'late' });

@@ -172,11 +172,11 @@ e2e(
     // Disable port security, as on a kernel without nftables bridge support.
     node.start({ ...ENVIRONMENT, EXPECT_NPC: '0', WEAVE_PORT_SECURITY: 'off' });
     await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
-    const one = pods.add('one', 'true');
-    await runtime.run(one);
+    const firstPod = pods.add('one', 'true');
+    await runtime.run(firstPod);
     const startedMs = performance.now();
     await waitFor('net1 in the pod', LIMIT_MS, async () =>
-      (await pods.links(one)).includes('net1'),
+      (await pods.links(firstPod)).includes('net1'),
     );
     t.diagnostic(`after ${Math.round(performance.now() - startedMs)} ms`);
     await waitFor(
@@ -184,7 +184,9 @@ e2e(
       LIMIT_MS,
       () => pods.condition('one')?.status === 'True',
     );
-    assert.ok((await pods.links(one)).includes(`inet ${pods.interfaces('one')[0]?.ips[0]}/16`));
+    assert.ok(
+      (await pods.links(firstPod)).includes(`inet ${pods.interfaces('one')[0]?.ips[0]}/16`),
+    );
     const wrong = pods.add('wrong', 'net1/x');
     await runtime.run(wrong);
     await waitFor(

@@ -38,7 +38,7 @@ async function start<Count extends number>(lab: Lab, count: Count): Promise<Host
 
 const resolve = async (host: Host, name: string): Promise<string> => {
   const entry = (await host.report()).DNS?.Entries?.find(
-    (one) => one.Hostname === `${name}.weave.local.` && one.Tombstone === 0,
+    (entry) => entry.Hostname === `${name}.weave.local.` && entry.Tombstone === 0,
   );
   return entry?.Address ?? '';
 };
@@ -99,7 +99,7 @@ e2e(
     await waitFor("the VM's DNS record on the other host", 10_000, async () => {
       const entries = (await h3.report()).DNS?.Entries ?? [];
       return entries.some(
-        (one) => one.Address === address && one.Origin === h2.name && one.Tombstone === 0,
+        (entry) => entry.Address === address && entry.Origin === h2.name && entry.Tombstone === 0,
       );
     });
     await h1.stopRouter('SIGKILL');
@@ -207,7 +207,8 @@ e2e('a VM gets a default route only from a host that forwards', ['udhcpc'], asyn
   };
   const hasDefaultRoute = async (machine: VirtualMachine): Promise<boolean> =>
     (await machine.exec('ip', 'route')).stdout.includes('default via');
-  const [first, second] = [await boot(1, '0'), await boot(2, '1')];
+  const first = await boot(1, '0');
+  const second = await boot(2, '1');
   await waitFor('the default route', 10_000, () => hasDefaultRoute(second));
   assert.equal(await hasDefaultRoute(first), false);
 });

@@ -94,7 +94,8 @@ e2eOnBothPaths(
       return dropped.reduce((rest, { Frames }) => rest - Frames, Number(stdout));
     };
     for (const to of [BROADCAST, '02:00:00:00:00:99']) {
-      const [startedMs, before] = [performance.now(), await admitted()];
+      const startedMs = performance.now();
+      const before = await admitted();
       for (let count = 0; count < 20; count++) {
         const frame = ethernet({ from: '02:00:00:00:00:01', to }, 0x88b5, Buffer.alloc(46, count));
         withNetns(`/run/netns/${lan}`, () => sendFrame('p0', frame));

@@ -26,7 +26,8 @@ const ARGS = ['--ipalloc-range', '10.36.0.0/23', '--ipalloc-init', 'consensus=2'
 
 /** Boots a guest with no stored DHCP lease. Returns a function that shuts it down. */
 function boot({ lab, netns }: Host, life: number): () => Promise<void> {
-  const [port, button] = [`vnet${life}`, join(lab.folder, `off-${life}`)];
+  const port = `vnet${life}`;
+  const button = join(lab.folder, `off-${life}`);
   lab.ip(netns, [`tuntap add ${port} mode tap`, `link set ${port} master weave up`]);
   const client = dhcpClient(lab, 'udhcpc', 'guest');
   const script = `ip link set vec0 name eth0 up

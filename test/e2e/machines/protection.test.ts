@@ -53,8 +53,10 @@ async function lease(vm: VirtualMachine, name: Pick<DhcpRequestFields, 'hostName
 
 async function resolve(host: Host, name: string): Promise<string> {
   const entries = (await host.report()).DNS?.Entries ?? [];
-  const live = entries.filter((one) => one.Hostname === `${name}.weave.local.` && !one.Tombstone);
-  return live.map((one) => one.Address).join(' ');
+  const live = entries.filter(
+    (entry) => entry.Hostname === `${name}.weave.local.` && !entry.Tombstone,
+  );
+  return live.map((entry) => entry.Address).join(' ');
 }
 
 const waitForName = (host: Host, name: string, address: string) =>
@@ -66,7 +68,8 @@ e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t
   const args = [...ARGS, '--ipalloc-init', 'consensus=2'];
   await startMesh(hosts, { args, password: PASSWORD });
   const db = new VirtualMachine(h1, 'db', 50);
-  const [near, far] = [new VirtualMachine(h1, 'near', 1), new VirtualMachine(h2, 'far', 2)];
+  const near = new VirtualMachine(h1, 'near', 1);
+  const far = new VirtualMachine(h2, 'far', 2);
   const [address, nearAddress, farAddress] = await Promise.all([
     lease(db, { hostName: 'db' }),
     lease(near, { fqdn: 'web21.example.com' }),

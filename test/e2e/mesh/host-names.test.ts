@@ -46,7 +46,8 @@ e2e("a host's name is the one in its certificate", [], async (lab, t) => {
   const db = await Member.attach(h1, ['db']);
   await holdFor(CONFIRMATION_MS);
   await demoteOtherAdmins(h1, [h2, h3]);
-  const [address1, address2] = [Member.of(h1).ipv4, Member.of(h2).ipv4];
+  const address1 = Member.of(h1).ipv4;
+  const address2 = Member.of(h2).ipv4;
 
   await t.test("commands refuse to register another host's name", async () => {
     for (const args of [
@@ -94,7 +95,8 @@ e2e("a host's name is the one in its certificate", [], async (lab, t) => {
   const identity = { ...attacker.identity, nickname: 'innocent' };
   const session = await attacker.present(h1, identity);
   assert.equal(await session.outcome(), 'admitted');
-  const [origin, decoy] = [identity.name, parsePeerName(DECOY)];
+  const origin = identity.name;
+  const decoy = parsePeerName(DECOY);
   const entry = { version: 1000n, shortId: null };
   session.gossip(
     'topology',

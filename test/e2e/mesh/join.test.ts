@@ -103,7 +103,8 @@ e2e(
         path,
       );
     }
-    const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
+    const w1 = await Workload.join(h1, 'w1');
+    const w2 = await Workload.join(h2, 'w2');
 
     const launch = ['launch', ...RANGE, h1.address];
     await h2.weaveOk('stop');
@@ -147,8 +148,10 @@ e2e(
     const [h1, h2] = await foundNetwork(lab);
     const reusable = await issueToken(h1, '--uses=5');
     await joinWith(h2, h1, reusable);
-    const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
-    const [name, key] = [await nameOf(h2), hostKeyOf(h2)];
+    const w1 = await Workload.join(h1, 'w1');
+    const w2 = await Workload.join(h2, 'w2');
+    const name = await nameOf(h2);
+    const key = hostKeyOf(h2);
     await h1.weaveOk('remove', '--yes', name);
     await waitConnections(h1, 0);
     assert.match((await h2.weave('join', h1.address, reusable)).stderr, /no longer valid/);
@@ -298,8 +301,10 @@ e2e(
   async (lab) => {
     const [h1, h2] = await foundNetwork(lab);
     await joinWith(h2, h1, await issueToken(h1, '--admin'));
-    const [name, key] = [await nameOf(h2), hostKeyOf(h2)];
-    const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
+    const name = await nameOf(h2);
+    const key = hostKeyOf(h2);
+    const w1 = await Workload.join(h1, 'w1');
+    const w2 = await Workload.join(h2, 'w2');
     await h2.weaveOk('stop');
     await h1.weaveOk('remove', '--yes', '--force', name);
     writeFileSync(passwordFile(h2), passwordOf(h1));

@@ -124,7 +124,8 @@ class Database {
 
   static async start(h1: Host, h2: Host): Promise<Database> {
     const db = await Member.attach(h1, ['db'], [DB_PORT]);
-    const [web, guest] = [await Member.attach(h2, ['web']), await Member.attach(h2, ['guest'])];
+    const web = await Member.attach(h2, ['web']);
+    const guest = await Member.attach(h2, ['guest']);
     const database = new Database(db, web, guest);
     await database.waitOpen();
     await changeRule(h1, `web db:${DB_PORT}`);
@@ -318,7 +319,9 @@ e2e('a compromised admin cannot hide a host that it added from weave remove', []
   // The operator has overlooked the second machine, so it stays. It gets the snapshot, which
   // contains the new public CA key but no secret.
   await waitFor('the snapshot', DEADLINE_MS, () =>
-    secondSession.messages.some((one) => 'records' in one && one.records[0]?.isSnapshot),
+    secondSession.messages.some(
+      (message) => 'records' in message && message.records[0]?.isSnapshot,
+    ),
   );
   secondSession.announce(caKey, []);
   await secondSession.sync();
@@ -446,7 +449,9 @@ e2e(
     const database = await Database.start(h1, h2);
     const { caSeed } = parseNetworkPassword(encodeUtf8(FIRST_PASSWORD));
     const secrets = [caSeed, encodeUtf8(FIRST_PASSWORD)];
-    const files = readdirSync(stolen.folder, { withFileTypes: true }).filter((one) => one.isFile());
+    const files = readdirSync(stolen.folder, { withFileTypes: true }).filter((entry) =>
+      entry.isFile(),
+    );
     const disk = Buffer.concat(files.map(({ name }) => readFileSync(join(stolen.folder, name))));
     assert.ok(disk.includes(attacker.state.psk));
     for (const secret of secrets) {

@@ -46,7 +46,8 @@ async function captureFrame(
   const file = join(lab.folder, 'frame.pcap');
   // Match the inner protocol and destination port. Offsets start at the outer IP header, because
   // tcpdump's udp[] does not support IPv6.
-  const [ip, udpAt] = [family === 4 ? 'ip' : 'ip6', IP_BYTES[family]];
+  const ip = family === 4 ? 'ip' : 'ip6';
+  const udpAt = IP_BYTES[family];
   const isOurs = `${ip}[${udpAt + 39}] = 17 and ${ip}[${udpAt + 52}:2] = ${PORT}`;
   const filter = `udp dst port ${VXLAN_PORT} and ${isOurs}`;
   const argv = ['tcpdump', '-Z', 'root', '-i', 'eth0', '-c', '1', '-w', file, filter];

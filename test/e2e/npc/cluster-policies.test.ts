@@ -14,7 +14,9 @@ import type { ClusterPolicyText, PolicyText } from '../../support/policies/model
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
-const [CLIENT, SERVER, NODE] = ['10.32.4.1', '10.32.4.2', '203.0.113.1'];
+const CLIENT = '10.32.4.1';
+const SERVER = '10.32.4.2';
+const NODE = '203.0.113.1';
 const LIMIT_MS = 20_000;
 /** A connection that has had a reply this recently, after twice this time, is still working. */
 const QUIET_MS = 500;

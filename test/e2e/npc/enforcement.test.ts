@@ -21,7 +21,8 @@ e2e(
     const cluster = new PolicyRouters(lab, 1);
     const host = cluster.host(0);
     await cluster.startRouter(0);
-    const [a, b] = [await cluster.addPod('a', 0), await cluster.addPod('b', 0)];
+    const a = await cluster.addPod('a', 0);
+    const b = await cluster.addPod('b', 0);
     const ingress = (...rules: readonly object[]) =>
       cluster.isolate('b', { policyTypes: ['Ingress'], ingress: rules });
     const log = (): string => readFileSync(host.router?.logPath ?? '', 'utf8');
@@ -118,7 +119,8 @@ e2e(
     // gateway.
     const range = ['--ipalloc-range', '10.36.0.0/29', '--ipalloc-default-subnet', '10.36.0.0/29'];
     await cluster.startRouter(0, ['--expect-npc', ...range]);
-    const [a, old] = [await cluster.addPod('a', 0), await cluster.addPod('old', 0)];
+    const a = await cluster.addPod('a', 0);
+    const old = await cluster.addPod('old', 0);
     for (const name of ['b', 'c', 'd']) await cluster.attachOnly(name, 0);
     // The kernel tracks connections only while a rule requires conntrack.
     const ports = [{ protocol: 'UDP', port: 80 }];
@@ -137,7 +139,8 @@ e2e('network policies stay enforced while a new router takes over', ['setpriv'],
   const cluster = new PolicyRouters(lab, 1);
   const host = cluster.host(0);
   await cluster.startRouter(0);
-  const [a, b] = [await cluster.addPod('a', 0), await cluster.addPod('b', 0)];
+  const a = await cluster.addPod('a', 0);
+  const b = await cluster.addPod('b', 0);
   await cluster.waitForReachability(a, b, { 80: true });
   cluster.isolate('b');
   await cluster.waitForReachability(a, b, { 80: false });
@@ -173,10 +176,12 @@ e2e(
   ['setpriv'],
   async (lab) => {
     const cluster = new PolicyRouters(lab, 1);
-    const [host, api] = [cluster.host(0), cluster.api(0)];
+    const host = cluster.host(0);
+    const api = cluster.api(0);
     api.forbidden = 'clusternetworkpolicies';
     await cluster.startRouter(0);
-    const [a, b] = [await cluster.addPod('a', 0), await cluster.addPod('b', 0)];
+    const a = await cluster.addPod('a', 0);
+    const b = await cluster.addPod('b', 0);
     await cluster.waitForReachability(a, b, { 80: true });
 
     api.installCrd('clusternetworkpolicies', 'v1beta1');

@@ -383,11 +383,9 @@ e2eWithSharedFixture(
     },
     'a pod cannot hijack the IP or MAC address of another pod': async (cluster, lab) => {
       const mallory = await cluster.addPod('attacker', 0);
-      const [near, far, away] = [
-        await cluster.addPod('near', 0),
-        await cluster.addPod('far', 1),
-        await cluster.addPod('away', 1),
-      ];
+      const near = await cluster.addPod('near', 0);
+      const far = await cluster.addPod('far', 1);
+      const away = await cluster.addPod('away', 1);
       const answers = async (): Promise<number> => {
         const argv = ['ping', '-n', '-i', '0.05', '-c', '40', '-w', '5', far.ip];
         const { stdout } = await lab.exec(near.pod.netns, argv);
@@ -429,7 +427,8 @@ e2eWithSharedFixture(
     },
     'pods and Docker containers cannot connect to the mesh port': async (cluster, lab) => {
       const pod = await cluster.addPod('guest', 0);
-      const [own, other] = [cluster.host(0), cluster.host(1)];
+      const own = cluster.host(0);
+      const other = cluster.host(1);
       const docker = lab.addNetns('container');
       lab.ip(own.netns, ['link add docker0 type bridge', 'addr add 172.17.0.1/16 dev docker0']);
       lab.addVethPair(

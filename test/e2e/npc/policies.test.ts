@@ -35,9 +35,9 @@ async function runCases(
 ) {
   let connections = 0;
   let steps = 0;
-  for (const one of cases) {
+  for (const policyCase of cases) {
     let compilers: PolicyCompiler[] | undefined;
-    for (const { cluster, trips, title } of statesOf(one, nodeOf)) {
+    for (const { cluster, trips, title } of statesOf(policyCase, nodeOf)) {
       compilers ??= nodes.map(
         (node) => new PolicyCompiler(cluster, node, { allowMulticast: true }),
       );

@@ -129,7 +129,8 @@ class PortFixture {
   #addPod(name: string, number: number, port = portOf(name)): Pod {
     const netns = this.#lab.addNetns(name);
     this.#lab.addVethPair({ netns, device: 'eth0' }, { netns: this.host, device: port }, 1376);
-    const [ip, mac] = [`10.36.0.${number}`, `02:00:00:00:00:0${number}`];
+    const ip = `10.36.0.${number}`;
+    const mac = `02:00:00:00:00:0${number}`;
     this.#lab.sysctl(netns, 'net/ipv6/conf/eth0/accept_dad', '0');
     this.#lab.ip(netns, [
       ...['link set eth0 down', `link set eth0 address ${mac}`, 'link set eth0 up'],
@@ -367,10 +368,8 @@ e2e(
     const [near, , victim] = fixture.pods;
     const overlay = await fixture.addOverlay();
     const arrivals = async (to: Pod): Promise<boolean[]> => {
-      const [ips, ips6] = [
-        { from: victim.ip, to: '239.1.2.3' },
-        { from: victim.ipv6, to: 'ff02::16' },
-      ];
+      const ips = { from: victim.ip, to: '239.1.2.3' };
+      const ips6 = { from: victim.ipv6, to: 'ff02::16' };
       const { igmp, hopByHop } = Protocol;
       const mld = (mark: number): Buffer =>
         Buffer.concat([ROUTER_ALERT, mldReport(ips6, 'ff05::1', marked(mark))]);
@@ -463,7 +462,7 @@ e2e(
       const packet = Buffer.concat([options, icmpError(ips, [134, 0], Buffer.alloc(8))]);
       const fragments = ipv6Fragments(ips, DESTINATION_OPTIONS, packet, options.length);
       const macs = { from: overlay.mac, to: near.mac };
-      const frames = fragments.map((one) => ethernet(macs, EtherType.ipv6, one, tags));
+      const frames = fragments.map((fragment) => ethernet(macs, EtherType.ipv6, fragment, tags));
       return fixture.arrivals(overlay, near, [{ mark, frames }]);
     };
     assert.deepEqual([await arrivals([]), await arrivals([0])], [[false], [false]]);

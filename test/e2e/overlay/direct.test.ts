@@ -68,7 +68,8 @@ for (const [left, right, expected] of MATRIX) {
     ['conntrack'],
     async (lab) => {
       const { homes, workloads } = await start(lab, [left, right]);
-      const [a, b] = [homes[0].host, homes[1].host];
+      const a = homes[0].host;
+      const b = homes[1].host;
       for (const [host, other] of [
         [a, b],
         [b, a],
@@ -88,7 +89,8 @@ e2e(
   ['conntrack'],
   async (lab) => {
     const { open, homes, workloads } = await start(lab, ['strict', 'strict']);
-    const [a, b] = [homes[0].host, homes[1].host];
+    const a = homes[0].host;
+    const b = homes[1].host;
     const isDirect = async (): Promise<boolean> => (await lineAbout(a, b)).includes('direct');
     await waitFor('direct link', 30_000, isDirect);
     assert.match(await a.weaveOk('trace', workloads[0].netns, workloads[1].address), /encrypted/);
@@ -119,7 +121,8 @@ e2e(
     const { homes, workloads } = await start(lab, ['random', 'random'], ([home]) => {
       mapPorts(lab, home as Home);
     });
-    const [a, b] = [homes[0].host, homes[1].host];
+    const a = homes[0].host;
+    const b = homes[1].host;
     await waitFor('connection', 60_000, async () => {
       await workloads[0].reaches(workloads[1].address);
       return (await b.connections()).some(

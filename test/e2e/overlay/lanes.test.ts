@@ -53,7 +53,8 @@ e2e(
     const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
     await startMesh([h1, h2], withLanes(3));
     await waitLanes([h1, h2], 3);
-    const [w1, w2] = [plugWorkload(h1, 1), plugWorkload(h2, 2)];
+    const w1 = plugWorkload(h1, 1);
+    const w2 = plugWorkload(h2, 2);
     const streams = await startStreams(w1, w2);
 
     await t.test('the traffic totals in weave report include every data plane lane', async () => {
@@ -133,7 +134,8 @@ e2e(
         let before = '';
         await waitFor('the lane counters to stop increasing', 10_000, async () => {
           await w1.reaches(w2.address);
-          const [last, now] = [before, `${await counted()}`];
+          const last = before;
+          const now = `${await counted()}`;
           before = now;
           return last === now;
         });

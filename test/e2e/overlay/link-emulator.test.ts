@@ -55,7 +55,9 @@ test('the link emulator drops and reorders the same packets with and without GSO
 });
 
 e2e('TCP segments keep valid headers and checksums when a GSO frame is split', [], async (lab) => {
-  const [sender, bridge, receiver] = [lab.addNetns('a'), lab.addNetns('b'), lab.addNetns('c')];
+  const sender = lab.addNetns('a');
+  const bridge = lab.addNetns('b');
+  const receiver = lab.addNetns('c');
   const link = await addImpairedLink(lab, [sender, bridge], {
     device: 'eth0',
     seed: 1,

@@ -85,7 +85,7 @@ e2eOnBothPaths(
     // Link-local groups need no membership report, and are still flooded.
     const [sender, ...others] = workloads as [Workload, ...Workload[]];
     const collecting = await Promise.all(
-      others.map((one) => one.collect(5353, { group: '224.0.0.251', count: 3 })),
+      others.map((receiver) => receiver.collect(5353, { group: '224.0.0.251', count: 3 })),
     );
     await sender.agentResult(120_000, 'scatter', '224.0.0.251', '5353', '3', 'w1');
     const collected = await Promise.all(collecting.map((result) => result()));

@@ -26,7 +26,11 @@ async function expectFault(host: Host, text: RegExp, fix: RegExp): Promise<void>
   const isNamed = async (): Promise<boolean> => {
     const { stdout } = await host.weave('doctor', '--output=json');
     const { problems } = JSON.parse(stdout) as { problems: Problem[] };
-    if (problems.some((one) => text.test(one.message) && fix.test(one.fix?.text ?? one.message)))
+    if (
+      problems.some(
+        (problem) => text.test(problem.message) && fix.test(problem.fix?.text ?? problem.message),
+      )
+    )
       return true;
     throw new Error(JSON.stringify(problems));
   };

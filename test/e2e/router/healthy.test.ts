@@ -70,7 +70,7 @@ const TOPOLOGIES: Readonly<Record<string, Topology>> = {
     await h1.startRouter(secret);
     for (const host of [h2, h3]) {
       const isIpv6 = (address: string): boolean => address.includes(':');
-      const peers = h1.addresses.filter((one) => isIpv6(one) === isIpv6(host.address));
+      const peers = h1.addresses.filter((address) => isIpv6(address) === isIpv6(host.address));
       await host.startRouter({ ...secret, peers });
     }
     for (const host of [h2, h3]) await host.waitEstablished(h1);
@@ -147,12 +147,10 @@ const TOPOLOGIES: Readonly<Record<string, Topology>> = {
  * there are none.
  */
 async function reportedProblems(host: Host): Promise<string> {
-  const [doctor, status, overview, metrics] = [
-    await host.weave('doctor'),
-    await host.weaveOk('status'),
-    JSON.parse((await host.api('GET', '/overview')).body) as NetworkOverview,
-    (await host.api('GET', '/metrics')).body,
-  ];
+  const doctor = await host.weave('doctor');
+  const status = await host.weaveOk('status');
+  const overview = JSON.parse((await host.api('GET', '/overview')).body) as NetworkOverview;
+  const metrics = (await host.api('GET', '/metrics')).body;
   return [
     doctor.code === 0 && doctor.stdout.endsWith('\nNo faults found.\n') ? '' : doctor.stdout,
     doctor.stdout.match(/^warning.*$/gm)?.join('\n') ?? '',

@@ -53,7 +53,8 @@ e2e(
     await h1.startRouter(options);
     await h2.startRouter({ password: PASSWORD, args: range, peers: [h1.address] });
     await h1.waitEstablished(h2);
-    const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
+    const w1 = await Workload.join(h1, 'w1');
+    const w2 = await Workload.join(h2, 'w2');
     await waitFor('first reply', DEADLINE_MS, () => w1.reaches(w2.address));
 
     const restart = async (): Promise<void> => {

@@ -59,7 +59,8 @@ e2e(
     }
     assert.equal(code, 0, stderr);
     const folder = join(lab.folder, `weave-linux-${arch()}`);
-    const [weaver, weave] = [join(folder, 'weaver'), join(folder, 'weave')];
+    const weaver = join(folder, 'weaver');
+    const weave = join(folder, 'weave');
     const packaged: RouterKind = {
       argv: (host, options) => {
         const argv = ownRouter.argv(host, options);
@@ -152,7 +153,8 @@ e2e(
     assert.equal(code, 0, stderr);
     const bytes = Number.parseInt((await run(['du', '--bytes', '--summarize', out])).stdout, 10);
     assert.ok(bytes <= MAX_IMAGE_FILES_BYTES, `the files take ${bytes} bytes`);
-    const [node, plugin] = [join(out, 'node'), join(out, 'dist/cni/plugin/weave-net.cjs')];
+    const node = join(out, 'node');
+    const plugin = join(out, 'dist/cni/plugin/weave-net.cjs');
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
     const runtime = new CniRuntime(h1, [node, plugin]);
     const pod = runtime.pod('p1');

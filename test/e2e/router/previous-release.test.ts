@@ -54,11 +54,9 @@ e2e(
     };
     await startNamed(hosts, { password: PASSWORD });
     assert.match(readFileSync(`/proc/${h1.router?.pid}/maps`, 'utf8'), /\.tmp\/release-/);
-    const [web, db, mail] = [
-      await attach(h1, 'web'),
-      await attach(h2, 'db'),
-      await attach(h3, 'mail'),
-    ];
+    const web = await attach(h1, 'web');
+    const db = await attach(h2, 'db');
+    const mail = await attach(h3, 'mail');
     await allReachEachOther({ web, db, mail });
 
     // Each version enforces a rule that was added on the other.
@@ -70,7 +68,8 @@ e2e(
     assert.ok((await web.reaches(db.address)) && (await web.reaches(mail.address)));
 
     const keyOf = async (host: Host) => (await host.report()).WeaveNet?.Members?.Fingerprint;
-    const [key, before] = [await keyOf(h1), h1.router];
+    const key = await keyOf(h1);
+    const before = h1.router;
     assert.ok(key);
     upgraded.add(h1);
     // No peers are given, so the new router must load them from the old state.

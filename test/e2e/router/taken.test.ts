@@ -135,7 +135,8 @@ e2e(
     h1.givesGateway = true;
     const kinds = { ...KINDS, link: (path: string) => symlinkSync('/etc/real', path) };
     for (const [index, [kind, make]] of Object.entries(kinds).entries()) {
-      const [root, name] = [join(h1.folder, `root${index}`), lab.addNetns(`w${index}`)];
+      const root = join(h1.folder, `root${index}`);
+      const name = lab.addNetns(`w${index}`);
       for (const folder of [`etc/netns/${name}`, `run/netns/${name}`]) {
         mkdirSync(join(root, folder), { recursive: true });
       }

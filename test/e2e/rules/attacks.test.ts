@@ -97,7 +97,7 @@ e2eWithSharedFixture<Fixture>(
   {
     'the first allow rule cuts off existing denied connections, even if the server sends first':
       async ({ hosts, web, db, attackers }) => {
-        const [good, bad] = [web, attackers[2]].map((one) => one.connect(db.ipv4, DB));
+        const [good, bad] = [web, attackers[2]].map((client) => client.connect(db.ipv4, DB));
         let echoed = '';
         good?.on('data', (data) => (echoed += data));
         await waitFor('connections', 5000, () => db.accepted.length === 2);
@@ -254,7 +254,9 @@ e2eWithSharedFixture<Fixture>(
     'a protected host blocks overlay traffic to all of its addresses, but not underlay traffic':
       async ({ hosts, web, attackers }) => {
         const [h1, , h3] = hosts;
-        const [host, other, attacker] = [Member.of(h3, [SSH]), Member.of(h1), attackers[2]];
+        const host = Member.of(h3, [SSH]);
+        const other = Member.of(h1);
+        const attacker = attackers[2];
         const session = other.connect(host.ipv4, SSH);
         await waitFor('a session', 5000, () => host.accepted.length === 1);
         for (const place of [h3, h1]) {

@@ -15,9 +15,11 @@ import { NamespaceSockets } from '../../support/traffic/station.js';
 import { waitFor } from '../../support/wait.js';
 
 const SERVER = '203.0.113.80';
-const [SSH, HTTPS] = [22, 443];
+const SSH = 22;
+const HTTPS = 443;
 /** Server ports above the first ephemeral port. */
-const [HIGH_PORT, LATER_HIGH_PORT] = [62_022, 62_023];
+const HIGH_PORT = 62_022;
+const LATER_HIGH_PORT = 62_023;
 const WAIT_MS = 15_000;
 
 async function expectEcho(socket: Socket): Promise<void> {
@@ -30,7 +32,8 @@ const expectConnection = (from: NamespaceSockets, to: string, port = HTTPS) =>
 
 async function setUp(lab: Lab) {
   const internet = lab.addNetns('internet');
-  const [h1, h2] = [createInternetHost(lab, internet, 1), createInternetHost(lab, internet, 2)];
+  const h1 = createInternetHost(lab, internet, 1);
+  const h2 = createInternetHost(lab, internet, 2);
   lab.ip(internet, [`addr add ${SERVER} dev lo`, `route add ${h1.address} dev h1 src ${SERVER}`]);
   lab.sysctl(internet, 'net/ipv4/ip_forward', '1');
   const server = new NamespaceSockets(lab, internet, [HTTPS], 'h1');

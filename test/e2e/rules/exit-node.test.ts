@@ -19,13 +19,20 @@ import { Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { waitFor } from '../../support/wait.js';
 
-const [SERVER, SERVER6, HTTPS] = ['203.0.113.80', '2001:db8:ff::80', 443];
-const [HOME_RESOLVER, HOME_RESOLVER6, STUB] = ['192.168.1.1', 'fd00:1::1', '127.0.0.53'];
+const SERVER = '203.0.113.80';
+const SERVER6 = '2001:db8:ff::80';
+const HTTPS = 443;
+const HOME_RESOLVER = '192.168.1.1';
+const HOME_RESOLVER6 = 'fd00:1::1';
+const STUB = '127.0.0.53';
 const EXIT_NEIGHBOUR = '198.18.2.1';
 const AZURE_METADATA = '168.63.129.16';
 /** The answers of the client's resolver and of the exit nodes' resolver. */
-const [HOME_ANSWER, EXIT_ANSWER] = ['192.0.2.1', '192.0.2.2'];
-const [SSH, PUBLISHED, MARKER] = [22, 8080, 9];
+const HOME_ANSWER = '192.0.2.1';
+const EXIT_ANSWER = '192.0.2.2';
+const SSH = 22;
+const PUBLISHED = 8080;
+const MARKER = 9;
 const WAIT_MS = 20_000;
 
 function createHost(lab: Lab, internet: string, index: number): Host {
@@ -54,10 +61,11 @@ async function captureUplink(h1: Host, client: NamespaceSockets) {
   // Between routers, allow only the mesh's ports, fragments of its MTU probes, and ICMP errors.
   const portless = 'icmp or icmp6 or (ip and ip[6:2] & 0x1fff != 0) or (ip6 and ip6[6] = 44)';
   expected[0] = `(${expected[0]}) and (port 443 or portrange 6783-6784 or ${portless})`;
-  const filter = expected.map((one) => `not (${one})`).join(' and ');
+  const filter = expected.map((term) => `not (${term})`).join(' and ');
   const argv = ['tcpdump', '-Z', 'root', '-qln', '--immediate-mode', '-s128', '-Q', 'out'];
   const { logPath } = h1.lab.start(h1.netns, [...argv, '-i', 'eth0', filter], { label: 'tcpdump' });
-  let [offset, round] = [0, 0];
+  let offset = 0;
+  let round = 0;
   const take = async (): Promise<string[]> => {
     // A marker packet proves that tcpdump is running and has printed all earlier packets.
     const marker = `${HOME_RESOLVER}.${MARKER}: UDP`;
@@ -410,7 +418,8 @@ for (const family of [4, 6] as const) {
     ['dnsmasq'],
     async (lab, t) => {
       const internet = lab.addNetns('internet');
-      const [h1, h2] = [createHost(lab, internet, 1), createHost(lab, internet, 2)];
+      const h1 = createHost(lab, internet, 1);
+      const h2 = createHost(lab, internet, 2);
       const [before, after, prefix] =
         family === 4 ? [h2.address, '198.18.2.3', 24] : ['2001:db8:2::2', '2001:db8:2::3', 64];
       lab.ip(internet, [`addr add ${SERVER} dev lo`]);

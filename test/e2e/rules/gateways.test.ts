@@ -22,7 +22,8 @@ const FORWARDING = 'net/ipv4/ip_forward';
 
 async function setUp(lab: Lab) {
   const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [office, branch] = [printerBehind(lab, 'office', [h2]), printerBehind(lab, 'branch', [h3])];
+  const office = printerBehind(lab, 'office', [h2]);
+  const branch = printerBehind(lab, 'branch', [h3]);
   lab.ip(office.netns, [
     `addr add ${METADATA}/32 dev lan`,
     `addr add ${PUBLIC_ADDRESS}/32 dev lan`,
@@ -52,7 +53,8 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     { h1, h2, office },
     lab,
   ) => {
-    const [own, attacker] = [await Member.attach(h2, ['own']), await Member.attach(h1, ['evil'])];
+    const own = await Member.attach(h2, ['own']);
+    const attacker = await Member.attach(h1, ['evil']);
     const gateway = Member.of(h2).ipv4;
     await h2.weaveOk('expose', `${gateway}/24`);
     lab.ip(attacker.netns, [`route replace default via ${gateway}`]);

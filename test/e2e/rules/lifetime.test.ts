@@ -34,7 +34,7 @@ function startFlood(senders: readonly Member[], targets: readonly string[]): () 
     }
   }
   const timer = setInterval(() => {
-    for (const one of senders) for (const to of targets) one.send(to, PORT, 'fire');
+    for (const sender of senders) for (const to of targets) sender.send(to, PORT, 'fire');
   }, 1).unref();
   return () => clearInterval(timer);
 }
@@ -58,7 +58,8 @@ e2e(
     const [h1, h2] = hosts as [Host, Host];
     await startNamed(hosts, { password: PASSWORD });
     const web = await Member.attach(h1, ['web']);
-    const [far, beside] = [await Member.attach(h1, ['evil']), await Member.attach(h2, ['evil'])];
+    const far = await Member.attach(h1, ['evil']);
+    const beside = await Member.attach(h2, ['evil']);
     const netns = lab.addNetns('db');
     const db = new NamespaceSockets(lab, netns, [PORT]);
     const host = Member.of(h2, [PORT]);
@@ -177,7 +178,8 @@ e2e(
 e2e('allow rules apply to a VM that starts while the router is down', [], async (lab) => {
   const [host] = switchedHosts(lab, 1).hosts as [Host];
   await startNamed([host], { password: PASSWORD });
-  const [web, attacker] = [await Member.attach(host, ['web']), await Member.attach(host, ['evil'])];
+  const web = await Member.attach(host, ['web']);
+  const attacker = await Member.attach(host, ['evil']);
   const machine = new VirtualMachine(host, 'vm', 1);
   const db = new NamespaceSockets(lab, machine.netns, [PORT], 'eth0');
   const configure = () => lab.ip(machine.netns, [`addr add ${DB}/24 dev eth0`]);
@@ -207,10 +209,8 @@ e2e('allow rules apply to a VM that starts while the router is down', [], async 
 e2e('allow rules coexist with other tools that change the firewall', [], async (lab, t) => {
   const [host] = switchedHosts(lab, 1).hosts as [Host];
   await startNamed([host], { password: PASSWORD });
-  const [db, other] = [
-    await Member.attach(host, ['db'], [PORT]),
-    await Member.attach(host, ['other'], [PORT]),
-  ];
+  const db = await Member.attach(host, ['db'], [PORT]);
+  const other = await Member.attach(host, ['other'], [PORT]);
   const nft = (script: string) => runSync(['ip', 'netns', 'exec', host.netns, 'nft', script]);
   // Track a connection from before the first rule, for which the kernel cannot store labels.
   lab.sysctl(host.netns, 'net/bridge/bridge-nf-call-iptables', '1');

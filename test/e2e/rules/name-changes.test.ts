@@ -94,7 +94,8 @@ e2e(
     };
     await restartH2('host2');
 
-    const [web, evil] = [await Member.attach(h1, ['web']), await Member.attach(h1, ['evil'])];
+    const web = await Member.attach(h1, ['web']);
+    const evil = await Member.attach(h1, ['evil']);
     const db = await Member.attach(h2, ['first'], [PORT]);
     const cache = await Member.attach(h2, ['second'], [PORT]);
     const queue = await Member.attach(h2, ['third'], [PORT]);
@@ -217,8 +218,8 @@ e2e(
       for (const [name, target] of Object.entries(targets))
         await waitForDelivery(web, target, name);
       await holdFor(600);
-      const reached = Object.entries(targets).filter(([, one]) =>
-        one.sockets.heard.has('intrusion'),
+      const reached = Object.entries(targets).filter(([, server]) =>
+        server.sockets.heard.has('intrusion'),
       );
       assert.deepEqual(
         reached.map(([name]) => name),

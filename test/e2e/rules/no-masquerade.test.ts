@@ -22,8 +22,10 @@ import { waitFor } from '../../support/wait.js';
 
 const OVERLAY = '10.36.0.0/24';
 const NEIGHBOUR = '192.168.1.10';
-const [PHONE, PHONES] = ['10.99.0.2', '10.99.0.0/24'];
-const [TILL, SHOP] = ['192.168.7.2', '192.168.7.0/24'];
+const PHONE = '10.99.0.2';
+const PHONES = '10.99.0.0/24';
+const TILL = '192.168.7.2';
+const SHOP = '192.168.7.0/24';
 const SERVER = '203.0.113.80';
 const DROP_POLICY =
   'table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }';
@@ -47,10 +49,8 @@ async function setUp(lab: Lab) {
   await startNamed(hosts, { password: PASSWORD });
   await demoteOtherAdmins(h1, [h2, h3]);
   for (const host of [h1, h2]) host.givesGateway = true;
-  const [db, open] = [
-    await Member.attach(h1, ['db'], [IPP]),
-    await Member.attach(h2, ['open'], [IPP]),
-  ];
+  const db = await Member.attach(h1, ['db'], [IPP]);
+  const open = await Member.attach(h2, ['open'], [IPP]);
   const phone = addMachine(lab, 'phone', h2.netns, `${PHONE}/24`, '10.99.0.1');
   const till = addMachine(lab, 'till', h1.netns, `${TILL}/24`, '192.168.7.1');
   const internet = addMachine(lab, 'wan', h2.netns, `${SERVER}/24`, '203.0.113.2');
@@ -248,7 +248,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     await lab.exec(laptop.netns, ['sh', '-c', command]);
     const machines = [Object.assign(laptop, { ipv4: LAPTOP }), phone, till];
     for (const client of machines) {
-      for (const server of machines.filter((one) => one !== client)) {
+      for (const server of machines.filter((machine) => machine !== client)) {
         await expectSource(client, server, server.ipv4, client.ipv4);
       }
     }
@@ -320,7 +320,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     const expectEchoes = async (): Promise<void> => {
       for (const socket of sockets) socket.write(Buffer.alloc(100_000));
       await waitFor('the echoes', 60_000, () =>
-        sockets.every((one) => one.bytesRead === one.bytesWritten && !one.destroyed),
+        sockets.every((socket) => socket.bytesRead === socket.bytesWritten && !socket.destroyed),
       );
     };
     await expectEchoes();

@@ -35,7 +35,7 @@ async function addOutsider(host: Host, subnet: number): Promise<Member> {
   lab.ip(host.netns, addresses(1, device));
   lab.ip(netns, [
     ...addresses(2, 'eth0'),
-    ...gateways.map((one) => `route add default via ${one}`),
+    ...gateways.map((gateway) => `route add default via ${gateway}`),
   ]);
   const outsider = new Member(lab, netns, [IPP], 'eth0');
   for (const gateway of gateways) await expectOpen(outsider, gateway);
@@ -138,7 +138,8 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
 
   "an outsider cannot use the host's exit node or its DNS server": async (fixture, lab) => {
     const { h1, h2, outsider, near } = fixture;
-    const [server, resolver] = ['203.0.113.80', '172.30.0.53'];
+    const server = '203.0.113.80';
+    const resolver = '172.30.0.53';
     lab.ip(h2.netns, [`addr add ${server} dev lo`, `route add default via ${PRINTER}`]);
     const exitNode = Member.of(h2, [IPP]);
     const targets: Target[] = [

@@ -44,7 +44,7 @@ const rule = fc
     to: fc.constantFrom(...NAMES, ...NETWORKS),
     ports: fc.constantFrom(...(Object.keys(PORT_TEXTS) as (keyof typeof PORT_TEXTS)[])),
   })
-  .map((one) => (one.from === 'nobody' ? { ...one, ports: '' as const } : one));
+  .map((rule) => (rule.from === 'nobody' ? { ...rule, ports: '' as const } : rule));
 type Rule = typeof rule extends fc.Arbitrary<infer T> ? T : never;
 const textOf = ({ from, to, ports }: Rule): string => `${from} ${to}${ports}`;
 
@@ -79,7 +79,7 @@ function modelOf(members: readonly Named[], rules: readonly Rule[]) {
     linkLocal: linkLocal as Ip,
   }));
   for (const [at, [names, { ipv4 }]] of members.entries()) {
-    const networks = NETWORKS.filter((one) => cidrContains(parseCidr(one), ipv4 as Ip));
+    const networks = NETWORKS.filter((network) => cidrContains(parseCidr(network), ipv4 as Ip));
     cluster.set('pods', {
       namespace: 'n',
       name: `${at}`,

@@ -39,12 +39,14 @@ e2eOnBothPaths(
   async (lab) => {
     const { hosts } = switchedHosts(lab, 4);
     const [h1, h2, h3, h4] = hosts as [Host, Host, Host, Host];
-    const [printer, other] = [printerBehind(lab, 'lan', [h1, h2]), printerBehind(lab, 'own', [h4])];
+    const printer = printerBehind(lab, 'lan', [h1, h2]);
+    const other = printerBehind(lab, 'own', [h4]);
     for (const host of hosts)
       lab.sysctl(host.netns, 'net/ipv4/ip_forward', host === h1 ? '0' : '1');
     await startNamed(hosts, { password: PASSWORD });
     h3.givesGateway = true;
-    const [web, app] = [await Member.attach(h3, ['web']), await Member.attach(h3, ['app'])];
+    const web = await Member.attach(h3, ['web']);
+    const app = await Member.attach(h3, ['app']);
     const refusal = async (network: string) => (await h1.weave('route', 'add', network)).stderr;
     assert.match(await refusal('0.0.0.0/0'), /default route/);
     assert.match(await refusal('10.0.0.0/8'), /overlaps the overlay/);
@@ -111,10 +113,8 @@ e2e(
     const network = h1.address.replace(/\d+$/, '0/24');
     const neighbour =
       /via (\S+)/.exec((await lab.exec(h1.netns, ['ip', 'route'])).stdout)?.[1] ?? '';
-    const [router, far] = [
-      new NamespaceSockets(lab, gatewayNetns, [IPP], 'left'),
-      Member.of(h2, [22]),
-    ];
+    const router = new NamespaceSockets(lab, gatewayNetns, [IPP], 'left');
+    const far = Member.of(h2, [22]);
     await h1.weaveOk('route', 'add', network);
     await h2.weaveOk('route', 'accept', network);
     await waitFor('a connection from the gateway', 10_000, async () => {

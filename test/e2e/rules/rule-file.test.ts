@@ -34,7 +34,8 @@ e2e(
     const [h1, h2] = hosts as [Host, Host];
     await startNamed(hosts, { password: PASSWORD });
     await demoteOtherAdmins(h1, [h2]);
-    const [web, db] = [await Member.attach(h1, ['web']), await Member.attach(h2, ['db'], [PORT])];
+    const web = await Member.attach(h1, ['web']);
+    const db = await Member.attach(h2, ['db'], [PORT]);
     const evil = await Member.attach(h2, ['evil']);
 
     const first = '# The database\nnobody db\n';

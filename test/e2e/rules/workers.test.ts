@@ -41,7 +41,8 @@ e2e("a worker cannot change rules or rename another host's workload", [], async 
   const { hosts } = switchedHosts(lab, 3);
   const [h1, h2, h3] = hosts as [Host, Host, Host];
   await startNamed(hosts, { password: PASSWORD });
-  const [web, evil] = [await Member.attach(h1, ['web']), await Member.attach(h1, ['evil'], [PORT])];
+  const web = await Member.attach(h1, ['web']);
+  const evil = await Member.attach(h1, ['evil'], [PORT]);
   const db = await Member.attach(h2, ['db'], [PORT]);
   const cache = await Member.attach(h2, ['cache'], [PORT]);
   // While h3 is still an admin, it gives one of h2's workloads a protected name.
@@ -98,7 +99,8 @@ e2e(
     const { hosts } = switchedHosts(lab, 2);
     const [h1, h2] = hosts as [Host, Host];
     await startNamed(hosts, { password: PASSWORD });
-    const [web, db] = [await Member.attach(h1, ['web']), await Member.attach(h2, ['db'], [PORT])];
+    const web = await Member.attach(h1, ['web']);
+    const db = await Member.attach(h2, ['db'], [PORT]);
     const evil = await Member.attach(h2, ['evil']);
     await changeRule(h1, 'web db');
     await waitForRefusal(evil, db);

@@ -511,7 +511,9 @@ export function setRoutes(
     const isBehindRelay = ({ name }: DataPlaneNode): boolean =>
       sealing.includes(node) && (tables.unicast.get(name) ?? name) !== name;
     const sealed = new Set(sealing.filter(isBehindRelay).map(({ name }) => name));
-    const legacyPeers = new Set(names.filter((name) => !sealing.some((one) => one.name === name)));
+    const legacyPeers = new Set(
+      names.filter((name) => !sealing.some((plane) => plane.name === name)),
+    );
     const sealingPolicy = sealing.includes(node) ? { legacyPeers, exemptsUnknownMacs } : undefined;
     node.plane.setForwarding({ ...tables, sealed, sealingPolicy });
   }

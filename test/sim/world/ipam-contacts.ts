@@ -80,7 +80,8 @@ export class IpamInvariantChecker {
     for (const contact of this.#contacts.values()) {
       const { a, b, knownDuplicates } = contact;
       if (!a.isUp || !b.isUp || a.isSuspended || b.isSuspended) continue;
-      const [seenByA, seenByB] = [statusOf(a), statusOf(b)];
+      const seenByA = statusOf(a);
+      const seenByB = statusOf(b);
       const legacyHosts = [a, b].filter(({ name }) => this.#isLegacy(name));
       // Hosts with different allocation ranges do not merge their rings, so skip the overlap check
       // for them.
@@ -93,8 +94,8 @@ export class IpamInvariantChecker {
         const sinceMs = knownDuplicates.get(address);
         assert.ok(sinceMs !== undefined, `${what}; the duplicate arose after they connected`);
         if (nowMs - sinceMs <= SHOWN_WITHIN_MS) continue;
-        const isShownBy = (seen: IpamStatus, one: IpamHost, other: IpamHost): boolean =>
-          legacyHosts.includes(one) || isShown(seen, address, other);
+        const isShownBy = (seen: IpamStatus, range: IpamHost, other: IpamHost): boolean =>
+          legacyHosts.includes(range) || isShown(seen, address, other);
         assert.ok(isShownBy(seenByA, a, b), `${what}, not reported by the first host`);
         assert.ok(isShownBy(seenByB, b, a), `${what}, not reported by the second host`);
       }
@@ -114,11 +115,11 @@ const isShown = (status: IpamStatus, address: Ipv4, other: IpamHost): boolean =>
   status.duplicates.some((d) => d.cidr.address === address && d.peer === other.name);
 
 function checkRanges(a: IpamHost, seenByA: IpamStatus, b: IpamHost, seenByB: IpamStatus): void {
-  for (const one of a.ownRanges(seenByA)) {
+  for (const range of a.ownRanges(seenByA)) {
     for (const two of b.ownRanges(seenByB)) {
-      const start = Math.max(one.start, two.start);
+      const start = Math.max(range.start, two.start);
       const who = `host${a.name} and host${b.name}`;
-      const isApart = start >= Math.min(one.end, two.end);
+      const isApart = start >= Math.min(range.end, two.end);
       assert.ok(isApart, `ranges overlap at ${formatIpv4(start as Ipv4)}: ${who}`);
     }
   }

@@ -202,7 +202,8 @@ export class IpamWorld {
 
   /** Connects two hosts, merging their partitions. */
   link(a: PeerName, b: PeerName): void {
-    const [from, to] = [this.#parts.get(a) as number, this.#parts.get(b) as number];
+    const from = this.#parts.get(a) as number;
+    const to = this.#parts.get(b) as number;
     if (from === to) return;
     this.#trace(`host${a} and host${b} are linked`);
     for (const [name, part] of this.#parts) if (part === from) this.#parts.set(name, to);

@@ -48,8 +48,8 @@ const FORGERS: Readonly<Record<string, Forger>> = {
     const state = decodeIpamState(heard);
     if (state.ring === null) return heard;
     const version = random.pick([MAX_RING_ENTRY_VERSION, 2 ** 21]);
-    const entries = state.ring.entries.map((one) =>
-      one.peer === victim ? { ...one, peer: node.name, version } : one,
+    const entries = state.ring.entries.map((entry) =>
+      entry.peer === victim ? { ...entry, peer: node.name, version } : entry,
     );
     const healing = random.chance(0.5) ? null : state.v3;
     return encodeIpamState({

@@ -73,7 +73,7 @@ export class MembershipAttacker {
     if (isCaKeySafe && (wasRevoked || !isCertified())) {
       const isLeaked = target.outbox.some((payload) => {
         const message = decodeMembershipMessage(payload);
-        return message?.kind === 'records' && message.records.some((one) => one.isSnapshot);
+        return message?.kind === 'records' && message.records.some((record) => record.isSnapshot);
       });
       // A revoked key with an admin certificate has had the current password.
       const isAdmin = target.members.store.findCertificate(self.name, self.publicKey)?.isAdmin;
@@ -161,7 +161,8 @@ export class MembershipAttacker {
     const { name, keyId, publicKey } = random.pick(hosts);
     const stolen = random.pick(this.identities);
     const reason = random.pick(['removed', 'replaced'] as const);
-    const [text, isActive] = [random.pick([...'abcx']), random.chance(0.5)];
+    const text = random.pick([...'abcx']);
+    const isActive = random.chance(0.5);
     return random.pick<TrustEntry | null>([
       certificate(
         random.pick([stolen, { ...stolen, name }, { ...stolen, publicKey }]),

@@ -164,7 +164,8 @@ export class MembershipHistory {
 
   #changeRule(host: CheckedHost): void {
     if (!host.isAdmin) return;
-    const [text, isActive] = [this.#random.pick([...'abc']), this.#random.chance(0.7)];
+    const text = this.#random.pick([...'abc']);
+    const isActive = this.#random.chance(0.7);
     try {
       host.members.setPolicies([{ type: 'rule', text, isActive }]);
     } catch (error) {
@@ -345,7 +346,8 @@ export class MembershipHistory {
    */
   #checkRecovery(): void {
     const hosts = this.#hosts;
-    const admin = hosts.find((one) => one.isAdmin && one.accepts(one)) ?? (hosts[0] as CheckedHost);
+    const admin =
+      hosts.find((host) => host.isAdmin && host.accepts(host)) ?? (hosts[0] as CheckedHost);
     if (!admin.isAdmin) this.#count('recoveries that need --force');
     const isReal = ({ name, keyId }: MemberSummary): boolean =>
       hosts.some((host) => host.name === name && host.keyId === keyId);

@@ -64,9 +64,11 @@ export class MembershipInvariants {
         seen.revokedKeys.add(entry.keyId);
       }
     }
-    for (const name of added.length > 0 ? members.store.certificates.keys() : []) {
-      const key = members.keyOf(name);
-      assert(!(key && seen.revokedKeys.has(computeHostKeyId(key))), 'a revoked key came back');
+    if (added.length > 0) {
+      for (const name of members.store.certificates.keys()) {
+        const key = members.keyOf(name);
+        assert(!(key && seen.revokedKeys.has(computeHostKeyId(key))), 'a revoked key came back');
+      }
     }
     if (areTokensVoid && seen.tokenEpoch !== null) seen.voidEpochs.add(seen.tokenEpoch);
     seen.tokenEpoch = members.tokenEpoch;

@@ -19,7 +19,8 @@ const ALL = 0xffff_ffff_ffff;
 const ARP = 0x0806;
 /** EtherType of simulated pings (IEEE 802 local experimental). */
 const PING = 0x88b5;
-const [REQUEST, REPLY] = [1, 2];
+const REQUEST = 1;
+const REPLY = 2;
 const MAX_ARP_REQUESTS = 3;
 const ARP_RETRY_MS = 1_000;
 
@@ -114,7 +115,8 @@ class SimWorkload {
   }
 
   #receiveArp(frame: Uint8Array): void {
-    const [mac, ip] = [readU48(frame, 22), readU32(frame, 28)];
+    const mac = readU48(frame, 22);
+    const ip = readU32(frame, 28);
     const isForUs = readU16(frame, 20) === REQUEST && readU32(frame, 38) === this.ip;
     let neighbour = this.#neighbours.get(ip);
     if (neighbour === undefined) {
@@ -128,7 +130,9 @@ class SimWorkload {
   }
 
   #receivePing(frame: Uint8Array): void {
-    const [number, from, to] = [readU32(frame, 16), readU32(frame, 20), readU32(frame, 24)];
+    const number = readU32(frame, 16);
+    const from = readU32(frame, 20);
+    const to = readU32(frame, 24);
     if (to !== this.ip) return;
     if (readU16(frame, 14) === REPLY) this.answered.add(number);
     else this.#sendTo(from, pingFrame(REPLY, number, this.ip, from, frame.length));

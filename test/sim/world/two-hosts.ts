@@ -86,7 +86,8 @@ export class TwoHosts {
    * milliseconds.
    */
   stream(durationMs: number): number {
-    let [silentMs, longestMs] = [0, 0];
+    let silentMs = 0;
+    let longestMs = 0;
     for (let ms = 0; ms < durationMs; ms += 20) {
       const before = this.b.received;
       this.#send(this.#packetBytes);

@@ -87,7 +87,7 @@ function madeUpRoundTrips(count: number, faults: SimulatedFaults): NetworkHistor
   const all = Array.from({ length: count }, (_, at) => at).filter((at) => at !== faults.stopped);
   const encodeRecord = (from: number): string => {
     const writer = new ByteWriter();
-    for (const to of all.filter((one) => one !== from)) {
+    for (const to of all.filter((peer) => peer !== from)) {
       const factor = rttMs(from, to, faults) / RTT_ENCODING.leastMs;
       writer.u48be(FIRST_NAME + to).u8(Math.round(Math.log(factor) / Math.log(RTT_ENCODING.step)));
     }

@@ -128,7 +128,7 @@ export function requirePrograms(t: Pick<TestContext, 'skip'>): Programs | null {
   const missing = found.flatMap(([name, path]) => (path === null ? [name] : []));
   if (missing.length === 0) return Object.fromEntries(found) as Programs;
   const needs = missing.map((name) =>
-    KUBERNETES.some((one) => one === name)
+    KUBERNETES.some((program) => program === name)
       ? 'Kubernetes: put micromamba in PATH, which installs it, or name a folder in KUBERNETES_BIN'
       : name,
   );

@@ -128,7 +128,8 @@ export async function rollOutInvalidSetting(
         ? []
         : stream.longestPause(startedMs).ms,
     );
-  const [quietMs, pauseMs] = [Math.max(0, ...pauses(true)), Math.max(0, ...pauses(false))];
+  const quietMs = Math.max(0, ...pauses(true));
+  const pauseMs = Math.max(0, ...pauses(false));
   assert.ok(quietMs <= underLoad(QUIET_MS), `no reply between other nodes for ${quietMs} ms`);
   assert.ok(pauseMs <= underLoad(PAUSE_MS), `no reply for ${pauseMs} ms`);
   return { reached, quietMs, pauseMs, reason };
@@ -176,7 +177,8 @@ const revisionOf = ({ metadata }: Revised): string => metadata.labels[REVISION] 
 async function startNewPod(cluster: Cluster, nodeName: string | undefined): Promise<string> {
   const name = `new-${Date.now()}`;
   const node =
-    cluster.nodes.find((one) => one.name === nodeName) ?? (cluster.nodes[0] as ClusterNode);
+    cluster.nodes.find((candidate) => candidate.name === nodeName) ??
+    (cluster.nodes[0] as ClusterNode);
   await cluster.apply([webPod(name, node)]);
   const pods = await readyPods(cluster, [name, ...cluster.nodes.map(nameOf)]);
   const addresses = [...pods.values()].map(({ status }) => status.podIP);

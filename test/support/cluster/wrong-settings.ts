@@ -52,7 +52,7 @@ const ofContainer = (field: string, value: unknown, rolls = false): Misconfigura
 const variable = (name: string, value: string, rolls = false): Misconfiguration => ({
   change: (spec) => {
     const container = containerOf(spec);
-    container.env = [...container.env.filter((one) => one.name !== name), { name, value }];
+    container.env = [...container.env.filter((entry) => entry.name !== name), { name, value }];
   },
   rolls,
 });
@@ -60,7 +60,9 @@ const variable = (name: string, value: string, rolls = false): Misconfiguration 
 /** Replaces a volume with an emptyDir, which only the new pod can see. */
 const volume = (name: string, rolls = false): Misconfiguration => ({
   change: (spec) => {
-    spec.volumes = spec.volumes.map((one) => (one.name === name ? { name, emptyDir: {} } : one));
+    spec.volumes = spec.volumes.map((entry) =>
+      entry.name === name ? { name, emptyDir: {} } : entry,
+    );
   },
   rolls,
 });

@@ -63,7 +63,7 @@ export class FakeAttachments implements AttachOperations {
   async detach(target: string, addresses: readonly string[]) {
     this.#fail();
     addressesOf(addresses, '');
-    this.attached = this.attached.filter((one) => one.target !== target);
+    this.attached = this.attached.filter((attachment) => attachment.target !== target);
     return addresses.length === 0 ? ['10.32.0.1/12'] : addresses;
   }
 

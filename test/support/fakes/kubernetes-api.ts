@@ -282,7 +282,9 @@ export class KubernetesApi {
       reply(response, { resources: served.map(([name]) => ({ name, kind: CUSTOM_KINDS[name] })) });
     } else {
       const all = [...new Set(served.flatMap(([, versions]) => versions))];
-      reply(response, { versions: all.map((one) => ({ groupVersion: `${POLICY_GROUP}/${one}` })) });
+      reply(response, {
+        versions: all.map((version) => ({ groupVersion: `${POLICY_GROUP}/${version}` })),
+      });
     }
     return true;
   }

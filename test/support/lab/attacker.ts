@@ -237,11 +237,15 @@ export class ForgedSession {
    */
   async sync(): Promise<void> {
     const seen = this.messages.length;
-    const records = this.messages.flatMap((one) => ('records' in one ? one.records : [])).slice(-1);
+    const records = this.messages
+      .flatMap((message) => ('records' in message ? message.records : []))
+      .slice(-1);
     this.send({ kind: 'records', records });
     const recordId = records[0]?.id;
     await waitFor('confirmation', REPLY_DEADLINE_MS, () =>
-      this.messages.slice(seen).some((one) => one.kind === 'stored' && one.recordId === recordId),
+      this.messages
+        .slice(seen)
+        .some((message) => message.kind === 'stored' && message.recordId === recordId),
     );
   }
 

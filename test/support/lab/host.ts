@@ -44,7 +44,8 @@ async function runInProcess(
   variables: Readonly<Record<string, string>>,
 ): Promise<RunResult> {
   const env = { ...process.env, ...variables };
-  let [stdout, stderr] = ['', ''];
+  let stdout = '';
+  let stderr = '';
   const code = await runCli(words, {
     env,
     host: createHostActions(),
@@ -298,7 +299,9 @@ export class Host {
 
   /** Randomly drops the given percentage of incoming underlay packets from one or all hosts. */
   lose(percent: number, from?: Host): void {
-    const matches = from?.addresses.map((one) => nftMatch('saddr', one)) ?? ['iifname eth0'];
+    const matches = from?.addresses.map((address) => nftMatch('saddr', address)) ?? [
+      'iifname eth0',
+    ];
     const rules = matches.map(
       (match) => `add rule ${FAULT_TABLE} arrive ${match} numgen random mod 100 < ${percent} drop`,
     );

@@ -116,7 +116,8 @@ export async function hostsOnLossyLink(
   lab: Lab,
   faults: { seed: number; lossPercent: number; reorderPercent: number; delayMs?: number },
 ): Promise<[Host, Host]> {
-  const [left, right] = [lab.addNetns('h1'), lab.addNetns('h2')] as const;
+  const left = lab.addNetns('h1');
+  const right = lab.addNetns('h2');
   const link = await addImpairedLink(lab, [left, right], { device: 'eth0', seed: faults.seed });
   await link.impair(faults);
   for (const [index, netns] of [left, right].entries()) {

@@ -37,7 +37,8 @@ export function underlayAddresses(
   underlay: Underlay = defaultUnderlay(),
   network = NEAR,
 ): [string, ...string[]] {
-  const [ipv4, ipv6] = [`${network.ipv4}${number}`, `${network.ipv6}${number}`];
+  const ipv4 = `${network.ipv4}${number}`;
+  const ipv6 = `${network.ipv6}${number}`;
   if (underlay === '4') return [ipv4];
   return underlay === '6' ? [ipv6] : [ipv6, ipv4];
 }

@@ -16,7 +16,9 @@ const AF_INET6 = 10;
 const REFUSE = 0x0005_0000 | 97;
 const ALLOW = 0x7fff_0000;
 
-const [LOAD, JUMP_IF_EQUAL, RETURN] = [0x20, 0x15, 0x06];
+const LOAD = 0x20;
+const JUMP_IF_EQUAL = 0x15;
+const RETURN = 0x06;
 /** Classic BPF program. Each instruction is: opcode, jump if true, jump if false, operand. */
 const FILTER = [
   [LOAD, 0, 0, 0],

@@ -42,7 +42,8 @@ export async function listen(group: string, port: number, forMs: number): Promis
   const socket = open(group);
   await new Promise<void>((resolve) => socket.bind(port, resolve));
   let [firstMs, datagrams]: [number | null, number] = [null, 0];
-  let [lastMs, longestSilenceMs] = [0, 0];
+  let lastMs = 0;
+  let longestSilenceMs = 0;
   const joinedMs = performance.now();
   const note = (): void => {
     const nowMs = performance.now() - joinedMs;

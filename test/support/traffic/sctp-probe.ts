@@ -70,7 +70,8 @@ export class SctpProbe {
   #take(bytes: Uint8Array): void {
     if (bytes.length < HEADER_BYTES + 4) return;
     const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-    const [source, destination] = [view.getUint16(0), view.getUint16(2)];
+    const source = view.getUint16(0);
+    const destination = view.getUint16(2);
     const chunk = view.getUint8(12);
     if (chunk === INIT_ACK) this.#onAnswer(destination);
     if (chunk !== INIT || !this.#ports.has(destination)) return;

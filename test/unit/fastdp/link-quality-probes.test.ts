@@ -6,7 +6,8 @@ import { QUALITY_TICK_MS } from '../../../fastdp/link/link-quality.js';
 import { LinkQualityMonitor } from '../../../fastdp/link/quality-monitor.js';
 
 test('a lossy uplink with 200 active links carries fewer than 100 probes per second', () => {
-  let [nowMs, probes] = [0, 0];
+  let nowMs = 0;
+  let probes = 0;
   const monitor = new LinkQualityMonitor(false, {
     onEvent: () => {},
     ping: (link, token) => {

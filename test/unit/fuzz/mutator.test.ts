@@ -6,10 +6,10 @@ import { MAX_INPUT_BYTES, Mutator } from '../../fuzz/mutator.js';
 const seeds = [Buffer.from('a first seed of some length'), Buffer.from('and another')];
 
 test('the fuzz mutator always produces the same input for the same seed', () => {
-  const one = new Mutator(seeds);
+  const first = new Mutator(seeds);
   const other = new Mutator(seeds);
-  for (let seed = 0; seed < 500; seed += 1) one.make(seed);
-  for (const seed of [7, 123, 499]) assert.deepEqual(one.make(seed), other.make(seed));
+  for (let seed = 0; seed < 500; seed += 1) first.make(seed);
+  for (const seed of [7, 123, 499]) assert.deepEqual(first.make(seed), other.make(seed));
 });
 
 test('fuzz inputs are varied and never exceed the size limit', () => {

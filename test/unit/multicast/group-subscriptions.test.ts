@@ -23,8 +23,8 @@ test('multicast subscriptions that a host published before it restarted are igno
   let reader = null as RecordSubscriber<unknown> | null;
   const records = {
     publish: () => {},
-    subscribe: (_subject: number, one: unknown): void => {
-      reader = one as RecordSubscriber<unknown>;
+    subscribe: (_subject: number, subscriber: unknown): void => {
+      reader = subscriber as RecordSubscriber<unknown>;
     },
   };
   const needs = new GroupSubscriptionTable({ records, uidOf: () => uid });

@@ -123,10 +123,8 @@ export class PolicyBridges {
   differences(node: number, ruleset: Ruleset): string[] {
     this.#fresh ??= this.lab.addNetns('fresh');
     this.lab.nft(this.#fresh, renderRuleset(ruleset));
-    const [actual, expected] = [
-      listChainsAndSets(this.netnsOf(node)),
-      listChainsAndSets(this.#fresh),
-    ];
+    const actual = listChainsAndSets(this.netnsOf(node));
+    const expected = listChainsAndSets(this.#fresh);
     return [...actual, ...expected].filter((part) => !actual.has(part) || !expected.has(part));
   }
 
@@ -134,7 +132,7 @@ export class PolicyBridges {
    * Runs all connection attempts concurrently, and returns a description of each unexpected result.
    */
   async attempt(tries: readonly ConnectionAttempt[]): Promise<string[]> {
-    const trials = tries.map((one) => ({ ...one, id: ++this.#lastId }));
+    const trials = tries.map((attempt) => ({ ...attempt, id: ++this.#lastId }));
     const ofAgent = (agent: PodAgent) =>
       trials.filter(({ from }) => this.#agentOf.get(from) === agent);
     const limitMs = generousTimeoutMs(DEADLINE_MS);

@@ -51,7 +51,8 @@ export async function fuzzPolicyBypass(
   onProgress: (line: string) => void = () => {},
 ): Promise<SearchResult> {
   for (const name of ['silent', 'victim0', 'victim1']) fixture.isolate(name);
-  const [mallory, silent] = [await fixture.addPod('mallory', 0), await fixture.addPod('silent', 0)];
+  const mallory = await fixture.addPod('mallory', 0);
+  const silent = await fixture.addPod('silent', 0);
   const victims = [await fixture.addPod('victim0', 0), await fixture.addPod('victim1', 1)];
   const friends = [await fixture.addPod('friend0', 0), await fixture.addPod('friend1', 1)];
   await fixture.settled();
@@ -64,7 +65,8 @@ export async function fuzzPolicyBypass(
   const gatewayMac = await fixture.bridgeMac(0);
   const random = new RandomFrames(new SeededNumbers(seed));
   const faults: string[] = [];
-  let [sent, arrived] = [0, 0];
+  let sent = 0;
+  let arrived = 0;
   for (let round = 0; sent < frames; round++) {
     const { from, to, isDenied } = pairs[round % pairs.length] as Pair;
     const context: FrameContext = {
@@ -324,7 +326,9 @@ function isArpOrNdp(frame: Buffer): boolean {
   const type = frame.readUInt16BE(12);
   if (type === EtherType.arp) return frame.length <= 60;
   if (type !== EtherType.ipv6 || frame.length < 55) return false;
-  const [next, hopLimit, icmpType] = [frame[20], frame[21], frame[54] ?? 0];
+  const next = frame[20];
+  const hopLimit = frame[21];
+  const icmpType = frame[54] ?? 0;
   const isDiscovery = next === Protocol.icmpv6 && (icmpType === 135 || icmpType === 136);
   return isDiscovery && hopLimit === 255 && frame.readUInt16BE(18) <= 64;
 }

@@ -95,16 +95,16 @@ function change(cluster: ClusterState, op: string, object: unknown, nodeOf: Node
   } else cluster.set('policies', value(parsePolicy(object)));
 }
 
-export function clusterOf(one: Case, nodeOf: NodeOf): ClusterState {
+export function clusterOf(policyCase: Case, nodeOf: NodeOf): ClusterState {
   const cluster = new ClusterState();
-  cluster.replaceAll('namespaces', one.namespaces.map(namespaceOf));
+  cluster.replaceAll('namespaces', policyCase.namespaces.map(namespaceOf));
   cluster.replaceAll(
     'pods',
-    one.pods.map((pod) => podOf(pod, nodeOf)),
+    policyCase.pods.map((pod) => podOf(pod, nodeOf)),
   );
   cluster.replaceAll(
     'policies',
-    one.policies.map((raw) => value(parsePolicy(raw))),
+    policyCase.policies.map((raw) => value(parsePolicy(raw))),
   );
   return cluster;
 }
@@ -118,23 +118,27 @@ export const placements: readonly (readonly [string, NodeOf])[] = [
  * Yields a test case's cluster in its initial state and after each step. The cluster is modified in
  * place.
  */
-export function* statesOf(one: Case, nodeOf: NodeOf) {
-  const cluster = clusterOf(one, nodeOf);
-  const outside = new Map(one.externals.map(({ name, ip }) => [name, ip]));
+export function* statesOf(policyCase: Case, nodeOf: NodeOf) {
+  const cluster = clusterOf(policyCase, nodeOf);
+  const outside = new Map(policyCase.externals.map(({ name, ip }) => [name, ip]));
   const ipOf = (key: string): Ip =>
     cluster.pods.get(key)?.addresses[0] ?? parseIp(outside.get(key) ?? assert.fail(key));
-  for (const { title, changes, expected } of [{ ...one, changes: [] }, ...(one.steps ?? [])]) {
+  for (const { title, changes, expected } of [
+    { ...policyCase, changes: [] },
+    ...(policyCase.steps ?? []),
+  ]) {
     for (const { op, object } of changes) change(cluster, op, object, nodeOf);
     const trips = Object.entries(expected).flatMap(([probe, rows]) => {
       const [protocol, port] = probe.split('/') as [Protocol, string];
       return Object.entries(rows).flatMap(([source, row]) =>
         Object.entries(row).map(([target, expected]) => {
-          const [from, to] = [ipOf(source), ipOf(target)];
+          const from = ipOf(source);
+          const to = ipOf(target);
           return { source, target, from, to, protocol, port: Number(port), expected };
         }),
       );
     });
-    yield { cluster, trips, title: `${one.id} ${title}` };
+    yield { cluster, trips, title: `${policyCase.id} ${title}` };
   }
 }
 
@@ -270,7 +274,8 @@ function clusterPolicyOf(ranges: fc.Arbitrary<string>): fc.Arbitrary<ClusterPoli
     );
   const action = fc.constantFrom('Accept', 'Deny', 'Pass');
   const protocols = fc.array(protocol, { minLength: 1, maxLength: 3 });
-  const [from, to] = [peers(pods, {}), peers(destination, { domainNames: ['example.com'] })];
+  const from = peers(pods, {});
+  const to = peers(destination, { domainNames: ['example.com'] });
   return fc.record({
     tier: fc.constantFrom('Admin', 'Baseline'),
     // These values sort differently as numbers and as strings.

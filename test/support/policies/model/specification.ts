@@ -245,6 +245,7 @@ function bits(ip: string): string {
 
 function inRange(cidr: string, ip: string): boolean {
   const [network = '', length] = cidr.split('/');
-  const [a, b] = [bits(network), bits(ip)];
+  const a = bits(network);
+  const b = bits(ip);
   return a.length === b.length && a.slice(0, Number(length)) === b.slice(0, Number(length));
 }

@@ -97,7 +97,8 @@ test('only TCP and UDP unicast frames from a local MAC to a remote MAC are steer
     'no ports': inLane(4).subarray(0, 36),
   };
   for (const [name, frame] of Object.entries(others)) assert.equal(queueOf(frame), 0, name);
-  const [tcp, { changes }] = [changed(6, 20, 6), macs];
+  const tcp = changed(6, 20, 6);
+  const { changes } = macs;
   assert.deepEqual([queueOf(tcp), macs.lookup(MAC_B)], [1, B]);
   macs.removed(MAC_B);
   assert.deepEqual([queueOf(tcp), macs.lookup(MAC_B), macs.changes], [0, -1, changes + 1]);

@@ -5,7 +5,8 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { OfferEventTracker } from '../../../../gateway/lan/offer-event-tracker.js';
 
 test('an event is emitted when a gateway changes its advertised routes, but not when it restarts', () => {
-  let [offers, isReachable] = [['10.1.0.0/24'], true];
+  let offers = ['10.1.0.0/24'];
+  let isReachable = true;
   const tracker = new OfferEventTracker({
     listOffers: () => new Map(offers.length === 0 ? [] : [[1 as PeerName, offers]]),
     nicknameOf: () => (isReachable ? 'host1' : null),

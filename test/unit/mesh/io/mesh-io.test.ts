@@ -324,7 +324,10 @@ test('slow message processing yields to the event loop between chunks', async (t
   await once(server, 'listening');
   t.after(() => server.close());
   const socket = connect((server.address() as AddressInfo).port, '127.0.0.1');
-  let [turns, turnOfLast, bytes, isClosed] = [0, -1, 0, false];
+  let turns = 0;
+  let turnOfLast = -1;
+  let bytes = 0;
+  let isClosed = false;
   const onBytes = (chunk: Uint8Array): void => {
     assert.ok(turns > turnOfLast, 'the event loop ran between chunks');
     turnOfLast = turns;
