@@ -78,7 +78,7 @@ export const StateFileName = {
   hostKey: 'host-key',
   /**
    * The file that stores the network's keys and certificates, and on an admin also the password.
-   * See membership/members-store.ts.
+   * See membership/membership-store.ts.
    */
   members: 'members.json',
   /** The file that stores the result of `weave join` until the router has applied it. */

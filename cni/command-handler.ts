@@ -29,7 +29,7 @@ import {
 } from '../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { SerialQueue } from '../core/serial-queue.js';
-import type { IpamClient } from '../ipam/io/client.js';
+import type { IpamClient } from '../ipam/io/ipam-client.js';
 import type { PlannedRoute } from '../workloads/registry/workload-connector.js';
 import {
   type CniConfig,

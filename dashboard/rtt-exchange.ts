@@ -9,7 +9,7 @@
 import { type NetworkHistory, RTT_ENCODING } from '../api/overview.js';
 import { ByteWriter } from '../core/bytes.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/signed-record.js';
 
 const { leastMs: LEAST_MS, step: STEP } = RTT_ENCODING;
 /**

@@ -8,7 +8,7 @@ import { canonicalizeDomainName } from '../core/domain-name.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { DnsNameEntry } from './name-entry.js';
 
-/** The lookups of `CertifiedHostNames` (mesh/members/certified-names.ts) that DNS needs. */
+/** The lookups of `CertifiedHostNames` (mesh/members/certified-host-names.ts) that DNS needs. */
 export interface HostNameOwners {
   nameOf(peer: PeerName): string | null;
   ownerOf(label: string): PeerName | null;

@@ -9,9 +9,9 @@ import type { Answer } from 'dns-packet';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/container-types.js';
 import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../core/ip.js';
-import { withoutDerivedRecords } from './derived-records.js';
 import { compareNameEntriesForDisplay, type DnsNameEntry } from './name-entry.js';
 import type { DnsNameTable } from './name-table.js';
+import { withoutDerivedRecords } from './omit-derived-aaaa-records.js';
 import { DNS_RECORD_TYPES, type DnsRecordType, parseSrv } from './record-data.js';
 
 /**
@@ -44,7 +44,9 @@ export interface DnsZoneOptions {
   readonly domain: string;
   /** TTL of all records and of negative answers, in seconds. */
   readonly ttlSeconds: number;
-  /** Whether to omit the AAAA records derived from IPv4 addresses. See derived-records.ts. */
+  /**
+   * Whether to omit the AAAA records derived from IPv4 addresses. See omit-derived-aaaa-records.ts.
+   */
   readonly hidesDerivedIpv6?: boolean;
 }
 

@@ -9,12 +9,12 @@
  *
  * Each string has a 16-bit length prefix. A Docker-style ID of 64 hex digits is instead written as
  * the HEX_ID marker followed by 32 bytes. Weave Net 2 peers publish no signed records, so their
- * names are accepted unsigned (legacy/name-channel.ts).
+ * names are accepted unsigned (legacy/nameserver-gossip-channel.ts).
  */
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8, fromHex, toHex } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
 import type { PeerName } from '../core/peer-name.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/signed-record.js';
 import {
   computeNameEntryKey,
   type DnsNameEntry,

@@ -7,7 +7,7 @@
 import { errorText, RequestError } from '../core/errors.js';
 import { type Cidr, cidrContains, formatCidr } from '../core/ip.js';
 import { fromNumericIpv4Cidr } from '../core/numeric-ipv4.js';
-import { parseSubnet } from '../ipam/space/range.js';
+import { parseSubnet } from '../ipam/space/address-range.js';
 
 export interface AddressPool {
   /** The network's subnet, which determines the prefix length of every address in the pool. */

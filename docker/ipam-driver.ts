@@ -11,8 +11,8 @@ import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, parseIp } from '../core/ip.js';
 import { SerialQueue } from '../core/serial-queue.js';
-import { ANONYMOUS_OWNER_ID, EXPOSED_HOST_OWNER_ID } from '../ipam/interfaces.js';
-import type { IpamClient } from '../ipam/io/client.js';
+import { ANONYMOUS_OWNER_ID, EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
+import type { IpamClient } from '../ipam/io/ipam-client.js';
 import { type AddressPool, createAddressPool, formatPoolId, parsePoolId } from './address-pool.js';
 import type { DockerLease, DockerLeases } from './leases.js';
 

@@ -4,7 +4,7 @@
  * (outbound/multicast-link-selector.ts). Broadcasts never mark a peer as active.
  */
 import type { PeerName } from '../core/peer-name.js';
-import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay.js';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay-transport.js';
 
 export class ActivePeerTracker {
   readonly #onActive: (peer: PeerName) => void;

@@ -3,7 +3,7 @@
  * numbers, so they do not wrap around.
  */
 import type { PeerName } from '../core/peer-name.js';
-import type { LinkTraffic } from '../mesh/overlay.js';
+import type { LinkTraffic } from '../mesh/overlay-transport.js';
 import { DROP_REASON_NAMES, type DropReason } from './drop-reason.js';
 import type { PeerTraffic } from './status.js';
 

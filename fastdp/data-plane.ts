@@ -24,7 +24,7 @@ import type {
   OverlayConnectionParams,
   OverlayEvent,
   PairKey,
-} from '../mesh/overlay.js';
+} from '../mesh/overlay-transport.js';
 import { ActivePeerTracker } from './active-peer-tracker.js';
 import { DataPlaneCounters } from './counters.js';
 import type { DatagramPort, SendFailure, TapPort } from './datagram-and-tap-ports.js';

@@ -4,7 +4,7 @@
  * Source: docs/reference/wire-protocol.md 12.3, 12.4.
  */
 import type { PeerName } from '../core/peer-name.js';
-import type { ForwardingTables, SealingPolicy } from '../mesh/overlay.js';
+import type { ForwardingTables, SealingPolicy } from '../mesh/overlay-transport.js';
 import type { Link } from './link/link.js';
 import { readU16, readU32, readU48 } from './packet/datagram-layout.js';
 

@@ -9,7 +9,11 @@ import { ipFamily, parseIp } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { SocketAddress } from '../core/socket-address.js';
-import type { LinkTraffic, OverlayConnectionParams, OverlayEvent } from '../mesh/overlay.js';
+import type {
+  LinkTraffic,
+  OverlayConnectionParams,
+  OverlayEvent,
+} from '../mesh/overlay-transport.js';
 import type { DataPlaneCounters } from './counters.js';
 import type { DatagramPort } from './datagram-and-tap-ports.js';
 import type { ForwardingTable } from './forwarding-table.js';

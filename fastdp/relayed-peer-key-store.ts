@@ -8,7 +8,7 @@ import type { TimerDeadline } from '../core/clock.js';
 import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/token-bucket.js';
-import type { PairKey } from '../mesh/overlay.js';
+import type { PairKey } from '../mesh/overlay-transport.js';
 import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';
 import { PairKeyring } from './keys/peer-pair-keyring.js';

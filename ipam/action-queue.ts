@@ -11,7 +11,7 @@ import type {
   IpamRequestId,
   IpamResult,
   IpamStateDelta,
-} from './interfaces.js';
+} from './allocator-types.js';
 
 export class IpamActionQueue {
   /**

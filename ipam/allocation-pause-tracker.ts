@@ -11,7 +11,7 @@
  *    cloned     Another live host may have the same peer name, and therefore the same ranges.
  */
 import type { PeerName } from '../core/peer-name.js';
-import type { AllocationPauseReason } from './interfaces.js';
+import type { AllocationPauseReason } from './allocator-types.js';
 
 export interface AllocationPauseInputs {
   /** Whether another host may have the same peer name. */

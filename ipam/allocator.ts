@@ -22,7 +22,6 @@ import { AddressConflictCheck } from './address-conflict-check.js';
 import { AllocationState } from './allocation/allocation-state.js';
 import { PendingAddressRequests } from './allocation/pending-requests.js';
 import { AllocationPauseTracker } from './allocation-pause-tracker.js';
-import { explainIpamProblems } from './explain-problems.js';
 import {
   type AllocateAddressRequest,
   ANONYMOUS_OWNER_ID,
@@ -43,17 +42,26 @@ import {
   type PeerRemovalOptions,
   type SnapshotRestoreOutcome,
   type UnmanagedAddressStatus,
-} from './interfaces.js';
-import { ClaimTable } from './peers/claim-table.js';
-import { MAX_RING_ENTRIES } from './peers/codec.js';
+} from './allocator-types.js';
+import {
+  buildIpamGauges,
+  buildIpamStatus,
+  buildLocalConflictStatus,
+  describeAddressConflict,
+  type IpamStatusInputs,
+  listLocalAddressesInPeerRanges,
+} from './build-ipam-status.js';
+import { explainIpamProblems } from './explain-problems.js';
 import { RingConflictReporter } from './peers/conflict-reporter.js';
 import { InitialRingConsensus } from './peers/initial-ring-consensus.js';
 import { LocalRanges } from './peers/local-ranges.js';
+import { MAX_RING_ENTRIES } from './peers/message-codec.js';
 import { IpamMessageSender } from './peers/message-sender.js';
+import { IpamSignatures } from './peers/message-signatures.js';
 import { IpamPeerTable } from './peers/peer-table.js';
+import { ClaimTable } from './peers/range-claim-table.js';
 import { RangeHandshakeManager } from './peers/range-handshake.js';
 import { isRingAgreed } from './peers/ring-preference.js';
-import { IpamSignatures } from './peers/signatures.js';
 import { PeerDepartureHandler } from './removal/departure-handler.js';
 import { IpamGossipUpdate, RingGossip } from './ring-gossip.js';
 import {
@@ -62,16 +70,13 @@ import {
   snapshotWithoutAllocations,
   takeIpamSnapshot,
 } from './snapshot.js';
-import { type AddressRange, cidrToHostRange, cidrToRange, rangeContains } from './space/range.js';
-import { UnmanagedAddresses } from './space/unmanaged-addresses.js';
 import {
-  buildIpamGauges,
-  buildIpamStatus,
-  buildLocalConflictStatus,
-  describeAddressConflict,
-  type IpamStatusInputs,
-  listLocalAddressesInPeerRanges,
-} from './status.js';
+  type AddressRange,
+  cidrToHostRange,
+  cidrToRange,
+  rangeContains,
+} from './space/address-range.js';
+import { UnmanagedAddresses } from './space/unmanaged-addresses.js';
 import { DEFAULT_IPAM_TUNING, IPAM_TICK_INTERVAL_MS, type IpamTuning } from './tuning.js';
 
 export class Allocator implements IpamStateMachine {

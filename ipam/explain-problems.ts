@@ -11,10 +11,10 @@ import {
 import { formatPeerName } from '../core/peer-name.js';
 import { createFault, type Problem } from '../core/problem.js';
 import { escapeUnprintable } from '../core/truncate-and-escape.js';
-import type { IpamStatus } from './interfaces.js';
+import type { IpamStatus } from './allocator-types.js';
+import { describeDuplicateAddressUser, type IpamStatusInputs } from './build-ipam-status.js';
 import { findReasonNotToSuggestRemoval } from './peers/rmpeer-check.js';
-import { cidrToHostRange, cidrToRange, rangeSize, rangesOverlap } from './space/range.js';
-import { describeDuplicateAddressUser, type IpamStatusInputs } from './status.js';
+import { cidrToHostRange, cidrToRange, rangeSize, rangesOverlap } from './space/address-range.js';
 
 /** Maximum number of problems of each kind that `weave ipam check` lists. */
 const MAX_PER_CATEGORY = 20;

@@ -9,26 +9,26 @@ import type { IpamActionQueue } from './action-queue.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type { PendingAddressRequests } from './allocation/pending-requests.js';
 import type { AllocationPauseTracker } from './allocation-pause-tracker.js';
+import type { RingConflictReporter } from './peers/conflict-reporter.js';
+import type { InitialRingConsensus } from './peers/initial-ring-consensus.js';
 import {
   decodeIpamState,
   decodeIpamUnicast,
   encodeIpamUnicast,
   type IpamGossipState,
   type ReceivedRing,
-} from './peers/codec.js';
-import type { RingConflictReporter } from './peers/conflict-reporter.js';
-import type { InitialRingConsensus } from './peers/initial-ring-consensus.js';
+} from './peers/message-codec.js';
 import type { IpamMessageSender } from './peers/message-sender.js';
+import type { IpamSignatures } from './peers/message-signatures.js';
 import { isMisled } from './peers/ownership-votes.js';
 import type { IpamPeerTable } from './peers/peer-table.js';
 import { findNeighbourCorrection, planRingMerge } from './peers/plan-ring-merge.js';
 import type { RangeHandshakeManager } from './peers/range-handshake.js';
 import { preferredRing } from './peers/ring-preference.js';
-import type { IpamSignatures } from './peers/signatures.js';
 import type { PeerDepartureHandler } from './removal/departure-handler.js';
 import { validateIpamRing } from './ring/ring.js';
 import { checkRingsMergeable } from './ring/ring-merge.js';
-import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/range.js';
+import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/address-range.js';
 import type { IpamTuning } from './tuning.js';
 
 export interface RingGossipDeps {

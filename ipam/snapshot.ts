@@ -11,8 +11,8 @@ import type {
   IpamStateDelta,
   SnapshotRestoreOutcome,
   StoredAllocation,
-} from './interfaces.js';
-import type { AddressRange } from './space/range.js';
+} from './allocator-types.js';
+import type { AddressRange } from './space/address-range.js';
 
 export interface IpamSnapshotInputs {
   readonly localPeer: PeerName;

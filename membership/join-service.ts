@@ -24,7 +24,11 @@ import { errorCode, errorText, RequestError } from '../core/errors.js';
 import { DurableFile } from '../core/io/durable-file.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { RateLimitedLog } from '../core/rate-limited-log.js';
-import type { JoinClientConnection, JoinClientHandler, JoinProtocol } from '../mesh/io/runner.js';
+import type {
+  JoinClientConnection,
+  JoinClientHandler,
+  JoinProtocol,
+} from '../mesh/io/mesh-runner.js';
 import type { JoinGrant } from '../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import { computeHostKeyId } from '../mesh/members/trust-record.js';

@@ -6,8 +6,8 @@
 
 import type { ListedEntry, ListedHost, MembersChangeSummary } from '../api/members.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { describeRingLeftovers } from '../ipam/removal/ring-leftovers.js';
-import { isConfirmedName } from '../mesh/members/certified-names.js';
+import { describeRingLeftovers } from '../ipam/removal/ring-forgery-check.js';
+import { isConfirmedName } from '../mesh/members/certified-host-names.js';
 import type { MemberSummary, PolicySummary } from '../mesh/members/membership-types.js';
 import { formatPolicyKey } from '../mesh/members/trust-store.js';
 import {

@@ -7,7 +7,7 @@ import { computeHostId, formatFingerprint } from '../core/crypto/host-key.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
 import { toSafeWord } from '../core/untrusted-text.js';
-import type { MeshRunner } from '../mesh/io/runner.js';
+import type { MeshRunner } from '../mesh/io/mesh-runner.js';
 import type { AuthenticatedHost, MemberSummary } from '../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { PolicyEntry } from '../mesh/members/trust-record.js';

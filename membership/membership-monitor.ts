@@ -19,7 +19,7 @@ import {
   type MemberDirectoryDeps,
   readMemberDirectory,
 } from './member-directory.js';
-import { listMembershipWarnings } from './warnings.js';
+import { listMembershipWarnings } from './membership-warnings.js';
 
 /**
  * Maximum number of membership changes of one kind to report as individual events. If a poll finds

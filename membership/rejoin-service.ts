@@ -25,7 +25,7 @@ import {
 } from '../core/peer-target-address.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import { decodeTrustRecord } from '../mesh/members/trust-record.js';
-import type { MembersStore } from './members-store.js';
+import type { MembersStore } from './membership-store.js';
 
 /** How long a cloned VM waits before retrying a failed request for a certificate. */
 const CLONE_RETRY_MS = 15_000;

@@ -6,8 +6,8 @@
 import { parsePeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
 import { createValidatorFromParser } from '../core/truncate-and-escape.js';
-import type { PeerRemovalOptions } from '../ipam/interfaces.js';
-import type { MeshRunner } from '../mesh/io/runner.js';
+import type { PeerRemovalOptions } from '../ipam/allocator-types.js';
+import type { MeshRunner } from '../mesh/io/mesh-runner.js';
 import type { AddressService } from '../workloads/index.js';
 
 export interface PeerRemovalResult {

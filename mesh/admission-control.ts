@@ -2,8 +2,8 @@
  * Decides whether a peer may join the mesh. A session waits here after its handshake until three
  * checks pass: the peer has a valid certificate (members/membership-exchange.ts), no other running
  * host uses its name (peer/peer-name-conflict-resolver.ts), and the admission rules accept it
- * (peer/admission.ts). The order matters, because the name check sends messages to other hosts.
- * Source: docs/protocol.md 4.6, docs/reference/wire-protocol.md 3.10.
+ * (peer/decide-admission.ts). The order matters, because the name check sends messages to other
+ * hosts. Source: docs/protocol.md 4.6, docs/reference/wire-protocol.md 3.10.
  *
  *   handshake ─> certificate check ─> name check ─> admission rules ─> onAdmit
  *                    └────────────────────┴───────────────┴──────────> refused
@@ -19,21 +19,21 @@ import type { NetworkMembership } from './members/network-membership.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
 import {
-  type AdmissionMeshState,
-  closeReasonForDuplicateConnection,
-  closeReasonForDuplicatePeerName,
-  decideAdmission,
-  type PeerAdmittedDecision,
-} from './peer/admission.js';
-import {
   type CloseReason,
   closeReasonFromError,
   createLocalCloseReason,
 } from './peer/close-reasons.js';
 import type { PeerHandshakeInfo } from './peer/connection.js';
+import {
+  type AdmissionMeshState,
+  closeReasonForDuplicateConnection,
+  closeReasonForDuplicatePeerName,
+  decideAdmission,
+  type PeerAdmittedDecision,
+} from './peer/decide-admission.js';
+import { hasInitiatorLostConnection } from './peer/detect-stale-connection.js';
 import { precomputeCpaceGenerator } from './peer/key-exchange-v3.js';
 import { closeReasonForRejection } from './peer/membership-close-reasons.js';
-import { hasInitiatorLostConnection } from './peer/open-connections.js';
 import {
   decodePeerNameMessage,
   encodePeerNameInUseMessage,

@@ -4,21 +4,21 @@ import { formatCidr } from '../core/ip.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import type { Gossip } from './gossip/gossip.js';
 import type { MeshCounters } from './mesh-counters.js';
-import type { MeshOptions } from './mesh-types.js';
-import type { DirectLinkStatus } from './pair/hole-punch-manager.js';
-import type { Dialer, DialTargetStatus } from './peer/dialer.js';
-import { selectProtocolVersionRange } from './peer/handshake.js';
-import type { RefusedConnection } from './peer/refused-connection-log.js';
-import type { AdmittedSession } from './peer/session-table.js';
-import type { PeerStateTracker } from './records/peer-state.js';
-import type { SessionManager } from './session-manager.js';
 import type {
   ConnectionStatus,
   MeshStatus,
   PeerConnectionStatus,
   PeerStatus,
   RouteStatus,
-} from './status.js';
+} from './mesh-status-types.js';
+import type { MeshOptions } from './mesh-types.js';
+import type { DirectLinkStatus } from './pair/hole-punch-manager.js';
+import type { Dialer, DialTargetStatus } from './peer/dialer.js';
+import { selectProtocolVersionRange } from './peer/handshake.js';
+import type { RefusedConnection } from './peer/refused-connection-log.js';
+import type { AdmittedSession } from './peer/session-table.js';
+import type { PeerStateTracker } from './records/peer-presence-tracker.js';
+import type { SessionManager } from './session-manager.js';
 import { formatLinkAddress } from './topology/link-address.js';
 import type { PeerEntry, PeerTable } from './topology/peer-table.js';
 import type { Topology } from './topology/topology.js';

@@ -29,11 +29,11 @@ export const CONTROL_TAG = {
    * protocol 3 uses this tag.
    */
   rekey: 10,
-  /** Carries one datagram of a link that has no UDP path (see session-datagrams.ts). */
+  /** Carries one datagram of a link that has no UDP path (see tcp-fallback-queues.ts). */
   datagram: 11,
   /**
-   * Tells a neighbour whether to remember the sender for redialling (see neighbours.ts). It is
-   * never sent to Weave Net 2 peers.
+   * Tells a neighbour whether to remember the sender for redialling (see neighbour-manager.ts). It
+   * is never sent to Weave Net 2 peers.
    */
   forget: 12,
 } as const;

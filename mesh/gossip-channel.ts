@@ -28,7 +28,7 @@ export interface GossipData {
   readonly isBulk?: boolean;
   /**
    * Whether the update is sent even while the router is downloading the channel's state
-   * (gossip/initial-sync.ts). This has no effect on a bulk update.
+   * (gossip/initial-sync-tracker.ts). This has no effect on a bulk update.
    */
   readonly isUrgent?: boolean;
   /**
@@ -62,7 +62,10 @@ export interface DigestSyncState {
    * Returns the parts of the state that have the given keys, or null if there is nothing to send.
    */
   stateOf(keys: ReadonlySet<number>): GossipData | null;
-  /** Returns the number of parts. Steady growth indicates a download (gossip/initial-sync.ts). */
+  /**
+   * Returns the number of parts. Steady growth indicates a download
+   * (gossip/initial-sync-tracker.ts).
+   */
   count?(): number;
   /** Called when a neighbour's digests show that it has the same state as this router. */
   onMatch?(): void;

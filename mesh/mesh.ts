@@ -25,19 +25,20 @@ import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
 import { TrustRecordChannel } from './members/trust-record-channel.js';
 import { MeshCounters } from './mesh-counters.js';
+import type { MeshStatus } from './mesh-status-types.js';
 import type { MeshAction, MeshDeps, MeshOptions, NewTcpConnection } from './mesh-types.js';
-import { NeighbourManager } from './neighbours.js';
-import type { DataCipher } from './overlay.js';
-import { findPublicIpv4 } from './pair/candidates.js';
+import { NeighbourManager } from './neighbour-manager.js';
+import type { DataCipher } from './overlay-transport.js';
+import { findPublicIpv4 } from './pair/nat-candidates.js';
 import { RelayedPeerManager } from './pair/relayed-peer-manager.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
-import type { DialError } from './peer/dial-target.js';
 import {
   decideIdentityChange,
   type IdentityChallenge,
   type LocalIdentityEvidence,
-} from './peer/identity-decision.js';
+} from './peer/decide-identity-reset.js';
+import type { DialError } from './peer/dial-target.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
 import {
   PeerNameConflictResolver,
@@ -49,14 +50,18 @@ import {
   type Session,
   SessionTable,
 } from './peer/session-table.js';
-import { type AnnouncedHostState, type PeerState, PeerStateTracker } from './records/peer-state.js';
-import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/record.js';
+import {
+  type AnnouncedHostState,
+  type PeerState,
+  PeerStateTracker,
+} from './records/peer-presence-tracker.js';
 import { RecordStore } from './records/record-store.js';
-import { TCP_FALLBACK_FEATURE_KEY } from './session-datagrams.js';
-import { SessionGossipAdapter } from './session-gossip.js';
+import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/signed-record.js';
+import { SessionGossipAdapter } from './session-gossip-adapter.js';
 import { type SessionEvent, SessionManager } from './session-manager.js';
 import { SessionTransportManager } from './session-transport-manager.js';
-import type { MeshStatus } from './status.js';
+import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.js';
+import { TopologyVersionLimits } from './topology/entry-version-limits.js';
 import { findPeerAddress } from './topology/link-address.js';
 import { LinkAvoidance } from './topology/link-avoidance.js';
 import {
@@ -67,7 +72,6 @@ import {
 import type { PeerTable } from './topology/peer-table.js';
 import type { Routes } from './topology/routes.js';
 import { Topology, type TopologyEvent } from './topology/topology.js';
-import { TopologyVersionLimits } from './topology/version-limits.js';
 import {
   type OverlayPeerEvent,
   TransportSelector,

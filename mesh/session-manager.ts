@@ -27,13 +27,13 @@ import {
 import { CONTROL_TAG } from './control-message.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshOptions, NewTcpConnection } from './mesh-types.js';
-import type { DataCipher } from './overlay.js';
+import type { DataCipher } from './overlay-transport.js';
 import { AcceptRateLimiter, computeRateLimitKey } from './peer/accept-rate-limiter.js';
-import type { PeerAdmittedDecision } from './peer/admission.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import { Connection, type PeerHandshakeInfo } from './peer/connection.js';
-import { buildAddressListHandshakeField } from './peer/features.js';
-import { buildOpenConnectionsHandshakeField } from './peer/open-connections.js';
+import type { PeerAdmittedDecision } from './peer/decide-admission.js';
+import { buildOpenConnectionsHandshakeField } from './peer/detect-stale-connection.js';
+import { buildAddressListHandshakeField } from './peer/handshake-features.js';
 import type { PeerNameConflictResolver } from './peer/peer-name-conflict-resolver.js';
 import { type RefusedConnection, RefusedConnectionLog } from './peer/refused-connection-log.js';
 import type { RekeyAction } from './peer/session-rekeyer.js';
@@ -87,8 +87,8 @@ export type SessionEvent =
       readonly payload: Uint8Array;
     }
   /**
-   * A session's data key is being replaced (see session-rekeyer.ts). After `renew-key`, the receiver must
-   * install the new key and then call `handleKeyReady`.
+   * A session's data key is being replaced (see session-rekeyer.ts). After `renew-key`, the
+   * receiver must install the new key and then call `handleKeyReady`.
    */
   | (RekeyAction & { readonly connId: number })
   | {

@@ -10,13 +10,13 @@
 import { parseEndpoint } from '../core/ip.js';
 import { CONTROL_TAG } from './control-message.js';
 import type { MeshOptions } from './mesh-types.js';
-import { type DataCipher, LAST_RESORT_COST_MS, type LinkCost } from './overlay.js';
-import { listAlternativeEndpoints } from './pair/candidates.js';
+import { type DataCipher, LAST_RESORT_COST_MS, type LinkCost } from './overlay-transport.js';
+import { listAlternativeEndpoints } from './pair/nat-candidates.js';
 import { createLocalCloseReason } from './peer/close-reasons.js';
 import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted } from './peer/session-table.js';
-import { SessionDatagramQueues, TCP_FALLBACK_FEATURE_KEY } from './session-datagrams.js';
 import type { SessionManager } from './session-manager.js';
+import { SessionDatagramQueues, TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.js';
 import type { LinkAvoidance } from './topology/link-avoidance.js';
 import type {
   OverlayPeerEvent,

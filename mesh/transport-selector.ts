@@ -20,7 +20,7 @@ import type {
   OverlayEvent,
   OverlayTransport,
   PairKey,
-} from './overlay.js';
+} from './overlay-transport.js';
 
 export type TransportSelectorAction =
   | {

@@ -13,7 +13,7 @@ import type { Random } from '../core/random.js';
 import { NetworkMembership } from './members/network-membership.js';
 import { Mesh } from './mesh.js';
 import type { MeshOptions } from './mesh-types.js';
-import type { OverlayTransport } from './overlay.js';
+import type { OverlayTransport } from './overlay-transport.js';
 
 const CONN_ID = 1;
 /** Number of message round trips to simulate: enough for a handshake and the initial gossip. */

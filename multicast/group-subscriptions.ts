@@ -20,7 +20,7 @@ import {
 } from '../core/multicast-group.js';
 import type { PeerName } from '../core/peer-name.js';
 import { parseReasonCode } from '../core/untrusted-text.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/signed-record.js';
 import { MULTICAST_FLOOD_REASONS, type MulticastFloodReason } from './flood-reasons.js';
 import { MAX_MULTICAST_GROUPS } from './local-listeners.js';
 

@@ -7,9 +7,9 @@ import type { PortSecurityReport } from '../api/report.js';
 import { cacheResult } from '../core/cache-result.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { DataPlaneStatus } from '../fastdp/status.js';
+import { buildMulticastReport } from './build-multicast-report.js';
 import { registerMulticastMetrics } from './metrics.js';
 import { MulticastService, type MulticastServiceDeps } from './multicast-service.js';
-import { buildMulticastReport } from './report.js';
 
 /** How long the status report caches workload names. Listing the workloads is slow. */
 const NAMES_VALID_MS = 10_000;

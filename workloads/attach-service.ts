@@ -27,7 +27,7 @@ import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
-import { EXPOSED_HOST_OWNER_ID } from '../ipam/interfaces.js';
+import { EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
 import { parseAddressArguments } from './addresses/address-arguments.js';
 import { AddressAssigner } from './addresses/address-assigner.js';
 import type { AddressService } from './addresses/address-service.js';

@@ -19,7 +19,7 @@ import type { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
 import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
-import type { MeshRunner } from '../mesh/io/runner.js';
+import type { MeshRunner } from '../mesh/io/mesh-runner.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { Mesh } from '../mesh/mesh.js';
 import { listActiveRemoteAddresses } from './addresses/active-remote-addresses.js';

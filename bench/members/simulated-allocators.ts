@@ -5,7 +5,7 @@
 import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
 import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
-import { IPAM_CHANNEL, type RingEntry, type RingState } from '../../ipam/interfaces.js';
+import { IPAM_CHANNEL, type RingEntry, type RingState } from '../../ipam/allocator-types.js';
 import {
   decodeIpamState,
   decodeIpamUnicast,
@@ -15,11 +15,11 @@ import {
   type RangeClaim,
   type RangeHandshakeMessage,
   type TakeoverMessage,
-} from '../../ipam/peers/codec.js';
-import { IpamSignatures } from '../../ipam/peers/signatures.js';
+} from '../../ipam/peers/message-codec.js';
+import { IpamSignatures } from '../../ipam/peers/message-signatures.js';
 import { computeRingId, TAKEOVER_VERSION_INCREMENT } from '../../ipam/ring/ring.js';
 import { IpamGossipUpdate } from '../../ipam/ring-gossip.js';
-import type { AddressRange } from '../../ipam/space/range.js';
+import type { AddressRange } from '../../ipam/space/address-range.js';
 import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import {
   ADDRESSES_PER_MEMBER,

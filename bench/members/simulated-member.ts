@@ -8,7 +8,11 @@ import { readPackageVersion } from '../../core/io/package-file.js';
 import { formatIpv4, type Ipv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { encodeDnsNameEntries } from '../../dns/name-replicator.js';
-import { HOST_RECORD_TYPE, type SignedRecord, signRecord } from '../../mesh/records/record.js';
+import {
+  HOST_RECORD_TYPE,
+  type SignedRecord,
+  signRecord,
+} from '../../mesh/records/signed-record.js';
 
 export const MEMBER_UNDERLAY = '198.18.0.0/16';
 export const MEMBER_PORT = 6783;

@@ -16,7 +16,7 @@ import {
 } from '../../mesh/gossip-channel.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import { IPV4_RANGE_FEATURE_KEY } from '../../mesh/peer/features.js';
+import { IPV4_RANGE_FEATURE_KEY } from '../../mesh/peer/handshake-features.js';
 import { FULL_MESH_LIMIT_FEATURE_KEY } from '../../mesh/topology/link-selector.js';
 import { createBenchmarkMesh } from '../micro/start-peer.js';
 import { ALLOCATION_CIDR, MEMBER_PORT, type SimulatedMember } from './simulated-member.js';

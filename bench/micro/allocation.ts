@@ -13,7 +13,7 @@ import { fileURLToPath } from 'node:url';
 import { parseIp } from '../../core/ip.js';
 import { SocketAddress } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
-import type { DataCipher } from '../../mesh/overlay.js';
+import type { DataCipher } from '../../mesh/overlay-transport.js';
 import { DiscardingTapPort, InMemoryDatagramPort } from './ports.js';
 import {
   aead,

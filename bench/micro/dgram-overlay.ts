@@ -15,7 +15,7 @@ import type {
   OverlayConnectionParams,
   OverlayEvent,
   OverlayTransport,
-} from '../../mesh/overlay.js';
+} from '../../mesh/overlay-transport.js';
 import { DiscardingTapPort } from './ports.js';
 
 /** The size of the send buffer, which only needs to hold one maximum-size datagram at a time. */

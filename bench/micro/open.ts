@@ -6,7 +6,7 @@
 import { findSenderLink } from '../../fastdp/inbound/find-sender-link.js';
 import { openDatagram } from '../../fastdp/inbound/open-datagram.js';
 import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
-import type { DataCipher } from '../../mesh/overlay.js';
+import type { DataCipher } from '../../mesh/overlay-transport.js';
 import {
   BENCH_CIPHERS,
   BENCH_LOCAL_PEER,

@@ -18,7 +18,7 @@ import { FrameForwarder } from '../../fastdp/outbound/frame-forwarder.js';
 import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-link-selector.js';
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { RelayedPeerKeyStore } from '../../fastdp/relayed-peer-key-store.js';
-import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay.js';
+import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay-transport.js';
 import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { DiscardingDatagramPort, DiscardingTapPort } from './ports.js';

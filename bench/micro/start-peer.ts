@@ -2,9 +2,9 @@
 import { systemClock } from '../../core/clock.js';
 import { parseIp } from '../../core/ip.js';
 import { silentLogger } from '../../core/log.js';
+import { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
-import { MeshRunner } from '../../mesh/io/runner.js';
-import { TcpTransport } from '../../mesh/io/tcp.js';
+import { TcpTransport } from '../../mesh/io/tcp-transport.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { Mesh } from '../../mesh/mesh.js';
 import type { MeshDeps, MeshOptions } from '../../mesh/mesh-types.js';

@@ -14,14 +14,14 @@ import { PeriodicTask } from '../../core/io/periodic-task.js';
 import type { Cidr } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import type { Random } from '../../core/random.js';
-import { type DnsCounterSnapshot, DnsCounters, type DnsDropReason } from '../dns-counters.js';
 import {
   classifyDnsQuery,
   createDnsErrorResponse,
   type DnsResponseContent,
   encodeDnsResponse,
   getMaxDnsResponseBytes,
-} from '../encode-answer.js';
+} from '../build-response.js';
+import { type DnsCounterSnapshot, DnsCounters, type DnsDropReason } from '../dns-counters.js';
 import { LocalDnsZone } from '../local-zone.js';
 import type { DnsNameTable } from '../name-table.js';
 import { DEFAULT_DNS_UDP_PAYLOAD_BYTES, type DnsQuery, RCODES } from '../parse-query.js';

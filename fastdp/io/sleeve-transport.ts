@@ -19,7 +19,7 @@ import type {
   OverlayEvent,
   OverlayTransport,
   PairKey,
-} from '../../mesh/overlay.js';
+} from '../../mesh/overlay-transport.js';
 import { EventFd } from '../../sys/eventfd.js';
 import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';

@@ -18,7 +18,7 @@ import type {
   OverlayConnectionParams,
   OverlayEvent,
   PairKey,
-} from '../../mesh/overlay.js';
+} from '../../mesh/overlay-transport.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
 import type { DataPlaneStatus } from '../status.js';
 import type { DataPathFeature, OffloadState } from './offload-state-tracker.js';

@@ -24,7 +24,7 @@ import type {
   ForwardingTables,
   OverlayConnectionParams,
   OverlayEvent,
-} from '../../mesh/overlay.js';
+} from '../../mesh/overlay-transport.js';
 import { subtractTraffic } from '../counters.js';
 import {
   ANY_VNI,

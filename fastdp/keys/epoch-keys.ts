@@ -14,7 +14,7 @@ import { hkdfSync } from 'node:crypto';
 import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
 import type { AeadCiphers, AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { DataCipher } from '../../mesh/overlay.js';
+import type { DataCipher } from '../../mesh/overlay-transport.js';
 import { writeU16, writeU48 } from '../packet/datagram-layout.js';
 
 const KEY_BYTES = 32;
@@ -61,8 +61,8 @@ export interface EpochKeys {
 }
 
 /**
- * Derives the keys for one direction from the epoch's session key (mesh/peer/session-rekeyer.ts). The
- * session key is not retained.
+ * Derives the keys for one direction from the epoch's session key (mesh/peer/session-rekeyer.ts).
+ * The session key is not retained.
  */
 export function deriveEpochKeys(
   { cipher, lane, connectionUid, sender, receiver }: KeyDerivationContext,

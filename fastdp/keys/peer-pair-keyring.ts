@@ -21,7 +21,7 @@
 import { wipeBytes } from '../../core/bytes.js';
 import type { AeadCiphers, AeadOpener, AeadSealer } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { PairKey } from '../../mesh/overlay.js';
+import type { PairKey } from '../../mesh/overlay-transport.js';
 import { DropReason } from '../drop-reason.js';
 import {
   readSealedFrameCounter,

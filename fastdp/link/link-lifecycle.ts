@@ -20,7 +20,7 @@ import type { Family } from '../../core/ip.js';
 import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import { TokenBucket } from '../../core/token-bucket.js';
-import type { DataCipher, OverlayAttributes } from '../../mesh/overlay.js';
+import type { DataCipher, OverlayAttributes } from '../../mesh/overlay-transport.js';
 import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.js';
 import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.js';
 import { PathMtuDiscovery } from './path-mtu-discovery.js';

@@ -13,7 +13,11 @@
  */
 
 import { nextBackoffMs } from '../../core/backoff.js';
-import { GOOD_LINK_COST_MS, type LinkCost, type LinkTraffic } from '../../mesh/overlay.js';
+import {
+  GOOD_LINK_COST_MS,
+  type LinkCost,
+  type LinkTraffic,
+} from '../../mesh/overlay-transport.js';
 import { DelayEstimator } from './delay-estimator.js';
 
 /**

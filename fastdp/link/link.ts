@@ -11,7 +11,7 @@ import { WeaveError } from '../../core/errors.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SocketAddress } from '../../core/socket-address.js';
-import type { OverlayConnectionParams } from '../../mesh/overlay.js';
+import type { OverlayConnectionParams } from '../../mesh/overlay-transport.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';
 import { deriveEpochKeys, getAeadFactory, type KeyDerivationContext } from '../keys/epoch-keys.js';

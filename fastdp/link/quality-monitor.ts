@@ -13,7 +13,7 @@ import {
   type LinkCost,
   type LinkTraffic,
   type OverlayEvent,
-} from '../../mesh/overlay.js';
+} from '../../mesh/overlay-transport.js';
 import { type PeerTrafficCounters, subtractTraffic } from '../counters.js';
 import type { Link } from './link.js';
 import {

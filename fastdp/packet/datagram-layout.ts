@@ -26,7 +26,7 @@
 import type { Family } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { DataCipher } from '../../mesh/overlay.js';
+import type { DataCipher } from '../../mesh/overlay-transport.js';
 import { DropReason } from '../drop-reason.js';
 
 export const WIRE_PEER_NAME_BYTES = 6;

@@ -8,7 +8,7 @@ import { canonicalizeDomainName } from '../../core/domain-name.js';
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
 import {
   assembleServiceTable,
   decodeServiceRecord,

@@ -10,7 +10,7 @@ import { DecodeError } from '../../core/errors.js';
 import { ipBytes, isIpv6, parseCidr, parseIp, parseIpOrNull } from '../../core/ip.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
-import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/record.js';
+import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/signed-record.js';
 
 /**
  * The number of records (shards) into which the list of Service ports is split. A node always

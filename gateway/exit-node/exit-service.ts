@@ -20,7 +20,7 @@ import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { NameLookup } from '../../mesh/io/resolve-target.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import { diagnoseExitNode, EXIT_SUBJECT } from './diagnose-exit-node.js';
 import { EXIT_NODE_BYPASS_NETWORKS } from './exit-plan.js';
 import { decodeExitRecord, encodeExitRecord } from './exit-record.js';

@@ -10,7 +10,7 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import { type Gateway, GatewaySelector } from './gateway-selector.js';
 import type { HostSnapshot } from './host-snapshot.js';
 import { RouteApprovals } from './route-approvals.js';

@@ -12,20 +12,20 @@
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamActionQueue } from '../action-queue.js';
-import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type RingState } from '../interfaces.js';
-import type { ClaimView } from '../peers/claim-table.js';
-import { MAX_RING_ENTRIES } from '../peers/codec.js';
+import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type RingState } from '../allocator-types.js';
+import { MAX_RING_ENTRIES } from '../peers/message-codec.js';
+import type { ClaimView } from '../peers/range-claim-table.js';
 import { UnresolvedRingConflicts } from '../peers/unresolved-conflicts.js';
 import { MAX_RING_ENTRY_VERSION, Ring, type RingView } from '../ring/ring.js';
-import { AllocationTable } from '../space/allocation-table.js';
-import { LocalAddressSpace, subtractRanges } from '../space/local-address-space.js';
 import {
   type AddressRange,
   MIN_SUBNET_ADDRESSES,
   rangeContains,
   rangeSize,
   rangesOverlap,
-} from '../space/range.js';
+} from '../space/address-range.js';
+import { AllocationTable } from '../space/allocation-table.js';
+import { LocalAddressSpace, subtractRanges } from '../space/local-address-space.js';
 import type { UnmanagedAddresses } from '../space/unmanaged-addresses.js';
 import type { IpamTuning } from '../tuning.js';
 

@@ -9,7 +9,7 @@
 
 import { nextBackoffMs } from '../../core/backoff.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { type AddressRange, formatRangeAsCidr } from '../space/range.js';
+import { type AddressRange, formatRangeAsCidr } from '../space/address-range.js';
 import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
 
 const REPEAT_BACKOFF = { firstMs: 500, maxMs: IPAM_TICK_INTERVAL_MS };

@@ -22,13 +22,12 @@ import {
   type ClaimAddressRequest,
   type IpamRequestId,
   type IpamResult,
-} from '../interfaces.js';
-import { encodeIpamUnicast } from '../peers/codec.js';
+} from '../allocator-types.js';
 import type { InitialRingConsensus } from '../peers/initial-ring-consensus.js';
 import type { LocalRanges } from '../peers/local-ranges.js';
+import { encodeIpamUnicast } from '../peers/message-codec.js';
 import type { IpamPeerTable } from '../peers/peer-table.js';
 import type { RangeHandshakeManager } from '../peers/range-handshake.js';
-import { isAddressInRanges } from '../space/local-address-space.js';
 import {
   type AddressRange,
   cidrToHostRange,
@@ -36,7 +35,8 @@ import {
   formatRangeAsCidr,
   rangeSize,
   rangesOverlap,
-} from '../space/range.js';
+} from '../space/address-range.js';
+import { isAddressInRanges } from '../space/local-address-space.js';
 import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
 import type { AllocationState } from './allocation-state.js';
 import { FreeSpaceRequestTracker } from './free-space-request-tracker.js';

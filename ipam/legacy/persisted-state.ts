@@ -7,8 +7,8 @@ import { DecodeError } from '../../core/errors.js';
 import { GobDecoder, gob } from '../../core/gob/index.js';
 import type { Ipv4, NumericIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
-import type { IpamSnapshot, RingState } from '../interfaces.js';
-import { decodeRing } from '../peers/codec.js';
+import type { IpamSnapshot, RingState } from '../allocator-types.js';
+import { decodeRing } from '../peers/message-codec.js';
 
 /**
  * Maximum number of workloads to decode from the stored allocations. The limit is far above what

@@ -8,7 +8,7 @@
  * ranges may have been loaded from outdated state on disk.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import { type AddressRange, rangesOverlap } from '../space/range.js';
+import { type AddressRange, rangesOverlap } from '../space/address-range.js';
 
 export class ConfirmedDonation {
   /**

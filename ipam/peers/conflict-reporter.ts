@@ -3,7 +3,7 @@ import { ProtocolError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { RingView } from '../ring/ring.js';
-import { type AddressRange, formatRangeAsCidr } from '../space/range.js';
+import { type AddressRange, formatRangeAsCidr } from '../space/address-range.js';
 import type { IpamPeerTable } from './peer-table.js';
 import type { JudgedConflict, RingMergePlan } from './plan-ring-merge.js';
 import type { UnresolvedRingConflicts } from './unresolved-conflicts.js';

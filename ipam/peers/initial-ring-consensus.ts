@@ -9,9 +9,9 @@
  * Source: docs/reference/ipam.md 9.3, 9.5, 9.6.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import type { IpamInitMode } from '../interfaces.js';
+import type { IpamInitMode } from '../allocator-types.js';
 import { MAX_PAXOS_VOTERS, PaxosNode, type PaxosNodeEntry } from '../ring/paxos.js';
-import { decodeIpamState, encodePaxosVotes } from './codec.js';
+import { decodeIpamState, encodePaxosVotes } from './message-codec.js';
 
 export interface InitialRingConsensusOptions {
   readonly localPeer: PeerName;

@@ -4,13 +4,13 @@
  */
 import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { EXPOSED_HOST_OWNER_ID, type IpamMeshView } from '../interfaces.js';
+import { EXPOSED_HOST_OWNER_ID, type IpamMeshView } from '../allocator-types.js';
 import { RING_DISCARD_SCORE_WEIGHTS } from '../ring/choose-ring.js';
 import type { RingView } from '../ring/ring.js';
+import { type AddressRange, isSameRange } from '../space/address-range.js';
 import type { AllocationTable } from '../space/allocation-table.js';
 import { type LocalAddressSpace, subtractRanges } from '../space/local-address-space.js';
-import { type AddressRange, isSameRange } from '../space/range.js';
-import type { RangeClaim } from './codec.js';
+import type { RangeClaim } from './message-codec.js';
 import type { UnresolvedRingConflicts } from './unresolved-conflicts.js';
 
 /** The parts of `AllocationState` that peers are told about. */

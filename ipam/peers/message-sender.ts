@@ -7,19 +7,19 @@ import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { PaxosNodeEntry } from '../ring/paxos.js';
-import type { ClaimView } from './claim-table.js';
+import { type HandshakePace, isLargeNetwork } from './handshake-queue.js';
+import type { InitialRingConsensus } from './initial-ring-consensus.js';
+import type { LocalRanges } from './local-ranges.js';
 import {
   encodeIpamState,
   encodeIpamUnicast,
   type IpamGossipState,
   type RangeHandshakeMessage,
   type TakeoverMessage,
-} from './codec.js';
-import { type HandshakePace, isLargeNetwork } from './handshake-queue.js';
-import type { InitialRingConsensus } from './initial-ring-consensus.js';
-import type { LocalRanges } from './local-ranges.js';
+} from './message-codec.js';
+import type { IpamSignatures } from './message-signatures.js';
 import type { IpamPeerTable } from './peer-table.js';
-import type { IpamSignatures } from './signatures.js';
+import type { ClaimView } from './range-claim-table.js';
 
 export interface IpamMessageSenderDeps {
   readonly local: Pick<LocalRanges, 'peer' | 'ring' | 'updateClaim'>;

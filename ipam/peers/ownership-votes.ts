@@ -1,7 +1,7 @@
 /** Counts the votes that decide who keeps an address range that two peers claim. */
 import type { PeerName } from '../../core/peer-name.js';
-import type { PeerHandshakeView } from './peer-handshake.js';
-import type { RangeEvidence } from './range-evidence.js';
+import type { PeerHandshakeView } from './peer-handshake-state.js';
+import type { RangeEvidence } from './range-ownership-evidence.js';
 
 /**
  * How long to wait for more peers to reconnect after one peer has connected, because peers tend to

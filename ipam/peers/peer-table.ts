@@ -4,7 +4,7 @@
  */
 import { MAX_PEERS } from '../../core/limits.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { IpamMeshView } from '../interfaces.js';
+import type { IpamMeshView } from '../allocator-types.js';
 
 /**
  * Minimum delay before an unreachable peer's ranges are taken over automatically. The delay must be

@@ -4,7 +4,7 @@
  * the consequences. ring-gossip.ts applies them.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import type { RingEntry, RingState } from '../interfaces.js';
+import type { RingEntry, RingState } from '../allocator-types.js';
 import { findOwnerInRing, PEER_LEAVE_VERSION_INCREMENT, type RingView } from '../ring/ring.js';
 import {
   breakTieByFreeAddressCount,
@@ -14,11 +14,11 @@ import {
 } from '../ring/ring-merge.js';
 import type { LocalAddressSpace } from '../space/local-address-space.js';
 import type { IpamTuning } from '../tuning.js';
-import { createTransferCheck, isClaimedBy, type ProposedTransfer } from './claim-checks.js';
-import { MAX_RING_ENTRIES } from './codec.js';
+import { MAX_RING_ENTRIES } from './message-codec.js';
 import { type OwnershipSupport, tallySupport } from './ownership-votes.js';
-import type { RangeEvidence } from './range-evidence.js';
-import type { PeerRange } from './transfer-ledger.js';
+import { createTransferCheck, isClaimedBy, type ProposedTransfer } from './range-claim-checks.js';
+import type { RangeEvidence } from './range-ownership-evidence.js';
+import type { PeerRange } from './range-transfer-ledger.js';
 
 export interface RingMergeInputs {
   readonly evidence: RangeEvidence;

@@ -28,37 +28,37 @@ import { MAX_PEERS } from '../../core/limits.js';
 import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import type { RingState } from '../interfaces.js';
+import type { RingState } from '../allocator-types.js';
 import { findOwnerInRing } from '../ring/ring.js';
-import { type AddressRange, isSameRange } from '../space/range.js';
+import { type AddressRange, isSameRange } from '../space/address-range.js';
 import type { IpamTuning } from '../tuning.js';
-import { isConfirmable, isConsistent, matchesRing } from './claim-checks.js';
-import type { ClaimTable } from './claim-table.js';
-import {
-  MAX_IPAM_HANDSHAKE_LIST_LENGTH,
-  type RangeClaim,
-  type RangeHandshakeMessage,
-} from './codec.js';
 import { ConfirmedDonation } from './confirmed-donation.js';
 import type { RingConflictReporter } from './conflict-reporter.js';
 import { HandshakeEpoch } from './handshake-epoch.js';
 import { HandshakeQueue, isLargeNetwork } from './handshake-queue.js';
 import type { LocalRanges } from './local-ranges.js';
+import {
+  MAX_IPAM_HANDSHAKE_LIST_LENGTH,
+  type RangeClaim,
+  type RangeHandshakeMessage,
+} from './message-codec.js';
 import type { IpamMessageSender } from './message-sender.js';
 import { hasVoted, tallySupport } from './ownership-votes.js';
 import {
   FIRST_IPAM_MESSAGE_TIMEOUT_MS,
   HANDSHAKE_BACKOFF,
   PeerHandshake,
-} from './peer-handshake.js';
+} from './peer-handshake-state.js';
 import type { RingMergePlan } from './plan-ring-merge.js';
-import type { RangeEvidence } from './range-evidence.js';
+import { isConfirmable, isConsistent, matchesRing } from './range-claim-checks.js';
+import type { ClaimTable } from './range-claim-table.js';
+import type { RangeEvidence } from './range-ownership-evidence.js';
+import { type PeerRange, TransferLedger } from './range-transfer-ledger.js';
 import {
   type AddressUsedByPeer,
   RemoteAddressUsageTracker,
 } from './remote-address-usage-tracker.js';
 import { countsForRingChoice, needsRingOf, preferredRing } from './ring-preference.js';
-import { type PeerRange, TransferLedger } from './transfer-ledger.js';
 
 /**
  * How long to wait for a v3 peer to confirm that the local peer owns its address ranges. A dead
@@ -661,8 +661,8 @@ export class RangeHandshakeManager {
 
   /**
    * Returns the handshake with the peer that sent `claim`, after resetting it if that peer has
-   * restarted. Returns null if `claim` was sent before the peer's last restart, or if too many peers
-   * are already tracked.
+   * restarted. Returns null if `claim` was sent before the peer's last restart, or if too many
+   * peers are already tracked.
    */
   #admitSender(from: PeerName, { uid }: RangeClaim, nowMs: number): PeerHandshake | null {
     const currentUid = this.#deps.mesh.uidOf(from);

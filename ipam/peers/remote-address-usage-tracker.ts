@@ -4,9 +4,9 @@
  */
 import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { AddressRange } from '../space/range.js';
-import type { AddressWithOwnerId } from './codec.js';
-import type { RangeEvidence } from './range-evidence.js';
+import type { AddressRange } from '../space/address-range.js';
+import type { AddressWithOwnerId } from './message-codec.js';
+import type { RangeEvidence } from './range-ownership-evidence.js';
 
 /**
  * The minimum time to wait for peers to report whether they are using an address. It has no timer

@@ -4,10 +4,10 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { chooseIpamRingToKeep } from '../ring/choose-ring.js';
-import { isSameRange } from '../space/range.js';
-import { isConsistent, matchesRing } from './claim-checks.js';
-import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './peer-handshake.js';
-import type { RangeEvidence } from './range-evidence.js';
+import { isSameRange } from '../space/address-range.js';
+import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './peer-handshake-state.js';
+import { isConsistent, matchesRing } from './range-claim-checks.js';
+import type { RangeEvidence } from './range-ownership-evidence.js';
 
 /**
  * Returns whether the peer is taken into account when choosing between several IPAM rings. Two

@@ -5,9 +5,9 @@
  */
 import type { Ipv4 } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { RangeConflictStatus } from '../interfaces.js';
+import type { RangeConflictStatus } from '../allocator-types.js';
 import type { RingConflict } from '../ring/ring-merge.js';
-import type { AddressRange } from '../space/range.js';
+import type { AddressRange } from '../space/address-range.js';
 
 /** A conflict is forgotten if it has not been seen again in any peer's IPAM ring for this long. */
 const FORGET_AFTER_MS = 5 * 60_000;

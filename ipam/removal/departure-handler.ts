@@ -9,19 +9,19 @@ import type { Random } from '../../core/random.js';
 import { createValidatorFromParser } from '../../core/truncate-and-escape.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { AllocationState } from '../allocation/allocation-state.js';
-import type { IpamRequestId, PeerRemovalOptions } from '../interfaces.js';
-import type { TakeoverMessage } from '../peers/codec.js';
+import type { IpamRequestId, PeerRemovalOptions } from '../allocator-types.js';
+import type { TakeoverMessage } from '../peers/message-codec.js';
 import type { IpamMessageSender } from '../peers/message-sender.js';
+import type { IpamSignatures } from '../peers/message-signatures.js';
 import type { IpamPeerTable } from '../peers/peer-table.js';
 import {
   findReasonToRefusePeerRemoval,
   MIN_DOWNTIME_BEFORE_REMOVAL_MS,
   type PeerRemovalRefusalReason,
 } from '../peers/rmpeer-check.js';
-import type { IpamSignatures } from '../peers/signatures.js';
 import type { RingView } from '../ring/ring.js';
 import { PEER_LEAVE_VERSION_INCREMENT } from '../ring/ring.js';
-import { rangeSize } from '../space/range.js';
+import { rangeSize } from '../space/address-range.js';
 import { RangeTakeover } from './range-takeover.js';
 
 export interface PeerDepartureHandlerOptions {

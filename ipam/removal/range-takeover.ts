@@ -11,13 +11,17 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import type { IpamRequestId } from '../interfaces.js';
-import { TAKEOVER_REFUSALS, type TakeoverMessage, type TakeoverRefusal } from '../peers/codec.js';
+import type { IpamRequestId } from '../allocator-types.js';
+import {
+  TAKEOVER_REFUSALS,
+  type TakeoverMessage,
+  type TakeoverRefusal,
+} from '../peers/message-codec.js';
 import type { IpamMessageSender } from '../peers/message-sender.js';
+import type { IpamSignatures } from '../peers/message-signatures.js';
 import type { IpamPeerTable } from '../peers/peer-table.js';
-import type { IpamSignatures } from '../peers/signatures.js';
 import type { RingView } from '../ring/ring.js';
-import { type AddressRange, rangesOverlap } from '../space/range.js';
+import { type AddressRange, rangesOverlap } from '../space/address-range.js';
 
 /**
  * How long a peer waits for votes after it has proposed to take over a dead peer's address ranges.

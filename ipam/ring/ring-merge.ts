@@ -11,8 +11,8 @@
 import { ProtocolError } from '../../core/errors.js';
 import { formatIpv4 } from '../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { RingEntry, RingState } from '../interfaces.js';
-import type { AddressRange } from '../space/range.js';
+import type { RingEntry, RingState } from '../allocator-types.js';
+import type { AddressRange } from '../space/address-range.js';
 import { incrementVersion, ringDistance, validateIpamRing } from './ring.js';
 
 /**

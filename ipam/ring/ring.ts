@@ -12,14 +12,14 @@ import { ProtocolError } from '../../core/errors.js';
 import { formatIpv4, type Ipv4 } from '../../core/numeric-ipv4.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import type { RingEntry, RingState } from '../interfaces.js';
+import type { RingEntry, RingState } from '../allocator-types.js';
 import {
   type AddressRange,
   isSameRange,
   mergeAdjacentRanges,
   rangeSize,
   rangesOverlap,
-} from '../space/range.js';
+} from '../space/address-range.js';
 
 export const MAX_RING_ENTRY_VERSION = 2 ** 32 - 1;
 /**

@@ -5,9 +5,9 @@
  * Source: docs/reference/ipam.md 2.5.
  */
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type OwnedAddresses } from '../interfaces.js';
+import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type OwnedAddresses } from '../allocator-types.js';
+import { type AddressRange, mergeAdjacentRanges, rangeContains } from './address-range.js';
 import { isAddressInRanges } from './local-address-space.js';
-import { type AddressRange, mergeAdjacentRanges, rangeContains } from './range.js';
 
 type StoredEntry = IpamSnapshot['owned'][number];
 

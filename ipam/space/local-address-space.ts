@@ -11,7 +11,7 @@ import {
   rangeContains,
   rangeSize,
   rangesOverlap,
-} from './range.js';
+} from './address-range.js';
 import { RangeSet } from './range-set.js';
 
 export class LocalAddressSpace {

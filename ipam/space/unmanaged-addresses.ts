@@ -6,7 +6,7 @@
 
 import type { Mac } from '../../core/mac.js';
 import type { Ipv4 } from '../../core/numeric-ipv4.js';
-import type { AddressRange } from './range.js';
+import type { AddressRange } from './address-range.js';
 
 const AVOID_MS = 10 * 60_000;
 /**

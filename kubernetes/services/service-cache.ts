@@ -14,7 +14,7 @@ import {
   type ServicePort,
   type ServiceTable,
 } from '../../gateway/cluster-services/service-record.js';
-import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/record.js';
+import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/signed-record.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 
 const DNS_PORT = 53;

@@ -12,7 +12,7 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { createWarning } from '../../core/problem.js';
 import { encodeServiceRecords } from '../../gateway/cluster-services/service-record.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import type { KubernetesClient } from '../client/client.js';
 import { ResourceWatcher } from '../client/resource-watcher.js';
 import { ServiceCache } from './service-cache.js';

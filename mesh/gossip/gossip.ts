@@ -16,8 +16,8 @@ import {
   DIGEST_CHANNEL_NAME,
   hasStateToCompare,
   respondToDigests,
-} from './digests.js';
-import { InitialSyncTracker } from './initial-sync.js';
+} from './digest-sync.js';
+import { InitialSyncTracker } from './initial-sync-tracker.js';
 import { LARGE_GOSSIP_THRESHOLD_BYTES, LargeMessageQueue } from './large-message-queue.js';
 import { RELAY_DEDUP_WINDOW_MS, RelayOnlyGossipChannel } from './relay-only-channel.js';
 import { GossipSendQueue } from './send-queue.js';
@@ -168,7 +168,7 @@ export class Gossip {
 
   /**
    * Starts queueing messages for a newly admitted connection.
-   * @param comparesDigests Whether both ends support digest comparison (see digests.ts).
+   * @param comparesDigests Whether both ends support digest comparison (see digest-sync.ts).
    */
   addConnection(connId: number, comparesDigests: boolean, nowMs: number): void {
     const options = { localPeer: this.#localPeer, isShort: comparesDigests };

@@ -10,10 +10,10 @@ import { type Ip, ipFamily, parseEndpoint } from '../../core/ip.js';
 import { UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { createHandshakeCredentials } from '../members/handshake-credentials.js';
-import { describeRangeMismatch } from '../peer/features.js';
 import { Handshake } from '../peer/handshake.js';
+import { describeRangeMismatch } from '../peer/handshake-features.js';
 import { InputBuffer } from '../peer/input-buffer.js';
-import type { HandshakeOptions } from '../peer/key-exchange.js';
+import type { HandshakeOptions } from '../peer/key-exchange-common.js';
 import {
   type Cipher,
   describeCipherMismatch,

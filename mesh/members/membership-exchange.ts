@@ -19,14 +19,14 @@ import type { TimerDeadline } from '../../core/clock.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/token-bucket.js';
-import type { AuthenticatedHost } from './membership-types.js';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipHello,
   type MembershipMessage,
   type MembershipRefusalReason,
-} from './messages.js';
+} from './membership-messages.js';
+import type { AuthenticatedHost } from './membership-types.js';
 import type { NetworkMembership } from './network-membership.js';
 import {
   batchTrustRecords,

@@ -20,7 +20,11 @@ import { toDnsLabel } from '../../core/domain-name.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { CertifiedHostNames, isConfirmedName, listHostNameCandidates } from './certified-names.js';
+import {
+  CertifiedHostNames,
+  isConfirmedName,
+  listHostNameCandidates,
+} from './certified-host-names.js';
 import type { HandshakeCredentials } from './handshake-credentials.js';
 import type { MemberKeyring } from './keyring.js';
 import type {

@@ -32,9 +32,9 @@ import {
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
 } from '../gossip-channel.js';
-import { DEFAULT_TRANSPORT_NAME, type LinkCost } from '../overlay.js';
+import { DEFAULT_TRANSPORT_NAME, type LinkCost } from '../overlay-transport.js';
 import type { TransportSelector, TransportSelectorAction } from '../transport-selector.js';
-import { filterUsableNatCandidates, isSymmetricNat, type NatCandidate } from './candidates.js';
+import { filterUsableNatCandidates, isSymmetricNat, type NatCandidate } from './nat-candidates.js';
 import type { PairKeyExchangeResult } from './pair-key-exchange.js';
 
 const DIRECT_CHANNEL = 'direct';

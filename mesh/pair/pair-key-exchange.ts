@@ -10,7 +10,7 @@
  * In a request or response, the fields after the type are the payload of a Noise handshake between
  * hosts that know each other's static keys. The data plane stores and expires the resulting key
  * (fastdp/keys/), and reports when it needs a new one. The candidates are addresses for NAT
- * traversal (candidates.ts). Each exchange triggers a hole punching attempt
+ * traversal (nat-candidates.ts). Each exchange triggers a hole punching attempt
  * (hole-punch-manager.ts).
  *
  * A retransmitted request gets the same response. A replayed request produces a key that the other
@@ -35,9 +35,9 @@ import {
   type PartialGossipChannel,
 } from '../gossip-channel.js';
 import type { MemberKeyring } from '../members/keyring.js';
-import type { PairKey } from '../overlay.js';
+import type { PairKey } from '../overlay-transport.js';
 import type { Cipher } from '../peer/negotiate-cipher.js';
-import { encodeNatCandidates, type NatCandidate, readNatCandidates } from './candidates.js';
+import { encodeNatCandidates, type NatCandidate, readNatCandidates } from './nat-candidates.js';
 
 const PAIR_CHANNEL = 'pair';
 const KIND = { request: 0, response: 1, mtu: 2 } as const;

@@ -9,16 +9,16 @@ import { DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { MeshOptions } from '../mesh-types.js';
-import type { ForwardingTables, SealingPolicy } from '../overlay.js';
+import type { ForwardingTables, SealingPolicy } from '../overlay-transport.js';
 import type { SessionTable } from '../peer/session-table.js';
 import type { LinkAvoidance } from '../topology/link-avoidance.js';
 import type { TransportSelector } from '../transport-selector.js';
+import { HolePunchManager } from './hole-punch-manager.js';
 import {
   type LocalAndObservedAddress,
   listLocalNatCandidates,
   type NatCandidate,
-} from './candidates.js';
-import { HolePunchManager } from './hole-punch-manager.js';
+} from './nat-candidates.js';
 import { PairKeyExchange } from './pair-key-exchange.js';
 
 export interface RelayedPeerManagerDeps {

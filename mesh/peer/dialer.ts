@@ -21,7 +21,7 @@ import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { normalizeTargetAddress } from '../../core/peer-target-address.js';
 import type { Random } from '../../core/random.js';
-import type { PeerState } from '../records/peer-state.js';
+import type { PeerState } from '../records/peer-presence-tracker.js';
 import { listDiallableAddresses } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';
 import type { PeerLink } from '../topology/peer-entry.js';

@@ -17,7 +17,7 @@ import type {
   KeyExchange,
   KeyExchangeDeps,
   ProtocolVersion,
-} from './key-exchange.js';
+} from './key-exchange-common.js';
 import { V3KeyExchange } from './key-exchange-v3.js';
 import { LegacyKeyExchange } from './legacy/key-exchange.js';
 

@@ -36,8 +36,8 @@ import {
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
 import type { HandshakeCredentials } from '../members/handshake-credentials.js';
-import { decodeFeatures, encodeFeatures, parseFeatures } from './features.js';
-import { createWrongPasswordError, FrameCodec } from './framing.js';
+import { createWrongPasswordError, FrameCodec } from './frame-codec.js';
+import { decodeFeatures, encodeFeatures, parseFeatures } from './handshake-features.js';
 import type { InputBuffer } from './input-buffer.js';
 import {
   buildLocalFeatureMap,
@@ -45,7 +45,7 @@ import {
   type HandshakeResult,
   type KeyExchange,
   type KeyExchangeDeps,
-} from './key-exchange.js';
+} from './key-exchange-common.js';
 
 const CHANNEL = encodeUtf8('weave-net 3');
 const NOTHING = new Uint8Array(0);

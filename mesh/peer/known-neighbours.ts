@@ -3,7 +3,7 @@
  * lets a host that has lost all its connections redial its neighbours.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import type { PeerState } from '../records/peer-state.js';
+import type { PeerState } from '../records/peer-presence-tracker.js';
 
 /** Maximum number of neighbours remembered. The oldest is evicted first. */
 const MAX_NEIGHBOURS = 256;

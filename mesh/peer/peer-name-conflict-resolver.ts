@@ -12,8 +12,9 @@
  * Legacy peers do not perform this check. Two hosts that join through legacy peers each find their
  * own name in the topology, and query each other by gossip.
  *
- * This module only reports a conflict and how it was authenticated. identity-decision.ts decides
- * whether this host takes a new name. If it does not, it warns and stops allocating addresses.
+ * This module only reports a conflict and how it was authenticated. decide-identity-reset.ts
+ * decides whether this host takes a new name. If it does not, it warns and stops allocating
+ * addresses.
  */
 
 import { LRUCache } from 'lru-cache';
@@ -35,7 +36,7 @@ import { toSafeNickname } from '../../core/untrusted-text.js';
 import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/relay-only-channel.js';
 import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
 import { toSafeLinkAddress } from '../topology/link-address.js';
-import type { IdentityChallenge } from './identity-decision.js';
+import type { IdentityChallenge } from './decide-identity-reset.js';
 
 /**
  * The handshake feature in which a router announces its name priority. If two hosts have the same

@@ -22,7 +22,7 @@ import {
   type NoiseOptions,
 } from '../../core/crypto/noise.js';
 import { ProtocolError } from '../../core/errors.js';
-import type { SessionCiphers } from './framing.js';
+import type { SessionCiphers } from './frame-codec.js';
 
 /**
  * Interval between rekeys. Idle sessions rekey too. Rekeying is cheap, and even an idle session may

@@ -1,6 +1,6 @@
 /**
- * The replicated record store. Each host publishes its own signed records (record.ts), and every
- * host stores the records of all hosts.
+ * The replicated record store. Each host publishes its own signed records (signed-record.ts), and
+ * every host stores the records of all hosts.
  *
  *   publish ──> signed record ──> broadcast; 1 s later, neighbours compare digests to repair losses
  *   received record ──> newer? key known? signature valid? ──> notify subscriber and relay
@@ -40,7 +40,7 @@ import {
   type RecordSubscriber,
   type SignedRecord,
   signRecord,
-} from './record.js';
+} from './signed-record.js';
 
 /**
  * How long a host's records are kept after the host leaves the topology. The delay prevents a brief

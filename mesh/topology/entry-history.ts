@@ -8,9 +8,9 @@ import {
   type TopologyEntryDelta,
   type TopologyEntryUpdate,
   truncateUid,
-} from './changes-codec.js';
+} from './compact-topology-codec.js';
+import type { DecodedPeer } from './legacy-topology-codec.js';
 import type { PeerEntry } from './peer-entry.js';
-import type { DecodedPeer } from './topology-codec.js';
 
 /**
  * Maximum number of link changes to remember for one peer's topology entry. A neighbour that has

@@ -9,8 +9,8 @@ import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { parseReasonCode } from '../../core/untrusted-text.js';
-import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/record.js';
+import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay-transport.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.js';
 
 /** Maximum number of links in a record, which keeps it below the maximum record size. */
 const MAX_PUBLISHED_LINKS = 400;

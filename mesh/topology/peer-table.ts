@@ -2,8 +2,8 @@
  * The table of known peers. Each peer has one entry, which lists the connections that it reports.
  * Only an entry's owner increments its version, and all other peers keep the highest version seen,
  * so the tables converge regardless of update order. Any member can forge another peer's entry. The
- * real owner then overrides the forgery by publishing a higher version (see version-limits.ts).
- * Source: docs/reference/wire-protocol.md 3.10, 4.2, 4.3, 6.
+ * real owner then overrides the forgery by publishing a higher version (see
+ * entry-version-limits.ts). Source: docs/reference/wire-protocol.md 3.10, 4.2, 4.3, 6.
  */
 import { hashNumbers } from '../../core/crypto/digest.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
@@ -19,22 +19,22 @@ import {
   type ReceivedTopologyEntryHeader,
   type TopologyEntryHeader,
   truncateUid,
-} from './changes-codec.js';
+} from './compact-topology-codec.js';
 import {
   applyTopologyDelta,
   listPeersWithChangedLinks,
   TopologyEntryHistory,
 } from './entry-history.js';
-import type { PeerEntry, PeerLink } from './peer-entry.js';
-import { ShortIdRegistry } from './short-id-registry.js';
+import type { TopologyVersionLimits } from './entry-version-limits.js';
 import {
   type DecodedPeer,
   decodeTopology,
   encodeTopology,
   estimateMaxEncodedBytes,
   MAX_TOTAL_LINKS,
-} from './topology-codec.js';
-import type { TopologyVersionLimits } from './version-limits.js';
+} from './legacy-topology-codec.js';
+import type { PeerEntry, PeerLink } from './peer-entry.js';
+import { ShortIdRegistry } from './short-id-registry.js';
 
 export type { PeerEntry, PeerLink } from './peer-entry.js';
 
@@ -54,8 +54,8 @@ export interface PeerTableDeps {
   readonly displayName?: (name: PeerName, nickname: string) => string;
   /**
    * The maximum version number that each host allows for its own topology entry. Hosts publish
-   * these limits in cryptographically signed records (see version-limits.ts). A network without a
-   * password has no such limits, and accepts any version.
+   * these limits in cryptographically signed records (see entry-version-limits.ts). A network
+   * without a password has no such limits, and accepts any version.
    */
   readonly members?: TopologyVersionLimits | null;
 }
@@ -515,7 +515,8 @@ export class PeerTable {
 
   /**
    * Converts received deltas to complete entries. Drops any entry whose version is above the limit
-   * that its host has published (see version-limits.ts), because such an entry must be forged.
+   * that its host has published (see entry-version-limits.ts), because such an entry must be
+   * forged.
    * @param missing An output parameter, to which the peers whose deltas could not be applied are
    *   added.
    */
@@ -548,7 +549,7 @@ export class PeerTable {
 
   /**
    * Returns true if an entry's version is within the limit that its host has published (see
-   * version-limits.ts). An entry that is already stored can fail this check, because no limit
+   * entry-version-limits.ts). An entry that is already stored can fail this check, because no limit
    * applies until the host's key is known.
    */
   #isVersionAllowed({ name, version }: TopologyEntryHeader): boolean {

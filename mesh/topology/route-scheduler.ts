@@ -7,7 +7,7 @@ import type { Clock, TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { GossipRoutes } from '../gossip/gossip.js';
-import type { ForwardingTables } from '../overlay.js';
+import type { ForwardingTables } from '../overlay-transport.js';
 import { LinkGraphBuilder, type LinkGraphs } from './link-graph.js';
 import { Routes, type TopologyView } from './routes.js';
 

@@ -7,7 +7,7 @@ import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { splitGobValues } from '../../core/gob/split-stream.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { DigestSyncState, GossipChannel, GossipData } from '../gossip-channel.js';
-import { isCompactTopologyUpdate, TOPOLOGY_UPDATE_CHUNK_BYTES } from './changes-codec.js';
+import { isCompactTopologyUpdate, TOPOLOGY_UPDATE_CHUNK_BYTES } from './compact-topology-codec.js';
 import type { PeerTable, TopologyUpdateResult } from './peer-table.js';
 
 export const TOPOLOGY_CHANNEL = 'topology';

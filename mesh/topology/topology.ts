@@ -12,7 +12,7 @@ import { type Clock, earliestTimeout, type TimerDeadline } from '../../core/cloc
 import type { Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipChannel, TopologyGossipSender } from '../gossip-channel.js';
-import type { ForwardingTables } from '../overlay.js';
+import type { ForwardingTables } from '../overlay-transport.js';
 import { toLinkAddress } from './link-address.js';
 import {
   PeerTable,
@@ -93,7 +93,7 @@ export interface NewNeighbourLink {
    * neighbour.
    */
   readonly ipv4: Ip | null;
-  /** Whether the neighbour supports digest comparison (see gossip/digests.ts). */
+  /** Whether the neighbour supports digest comparison (see gossip/digest-sync.ts). */
   readonly comparesDigests: boolean;
 }
 

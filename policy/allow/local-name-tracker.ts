@@ -17,7 +17,7 @@ import { type Ip, isIpv6 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { toSafeWord } from '../../core/untrusted-text.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
-import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
+import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.js';
 import { longSuffixOf } from '../../workloads/names/vm-name-registrar.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
 import type { WorkloadPort } from './bridge-port-tracker.js';

@@ -8,7 +8,7 @@ import type { Env } from '../../core/env.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { createWarning } from '../../core/problem.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import type { RuleEnforcement } from './rule-enforcement.js';
 import { createRuleFault, decodeRuleFault, type RuleFault } from './rule-faults.js';
 import type { RuleSource } from './rule-source.js';

@@ -29,7 +29,7 @@ import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
 import { LocalNames, type LocalSubjects } from './local-name-tracker.js';
 import { type AllowRule, isNamedEndpoint, stripDnsDomain } from './rule.js';
 import {

@@ -14,7 +14,7 @@ import { nameSuffixOf } from '../../core/domain-name.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { createWarning, type Problem } from '../../core/problem.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
-import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import { isNamedEndpoint } from './rule.js';
 import {
   type DnsNameLookup,

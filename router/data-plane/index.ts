@@ -22,7 +22,7 @@ import {
   handleDeviceEvent,
   VXLAN_DEVICE_NAME,
 } from '../../host/index.js';
-import type { MeshStatus } from '../../mesh/status.js';
+import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterConfig } from '../options/router-config.js';
 import type { Linger } from '../upgrade/lingering.js';
 import { FlowSampler } from './flow-sampler.js';

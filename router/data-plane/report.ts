@@ -11,7 +11,7 @@ import type { OffloadState } from '../../fastdp/io/offload-state-tracker.js';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { FastPathCounters } from '../../fastdp/kernel/io/vxlan-transport.js';
 import type { DataPlaneStatus, PeerTraffic } from '../../fastdp/status.js';
-import type { ConnectionStatus } from '../../mesh/status.js';
+import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
 import type { Flow } from './flow-table.js';
 import type { KernelForwarding } from './kernel-forwarding.js';
 

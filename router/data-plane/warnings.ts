@@ -6,7 +6,7 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { createWarning } from '../../core/problem.js';
 import type { OffloadState } from '../../fastdp/io/offload-state-tracker.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
-import type { MeshStatus } from '../../mesh/status.js';
+import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 
 /** Updates the data plane's warnings. `dataPlane` is null if the data plane is not responding. */
 export function updateDataPlaneWarnings(

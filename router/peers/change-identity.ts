@@ -1,7 +1,7 @@
 /**
  * Changes this host's identity. A host takes a new peer name and host key after it loses a conflict
  * with another host that has the same name, which typically results from cloning a disk. The rule
- * that decides which host keeps the name is in mesh/peer/identity-decision.ts. A host whose key
+ * that decides which host keeps the name is in mesh/peer/decide-identity-reset.ts. A host whose key
  * was revoked takes only a new key.
  */
 import { rmSync } from 'node:fs';

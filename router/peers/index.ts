@@ -23,7 +23,7 @@ import {
   readMemberDirectory,
 } from '../../membership/index.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { MeshStatus } from '../../mesh/status.js';
+import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import { createMemberApiRoutes, createPeerApiRoutes } from './http-routes.js';
 import { LivenessChecker } from './liveness.js';
 import { registerPeerMetrics } from './metrics.js';

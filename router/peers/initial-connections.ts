@@ -1,6 +1,6 @@
 /** Delays the rest of startup until the reachable peers are connected. */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { MeshStatus } from '../../mesh/status.js';
+import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 
 const POLL_MS = 10;
 /** The maximum time for which an unresponsive peer can delay startup. */

@@ -7,7 +7,7 @@ import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { LanDiscoverySockets } from '../../mesh/io/lan-sockets.js';
+import { LanDiscoverySockets } from '../../mesh/io/lan-discovery-sockets.js';
 import { deriveLanAnnouncementKey } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';

@@ -1,10 +1,10 @@
 /**
  * Records the machine on which the host key is used, so that a clone can recognise itself without
  * trusting a peer. A changed machine has no effect unless there is also a peer name conflict (see
- * mesh/peer/identity-decision.ts), because a restored backup or a new NIC looks the same.
+ * mesh/peer/decide-identity-reset.ts), because a restored backup or a new NIC looks the same.
  */
 import type { StoredState } from '../../core/stored-state.js';
-import type { LocalIdentityEvidence } from '../../mesh/peer/identity-decision.js';
+import type { LocalIdentityEvidence } from '../../mesh/peer/decide-identity-reset.js';
 import type { PeersState } from './state.js';
 
 export const MACHINE_POLL_INTERVAL_MS = 30_000;

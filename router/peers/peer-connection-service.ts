@@ -16,12 +16,15 @@ import type { StoredState } from '../../core/stored-state.js';
 import { toSafeNickname } from '../../core/untrusted-text.js';
 import type { HostFeature, HostNetwork } from '../../host/index.js';
 import type { MembersStore } from '../../membership/index.js';
-import { MeshRunner } from '../../mesh/io/runner.js';
-import { TcpTransport } from '../../mesh/io/tcp.js';
+import { MeshRunner } from '../../mesh/io/mesh-runner.js';
+import { TcpTransport } from '../../mesh/io/tcp-transport.js';
 import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';
 import { computeHostKeyId } from '../../mesh/members/trust-record.js';
 import { Mesh } from '../../mesh/mesh.js';
-import { IPV4_RANGE_FEATURE_KEY, IPV6_RANGE_FEATURE_KEY } from '../../mesh/peer/features.js';
+import {
+  IPV4_RANGE_FEATURE_KEY,
+  IPV6_RANGE_FEATURE_KEY,
+} from '../../mesh/peer/handshake-features.js';
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterConfig } from '../options/router-config.js';

@@ -11,8 +11,8 @@ import { waitAtMost } from '../../core/io/wait-at-most.js';
 import type { Logger } from '../../core/log.js';
 import { parseTargetAddress } from '../../core/peer-target-address.js';
 import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.js';
+import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
-import type { ConnectionStatus } from '../../mesh/status.js';
 
 const RETRY_BACKOFF = { firstMs: 5_000, maxMs: 60_000 };
 /** How long `add` waits for slow lookups before it returns the targets resolved so far. */

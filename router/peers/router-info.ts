@@ -11,7 +11,7 @@ import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes
 import type { Clock } from '../../core/clock.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { toSafeWord } from '../../core/untrusted-text.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
 
 const MAX_TEXT_CHARS = 40;
 const MAX_PORTS = 4;

@@ -9,7 +9,7 @@ import { createWarning, type Problem } from '../../core/problem.js';
 import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { HostNetwork } from '../../host/index.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
-import type { MeshStatus } from '../../mesh/status.js';
+import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterInfo } from './router-info.js';
 
 /** Maximum number of hosts named in one warning. */

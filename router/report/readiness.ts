@@ -10,7 +10,7 @@ import {
   toConnectionError,
 } from '../../health/connection-problems.js';
 import { findNetworkRejectionReason } from '../../membership/index.js';
-import type { MeshStatus } from '../../mesh/status.js';
+import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 
 export interface HealthProbeResult {
   readonly ok: boolean;

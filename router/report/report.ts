@@ -24,8 +24,8 @@ import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import { explainUnmatchedRules } from '../../health/absent-hosts.js';
 import { assembleProblems, explainNotReady } from '../../health/problem-list.js';
+import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.js';
 import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.js';
-import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
 import {
   buildDataPlaneReport,
   buildKernelForwardingReport,

@@ -30,7 +30,7 @@ import {
   SEALED_FRAME_HEADER_BYTES,
   SEALED_FRAME_OVERHEAD_BYTES,
 } from '../../fastdp/packet/sealed-frame.js';
-import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay.js';
+import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay-transport.js';
 import { GuardedBuffer, GuardedPort } from './guarded-ports.js';
 
 export const RIG_PEERS = {

@@ -9,9 +9,9 @@ import {
   createDnsErrorResponse,
   encodeDnsResponse,
   getMaxDnsResponseBytes,
-} from '../../dns/encode-answer.js';
+} from '../../dns/build-response.js';
 import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
-import { DnsGossipUpdate } from '../../dns/legacy/name-channel.js';
+import { DnsGossipUpdate } from '../../dns/legacy/nameserver-gossip-channel.js';
 import { LocalDnsZone } from '../../dns/local-zone.js';
 import { DnsNameRegistry } from '../../dns/name-registry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';

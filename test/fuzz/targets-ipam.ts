@@ -4,15 +4,15 @@ import { DecodeError } from '../../core/errors.js';
 import { type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
-import type { IpamInitMode } from '../../ipam/interfaces.js';
+import type { IpamInitMode } from '../../ipam/allocator-types.js';
 import {
   decodeIpamState,
   encodeIpamState,
   encodeIpamUnicast,
   type IpamGossipState,
-} from '../../ipam/peers/codec.js';
+} from '../../ipam/peers/message-codec.js';
 import { Ring } from '../../ipam/ring/ring.js';
-import { cidrToRange } from '../../ipam/space/range.js';
+import { cidrToRange } from '../../ipam/space/address-range.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 

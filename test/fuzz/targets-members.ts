@@ -7,8 +7,11 @@ import { encodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { MembershipExchange } from '../../mesh/members/membership-exchange.js';
+import {
+  encodeMembershipMessage,
+  type MembershipMessage,
+} from '../../mesh/members/membership-messages.js';
 import type { StoredMembershipState } from '../../mesh/members/membership-types.js';
-import { encodeMembershipMessage, type MembershipMessage } from '../../mesh/members/messages.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { encodeTrustRecordList, type TrustRecord } from '../../mesh/members/trust-record.js';
 import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.js';

@@ -12,8 +12,8 @@ import {
   encodeNatCandidates,
   type NatCandidate,
   readNatCandidates,
-} from '../../mesh/pair/candidates.js';
-import { decodeFeatures, parseFeatures } from '../../mesh/peer/features.js';
+} from '../../mesh/pair/nat-candidates.js';
+import { decodeFeatures, parseFeatures } from '../../mesh/peer/handshake-features.js';
 import {
   decodePeerNameMessage,
   encodePeerNameMessage,

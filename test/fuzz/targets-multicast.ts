@@ -14,8 +14,8 @@ import {
   MulticastFrameKind,
   parseMembershipReports,
 } from '../../fastdp/packet/igmp-mld.js';
-import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import { RecordStore } from '../../mesh/records/record-store.js';
+import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import {
   encodeMulticastSubscriptions,
   type MulticastSubscription,

@@ -15,7 +15,7 @@ import {
   VnetHeaderOffset,
 } from '../../fastdp/io/offload/vnet-header.js';
 import { readU16, WIRE_PEER_NAME_BYTES, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import type { DataCipher } from '../../mesh/overlay.js';
+import type { DataCipher } from '../../mesh/overlay-transport.js';
 import { loadAesGcmBackend, loadAndTestAegisBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { loadVectors } from '../support/vectors.js';

@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
 import { SigningKey } from '../../core/crypto/host-key.js';
 import { formatProblem } from '../../core/problem.js';
-import { listMembershipWarnings } from '../../membership/warnings.js';
+import { listMembershipWarnings } from '../../membership/membership-warnings.js';
 import { signTrustRecord } from '../../mesh/members/trust-record.js';
 import { networkPassword } from '../support/members.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';

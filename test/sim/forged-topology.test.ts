@@ -5,7 +5,7 @@ import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipChannel } from '../../mesh/gossip-channel.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { encodeTopology } from '../../mesh/topology/topology-codec.js';
+import { encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';
 import { hostKeyOf, membersOf, networkPassword, removeHosts } from '../support/members.js';
 import { entry } from '../support/topology.js';
 import { converge } from './world/expect.js';

@@ -7,11 +7,15 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { RingEntry } from '../../ipam/interfaces.js';
-import { decodeIpamState, type IpamGossipState } from '../../ipam/peers/codec.js';
-import { IpamSignatures } from '../../ipam/peers/signatures.js';
+import type { RingEntry } from '../../ipam/allocator-types.js';
+import { decodeIpamState, type IpamGossipState } from '../../ipam/peers/message-codec.js';
+import { IpamSignatures } from '../../ipam/peers/message-signatures.js';
 import { findOwnerInRing, MAX_RING_ENTRY_VERSION } from '../../ipam/ring/ring.js';
-import { type AddressRange, mergeAdjacentRanges, rangeContains } from '../../ipam/space/range.js';
+import {
+  type AddressRange,
+  mergeAdjacentRanges,
+  rangeContains,
+} from '../../ipam/space/address-range.js';
 import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';
 import type { IpamHost } from './world/ipam-host.js';

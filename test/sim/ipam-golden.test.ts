@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import type { Mac } from '../../core/mac.js';
 import { type NumericIpv4Cidr, parseIpv4, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { IpamInitMode } from '../../ipam/interfaces.js';
+import type { IpamInitMode } from '../../ipam/allocator-types.js';
 import { assertGolden, showStatus } from '../support/golden.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import type { IpamHost } from './world/ipam-host.js';

@@ -9,7 +9,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatIpv4Cidr, type NumericIpv4Cidr, parseIpv4Cidr } from '../../core/numeric-ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { IpamInitMode } from '../../ipam/interfaces.js';
+import type { IpamInitMode } from '../../ipam/allocator-types.js';
 import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
 import { searchSize } from '../support/thoroughness.js';
 import { expectIpamConverged, expectNoLeakedAddresses } from './world/ipam-final.js';

@@ -11,7 +11,7 @@ import {
   encodeServiceRecords,
   type SavedServices,
 } from '../../gateway/cluster-services/service-record.js';
-import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import { parseRule } from '../../policy/allow/rule.js';
 import { RuleNames } from '../../policy/allow/rule-name-tracker.js';
 import { EMPTY_RULE_NAMES } from '../../policy/allow/state.js';

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
-import type { OverlayConnectionParams } from '../../mesh/overlay.js';
+import type { OverlayConnectionParams } from '../../mesh/overlay-transport.js';
 import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.js';
 import { DataPath } from './world/data-path.js';
 import {

@@ -15,7 +15,7 @@ import {
   signTrustRecord,
 } from '../../mesh/members/trust-record.js';
 import { encodePeerNameMessage } from '../../mesh/peer/peer-name-conflict-resolver.js';
-import { encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
+import { encodeCompactTopology } from '../../mesh/topology/compact-topology-codec.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';
 import { entry, link, linkMap } from '../support/topology.js';

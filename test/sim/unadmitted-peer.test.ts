@@ -12,7 +12,7 @@ import { encodeUtf8, toHex } from '../../core/bytes.js';
 import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../core/crypto/host-key.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { CONTROL_TAG, encodeGossip } from '../../mesh/control-message.js';
-import type { MembershipHello, MembershipMessage } from '../../mesh/members/messages.js';
+import type { MembershipHello, MembershipMessage } from '../../mesh/members/membership-messages.js';
 import {
   encodeTrustRecordList,
   signCaKeyLink,

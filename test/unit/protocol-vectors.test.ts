@@ -32,20 +32,23 @@ import { deriveEpochKeys, getAeadFactory } from '../../fastdp/keys/epoch-keys.js
 import { PairKeyring } from '../../fastdp/keys/peer-pair-keyring.js';
 import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
-import { createDigestSyncRequest, respondToDigests } from '../../mesh/gossip/digests.js';
+import { createDigestSyncRequest, respondToDigests } from '../../mesh/gossip/digest-sync.js';
 import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import * as lan from '../../mesh/lan/lan-announcement.js';
 import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
-import { decodeMembershipMessage, encodeMembershipMessage } from '../../mesh/members/messages.js';
+import {
+  decodeMembershipMessage,
+  encodeMembershipMessage,
+} from '../../mesh/members/membership-messages.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import * as trust from '../../mesh/members/trust-record.js';
 import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.js';
 import { PairKeyExchange } from '../../mesh/pair/pair-key-exchange.js';
 import * as claims from '../../mesh/peer/peer-name-conflict-resolver.js';
 import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.js';
-import { PeerStateTracker } from '../../mesh/records/peer-state.js';
-import * as records from '../../mesh/records/record.js';
-import * as changes from '../../mesh/topology/changes-codec.js';
+import { PeerStateTracker } from '../../mesh/records/peer-presence-tracker.js';
+import * as records from '../../mesh/records/signed-record.js';
+import * as changes from '../../mesh/topology/compact-topology-codec.js';
 import {
   decodeMulticastSubscriptions,
   encodeMulticastSubscriptions,

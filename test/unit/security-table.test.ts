@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { CONTROL_TAG } from '../../mesh/control-message.js';
-import { HOST_RECORD_TYPE, RECORD_AUTHORITY } from '../../mesh/records/record.js';
+import { HOST_RECORD_TYPE, RECORD_AUTHORITY } from '../../mesh/records/signed-record.js';
 import { projectRoot } from '../support/vectors.js';
 
 /** Returns the cells of all table rows in one section of a document. */

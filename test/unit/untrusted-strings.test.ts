@@ -25,18 +25,21 @@ import {
   decodeIpamUnicast,
   encodeIpamState,
   encodeIpamUnicast,
-} from '../../ipam/peers/codec.js';
+} from '../../ipam/peers/message-codec.js';
 import { parseNetworkAnnotation } from '../../kubernetes/second-network/parse-annotation.js';
 import { formatPolicyText } from '../../membership/member-directory.js';
-import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/features.js';
+import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/handshake-features.js';
 import {
   decodePeerNameMessage,
   encodePeerNameMessage,
 } from '../../mesh/peer/peer-name-conflict-resolver.js';
-import type { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
-import { decodeCompactTopology, encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
+import type { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
+import {
+  decodeCompactTopology,
+  encodeCompactTopology,
+} from '../../mesh/topology/compact-topology-codec.js';
+import { decodeTopology, encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
-import { decodeTopology, encodeTopology } from '../../mesh/topology/topology-codec.js';
 import { decodeMulticastSubscriptions } from '../../multicast/group-subscriptions.js';
 import { decodeRuleFault } from '../../policy/allow/rule-faults.js';
 import { decodeRuleNameNotices } from '../../policy/allow/rule-name-notices.js';
@@ -156,7 +159,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
 const DECODERS: readonly Decoder[] = [
   ...Object.values(RECORDS).filter((record) => record !== 'no strings'),
   [
-    'mesh/peer/features.ts',
+    'mesh/peer/handshake-features.ts',
     (s) => {
       const valid = {
         PeerNameFlavour: 'mac',
@@ -176,9 +179,9 @@ const DECODERS: readonly Decoder[] = [
       return [parseFeatures(features), describeRangeMismatch(valid, features)];
     },
   ],
-  ['mesh/topology/topology-codec.ts', (s) => decodeTopology(encodeTopology([peerEntry(s)]))],
+  ['mesh/topology/legacy-topology-codec.ts', (s) => decodeTopology(encodeTopology([peerEntry(s)]))],
   [
-    'mesh/topology/changes-codec.ts',
+    'mesh/topology/compact-topology-codec.ts',
     (s) => {
       const entry = peerEntry(s, `[fe80::1%${s('eth0')}]:6783`);
       return decodeCompactTopology(encodeCompactTopology([{ kind: 'complete', entry }]));
@@ -207,7 +210,7 @@ const DECODERS: readonly Decoder[] = [
     ],
   ],
   [
-    'ipam/peers/codec.ts',
+    'ipam/peers/message-codec.ts',
     (s) => {
       const ballot = { step: 'refuse', target: PEER, round: 1n, reason: s('busy') } as const;
       const v3 = { v3Peers: new Set([PEER]), ballot, claim: null };
@@ -255,11 +258,11 @@ const DECODERS: readonly Decoder[] = [
 /** The other files that decode text, by the reason why they need no grammar. */
 const EXEMPT = {
   'generic codecs': ['core/bytes.ts', 'core/gob/decoder.ts', 'core/gob/wire-types.ts'],
-  'channel names are only lookup keys': ['mesh/control-message.ts', 'mesh/gossip/digests.ts'],
+  'channel names are only lookup keys': ['mesh/control-message.ts', 'mesh/gossip/digest-sync.ts'],
   'the password is never printed': [
     'core/crypto/network-password.ts',
     'mesh/members/network-membership.ts',
-    'membership/members-store.ts',
+    'membership/membership-store.ts',
   ],
   'the text comes from root on this host': [
     'ipam/legacy/persisted-state.ts',

@@ -7,7 +7,7 @@ import { parseInterfaceCidr } from '../../core/cidr-validation.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, parseCidr } from '../../core/ip.js';
 import { fromNumericIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { parseSubnet } from '../../ipam/space/range.js';
+import { parseSubnet } from '../../ipam/space/address-range.js';
 
 export type AddressArgument =
   | { readonly kind: 'exact'; readonly cidr: Cidr }

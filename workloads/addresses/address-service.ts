@@ -20,9 +20,9 @@ import {
   type AddressInPeerRangeStatus,
   EXPOSED_HOST_OWNER_ID,
   type IpamMeshView,
-} from '../../ipam/interfaces.js';
-import { IpamClient } from '../../ipam/io/client.js';
-import { IpamRunner } from '../../ipam/io/runner.js';
+} from '../../ipam/allocator-types.js';
+import { IpamClient } from '../../ipam/io/ipam-client.js';
+import { IpamRunner } from '../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
 import type { MemberKeyring } from '../../mesh/members/keyring.js';
 import type { Mesh } from '../../mesh/mesh.js';

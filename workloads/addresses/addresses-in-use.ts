@@ -10,7 +10,7 @@ import {
   EXPOSED_HOST_OWNER_ID,
   type ExistingAllocation,
   type IpamSnapshot,
-} from '../../ipam/interfaces.js';
+} from '../../ipam/allocator-types.js';
 import { MAX_WORKLOAD_ADDRESSES } from '../registry/workload-connector.js';
 
 export type HostAddressInspector = Pick<HostNetwork, 'bridgeState' | 'attachments'> & {

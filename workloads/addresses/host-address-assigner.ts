@@ -11,8 +11,8 @@ import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { fromNumericIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { createWarning } from '../../core/problem.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
-import type { IpamStatus } from '../../ipam/interfaces.js';
-import { cidrSize } from '../../ipam/space/range.js';
+import type { IpamStatus } from '../../ipam/allocator-types.js';
+import { cidrSize } from '../../ipam/space/address-range.js';
 import type { ExposeOptions } from '../attach-operations.js';
 
 /**

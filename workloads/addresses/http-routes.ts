@@ -20,7 +20,7 @@ import {
 } from '../../core/http/io/route-helpers.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/numeric-ipv4.js';
-import { ANONYMOUS_OWNER_ID } from '../../ipam/interfaces.js';
+import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
 import { parseNetwork } from './address-arguments.js';
 import type { IpamOperations } from './ipam-operations.js';
 

@@ -17,7 +17,7 @@ import * as z from 'zod';
 import { errorText } from '../../core/errors.js';
 import { STATE_VERSION } from '../../core/io/durable-file.js';
 import { syncDirectory } from '../../core/io/replace-file.js';
-import type { IpamSnapshot, IpamStateDelta } from '../../ipam/interfaces.js';
+import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
 import {
   allocationSchema,
   type IpamSnapshotHeader,

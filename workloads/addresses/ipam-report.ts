@@ -9,8 +9,8 @@ import { formatPeerName } from '../../core/peer-name.js';
 import type { Problem } from '../../core/problem.js';
 import { toSortedDictionary } from '../../core/report-json.js';
 import { escapeUnprintable } from '../../core/truncate-and-escape.js';
-import type { IpamStatus } from '../../ipam/interfaces.js';
-import type { IpamStoreStatus } from '../../ipam/io/runner.js';
+import type { IpamStatus } from '../../ipam/allocator-types.js';
+import type { IpamStoreStatus } from '../../ipam/io/ipam-runner.js';
 
 export interface IpamReportInput {
   readonly status: IpamStatus;

@@ -17,8 +17,8 @@ import { errorText, WeaveError } from '../../core/errors.js';
 import { createBackupHardLink, renameToBackup } from '../../core/io/backup-file.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import type { Logger } from '../../core/log.js';
-import type { IpamSnapshot, IpamStateDelta } from '../../ipam/interfaces.js';
-import type { IpamStore } from '../../ipam/io/runner.js';
+import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
+import type { IpamStore } from '../../ipam/io/ipam-runner.js';
 import { IpamJournal, replayIpamJournal } from './ipam-journal.js';
 import { type StoredSnapshot, snapshotSchema } from './ipam-schema.js';
 

@@ -23,8 +23,8 @@ import {
   valueOption,
 } from '../../core/option-spec.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import type { IpamInitMode } from '../../ipam/interfaces.js';
-import { parseSubnet } from '../../ipam/space/range.js';
+import type { IpamInitMode } from '../../ipam/allocator-types.js';
+import { parseSubnet } from '../../ipam/space/address-range.js';
 
 /**
  * The minimum value of `--ipalloc-reclaim-after`. With a shorter timeout, peers that are only

@@ -19,7 +19,10 @@ import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { formatIpv4 } from '../../core/numeric-ipv4.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
-import { type AddressInPeerRangeStatus, EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
+import {
+  type AddressInPeerRangeStatus,
+  EXPOSED_HOST_OWNER_ID,
+} from '../../ipam/allocator-types.js';
 import type { AttachOperations } from '../attach-operations.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 

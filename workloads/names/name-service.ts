@@ -24,12 +24,12 @@ import {
 } from '../../core/ip.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { HostNameGuard } from '../../dns/host-name-guard.js';
-import { registerDnsReplication } from '../../dns/legacy/name-channel.js';
+import { registerDnsReplication } from '../../dns/legacy/nameserver-gossip-channel.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
-import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { inspectContainer } from '../registry/container-inspector.js';

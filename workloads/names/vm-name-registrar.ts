@@ -4,7 +4,7 @@ import type { Ip } from '../../core/ip.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
-import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
+import { VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.js';
 import { chooseUniqueDnsName, isReservedForHost } from './host-name-registrar.js';
 
 /**

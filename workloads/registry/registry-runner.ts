@@ -14,7 +14,7 @@ import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { IpamClient } from '../../ipam/io/client.js';
+import type { IpamClient } from '../../ipam/io/ipam-client.js';
 import { listBridgePortNames } from './bridge-port-names.js';
 import type { ContainerEvent } from './container-engine-api.js';
 import { ContainerEngineWatcher } from './container-engine-watcher.js';

@@ -13,7 +13,7 @@
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
 import type { DeviceSeenOnBridgePort } from '../../host/firewall/port-security-set-elements.js';
-import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
+import { VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.js';
 
 /** The information about a VM that is saved to disk. */
 export interface StoredVm {

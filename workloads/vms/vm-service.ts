@@ -16,7 +16,7 @@ import { createWarning } from '../../core/problem.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
-import type { IpamClient } from '../../ipam/io/client.js';
+import type { IpamClient } from '../../ipam/io/ipam-client.js';
 import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
 import type { VmDnsNameRegistrar } from '../names/vm-name-registrar.js';
 import { listBridgePortNames } from '../registry/bridge-port-names.js';

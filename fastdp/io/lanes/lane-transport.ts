@@ -10,7 +10,7 @@ import type {
   OverlayConnectionParams,
   OverlayEvent,
   OverlayTransport,
-} from '../../../mesh/overlay.js';
+} from '../../../mesh/overlay-transport.js';
 import { LinkControlMessageType } from '../../link/reachability-monitor.js';
 import type { SleeveTransport } from '../sleeve-transport.js';
 import type { TapQueueSteering } from '../tap-queue-steering.js';

@@ -14,7 +14,7 @@ import {
   type OverlayEvent,
   type OverlayTransport,
   PEER_ACTIVITY_REPORT_INTERVAL_MS,
-} from '../../../mesh/overlay.js';
+} from '../../../mesh/overlay-transport.js';
 import { getPathMtu } from '../../../sys/udp/udp-socket-pair.js';
 import type { PeerTraffic } from '../../status.js';
 import { getSourcePeerIdFromVni, type KernelDropReason } from '../bpf-map-layout.js';

@@ -18,6 +18,7 @@ import {
   keyPairFromPrivateKey,
 } from '../../../core/crypto/nacl.js';
 import { NACL_KEY_BYTES } from '../../../core/crypto/nacl-sizes.js';
+import { FrameCodec, type SessionCiphers } from '../frame-codec.js';
 import {
   decodeFeatures,
   encodeFeatures,
@@ -25,8 +26,7 @@ import {
   type LocalIdentity,
   type ParsedHandshakeFeatures,
   parseFeatures,
-} from '../features.js';
-import { FrameCodec, type SessionCiphers } from '../framing.js';
+} from '../handshake-features.js';
 import type { InputBuffer } from '../input-buffer.js';
 import {
   assertEncryptionMatches,
@@ -39,7 +39,7 @@ import {
   type KeyExchangeDeps,
   MAX_FEATURE_MAP_BYTES,
   parseEncryptionFlag,
-} from '../key-exchange.js';
+} from '../key-exchange-common.js';
 import { LegacyMessageCipher } from './message-cipher.js';
 
 /**

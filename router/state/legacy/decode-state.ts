@@ -6,7 +6,7 @@
  */
 import { DecodeError } from '../../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
-import type { RingState } from '../../../ipam/interfaces.js';
+import type { RingState } from '../../../ipam/allocator-types.js';
 import {
   decodeLegacyAllocations,
   decodeLegacyPeerAddresses,

@@ -16,7 +16,7 @@ import { toIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { Random } from '../../../core/random.js';
 import { legacyStateToSnapshot } from '../../../ipam/legacy/persisted-state.js';
-import { cidrToRange, formatRange } from '../../../ipam/space/range.js';
+import { cidrToRange, formatRange } from '../../../ipam/space/address-range.js';
 import { tryLock } from '../../../sys/file-lock.js';
 import { IpamFileStore } from '../../../workloads/index.js';
 import type { StateStore } from '../state-store.js';

@@ -12,8 +12,12 @@ import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../core/container-types.js';
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { encodeDnsNameEntries } from '../../../dns/name-replicator.js';
 import { parseAddressRecord } from '../../../dns/record-data.js';
-import { encodeSignedRecords, HOST_RECORD_TYPE, signRecord } from '../../../mesh/records/record.js';
-import { encodeTopology } from '../../../mesh/topology/topology-codec.js';
+import {
+  encodeSignedRecords,
+  HOST_RECORD_TYPE,
+  signRecord,
+} from '../../../mesh/records/signed-record.js';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import { Attacker } from '../../support/lab/attacker.js';
 import type { Host } from '../../support/lab/host.js';

@@ -26,8 +26,12 @@ import {
   type TrustEntry,
   type TrustRecord,
 } from '../../../mesh/members/trust-record.js';
-import { encodeSignedRecords, HOST_RECORD_TYPE, signRecord } from '../../../mesh/records/record.js';
-import { encodeTopology } from '../../../mesh/topology/topology-codec.js';
+import {
+  encodeSignedRecords,
+  HOST_RECORD_TYPE,
+  signRecord,
+} from '../../../mesh/records/signed-record.js';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
 import { systemRandom } from '../../../sys/random.js';
 import { e2e, waitFullMesh } from '../../support/e2e.js';
 import {

@@ -12,7 +12,7 @@ import {
   encodeSignedRecords,
   HOST_RECORD_TYPE,
   MAX_RECORD_VERSION,
-} from '../../../mesh/records/record.js';
+} from '../../../mesh/records/signed-record.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';

@@ -11,7 +11,7 @@ import type {
   OverlayEvent,
   OverlayTransport,
   PairKey,
-} from '../../../mesh/overlay.js';
+} from '../../../mesh/overlay-transport.js';
 import { aead, FakeDatagrams, plainSecretbox } from './data-planes.js';
 import { Driver } from './driver.js';
 import type { EventQueue } from './event-queue.js';

@@ -16,7 +16,7 @@ import type {
   ForwardingTables,
   OverlayAttributes,
   OverlayEvent,
-} from '../../../mesh/overlay.js';
+} from '../../../mesh/overlay-transport.js';
 import { loadAesGcmBackend } from '../../../sys/crypto/load-aead.js';
 import { showBytes } from '../../support/golden.js';
 import { EventQueue } from './event-queue.js';

@@ -10,7 +10,7 @@
 import assert from 'node:assert/strict';
 import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import type { IpamStatus } from '../../../ipam/interfaces.js';
+import type { IpamStatus } from '../../../ipam/allocator-types.js';
 import type { IpamHost } from './ipam-host.js';
 
 const SHOWN_WITHIN_MS = 30_000;

@@ -16,9 +16,9 @@ import type {
   IpamSnapshot,
   IpamStateDelta,
   IpamStatus,
-} from '../../../ipam/interfaces.js';
-import type { IpamSignaturesDeps } from '../../../ipam/peers/signatures.js';
-import { type AddressRange, rangeContains } from '../../../ipam/space/range.js';
+} from '../../../ipam/allocator-types.js';
+import type { IpamSignaturesDeps } from '../../../ipam/peers/message-signatures.js';
+import { type AddressRange, rangeContains } from '../../../ipam/space/address-range.js';
 import type { IpamTuning } from '../../../ipam/tuning.js';
 import { showBytes } from '../../support/golden.js';
 import type { SeededRandom } from './seeded-random.js';

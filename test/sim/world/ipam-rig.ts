@@ -14,7 +14,7 @@ import type {
   IpamOptions,
   IpamResult,
   IpamSnapshot,
-} from '../../../ipam/interfaces.js';
+} from '../../../ipam/allocator-types.js';
 import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
 import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
 import type { HostKeys } from './host-keys.js';

@@ -6,13 +6,13 @@
 import assert from 'node:assert/strict';
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import type { IpamInitMode, IpamStatus } from '../../../ipam/interfaces.js';
+import type { IpamInitMode, IpamStatus } from '../../../ipam/allocator-types.js';
 import {
   encodeIpamState,
   encodeIpamUnicast,
   type IpamGossipState,
-} from '../../../ipam/peers/codec.js';
-import { cidrToRange } from '../../../ipam/space/range.js';
+} from '../../../ipam/peers/message-codec.js';
+import { cidrToRange } from '../../../ipam/space/address-range.js';
 import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
 import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
 import { EventQueue } from './event-queue.js';

@@ -19,7 +19,7 @@ import type {
   OverlayConnectionParams,
   OverlayEvent,
   OverlayTransport,
-} from '../../../mesh/overlay.js';
+} from '../../../mesh/overlay-transport.js';
 import { Driver } from './driver.js';
 import { ipOfName, type SimNetwork } from './sim-network.js';
 import type { Underlay } from './underlay.js';

@@ -4,10 +4,10 @@
  */
 import type { Ipv4, NumericIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { registerDnsReplication } from '../../../dns/legacy/name-channel.js';
+import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import { DnsNameRegistry } from '../../../dns/name-registry.js';
 import { Allocator } from '../../../ipam/allocator.js';
-import type { IpamMeshView } from '../../../ipam/interfaces.js';
+import type { IpamMeshView } from '../../../ipam/allocator-types.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
 import type { Driver } from './driver.js';
 import type { SimNode } from './sim-node.js';

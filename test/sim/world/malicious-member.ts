@@ -7,16 +7,16 @@ import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { decodeIpamState, encodeIpamState } from '../../../ipam/peers/codec.js';
+import { decodeIpamState, encodeIpamState } from '../../../ipam/peers/message-codec.js';
 import { MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.js';
 import type {
   GossipData,
   GossipSender,
   PartialGossipChannel,
 } from '../../../mesh/gossip-channel.js';
-import { encodeSignedRecords, signRecord } from '../../../mesh/records/record.js';
-import { encodeCompactTopology } from '../../../mesh/topology/changes-codec.js';
-import { encodeTopology } from '../../../mesh/topology/topology-codec.js';
+import { encodeSignedRecords, signRecord } from '../../../mesh/records/signed-record.js';
+import { encodeCompactTopology } from '../../../mesh/topology/compact-topology-codec.js';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
 import { entry, link, linkMap } from '../../support/topology.js';
 import type { SimNetwork } from './sim-network.js';
 import type { SimNode } from './sim-node.js';

@@ -8,12 +8,12 @@ import { SigningKey } from '../../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../../core/crypto/network-password.js';
 import { DecodeError } from '../../../core/errors.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import type { AuthenticatedHost } from '../../../mesh/members/membership-types.js';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipMessage,
-} from '../../../mesh/members/messages.js';
+} from '../../../mesh/members/membership-messages.js';
+import type { AuthenticatedHost } from '../../../mesh/members/membership-types.js';
 import {
   batchTrustRecords,
   type CaKeyLink,

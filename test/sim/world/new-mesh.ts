@@ -3,7 +3,7 @@ import { silentLogger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { Mesh } from '../../../mesh/mesh.js';
 import type { MeshDeps, MeshOptions } from '../../../mesh/mesh-types.js';
-import type { OverlayTransport } from '../../../mesh/overlay.js';
+import type { OverlayTransport } from '../../../mesh/overlay-transport.js';
 import { membersOf } from '../../support/members.js';
 import { SeededRandom } from './seeded-random.js';
 

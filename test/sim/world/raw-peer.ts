@@ -10,7 +10,7 @@ import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipMessage,
-} from '../../../mesh/members/messages.js';
+} from '../../../mesh/members/membership-messages.js';
 import type { TrustRecord } from '../../../mesh/members/trust-record.js';
 import { ConnectionRig, type ConnectionRigOptions } from './connection-rig.js';
 import type { SimHost, SimWorld } from './sim-world.js';

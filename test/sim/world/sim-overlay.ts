@@ -8,7 +8,7 @@ import type {
   OverlayConnectionParams,
   OverlayEvent,
   OverlayTransport,
-} from '../../../mesh/overlay.js';
+} from '../../../mesh/overlay-transport.js';
 import type { SimWorld } from './sim-world.js';
 
 const FAST_MS = 500;

@@ -1,5 +1,5 @@
 /** Test fixture with two connected data planes, and helpers that build workload frames. */
-import type { DataCipher } from '../../../mesh/overlay.js';
+import type { DataCipher } from '../../../mesh/overlay-transport.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from './data-planes.js';
 import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from './frames.js';
 

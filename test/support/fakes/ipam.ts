@@ -4,15 +4,15 @@ import { RequestError } from '../../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import type { Problem } from '../../../core/problem.js';
-import type { PeerRemovalOptions } from '../../../ipam/interfaces.js';
+import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
 import type {
   AddressAllocationRequest,
   AddressClaim,
   AllocatedAddresses,
   GrantedAddress,
   IpamRequestOptions,
-} from '../../../ipam/io/client.js';
-import { cidrToHostRange, rangeContains } from '../../../ipam/space/range.js';
+} from '../../../ipam/io/ipam-client.js';
+import { cidrToHostRange, rangeContains } from '../../../ipam/space/address-range.js';
 import type { IpamOperations } from '../../../workloads/addresses/ipam-operations.js';
 
 export class FakeIpam implements IpamOperations {

@@ -6,7 +6,7 @@ import type { ChangeMembersReply, ChangeMembersRequest } from '../../../api/memb
 import type { PingReply, PingTarget } from '../../../api/ping.js';
 import { errorText } from '../../../core/errors.js';
 import { parseTargetAddress } from '../../../core/peer-target-address.js';
-import type { PeerRemovalOptions } from '../../../ipam/interfaces.js';
+import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
 import type { PeerRemovalResult } from '../../../membership/remove-peer.js';
 import type { PeerCommandHandlers } from '../../../router/peers/http-routes.js';
 import type { FakeIpam } from './ipam.js';

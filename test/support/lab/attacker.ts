@@ -14,13 +14,13 @@ import { CA_SEED_BYTES } from '../../../core/crypto/network-password.js';
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
 import { createHandshakeCredentials } from '../../../mesh/members/handshake-credentials.js';
-import type { StoredMembershipState } from '../../../mesh/members/membership-types.js';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipHello,
   type MembershipMessage,
-} from '../../../mesh/members/messages.js';
+} from '../../../mesh/members/membership-messages.js';
+import type { StoredMembershipState } from '../../../mesh/members/membership-types.js';
 import {
   decodeTrustRecord,
   encodeTrustRecordList,

@@ -19,7 +19,7 @@ import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
-import { encodeTopology } from '../../../mesh/topology/topology-codec.js';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
 import { systemRandom } from '../../../sys/random.js';
 import { membersOf } from '../members.js';
 import { entry, link, linkMap } from '../topology.js';

@@ -4,7 +4,11 @@ import { test } from 'node:test';
 import { decodeRoundTripTimes } from '../../../api/overview.js';
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { RttExchange } from '../../../dashboard/rtt-exchange.js';
-import type { RecordPubSub, RecordSubscriber, SignedRecord } from '../../../mesh/records/record.js';
+import type {
+  RecordPubSub,
+  RecordSubscriber,
+  SignedRecord,
+} from '../../../mesh/records/signed-record.js';
 
 const [SELF, ONE, TWO] = [1, 2, 3].map((digit) => `7a:00:00:00:00:0${digit}`) as [
   string,

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import type { PeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { DnsGossipUpdate } from '../../../dns/legacy/name-channel.js';
+import { DnsGossipUpdate } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import {
   computeNameEntryKey,
   type DnsNameEntry,

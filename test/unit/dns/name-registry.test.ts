@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { DnsGossipUpdate } from '../../../dns/legacy/name-channel.js';
+import { DnsGossipUpdate } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import {
   compareNameEntriesForDisplay,
   type DnsNameEntry,

@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { registerDnsReplication } from '../../../dns/legacy/name-channel.js';
+import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.js';
 import { LocalDnsZone } from '../../../dns/local-zone.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.js';
 import { DnsNameRegistry } from '../../../dns/name-registry.js';
@@ -17,8 +17,8 @@ import type {
   GossipSender,
   PartialGossipChannel,
 } from '../../../mesh/gossip-channel.js';
-import { decodeSignedRecords } from '../../../mesh/records/record.js';
 import { RecordStore } from '../../../mesh/records/record-store.js';
+import { decodeSignedRecords } from '../../../mesh/records/signed-record.js';
 import { entry as topologyEntry } from '../../support/topology.js';
 import { entry } from './entries.js';
 

@@ -15,7 +15,7 @@ import { type DockerAddressAllocator, IpamDriver } from '../../../docker/ipam-dr
 import { DockerLeases } from '../../../docker/leases.js';
 import { type DockerNetworkSettings, NetworkDriver } from '../../../docker/network-driver.js';
 import { createPluginListener } from '../../../docker/plugin-request-handler.js';
-import { cidrToHostRange } from '../../../ipam/space/range.js';
+import { cidrToHostRange } from '../../../ipam/space/address-range.js';
 import { testEnv } from '../../support/env.js';
 import { inject } from '../../support/inject.js';
 

@@ -5,7 +5,7 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { LOOP_DETECTION_WINDOW_MS } from '../../../fastdp/forwarding-loop-detector.js';
 import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.js';
 import { writeU16 } from '../../../fastdp/packet/datagram-layout.js';
-import type { DataCipher } from '../../../mesh/overlay.js';
+import type { DataCipher } from '../../../mesh/overlay-transport.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.js';
 import { KEY } from '../../sim/world/two-planes.js';

@@ -11,13 +11,13 @@ import {
 } from '../../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
-import type { IpamAction, IpamPeerInfo, IpamSnapshot } from '../../../ipam/interfaces.js';
+import type { IpamAction, IpamPeerInfo, IpamSnapshot } from '../../../ipam/allocator-types.js';
 import {
   decodeIpamState,
   decodeIpamUnicast,
   encodeIpamState,
   encodeIpamUnicast,
-} from '../../../ipam/peers/codec.js';
+} from '../../../ipam/peers/message-codec.js';
 import { WorkloadRegistry } from '../../../workloads/registry/workload-registry.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';

@@ -3,7 +3,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { IpamFailure } from '../../../ipam/interfaces.js';
+import type { IpamFailure } from '../../../ipam/allocator-types.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { ipamCheckLines } from '../../support/ipam-advice.js';
 

@@ -1,7 +1,11 @@
 /** Tests merging IPAM changes that are waiting to be written to disk. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { IpamSnapshot, IpamStateDelta, StoredAllocation } from '../../../ipam/interfaces.js';
+import type {
+  IpamSnapshot,
+  IpamStateDelta,
+  StoredAllocation,
+} from '../../../ipam/allocator-types.js';
 import { mergeIpamChanges } from '../../../ipam/snapshot.js';
 
 const holder = (ident: string, watched = false): StoredAllocation => ({

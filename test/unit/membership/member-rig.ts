@@ -6,10 +6,13 @@
 import { encodeUtf8 } from '../../../core/bytes.js';
 import { formatNetworkPassword } from '../../../core/crypto/network-password.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
-import type { IpamStatus } from '../../../ipam/interfaces.js';
-import { MemberService, type MemberServiceDeps } from '../../../membership/member-service.js';
+import type { IpamStatus } from '../../../ipam/allocator-types.js';
+import { buildMembersReport } from '../../../membership/build-members-report.js';
 import { MembershipMonitor } from '../../../membership/membership-monitor.js';
-import { buildMembersReport } from '../../../membership/report-members.js';
+import {
+  MemberService,
+  type MemberServiceDeps,
+} from '../../../membership/removal-and-rotation-service.js';
 import type {
   MembershipOptions,
   StoredMembershipState,

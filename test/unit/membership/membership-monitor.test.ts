@@ -4,7 +4,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatProblem, type Problem } from '../../../core/problem.js';
 import { MembershipMonitor } from '../../../membership/membership-monitor.js';
-import { findForkWarning, listMembershipWarnings } from '../../../membership/warnings.js';
+import {
+  findForkWarning,
+  listMembershipWarnings,
+} from '../../../membership/membership-warnings.js';
 import { removeHosts } from '../../support/members.js';
 import { problemLines } from '../../support/problems.js';
 import { connection } from '../router/report/report-rig.js';

@@ -9,7 +9,7 @@ import type {
   OverlayConnectionParams,
   OverlayEvent,
   OverlayTransport,
-} from '../../../mesh/overlay.js';
+} from '../../../mesh/overlay-transport.js';
 import {
   findSharedTransports,
   MAX_OVERLAY_CONTROL_MESSAGE_BYTES,

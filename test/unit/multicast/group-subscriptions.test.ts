@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type MulticastGroup, readMulticastGroup } from '../../../core/multicast-group.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import type { RecordSubscriber } from '../../../mesh/records/record.js';
+import type { RecordSubscriber } from '../../../mesh/records/signed-record.js';
 import {
   decodeMulticastSubscriptions,
   encodeMulticastSubscriptions,

@@ -7,7 +7,7 @@ import { parseIpv4, parseIpv4Cidr } from '../../../core/numeric-ipv4.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { createFault } from '../../../core/problem.js';
 import { DnsCounters } from '../../../dns/dns-counters.js';
-import type { IpamStatus } from '../../../ipam/interfaces.js';
+import type { IpamStatus } from '../../../ipam/allocator-types.js';
 import { buildReport } from '../../../router/report/report.js';
 import { registerIpamMetrics } from '../../../workloads/addresses/ipam-metrics.js';
 import { updateIpamWarnings } from '../../../workloads/addresses/ipam-warnings.js';

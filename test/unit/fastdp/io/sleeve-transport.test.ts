@@ -15,7 +15,7 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offload-state-tracker.js';
 import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
 import type { DataPlaneDeviceEvent } from '../../../../fastdp/io/thread-messages.js';
-import type { DataCipher } from '../../../../mesh/overlay.js';
+import type { DataCipher } from '../../../../mesh/overlay-transport.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { UdpSocketPair } from '../../../../sys/udp/udp-socket-pair.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';

@@ -17,7 +17,7 @@ import {
   type VxlanSender,
   VxlanTunnelManager,
 } from '../../../../fastdp/kernel/vxlan-tunnel-manager.js';
-import type { OverlayConnectionParams, OverlayEvent } from '../../../../mesh/overlay.js';
+import type { OverlayConnectionParams, OverlayEvent } from '../../../../mesh/overlay-transport.js';
 
 const A = 1 as PeerName;
 const B = 2 as PeerName;

@@ -15,7 +15,7 @@ import {
   type LinkLifecycleOptions,
 } from '../../../../fastdp/link/link-lifecycle.js';
 import { ReachabilityFrame } from '../../../../fastdp/link/reachability-monitor.js';
-import type { DataCipher } from '../../../../mesh/overlay.js';
+import type { DataCipher } from '../../../../mesh/overlay-transport.js';
 import { UID } from '../../../sim/world/data-planes.js';
 
 const HIGH = Number(UID >> 32n);

@@ -12,7 +12,7 @@ import { openDatagram } from '../../../../fastdp/inbound/open-datagram.js';
 import { Link } from '../../../../fastdp/link/link.js';
 import { OutboundDatagramBuilder } from '../../../../fastdp/outbound/datagram-builder.js';
 import { forEachEncapsulatedFrame } from '../../../../fastdp/packet/datagram-layout.js';
-import type { DataCipher } from '../../../../mesh/overlay.js';
+import type { DataCipher } from '../../../../mesh/overlay-transport.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../../sim/world/data-planes.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
 import { makeReceivedDatagram } from '../bytes.js';

@@ -23,7 +23,7 @@ import {
   MAX_RECORD_CONTENT_BYTES,
   type RecordSubscriber,
   type SignedRecord,
-} from '../../../../mesh/records/record.js';
+} from '../../../../mesh/records/signed-record.js';
 
 const RANGE = '10.96.0.0/16';
 const WORKER = 1;

@@ -16,7 +16,7 @@ import type {
   OwnedAddresses,
   SnapshotRestoreOutcome,
   UnmanagedAddressStatus,
-} from '../../../../ipam/interfaces.js';
+} from '../../../../ipam/allocator-types.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 
 /** Gossip data that encodes the allocator's state at the time it is sent. */

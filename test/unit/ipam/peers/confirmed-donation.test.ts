@@ -1,11 +1,13 @@
-/** Tests in which networks a host accepts a donor's word that other hosts have confirmed a range. */
+/**
+ * Tests in which networks a host accepts a donor's word that other hosts have confirmed a range.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { AllocationState } from '../../../../ipam/allocation/allocation-state.js';
-import { ClaimTable } from '../../../../ipam/peers/claim-table.js';
-import type { RangeHandshakeMessage } from '../../../../ipam/peers/codec.js';
 import { LocalRanges } from '../../../../ipam/peers/local-ranges.js';
+import type { RangeHandshakeMessage } from '../../../../ipam/peers/message-codec.js';
+import { ClaimTable } from '../../../../ipam/peers/range-claim-table.js';
 import { RangeHandshakeManager } from '../../../../ipam/peers/range-handshake.js';
 import { DEFAULT_IPAM_TUNING } from '../../../../ipam/tuning.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';

@@ -9,8 +9,8 @@ import {
   encodeIpamUnicast,
   MAX_IPAM_HANDSHAKE_LIST_LENGTH,
   type RangeHandshakeMessage,
-} from '../../../../ipam/peers/codec.js';
-import type { AddressRange } from '../../../../ipam/space/range.js';
+} from '../../../../ipam/peers/message-codec.js';
+import type { AddressRange } from '../../../../ipam/space/address-range.js';
 import { IpamRig } from '../../../sim/world/ipam-rig.js';
 
 /** Returns an encoded handshake from a peer that claims to use the given ranges. */

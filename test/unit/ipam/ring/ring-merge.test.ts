@@ -8,7 +8,7 @@ import {
   checkRingsMergeable,
   mergeRings,
 } from '../../../../ipam/ring/ring-merge.js';
-import { rangeContains } from '../../../../ipam/space/range.js';
+import { rangeContains } from '../../../../ipam/space/address-range.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { formatRingEntries, type RingVector, ringFromVector } from './ring-vectors.js';
 

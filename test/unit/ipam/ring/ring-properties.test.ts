@@ -4,15 +4,15 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import type { Ipv4 } from '../../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { RingState } from '../../../../ipam/interfaces.js';
+import type { RingState } from '../../../../ipam/allocator-types.js';
 import { Ring, TAKEOVER_VERSION_INCREMENT } from '../../../../ipam/ring/ring.js';
 import {
   checkRingsMergeable,
   mergeRings,
   resolveRingConflictBetweenV3Peers,
 } from '../../../../ipam/ring/ring-merge.js';
+import type { AddressRange } from '../../../../ipam/space/address-range.js';
 import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
-import type { AddressRange } from '../../../../ipam/space/range.js';
 import { RangeSet } from '../../../../ipam/space/range-set.js';
 import { formatRingEntries } from './ring-vectors.js';
 

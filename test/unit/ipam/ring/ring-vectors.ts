@@ -1,8 +1,8 @@
 /** Converts addresses, ranges and rings from the format of the test vectors. */
 import { parseIpv4 } from '../../../../core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
-import type { RingState } from '../../../../ipam/interfaces.js';
-import type { AddressRange } from '../../../../ipam/space/range.js';
+import type { RingState } from '../../../../ipam/allocator-types.js';
+import type { AddressRange } from '../../../../ipam/space/address-range.js';
 
 export type RangeVector = readonly [start: string, end: string];
 

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
-import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
 import {
   type AddressRange,
   cidrToHostRange,
@@ -15,7 +14,8 @@ import {
   parseSubnet,
   rangeContains,
   rangesOverlap,
-} from '../../../../ipam/space/range.js';
+} from '../../../../ipam/space/address-range.js';
+import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { type RangeVector, rangeFromVector } from '../ring/ring-vectors.js';
 

@@ -15,7 +15,7 @@ import {
   PasswordSecretSync,
   type PasswordSyncDeps,
 } from '../../../../kubernetes/node/password-secret-sync.js';
-import { createNodeMembership } from '../../../../membership/node-membership.js';
+import { createNodeMembership } from '../../../../membership/kubernetes-node-membership.js';
 import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { membersOf } from '../../../support/members.js';

@@ -19,13 +19,17 @@ import { formatHostsLine, HOSTS_FILE } from '../../../../core/etc-hosts/host-ent
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { listAdvertisedAddresses } from '../../../../mesh/io/own-addresses.js';
+import { listAdvertisedAddresses } from '../../../../mesh/io/advertised-addresses.js';
+import { MeshRunner } from '../../../../mesh/io/mesh-runner.js';
 import { resolveTarget, sortAddressesForDialling } from '../../../../mesh/io/resolve-target.js';
-import { MeshRunner } from '../../../../mesh/io/runner.js';
-import { TCP_MSS_BYTES, type TcpHandlers, TcpTransport } from '../../../../mesh/io/tcp.js';
 import { TcpSession } from '../../../../mesh/io/tcp-session.js';
+import {
+  TCP_MSS_BYTES,
+  type TcpHandlers,
+  TcpTransport,
+} from '../../../../mesh/io/tcp-transport.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
-import type { OverlayEvent, OverlayTransport } from '../../../../mesh/overlay.js';
+import type { OverlayEvent, OverlayTransport } from '../../../../mesh/overlay-transport.js';
 import type { DialAction } from '../../../../mesh/peer/dialer.js';
 import { getIntSocketOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../sys/socket-options.js';
 import { type NewMeshOptions, newMesh } from '../../../sim/world/new-mesh.js';

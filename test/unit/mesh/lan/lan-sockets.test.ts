@@ -4,7 +4,7 @@ import { syncBuiltinESMExports } from 'node:module';
 import os from 'node:os';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { LanDiscoverySockets } from '../../../../mesh/io/lan-sockets.js';
+import { LanDiscoverySockets } from '../../../../mesh/io/lan-discovery-sockets.js';
 
 test('a temporary failure to list local addresses is logged and does not crash LAN discovery', (t) => {
   const noted: string[] = [];

@@ -8,14 +8,14 @@ import { isSignedBy, SigningKey } from '../../../../core/crypto/host-key.js';
 import { MAX_PEERS } from '../../../../core/limits.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { MembershipExchange } from '../../../../mesh/members/membership-exchange.js';
+import {
+  encodeMembershipMessage,
+  type MembershipMessage,
+} from '../../../../mesh/members/membership-messages.js';
 import type {
   MembershipOptions,
   StoredMembershipState,
 } from '../../../../mesh/members/membership-types.js';
-import {
-  encodeMembershipMessage,
-  type MembershipMessage,
-} from '../../../../mesh/members/messages.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import {
   decodeTrustRecord,

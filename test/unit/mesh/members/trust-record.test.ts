@@ -9,7 +9,7 @@ import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipMessage,
-} from '../../../../mesh/members/messages.js';
+} from '../../../../mesh/members/membership-messages.js';
 import {
   batchTrustRecords,
   decodeTrustRecord,

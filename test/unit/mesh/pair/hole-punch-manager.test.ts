@@ -6,14 +6,14 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseEndpoint, parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { OverlayConnectionParams } from '../../../../mesh/overlay.js';
+import type { OverlayConnectionParams } from '../../../../mesh/overlay-transport.js';
+import { HolePunchManager } from '../../../../mesh/pair/hole-punch-manager.js';
 import {
   filterUsableNatCandidates,
   isSymmetricNat,
   listLocalNatCandidates,
   type NatCandidate,
-} from '../../../../mesh/pair/candidates.js';
-import { HolePunchManager } from '../../../../mesh/pair/hole-punch-manager.js';
+} from '../../../../mesh/pair/nat-candidates.js';
 
 const A = 1 as PeerName;
 const B = 2 as PeerName;

@@ -8,8 +8,8 @@ import { toHex } from '../../../../core/bytes.js';
 import { HOST_KEY_BYTES, HostKey } from '../../../../core/crypto/host-key.js';
 import { NoiseHandshake } from '../../../../core/crypto/noise.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { PairKey } from '../../../../mesh/overlay.js';
-import type { NatCandidate } from '../../../../mesh/pair/candidates.js';
+import type { PairKey } from '../../../../mesh/overlay-transport.js';
+import type { NatCandidate } from '../../../../mesh/pair/nat-candidates.js';
 import {
   PairKeyExchange,
   type PairKeyExchangeResult,

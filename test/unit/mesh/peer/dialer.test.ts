@@ -20,7 +20,7 @@ import {
   MAX_DISCOVERED_TARGETS,
 } from '../../../../mesh/peer/dialer.js';
 import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/peer/known-neighbours.js';
-import type { PeerState } from '../../../../mesh/records/peer-state.js';
+import type { PeerState } from '../../../../mesh/records/peer-presence-tracker.js';
 import type { LinkSelection } from '../../../../mesh/topology/link-selector.js';
 import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
 import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';

@@ -11,7 +11,7 @@ import {
   keyPairFromPrivateKey,
   secretboxOpen,
 } from '../../../../core/crypto/nacl.js';
-import { encodeFeatures } from '../../../../mesh/peer/features.js';
+import { encodeFeatures } from '../../../../mesh/peer/handshake-features.js';
 import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
 import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.js';
 

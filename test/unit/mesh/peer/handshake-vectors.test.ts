@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
 import { secretboxOpen, secretboxSeal } from '../../../../core/crypto/nacl.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
-import { decodeFeatures } from '../../../../mesh/peer/features.js';
+import { decodeFeatures } from '../../../../mesh/peer/handshake-features.js';
 import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { loadVectors } from '../../../support/vectors.js';

@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { concatBytes, encodeUtf8, toHex } from '../../../../core/bytes.js';
 import { MessageCipher } from '../../../../core/crypto/noise.js';
 import { X25519KeyPair } from '../../../../core/crypto/x25519-key-pair.js';
-import type { SessionCiphers } from '../../../../mesh/peer/framing.js';
+import type { SessionCiphers } from '../../../../mesh/peer/frame-codec.js';
 import {
   REKEY_INTERVAL_MS,
   type RekeyAction,

@@ -13,8 +13,8 @@ import {
   encodeGossip,
   encodeOverlayControl,
 } from '../../../../mesh/control-message.js';
-import { decodeFeatures } from '../../../../mesh/peer/features.js';
-import { FrameCodec } from '../../../../mesh/peer/framing.js';
+import { FrameCodec } from '../../../../mesh/peer/frame-codec.js';
+import { decodeFeatures } from '../../../../mesh/peer/handshake-features.js';
 import { InputBuffer } from '../../../../mesh/peer/input-buffer.js';
 import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';

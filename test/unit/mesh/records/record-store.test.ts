@@ -6,15 +6,15 @@ import { HostKey } from '../../../../core/crypto/host-key.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
-import { PeerStateTracker } from '../../../../mesh/records/peer-state.js';
+import { PeerStateTracker } from '../../../../mesh/records/peer-presence-tracker.js';
+import { RecordStore } from '../../../../mesh/records/record-store.js';
 import {
   decodeSignedRecords,
   encodeSignedRecords,
   HOST_RECORD_TYPE,
   type SignedRecord,
   signRecord,
-} from '../../../../mesh/records/record.js';
-import { RecordStore } from '../../../../mesh/records/record-store.js';
+} from '../../../../mesh/records/signed-record.js';
 
 const [ALICE, BOB, MALLORY] = [11, 12, 13] as [PeerName, PeerName, PeerName];
 const WORDS = 9;

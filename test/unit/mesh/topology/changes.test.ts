@@ -10,7 +10,7 @@ import {
   decodeCompactTopology,
   encodeCompactTopology,
   type TopologyEntryUpdate,
-} from '../../../../mesh/topology/changes-codec.js';
+} from '../../../../mesh/topology/compact-topology-codec.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { forSeeds, type SeededRandom } from '../../../sim/world/seeded-random.js';
 import { comparable, entry, link, linkMap, seededRandom } from '../../../support/topology.js';

@@ -9,9 +9,9 @@ import { fromHex } from '../../../../core/bytes.js';
 import { DecodeError, ProtocolError } from '../../../../core/errors.js';
 import { MAX_PEERS } from '../../../../core/limits.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
+import { decodeTopology, encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
 import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
-import { decodeTopology, encodeTopology } from '../../../../mesh/topology/topology-codec.js';
 import {
   comparable,
   entry,

@@ -6,6 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
+import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
 import { LinkGraphBuilder } from '../../../../mesh/topology/link-graph.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
 import {
@@ -13,7 +14,6 @@ import {
   type PeerRoutingInput,
   type TopologyView,
 } from '../../../../mesh/topology/routes.js';
-import { encodeTopology } from '../../../../mesh/topology/topology-codec.js';
 import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
 import { loadVectors } from '../../../support/vectors.js';
 

@@ -3,9 +3,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { MAX_CONTROL_FRAME_BYTES } from '../../../../core/limits.js';
 import { type PeerName, UNKNOWN_PEER } from '../../../../core/peer-name.js';
+import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { TopologyChannel } from '../../../../mesh/topology/topology-channel.js';
-import { encodeTopology } from '../../../../mesh/topology/topology-codec.js';
 import { comparable, entry, link, linkMap, seededRandom } from '../../../support/topology.js';
 
 const self = { name: 1 as PeerName, nickname: 'self', uid: 1n, shortId: null };

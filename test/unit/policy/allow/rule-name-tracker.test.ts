@@ -7,7 +7,7 @@ import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
-import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/record.js';
+import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from '../../../../policy/allow/compile-nft-tables.js';
 import type { LocalSubjects } from '../../../../policy/allow/local-name-tracker.js';
 import { formatCanonicalRule, parseRule } from '../../../../policy/allow/rule.js';

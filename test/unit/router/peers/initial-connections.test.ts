@@ -1,7 +1,7 @@
 /** Tests how long startup waits for the first peer connections. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ConnectionStatus } from '../../../../mesh/status.js';
+import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
 import { waitForInitialConnections } from '../../../../router/peers/initial-connections.js';
 
 const TOO_LATE_MS = 30_000;

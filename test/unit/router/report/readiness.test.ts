@@ -6,7 +6,7 @@ import type {
   ConnectionStatus,
   PeerStatus,
   ReportedConnectionState,
-} from '../../../../mesh/status.js';
+} from '../../../../mesh/mesh-status-types.js';
 import { HealthProbeHandler } from '../../../../router/report/readiness.js';
 
 const SELF = parsePeerName('7a:00:00:00:00:01');

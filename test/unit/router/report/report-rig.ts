@@ -5,7 +5,7 @@ import { parseMac } from '../../../../core/mac.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { createWarning } from '../../../../core/problem.js';
 import type { DataPlaneStatus } from '../../../../fastdp/status.js';
-import type { ConnectionStatus, MeshStatus } from '../../../../mesh/status.js';
+import type { ConnectionStatus, MeshStatus } from '../../../../mesh/mesh-status-types.js';
 import { registerDataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
 import { registerPeerMetrics } from '../../../../router/peers/metrics.js';
 import { RouterMetrics } from '../../../../router/report/metrics.js';

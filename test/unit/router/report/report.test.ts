@@ -7,7 +7,7 @@ import { parseMac } from '../../../../core/mac.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { createWarning, fixByCommand } from '../../../../core/problem.js';
 import { stringifyReportJson } from '../../../../core/report-json.js';
-import type { ConnectionStatus } from '../../../../mesh/status.js';
+import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
 import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
 import { buildReport } from '../../../../router/report/report.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';

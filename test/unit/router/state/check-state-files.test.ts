@@ -14,10 +14,10 @@ import { systemClock } from '../../../../core/clock.js';
 import { HostKey } from '../../../../core/crypto/host-key.js';
 import { silentLogger as log } from '../../../../core/log.js';
 import { peerNameFromNumber } from '../../../../core/peer-name.js';
-import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
+import type { IpamSnapshot } from '../../../../ipam/allocator-types.js';
 import { NodeFileManager } from '../../../../kubernetes/node/node-file-manager.js';
 import { JoinService } from '../../../../membership/join-service.js';
-import { MembersStore } from '../../../../membership/members-store.js';
+import { MembersStore } from '../../../../membership/membership-store.js';
 import {
   checkStateFiles,
   findDamagedStateFiles,

@@ -6,7 +6,7 @@ import { formatCidr, parseCidr, parseIp } from '../../../../core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { Mac } from '../../../../core/mac.js';
 import { formatIpv4, fromNumericIpv4Cidr, toIpv4Cidr } from '../../../../core/numeric-ipv4.js';
-import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
+import type { IpamSnapshot } from '../../../../ipam/allocator-types.js';
 import {
   findConfiguredAddresses,
   findExistingAllocations,

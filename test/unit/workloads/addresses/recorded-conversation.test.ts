@@ -7,8 +7,8 @@ import { silentLogger } from '../../../../core/log.js';
 import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { Allocator } from '../../../../ipam/allocator.js';
-import { IpamClient } from '../../../../ipam/io/client.js';
-import { IpamRunner } from '../../../../ipam/io/runner.js';
+import { IpamClient } from '../../../../ipam/io/ipam-client.js';
+import { IpamRunner } from '../../../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../../../ipam/io/stall-detection.js';
 import { ApiRejectionCounters } from '../../../../router/http/counters.js';
 import {

@@ -7,7 +7,7 @@ import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { parseIpv4Cidr } from '../../../../core/numeric-ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { AttachedWorkload } from '../../../../host/linux/link-state.js';
-import { EXPOSED_HOST_OWNER_ID } from '../../../../ipam/interfaces.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../../../ipam/allocator-types.js';
 import {
   formatRenumberedWorkload,
   WorkloadRenumberer,

@@ -1,0 +1,259 @@
+/**
+ * Builds the IPAM data for `weave status`, `weave report` and the metrics. Source:
+ * docs/reference/ipam.md 17.
+ */
+
+import { formatMac } from '../core/mac.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/numeric-ipv4.js';
+import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
+import { escapeUnprintable } from '../core/truncate-and-escape.js';
+import type { AllocationState } from './allocation/allocation-state.js';
+import type { PendingAddressRequests } from './allocation/pending-requests.js';
+import type { AllocationPauseTracker } from './allocation-pause-tracker.js';
+import {
+  type AddressInPeerRangeStatus,
+  type DuplicateAddressStatus,
+  type IpamGauges,
+  type IpamOptions,
+  type IpamStatus,
+  type LocalConflictStatus,
+  type RangeOwnerStatus,
+  type UnmanagedAddressStatus,
+  VM_OWNER_ID_PREFIX,
+} from './allocator-types.js';
+import type { InitialRingConsensus } from './peers/initial-ring-consensus.js';
+import type { IpamPeerTable } from './peers/peer-table.js';
+import type { RangeHandshakeManager } from './peers/range-handshake.js';
+import { cidrSize, rangeSize } from './space/address-range.js';
+import type { UnmanagedAddresses } from './space/unmanaged-addresses.js';
+
+export interface IpamStatusInputs {
+  readonly options: IpamOptions;
+  readonly peers: IpamPeerTable;
+  readonly allocationState: AllocationState;
+  readonly requests: PendingAddressRequests;
+  readonly election: InitialRingConsensus;
+  readonly pause: AllocationPauseTracker;
+  readonly handshakes: RangeHandshakeManager;
+  readonly unmanagedAddresses: UnmanagedAddresses;
+}
+
+export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamStatus {
+  const { options, peers, allocationState, requests, election } = inputs;
+  const { ring, space, conflicts } = allocationState;
+  const { awaiting } = election;
+  const { stranded, duplicates, moved, conflict } = buildLocalConflictStatus(inputs);
+  return {
+    summary: summarize(inputs),
+    universe: options.universe,
+    universeAddresses: cidrSize(options.universe),
+    defaultSubnet: options.defaultSubnet,
+    activeAddresses: space.usedCount,
+    vote: awaiting
+      ? {
+          elector: election.isElector,
+          knownNodes: election.knownNodes,
+          quorum: election.quorum,
+        }
+      : null,
+    entries: ring.ranges().map((range) => ({
+      token: range.start as Ipv4,
+      size: rangeSize(range),
+      peer: range.peer,
+      nickname: peers.nicknameOf(range.peer),
+      known: peers.known.has(range.peer),
+      version: range.version,
+    })),
+    owners: listOwners(inputs, nowMs),
+    pendingClaims: [...requests.claims.values()].map(({ ident, cidr }) => ({ ident, cidr })),
+    pendingAllocates: [...requests.allocates.values()].map(({ ident, subnet }) => ({
+      ident,
+      subnet,
+    })),
+    conflicts: conflicts.status(nowMs),
+    stranded,
+    duplicates,
+    moved,
+    unmanaged: listUnmanaged(inputs),
+    conflict,
+    pauseReason: inputs.pause.reason,
+  };
+}
+
+export function buildLocalConflictStatus(inputs: IpamStatusInputs): LocalConflictStatus {
+  return {
+    stranded: listLocalAddressesInPeerRanges(inputs.allocationState),
+    duplicates: listDuplicates(inputs),
+    moved: listShared(inputs).filter((duplicate) => isMigration(duplicate, inputs)),
+    conflict: describeAddressConflict(inputs),
+  };
+}
+
+export function buildIpamGauges(inputs: IpamStatusInputs): IpamGauges {
+  const { options, peers, allocationState, requests } = inputs;
+  const { ring, space, owned, conflicts } = allocationState;
+  const unreachable = new Set<PeerName>();
+  let lost = 0;
+  for (const range of ring.ranges()) {
+    if (peers.known.has(range.peer)) continue;
+    unreachable.add(range.peer);
+    lost += rangeSize(range);
+  }
+  const universe = cidrSize(options.universe);
+  return {
+    localUsed: space.usedCount,
+    max: universe,
+    unreachableCount: unreachable.size,
+    unreachablePercentage: (100 * lost) / universe,
+    pendingAllocates: requests.allocates.size,
+    pendingClaims: requests.claims.size,
+    conflicts: conflicts.size,
+    stranded: owned.stranded.size,
+    duplicates: listDuplicates(inputs).length,
+    ringEntries: ring.entries.length,
+  };
+}
+
+function summarize(inputs: IpamStatusInputs): string {
+  const { peers, allocationState, requests, election, pause } = inputs;
+  const { ring } = allocationState;
+  const conflict = describeAddressConflict(inputs);
+  if (conflict !== null) return `${conflict} - see 'weave ipam check'`;
+  if (!ring.isEmpty) {
+    if (![...ring.owners()].some((peer) => peers.known.has(peer))) {
+      return "all IP ranges owned by unreachable peers - see 'weave ipam check'";
+    }
+    // Allocation can be paused for several reasons, but the summary only mentions isolation from
+    // other peers. That is the only pause that persists and needs an operator's attention.
+    if (pause.reason === 'isolated') return 'allocation paused: most range owners are unreachable';
+    return requests.allocates.size > 0 ? 'waiting for IP(s) to become available' : 'ready';
+  }
+  if (!election.awaiting) return 'idle';
+  if (!election.isElector) return 'priming';
+  return `awaiting consensus (quorum: ${election.quorum}, known: ${election.knownNodes})`;
+}
+
+function listOwners(
+  { options, peers, allocationState }: IpamStatusInputs,
+  nowMs: number,
+): RangeOwnerStatus[] {
+  const { ring, space } = allocationState;
+  const addresses = new Map<PeerName, number>();
+  for (const range of ring.ranges()) {
+    addresses.set(range.peer, (addresses.get(range.peer) ?? 0) + rangeSize(range));
+  }
+  const free = ring.freeByPeer(ring.range);
+  const { localPeer } = options;
+  const rank = (peer: PeerName): number => (peer === localPeer ? -1 : peer);
+  return [...addresses]
+    .sort(([a], [b]) => rank(a) - rank(b))
+    .map(([peer, count]) => ({
+      peer,
+      nickname: peers.nicknameOf(peer),
+      addresses: count,
+      free: peer === localPeer ? space.freeCount : (free.get(peer) ?? 0),
+      reachable: peers.known.has(peer),
+      unreachableMs: peers.goneMs(peer, nowMs),
+      isAbsenceExpected: peers.isAbsenceExpected(peer),
+    }));
+}
+
+export function listLocalAddressesInPeerRanges({
+  owned,
+  ring,
+}: AllocationState): AddressInPeerRangeStatus[] {
+  return [...owned.stranded.keys()].map((address) => ({
+    ident: owned.findOwner(address) ?? formatIpv4(address),
+    cidr: owned.cidrOf(address) as NumericIpv4Cidr,
+    owner: ring.ownerOf(address),
+  }));
+}
+
+/**
+ * Returns a summary of current conflicts (`addresses conflict with HOST: …`), or null if there are
+ * none.
+ */
+export function describeAddressConflict(inputs: IpamStatusInputs): string | null {
+  const { peers, allocationState } = inputs;
+  const duplicates = listDuplicates(inputs);
+  const { conflicts } = allocationState;
+  const others = [...new Set([...duplicates.map(({ peer }) => peer), ...conflicts.peers])];
+  if (others.length === 0) return null;
+  const [first] = duplicates;
+  const [refusal] = conflicts.refusals;
+  const more = duplicates.length > 1 ? ` and ${duplicates.length - 1} more` : '';
+  const reason =
+    first !== undefined
+      ? `${formatIpv4(first.cidr.address)}${more} in use twice`
+      : refusal !== undefined
+        ? escapeUnprintable(refusal.text)
+        : 'both hosts claim the same IP range';
+  const names = others
+    .slice(0, 3)
+    .map((peer) =>
+      peer === UNKNOWN_PEER ? 'an unknown host' : escapeUnprintable(peers.describe(peer)),
+    );
+  const rest = others.length > 3 ? ` and ${others.length - 3} more` : '';
+  return `addresses conflict with ${names.join(', ')}${rest}: ${reason}`;
+}
+
+const listDuplicates = (inputs: IpamStatusInputs): DuplicateAddressStatus[] =>
+  listShared(inputs).filter((duplicate) => !isMigration(duplicate, inputs));
+
+/**
+ * Returns whether a duplicate address is only the result of a VM migrating between two hosts. A
+ * migration is assumed if the address belongs to a VM on this host, and one of the following is
+ * true:
+ * - The other host reports that the same VM has the address.
+ * - The other host is a v3 peer and has not yet reported which workload has the address.
+ */
+const isMigration = (
+  { ident, peer, peerIdent }: DuplicateAddressStatus,
+  { peers }: IpamStatusInputs,
+): boolean =>
+  ident.startsWith(VM_OWNER_ID_PREFIX) &&
+  (peerIdent === ident || (peerIdent === '' && peers.v3Peers.has(peer)));
+
+/**
+ * Lists the local addresses that are also in use elsewhere. A v3 peer reports which workload uses
+ * the address, whereas a legacy peer only reports that the address is in use.
+ */
+function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
+  const { allocationState, handshakes, unmanagedAddresses } = inputs;
+  const { owned, ring } = allocationState;
+  const shared = handshakes.shared.list();
+  const denied = [...owned.stranded]
+    .filter(([, { duplicate }]) => duplicate)
+    .map(([address]) => ({ address, peer: ring.ownerOf(address), ident: '' }));
+  const known = new Set([...shared, ...denied].map(({ address }) => address));
+  const unknown = unmanagedAddresses.list
+    .filter(({ address }) => owned.findOwner(address) !== undefined && !known.has(address))
+    .map(({ address, mac }) => ({ address, peer: UNKNOWN_PEER, ident: `MAC ${formatMac(mac)}` }));
+  return [...shared, ...denied, ...unknown].map(({ address, peer, ident }) => ({
+    cidr: owned.cidrOf(address) as NumericIpv4Cidr,
+    ident: owned.findOwner(address) ?? formatIpv4(address),
+    peer,
+    peerIdent: ident,
+  }));
+}
+
+function listUnmanaged({
+  allocationState,
+  unmanagedAddresses,
+}: IpamStatusInputs): readonly UnmanagedAddressStatus[] {
+  return unmanagedAddresses.list.filter(
+    ({ address }) => allocationState.owned.findOwner(address) === undefined,
+  );
+}
+
+/**
+ * Describes the remote workload or device that is also using a duplicate address. `peerLabel` is
+ * the display name of the other peer.
+ */
+export function describeDuplicateAddressUser(
+  { peer, peerIdent }: DuplicateAddressStatus,
+  peerLabel: string,
+): string {
+  if (peer === UNKNOWN_PEER) return `by an unmanaged device with ${escapeUnprintable(peerIdent)}`;
+  return `at ${escapeUnprintable(peerLabel)}${peerIdent === '' ? '' : ` by ${escapeUnprintable(peerIdent)}`}`;
+}

@@ -1,0 +1,407 @@
+/**
+ * Drives the allocator: supplies timers, persists its state and performs its actions. Replies to
+ * clients and messages to peers are held until the changes that they depend on are on disk. Changes
+ * made during a write are batched into the next write. Other code makes requests through
+ * ipam-client.ts.
+ *
+ *    input ─> state machine ─> actions ─┬─ persist ─> store ──┐
+ *                                       └─ other actions ─────┴─> replies, gossip
+ */
+
+import { setTimeout as delay } from 'node:timers/promises';
+import { nextBackoffMs } from '../../core/backoff.js';
+import type { Clock } from '../../core/clock.js';
+import { errorCode, errorText, RequestError } from '../../core/errors.js';
+import type { Logger } from '../../core/log.js';
+import { createFault, type Problem } from '../../core/problem.js';
+import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
+import type {
+  AddressInPeerRangeStatus,
+  ExistingAllocation,
+  IpamAction,
+  IpamRequestId,
+  IpamResult,
+  IpamSnapshot,
+  IpamStateDelta,
+  IpamStateMachine,
+} from '../allocator-types.js';
+import { mergeIpamChanges } from '../snapshot.js';
+import { PersistedStateGossipChannel } from './persisted-state-gossip.js';
+import { type ClockReadings, detectStall } from './stall-detection.js';
+
+/** Maximum duration of a single timer. Longer waits are split into several timers. */
+const MAX_SLEEP_MS = 24 * 3600 * 1000;
+/** Backoff between attempts to save state after a write error. */
+const RETRY_BACKOFF = { firstMs: 500, maxMs: 5_000 };
+/**
+ * Failed disk writes are retried with exponential backoff. When the retry delay reaches this value,
+ * all pending address requests are rejected. That happens on the third failure, 1.5 seconds after
+ * the first.
+ */
+const REFUSE_FROM_MS = 4 * RETRY_BACKOFF.firstMs;
+
+export interface IpamStore {
+  /** Returns the stored snapshot, or null if there is no usable one. */
+  load(): IpamSnapshot | null;
+  /**
+   * Persists a change, and resolves once it is durable. Calls never overlap. After a failure, the
+   * same change is retried.
+   */
+  save(change: IpamStateDelta): Promise<void>;
+  /** Renames a stored state file that cannot be used, so that it is not overwritten. */
+  setAside(reason: 'other-peer' | 'other-range' | 'damaged'): void;
+}
+
+export interface IpamRunnerDeps {
+  readonly machine: IpamStateMachine;
+  readonly store: IpamStore;
+  readonly clock: Clock;
+  readonly readClocks: () => ClockReadings;
+  readonly log: Logger;
+}
+
+export interface IpamStoreStatus {
+  readonly saves: number;
+  readonly failures: number;
+  /**
+   * The error message from the last disk write, or null if that write succeeded. No address request
+   * is granted until a write succeeds.
+   */
+  readonly error: string | null;
+}
+
+export class IpamRunner {
+  /**
+   * Called when this host has connected to other peers and has finished checking for address
+   * conflicts. `strays` lists the local addresses that must be replaced because other peers own
+   * them.
+   */
+  onArrived: (strays: readonly AddressInPeerRangeStatus[]) => void = () => {};
+  readonly #deps: IpamRunnerDeps;
+  readonly #gossip: PersistedStateGossipChannel;
+  /**
+   * Completion callbacks of pending requests. Their number is capped by the allocator's limit on
+   * pending requests.
+   */
+  readonly #waiting = new Map<IpamRequestId, (answer: IpamAnswer) => void>();
+  /**
+   * Callbacks waiting for all current changes to reach the disk. The size is limited by the number
+   * of API calls in progress.
+   */
+  #flushed: (() => void)[] = [];
+  /**
+   * Allocator actions, such as replies and messages, that must wait until the pending disk write
+   * has finished. The size is limited by the number of requests and messages that arrive during the
+   * write.
+   */
+  #held: HeldAction[] = [];
+  /**
+   * Whether an `arrived` action is waiting for a disk write to finish. That action calls
+   * `onArrived` with the local addresses that must be replaced.
+   */
+  #isArrivalPending = false;
+  #unsaved: IpamStateDelta | null = null;
+  /**
+   * Callbacks that reject pending address requests if the disk fails. Their number is capped by the
+   * allocator's limit on pending requests.
+   */
+  readonly #rejectors = new Set<(error: RequestError) => void>();
+  #sender: GossipSender | null = null;
+  #timer: NodeJS.Timeout | null = null;
+  #saving: Promise<void> | null = null;
+  #stopped = false;
+  /**
+   * The clock readings taken when the allocator last ran. They are compared with new readings to
+   * detect that the process has stalled.
+   */
+  #clocks: ClockReadings;
+  #stallCount = 0;
+  readonly #stopSignal = new AbortController();
+  #saves = 0;
+  #failures = 0;
+  #saveError: string | null = null;
+
+  constructor(deps: IpamRunnerDeps) {
+    this.#deps = deps;
+    this.#clocks = deps.readClocks();
+    this.#gossip = new PersistedStateGossipChannel(deps.machine, (input) => this.run(input));
+  }
+
+  /** The gossip channel to register with the mesh. Pass the resulting sender to `start`. */
+  get channel(): GossipChannel {
+    return this.#gossip;
+  }
+
+  /**
+   * Starts the allocator. Call this before starting the mesh.
+   * @param snapshot The result of `store.load`.
+   * @param preClaims Addresses that are already in use on this host.
+   */
+  start(
+    snapshot: IpamSnapshot | null,
+    preClaims: readonly ExistingAllocation[],
+    sender: GossipSender,
+  ): void {
+    const { machine, store, clock, readClocks } = this.#deps;
+    this.#sender = sender;
+    this.#clocks = readClocks();
+    const outcome = machine.start(snapshot, preClaims, clock.nowMs());
+    if (outcome !== 'restored' && outcome !== 'empty') store.setAside(outcome);
+    this.#gossip.noteDurable(this.#gossip.encodeNow());
+    this.run(() => {});
+  }
+
+  /**
+   * Whether the address conflict check is still running, during which the host must not send
+   * traffic.
+   */
+  get isArriving(): boolean {
+    return this.#machine.isArriving || this.#isArrivalPending;
+  }
+
+  handlePeersChanged(): void {
+    this.run((nowMs) => this.#machine.handlePeersChanged(nowMs));
+  }
+
+  storeStatus(): IpamStoreStatus {
+    return { saves: this.#saves, failures: this.#failures, error: this.#saveError };
+  }
+
+  /** Returns the disk write error, if there is one. */
+  problems(): readonly Problem[] {
+    if (this.#saveError === null) return [];
+    return [createFault('save-failed', 'addresses', formatIpamStoreError(this.#saveError))];
+  }
+
+  /** Resolves when all changes so far are on disk. */
+  async flush(): Promise<void> {
+    if (this.#saving === null) return;
+    await new Promise<void>((resolve) => this.#flushed.push(resolve));
+  }
+
+  /**
+   * Stops the runner and waits for any write in progress. Unsaved changes are safe to drop, because
+   * no client or peer has seen them.
+   */
+  async stop(): Promise<void> {
+    this.#stopped = true;
+    this.#stopSignal.abort();
+    if (this.#timer !== null) clearTimeout(this.#timer);
+    await this.#saving;
+  }
+
+  get #machine(): IpamStateMachine {
+    return this.#deps.machine;
+  }
+
+  /**
+   * Runs an address request, and rejects it if the allocator's state repeatedly cannot be written
+   * to disk. An unsaved allocation would be forgotten on restart, and the address could then be
+   * assigned twice. If a rejected request later obtains an address, that address is released.
+   */
+  whileStorable<T>(
+    signal: AbortSignal | undefined,
+    work: (signal: AbortSignal) => Promise<T>,
+  ): Promise<T> {
+    const cancel = new AbortController();
+    const signals = signal === undefined ? [cancel.signal] : [cancel.signal, signal];
+    return new Promise((resolve, reject) => {
+      const refuse = (error: RequestError): void => {
+        cancel.abort();
+        reject(error);
+      };
+      this.#rejectors.add(refuse);
+      const done = work(AbortSignal.any(signals));
+      done.then(resolve, reject).finally(() => this.#rejectors.delete(refuse));
+    });
+  }
+
+  /**
+   * Returns whether the process has stalled since the allocator produced this result. Another peer
+   * may have taken over the address during a stall.
+   */
+  isOutdated({ stallCount }: IpamAnswer): boolean {
+    this.run(() => {});
+    return stallCount !== this.#stallCount;
+  }
+
+  /** Submits a request, and resolves with its result once the state that it changed is on disk. */
+  request(start: (nowMs: number) => IpamRequestId, signal?: AbortSignal): Promise<IpamAnswer> {
+    return new Promise((resolve) => {
+      let id: IpamRequestId = 0;
+      this.run((nowMs) => {
+        id = start(nowMs);
+        this.#waiting.set(id, resolve);
+      });
+      const cancel = (): void => this.run((nowMs) => this.#machine.cancel(id, nowMs));
+      if (signal?.aborted === true) cancel();
+      else signal?.addEventListener('abort', cancel, { once: true });
+    });
+  }
+
+  /**
+   * Calls `input`, which passes one request, message or timer event to the allocator. It then
+   * performs the actions that the allocator has queued. Exceptions thrown by `input` propagate to
+   * the caller.
+   */
+  run<T>(input: (nowMs: number) => T): T | undefined {
+    if (this.#stopped) return undefined;
+    try {
+      const nowMs = this.#deps.clock.nowMs();
+      this.#checkForStall(nowMs);
+      return input(nowMs);
+    } finally {
+      this.#pump();
+      this.#setTimer();
+    }
+  }
+
+  /**
+   * Checks whether the process has stalled or been suspended, and notifies the allocator if so. The
+   * allocator normally runs every few seconds, so a long gap since it last ran indicates a stall.
+   */
+  #checkForStall(nowMs: number): void {
+    const clocks = this.#deps.readClocks();
+    const stall = detectStall(this.#clocks, clocks);
+    this.#clocks = clocks;
+    if (stall === 'none') return;
+    this.#stallCount++;
+    this.#deps.machine.handleStall(nowMs, stall === 'certain');
+  }
+
+  #pump(): void {
+    for (let action = this.#machine.pollAction(); action !== null; ) {
+      if (action.type === 'persist') this.#unsaved = mergeIpamChanges(this.#unsaved, action.change);
+      else this.#held.push({ action, stallCount: this.#stallCount });
+      if (action.type === 'arrived') this.#isArrivalPending = action.strays.length > 0;
+      action = this.#machine.pollAction();
+    }
+    if (this.#saving !== null) return;
+    if (this.#unsaved === null) this.#release(this.#held.splice(0));
+    else this.#saving = this.#saveAll();
+  }
+
+  /**
+   * Writes pending changes to disk in batches until none are left. After each write, it sends the
+   * replies and messages that were waiting for that write.
+   */
+  async #saveAll(): Promise<void> {
+    while (this.#unsaved !== null) {
+      const change = this.#unsaved;
+      const actions = this.#held.splice(0);
+      const flushed = this.#flushed.splice(0);
+      // `change.head` holds the IPAM ring, and is null if only individual allocations have changed.
+      // Allocations are not gossiped, so the gossip payload then needs no new encoding.
+      const encoded = change.head === null ? null : this.#gossip.encodeNow();
+      this.#unsaved = null;
+      this.#gossip.setAhead(true);
+      // `#saveOne` only returns false on shutdown, in which case the queued actions are dropped.
+      if (!(await this.#saveOne(change))) return;
+      if (encoded !== null) this.#gossip.noteDurable(encoded);
+      this.#release(actions);
+      for (const resolve of flushed) resolve();
+    }
+    this.#saving = null;
+    this.#gossip.setAhead(false);
+    this.#release(this.#held.splice(0));
+    for (const resolve of this.#flushed.splice(0)) resolve();
+  }
+
+  /**
+   * Writes one change, retrying with backoff. Returns false if the router stopped before the write
+   * succeeded.
+   */
+  async #saveOne(change: IpamStateDelta): Promise<boolean> {
+    const { store, log } = this.#deps;
+    for (let waitMs = RETRY_BACKOFF.firstMs; ; waitMs = nextBackoffMs(RETRY_BACKOFF, waitMs)) {
+      try {
+        await store.save(change);
+        this.#saves += 1;
+        if (this.#saveError !== null) log.info('saved IPAM state after earlier failures');
+        this.#saveError = null;
+        return true;
+      } catch (error) {
+        const text = errorText(error);
+        if (text !== this.#saveError) {
+          log.error('failed to save IPAM state; address allocation is paused', {
+            code: errorCode(error),
+            error: text,
+          });
+        }
+        this.#saveError = text;
+        this.#failures += 1;
+        if (waitMs >= REFUSE_FROM_MS) {
+          const error = new RequestError('ipam-unsaved', formatRejection(text), 503);
+          for (const refuse of this.#rejectors) refuse(error);
+          this.#rejectors.clear();
+        }
+      }
+      if (this.#stopped) return false;
+      await delay(waitMs, undefined, { signal: this.#stopSignal.signal }).catch(() => {});
+    }
+  }
+
+  #release(actions: readonly HeldAction[]): void {
+    for (const held of actions) this.#perform(held);
+  }
+
+  #perform({ action, stallCount }: HeldAction): void {
+    const { log } = this.#deps;
+    switch (action.type) {
+      case 'unicast':
+        this.#sender?.unicast(action.destination, action.payload);
+        return;
+      case 'broadcast':
+        this.#sender?.broadcast(this.#gossip.wrap(action.data) as GossipData);
+        return;
+      case 'complete':
+        this.#waiting.get(action.id)?.({ result: action.result, stallCount });
+        this.#waiting.delete(action.id);
+        return;
+      case 'arrived':
+        this.#isArrivalPending = false;
+        this.onArrived(action.strays);
+        return;
+      case 'log':
+        log[action.level](action.text, action.fields);
+        return;
+      case 'persist':
+        throw new Error('internal error: an IPAM persist action was queued behind a disk write');
+    }
+  }
+
+  #setTimer(): void {
+    if (this.#timer !== null) clearTimeout(this.#timer);
+    this.#timer = null;
+    const next = this.#machine.nextTimeout();
+    if (next === null || this.#stopped) return;
+    const sleepMs = Math.min(Math.max(0, next.atMs - this.#deps.clock.nowMs()), MAX_SLEEP_MS);
+    this.#timer = setTimeout(
+      () => this.run((nowMs) => this.#machine.handleTimeout(nowMs)),
+      Math.ceil(sleepMs),
+    );
+  }
+}
+
+/**
+ * An action that is waiting for a disk write. `stallCount` is the number of process stalls that had
+ * been detected when the action was produced.
+ */
+interface HeldAction {
+  readonly action: IpamAction;
+  readonly stallCount: number;
+}
+
+export interface IpamAnswer {
+  readonly result: IpamResult;
+  readonly stallCount: number;
+}
+
+const formatIpamStoreError = (errorMessage: string): string =>
+  `cannot save address data (${errorMessage}), so allocation is paused; ${suggestSaveFix(errorMessage)}`;
+const formatRejection = (errorMessage: string): string =>
+  `cannot allocate an address because saving it to disk failed (${errorMessage}); ${suggestSaveFix(errorMessage)}`;
+const suggestSaveFix = (errorMessage: string): string =>
+  /ENOSPC|EDQUOT/.test(errorMessage)
+    ? 'free disk space'
+    : 'repair the disk, or choose another --db-prefix';

@@ -1,0 +1,94 @@
+/** Decides whether to confirm a peer's range claim, and whether to believe a change of owner. */
+import type { PeerName } from '../../core/peer-name.js';
+import { isSameRange } from '../space/address-range.js';
+import { subtractRanges } from '../space/local-address-space.js';
+import { RangeSet } from '../space/range-set.js';
+import { FIRST_IPAM_MESSAGE_TIMEOUT_MS } from './peer-handshake-state.js';
+import type { RangeEvidence } from './range-ownership-evidence.js';
+
+/**
+ * Checks a peer's claim against the local ranges. Returns false if they overlap, or if the two
+ * peers have the same allocation range but different IPAM rings.
+ */
+export function isConsistent({ local, claims }: RangeEvidence, peer: PeerName): boolean {
+  const { ring, universe, owns } = claims.of(peer);
+  if (ring === 0n || local.ringId === 0n) return true;
+  if (universe !== null && !isSameRange(universe, local.universe)) return true;
+  if (ring !== local.ringId) return false;
+  return local.owns.every((range) => owns.countWithin(range) === 0);
+}
+
+/**
+ * Checks a peer's claim against the local IPAM ring. Returns false if the ring assigns any of the
+ * ranges to another peer. This detects a peer that was restored from an old backup, even if the
+ * real owner is unreachable.
+ */
+export function matchesRing({ local, claims }: RangeEvidence, peer: PeerName): boolean {
+  const { ring, owns } = claims.of(peer);
+  const isSameRing = ring !== 0n && ring === local.ringId;
+  return !isSameRing || subtractRanges(owns.ranges, local.ring.rangesOf(peer)).length === 0;
+}
+
+/** Returns whether to confirm a peer's claim, which is a promise not to allocate from it. */
+export function isConfirmable(evidence: RangeEvidence, peer: PeerName): boolean {
+  const isValid = isConsistent(evidence, peer) && matchesRing(evidence, peer);
+  return isValid && evidence.departures.mayConfirm(peer);
+}
+
+/**
+ * Returns whether the peer itself claims to own the address. The result can only be true for a peer
+ * that is connected, or that disconnected so recently that it may be restarting. If such a peer has
+ * not announced its ranges yet, it is assumed to claim the address.
+ */
+export function isClaimedBy(evidence: RangeEvidence, peer: PeerName, address: number): boolean {
+  const { claims, handshakes, departures } = evidence;
+  if (!departures.mayConfirm(peer)) return false;
+  if (!handshakes.has(peer) || !claims.known.has(peer)) {
+    const last = claims.departed.get(peer);
+    return last !== undefined && (last.owns?.has(address) ?? true);
+  }
+  const { ring, owns } = claims.of(peer);
+  return ring === null || owns.has(address);
+}
+
+/** A change of an address's owner that a received IPAM ring proposes. */
+export interface ProposedTransfer {
+  /** The owner according to the local ring. */
+  readonly owner: PeerName;
+  readonly recipient: PeerName;
+  readonly address: number;
+}
+
+/**
+ * Returns a function that judges a transfer away from a remote owner. It caches the claims, so
+ * create a new one for each merge. The results are:
+ * - `claimed`: the owner still claims the address. A real transfer is sent with a newer claim.
+ * - `forged`: the owner has just received the address and its claim has not arrived yet, or the
+ *   recipient has never responded and another connected peer claims the address.
+ * - `credible`: neither applies.
+ */
+export function createTransferCheck(
+  evidence: RangeEvidence,
+  nowMs: number,
+): (transfer: ProposedTransfer) => 'credible' | 'claimed' | 'forged' {
+  const { local, claims, handshakes, transfers, departures } = evidence;
+  const hasNeverResponded = (peer: PeerName): boolean =>
+    claims.of(peer).ring === null &&
+    nowMs - (handshakes.get(peer)?.waitingSinceMs ?? nowMs) >= FIRST_IPAM_MESSAGE_TIMEOUT_MS;
+  let allClaims: RangeSet | undefined;
+  return ({ owner, recipient, address }) => {
+    if (isClaimedBy(evidence, owner, address)) {
+      // Without this exception, a fake owner that never responds would keep its ranges forever.
+      const isChallenged = claims.known.has(recipient) && claims.of(recipient).owns.has(address);
+      return isChallenged && hasNeverResponded(owner) ? 'credible' : 'claimed';
+    }
+    // A donor may pass on a range that it has only just received. Don't delay such a donation.
+    if (recipient === local.peer) return 'credible';
+    if (transfers.isUnclaimed(owner, address, nowMs) && departures.mayConfirm(owner)) {
+      return 'forged';
+    }
+    if (!hasNeverResponded(recipient)) return 'credible';
+    allClaims ??= RangeSet.of([...claims.known].flatMap((peer) => claims.of(peer).owns.ranges));
+    return allClaims.has(address) ? 'forged' : 'credible';
+  };
+}

@@ -1,0 +1,27 @@
+/**
+ * Defines the read-only view from which claims are checked (range-claim-checks.ts), votes are
+ * counted (ownership-votes.ts), a ring is chosen (ring-preference.ts) and a merge is planned. Two
+ * of its queries discard outdated state when they are called: `isV3Peer` and `mayConfirm`.
+ */
+import type { PeerName } from '../../core/peer-name.js';
+import type { IpamMeshView } from '../allocator-types.js';
+import type { LocalRangesView } from './local-ranges.js';
+import type { IpamSignatures } from './message-signatures.js';
+import type { PeerHandshakeView } from './peer-handshake-state.js';
+import type { IpamPeerTable } from './peer-table.js';
+import type { ClaimView } from './range-claim-table.js';
+import type { TransferLedger } from './range-transfer-ledger.js';
+
+export interface RangeEvidence {
+  readonly local: LocalRangesView;
+  readonly claims: ClaimView;
+  /** The handshake with each remote peer that is in the topology or has sent a message recently. */
+  readonly handshakes: ReadonlyMap<PeerName, PeerHandshakeView>;
+  readonly transfers: Pick<TransferLedger, 'isUnclaimed'>;
+  readonly mesh: Pick<IpamMeshView, 'uidOf' | 'admitsLegacyPeers'>;
+  readonly peers: Pick<IpamPeerTable, 'isV3Peer'>;
+  /** A peer that has a host key is a member, which means that it has not been removed. */
+  readonly signatures: Pick<IpamSignatures, 'hasKey'>;
+  /** The takeovers that this peer has started or agreed to. See removal/departure-handler.ts. */
+  readonly departures: { mayConfirm(peer: PeerName): boolean };
+}

@@ -1,0 +1,340 @@
+/**
+ * Implements `weave remove` and `weave password rotate`. Removing workers revokes their keys.
+ * Removing an admin or a Weave Net 2 host rotates the password, because such a host knows it.
+ *
+ * The CLI first asks for a preview, and then confirms that preview by its ID. A rotation keeps only
+ * what the preview listed, so a stolen admin gains nothing by adding entries in between.
+ */
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { LRUCache } from 'lru-cache';
+import { joinLabels } from '../api/host-labels.js';
+import type {
+  ChangeMembersReply,
+  ChangeMembersRequest,
+  MembersChangePreview,
+  MembersChangeResult,
+} from '../api/members.js';
+import { toHex } from '../core/bytes.js';
+import type { Env } from '../core/env.js';
+import { errorText, RequestError } from '../core/errors.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';
+import { formatProblem } from '../core/problem.js';
+import { explainLocalMemberStatus } from '../health/connection-problems.js';
+import type { MemberSummary, PolicySummary } from '../mesh/members/membership-types.js';
+import {
+  type ChangePlan,
+  type ChangePlanDeps,
+  formatEntryId,
+  type KeptEntries,
+  listUnreachable,
+  planChange,
+} from './member-change-plan.js';
+import { readMemberDirectory } from './member-directory.js';
+import type { MembersStore } from './membership-store.js';
+import { type RemovePeerDeps, removePeer } from './remove-peer.js';
+
+const POLL_MS = 50;
+/** How long to wait for the neighbours to confirm a change. They normally need one RTT. */
+const CONFIRMATION_TIMEOUT_MS = 5_000;
+/**
+ * How long to wait for a removed host to disappear from the topology, so that its addresses can be
+ * released.
+ */
+const RELEASE_TIMEOUT_MS = 5_000;
+/** Maximum number of previews that can await confirmation. The oldest one is discarded. */
+const MAX_PREVIEWS = 8;
+const MAX_NAMED_ADMINS = 5;
+
+export type MemberServiceDeps = ChangePlanDeps &
+  RemovePeerDeps & {
+    readonly env: Pick<Env, 'clock' | 'random'>;
+    readonly membersStore: Pick<MembersStore, 'commitRotation' | 'saveSync' | 'passwordFile'>;
+    /** Returns the neighbours that have confirmed the last change made on this host. */
+    readonly confirmations: () => readonly PeerName[];
+    /**
+     * On a Kubernetes node, stores a new password in the cluster's Secret, and returns a
+     * description of the Secret. The rotation must not happen if this fails.
+     */
+    readonly storeInSecret?: (password: string, removedPeers: readonly string[]) => Promise<string>;
+  };
+
+/** How a rotation treats this host's own certificate. */
+interface OwnCertificateChange {
+  /** Whether `--force` was given, which lifts the certificate's unknown restrictions. */
+  readonly force: boolean;
+  /** The host name at the time of the preview, or null to keep the current one. */
+  readonly hostName: string | null;
+}
+
+export class MemberService {
+  readonly #deps: MemberServiceDeps;
+  /** The entries that each pending preview listed. `kept` is null if it showed no rotation. */
+  readonly #previews = new LRUCache<string, { readonly kept: KeptEntries | null }>({
+    max: MAX_PREVIEWS,
+  });
+  /** This host's name at the time of each preview, whose entries list only the other hosts. */
+  readonly #previewedOwnNames = new WeakMap<KeptEntries, string | null>();
+  /** The removed Weave Net 2 hosts that still own addresses. No revocation records them. */
+  readonly #unreleased = new Set<PeerName>();
+
+  constructor(deps: MemberServiceDeps) {
+    this.#deps = deps;
+  }
+
+  /**
+   * Previews or performs a removal or a password rotation.
+   * @throws {RequestError} With code `not-admin` on a worker, `not-member` if this host is not a
+   *   member, `member-invalid` or `member-is-node` if a host cannot be removed, or
+   *   `preview-expired` if the preview ID is unknown.
+   */
+  async change(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
+    const { members } = this.#deps;
+    const { force = false, since, dryRun = false, previewId } = request;
+    const remove = new Set(request.remove.map(parseName));
+    if (!force) this.assertAdmin();
+    // Another admin can influence these checks, so they must not block a confirmed change.
+    if (previewId === undefined) this.#validate(remove, force);
+    const approved = previewId === undefined ? null : this.#takePreview(previewId);
+    const mustRotate =
+      remove.size === 0 || since !== undefined || approved !== null || !members.isAdmin;
+    const sinceMs = since === undefined ? Number.POSITIVE_INFINITY : Date.parse(since);
+    const plan = planChange({ remove, mustRotate, sinceMs, approved }, this.#deps);
+    const isRotationUnconfirmed =
+      previewId !== undefined && approved === null && plan.summary.rotation !== null;
+    const own = { force, hostName: (approved && this.#previewedOwnNames.get(approved)) ?? null };
+    return dryRun || isRotationUnconfirmed ? this.#preview(plan) : await this.#apply(plan, own);
+  }
+
+  /**
+   * Rotates to a password from `generatePassword` that is already in the Kubernetes Secret, and
+   * removes the given peers. On a worker, the rotation has no link to the former CA key.
+   * @throws If the new state cannot be saved. Nothing has changed in that case.
+   */
+  rotateTo(password: string, removedPeers: readonly string[]): void {
+    const remove = new Set(removedPeers.map(parseName));
+    const intent = { remove, mustRotate: true, sinceMs: Number.POSITIVE_INFINITY, approved: null };
+    this.#rotate(planChange(intent, this.#deps).kept, password);
+  }
+
+  /** @throws {RequestError} With code `not-admin`, and the names of the admins, on a worker. */
+  assertAdmin(): void {
+    const { members, mesh } = this.#deps;
+    if (members.isAdmin) return;
+    const { keys, labelOf } = readMemberDirectory(this.#deps);
+    const admins = keys
+      .filter(
+        ({ name, isAdmin, status }) => isAdmin && status === 'active' && name !== members.name,
+      )
+      .map(({ name }) => name)
+      .filter((name) => !mesh.hasLeftPermanently(name))
+      .sort((a, b) => Number(mesh.canReach(b)) - Number(mesh.canReach(a)));
+    const advice =
+      admins.length === 0
+        ? "It knows of no admin. Launch a host with the saved network password, or if that is lost, run 'weave password rotate --force'."
+        : `Run this command on an admin: ${joinLabels(admins.map(labelOf), MAX_NAMED_ADMINS)}.`;
+    throw new RequestError('not-admin', `${labelOf(members.name)} is a worker. ${advice}`, 403);
+  }
+
+  /**
+   * Retries releasing the addresses of the hosts that this host removed. The first attempt fails if
+   * too many other hosts are offline.
+   */
+  async releasePendingAddresses(): Promise<void> {
+    const { members, mesh, ipam } = this.#deps;
+    // A host that has been given the new password is no longer removed.
+    for (const name of this.#unreleased) if (mesh.canReach(name)) this.#unreleased.delete(name);
+    if (!members.isAdmin) return;
+    const names = new Set([...this.#listRemovedHere(), ...this.#unreleased]);
+    for (const { peer } of ipam?.client.status().owners ?? []) {
+      // A removed host may have rejoined with a new key, and then keeps its addresses.
+      if (!names.has(peer) || members.store.holderOf(peer) !== null) continue;
+      // Ignore failures, because this method runs periodically.
+      await this.#takeOverAddresses(peer).catch(() => {});
+    }
+  }
+
+  /**
+   * Returns the hosts whose latest revocation is a removal by this host. A later one shows that the
+   * host has returned, perhaps to run Weave Net 2 without a certificate.
+   */
+  #listRemovedHere(): PeerName[] {
+    const { members } = this.#deps;
+    const latest = new Map(members.revocations().map((entry) => [entry.name, entry]));
+    return [...latest.values()]
+      .filter(({ author, reason }) => author === members.name && reason === 'removed')
+      .map(({ name }) => name);
+  }
+
+  #validate(remove: ReadonlySet<PeerName>, force: boolean): void {
+    const { members, nodeOf } = this.#deps;
+    if (remove.has(members.name)) {
+      const text =
+        "a host cannot remove itself; run this command on another admin, or run 'weave reset' on this host";
+      throw new RequestError('member-invalid', text, 409);
+    }
+    for (const name of remove) {
+      // A removed node would read the new password from the Kubernetes Secret and rejoin.
+      const node = nodeOf(formatPeerName(name));
+      if (node === null) continue;
+      const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
+      throw new RequestError('member-is-node', text, 409);
+    }
+    const problem = force ? null : explainLocalMemberStatus(members.status);
+    if (problem === null) return;
+    const text = `${formatProblem(problem)}. To make the change on this host anyway, add --force`;
+    throw new RequestError('not-member', text, 409);
+  }
+
+  #preview({ summary, kept }: ChangePlan): MembersChangePreview {
+    const previewId = toHex(this.#deps.env.random.bytes(8));
+    this.#previews.set(previewId, { kept: summary.rotation === null ? null : kept });
+    const { hostNames, name } = this.#deps.members;
+    this.#previewedOwnNames.set(kept, hostNames.nameOf(name));
+    return { ...summary, isApplied: false, previewId };
+  }
+
+  #takePreview(previewId: string): KeptEntries | null {
+    const preview = this.#previews.get(previewId);
+    this.#previews.delete(previewId);
+    if (preview !== undefined) return preview.kept;
+    const text =
+      'nothing was changed, because the router no longer has the preview of this change; run the command again';
+    throw new RequestError('preview-expired', text, 409);
+  }
+
+  /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
+  async #apply(plan: ChangePlan, own: OwnCertificateChange): Promise<MembersChangeResult> {
+    const { members, membersStore, mesh, storeInSecret } = this.#deps;
+    const { summary, kept, removedNames, remaining } = plan;
+    const faults: string[] = [];
+    let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
+    if (summary.rotation === null) {
+      members.removeWorkers(removedNames);
+      faults.push(...this.#saveRevocations());
+      saved = { passwordFile: null, password: null };
+    } else {
+      const password = members.generatePassword();
+      const secret =
+        storeInSecret && (await storeInSecret(password, removedNames.map(formatPeerName)));
+      this.#rotate(kept, password, own);
+      const passwordFile = secret ?? membersStore.passwordFile;
+      saved = { passwordFile, password: passwordFile === null ? password : null };
+    }
+    // After a forced rotation, this host is alone and cannot safely take over any addresses.
+    const isAlone = summary.rotation?.isNewCa === true;
+    const confirmations = isAlone ? 0 : await this.#awaitConfirmations(remaining);
+    const released = isAlone ? [] : await this.#releaseAll(removedNames);
+    return {
+      ...summary,
+      ...saved,
+      isApplied: true,
+      unreachable: listUnreachable(remaining, mesh),
+      members: remaining.size + 1,
+      confirmations,
+      addresses: released.reduce<number>(
+        (sum, result) => sum + (typeof result === 'number' ? result : 0),
+        0,
+      ),
+      faults: [...faults, ...released.filter((result) => typeof result === 'string')],
+    };
+  }
+
+  /** Returns a message if saving fails. The revocations are in effect and spread regardless. */
+  #saveRevocations(): string[] {
+    try {
+      this.#deps.membersStore.saveSync();
+      return [];
+    } catch (error) {
+      return [`the removal is in effect, but this host failed to save it: ${errorText(error)}`];
+    }
+  }
+
+  #rotate(kept: KeptEntries, password: string, own?: OwnCertificateChange): void {
+    const { members, membersStore } = this.#deps;
+    const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
+    const hostNameOf = (member: MemberSummary): string | null => {
+      if (member.name === members.name) return own?.hostName ?? null;
+      const listed = kept.get(formatEntryId(member));
+      return listed?.type === 'host' ? (listed.hostName ?? null) : null;
+    };
+    membersStore.commitRotation(
+      members.prepareRotation({
+        keepsMember: keeps,
+        keepsPolicy: keeps,
+        hostNameOf,
+        resetsOwnCertificate: own?.force === true,
+        password,
+      }),
+    );
+  }
+
+  /** Waits for the remaining neighbours to confirm the change, and returns how many have. */
+  async #awaitConfirmations(remaining: ChangePlan['remaining']): Promise<number> {
+    const { mesh, confirmations, env } = this.#deps;
+    const neighbours = mesh
+      .status()
+      .connections.flatMap(({ peer, state }) =>
+        peer !== null && (state === 'established' || state === 'pending') ? [peer.name] : [],
+      )
+      .filter((name) => remaining.has(name));
+    for (const untilMs = env.clock.nowMs() + CONFIRMATION_TIMEOUT_MS; ; await sleep(POLL_MS)) {
+      const confirmed = new Set(confirmations().filter((name) => remaining.has(name)));
+      const isComplete = neighbours.every((name) => confirmed.has(name) || !mesh.canReach(name));
+      if (isComplete || env.clock.nowMs() >= untilMs) return confirmed.size;
+    }
+  }
+
+  /** Releases the addresses of removed hosts. Only hosts that were ever seen need any work. */
+  #releaseAll(names: readonly PeerName[]): Promise<(number | string)[]> {
+    const { mesh, ipam } = this.#deps;
+    const { peers, connections } = mesh.status();
+    // A stolen admin can certify thousands of hosts that never existed.
+    const seen = new Set([
+      ...(ipam?.client.status().owners ?? []).map(({ peer }) => peer),
+      ...peers.map(({ name }) => name),
+      ...connections.flatMap(({ peer }) => peer?.name ?? []),
+    ]);
+    return Promise.all(names.filter((name) => seen.has(name)).map((name) => this.#release(name)));
+  }
+
+  /**
+   * Tries to take over a removed peer's IP addresses, retrying for up to RELEASE_TIMEOUT_MS.
+   * Returns the number of addresses on success, and otherwise a message for the user. It never
+   * throws, because the reply may carry the only readable copy of the new password.
+   */
+  async #release(name: PeerName): Promise<number | string> {
+    const { env } = this.#deps;
+    const peer = formatPeerName(name);
+    for (const untilMs = env.clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
+      try {
+        return await this.#takeOverAddresses(name);
+      } catch (error) {
+        if (env.clock.nowMs() < untilMs) continue;
+        if (!this.#listRemovedHere().includes(name)) this.#unreleased.add(name);
+        return error instanceof RequestError
+          ? `the addresses of ${peer} will be released once most other hosts are reachable; if those hosts are permanently gone, run 'weave rmpeer --force ${peer}'`
+          : `failed to release the addresses of ${peer} (${errorText(error)}); run 'weave rmpeer ${peer}'`;
+      }
+    }
+  }
+
+  /**
+   * Transfers a removed peer's IP address ranges to this host, and returns the number of addresses.
+   * @throws {RequestError} If other hosts can still reach the peer.
+   */
+  async #takeOverAddresses(name: PeerName): Promise<number> {
+    const removal = { force: false, isDeleted: true };
+    const { addresses } = await removePeer(formatPeerName(name), removal, this.#deps);
+    this.#unreleased.delete(name);
+    return addresses;
+  }
+}
+
+function parseName(text: string): PeerName {
+  try {
+    return parsePeerName(text);
+  } catch (error) {
+    throw new RequestError('member-invalid', errorText(error));
+  }
+}

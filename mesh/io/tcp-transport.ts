@@ -1,0 +1,349 @@
+/**
+ * The mesh's TCP transport: one listener per address family, outbound connections, and the socket
+ * table. It is protocol-agnostic and passes all events to the handlers given to `listen`.
+ */
+import { connect, createServer, type Server, Socket } from 'node:net';
+import { errorCode, errorText, WeaveError } from '../../core/errors.js';
+import {
+  type Endpoint,
+  formatEndpoint,
+  type Ip,
+  ipFamily,
+  isIpv6,
+  parseEndpoint,
+  parseEndpointIp,
+  parseIp,
+  parseIpOrNull,
+} from '../../core/ip.js';
+import type { Logger } from '../../core/log.js';
+import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../sys/socket-options.js';
+import { selectSourceAddress } from '../../sys/udp/udp-socket-pair.js';
+import type { DialAction } from '../peer/dialer.js';
+import { listAdvertisedAddresses } from './advertised-addresses.js';
+import { HappyEyeballs } from './happy-eyeballs.js';
+import { createListenError, describeDialFailure, type SocketFailure } from './socket-errors.js';
+import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.js';
+
+/**
+ * Idle time before the kernel sends TCP keepalive probes. The mesh sends its own heartbeats at half
+ * this interval, so keepalive probes are only sent if the heartbeats stop.
+ */
+const KEEPALIVE_MS = 60_000;
+/** TCP connect timeout. The kernel sends four SYNs within this time. */
+const CONNECT_TIMEOUT_MS = 10_000;
+/** How often `probe` checks whether the peer has acknowledged the outstanding TCP data. */
+const PROBE_MS = 1_500;
+const PROBES = 8;
+/** The listen(2) backlog. */
+const BACKLOG = 128;
+/**
+ * The TCP MSS for accepted connections, which is small enough for any common tunnel. With a larger
+ * MSS, a path that filters ICMP could black-hole full-size segments until the session times out.
+ */
+export const TCP_MSS_BYTES = 1200;
+
+const ANY = ['0.0.0.0', '::'].map(parseIp) as [Ip, Ip];
+const NO_IPV6: ReadonlySet<string> = new Set(['EAFNOSUPPORT', 'EADDRNOTAVAIL']);
+
+export interface TcpOptions {
+  /**
+   * Called just before each connection attempt, so that the host can prepare a route for it. If it
+   * throws, the attempt fails with that error.
+   */
+  readonly beforeDial?: (remote: Endpoint) => void;
+  /**
+   * Local addresses to listen on and dial from, at most one per family. An empty list means all
+   * addresses.
+   */
+  readonly addresses: readonly Ip[];
+  /** The port to listen on. Tests pass 0 to get any free port. */
+  readonly port: number;
+  readonly connectTimeoutMs?: number;
+  readonly stallMs?: number;
+}
+
+export interface TcpDeps {
+  readonly log: Logger;
+}
+
+/** An open TCP connection. Both addresses are formatted as `ip:port`. */
+export interface TcpEndpoints {
+  readonly connId: number;
+  readonly localAddr: string;
+  readonly remoteAddr: string;
+  /** For an outbound connection, the key that identifies the dialled target (see `DialAction`). */
+  readonly target?: string;
+  /** Local addresses to advertise to the peer. */
+  readonly ownAddresses: readonly Ip[];
+}
+
+export interface TcpHandlers {
+  readonly onAccepted: (session: TcpEndpoints) => void;
+  readonly onDialed: (session: TcpEndpoints, direct: boolean) => void;
+  /** Called when a dial fails. `address` is the target address that the error refers to. */
+  readonly onDialFailed: (target: string, failure: SocketFailure, address: string) => void;
+  readonly onBytes: (connId: number, chunk: Uint8Array) => void;
+  readonly onWritable: (connId: number) => void;
+  readonly onClosed: (connId: number, error: Error | null) => void;
+}
+
+export class TcpTransport {
+  readonly #options: TcpOptions;
+  readonly #log: Logger;
+  /** The listeners, one per address family. */
+  readonly #servers: Server[] = [];
+  #handlers: TcpHandlers | null = null;
+  #nextConnId = 1;
+  /** Open connections by ID. The size of the map is limited by the mesh's connection limits. */
+  readonly #sessions = new Map<number, TcpSession>();
+  /**
+   * For each connection, its remote address and the last known source address for reaching it.
+   * The source address starts as the socket's local address, and `rerouted` updates it.
+   */
+  readonly #routes = new Map<number, { readonly remoteIp: Ip; localIp: Ip }>();
+  /** Pending outbound connections. There is at most one attempt for each dial target. */
+  readonly #dialling = new Set<HappyEyeballs>();
+
+  constructor(options: TcpOptions, deps: TcpDeps) {
+    this.#options = options;
+    this.#log = deps.log;
+  }
+
+  /** The port in use, which is the configured port unless that was 0. */
+  get port(): number {
+    const address = this.#servers[0]?.address();
+    return typeof address === 'object' && address !== null ? address.port : this.#options.port;
+  }
+
+  /**
+   * Opens the listeners. May be called again after a failure.
+   * @throws {WeaveError} If listening fails, for example with code `tcp-eaddrinuse`.
+   */
+  async listen(handlers: TcpHandlers): Promise<void> {
+    this.#handlers = handlers;
+    const { addresses } = this.#options;
+    try {
+      for (const ip of addresses.length > 0 ? addresses : ANY) await this.#listenOn(ip);
+    } catch (error) {
+      await this.#closeServers();
+      throw error;
+    }
+  }
+
+  async #listenOn(ip: Ip): Promise<void> {
+    const server = createServer({
+      noDelay: true,
+      keepAlive: true,
+      keepAliveInitialDelay: KEEPALIVE_MS,
+    });
+    const { port } = this;
+    try {
+      await new Promise<void>((resolve, reject) => {
+        server.once('error', reject);
+        server.listen({ host: ip, port, ipv6Only: isIpv6(ip), backlog: BACKLOG }, resolve);
+      });
+    } catch (error) {
+      // Skip the IPv6 listener if IPv6 is unavailable, for example because of `ipv6.disable=1`. The
+      // data plane already logs that condition.
+      if (ip === ANY[1] && NO_IPV6.has(errorCode(error))) return;
+      throw createListenError(error as Error, ANY.includes(ip) ? '' : ip, port);
+    }
+    server.removeAllListeners('error');
+    limitSegments(server);
+    // An accept error such as EMFILE loses one connection, but the listener keeps working.
+    server.on('error', (error) =>
+      this.#log.warn('failed to accept connection', { error: errorText(error) }),
+    );
+    server.on('connection', (socket) => this.#handleAccept(socket));
+    this.#servers.push(server);
+  }
+
+  dial({ target, addresses, direct }: DialAction): void {
+    const attempt = new HappyEyeballs({
+      addresses,
+      timeoutMs: this.#options.connectTimeoutMs ?? CONNECT_TIMEOUT_MS,
+      open: (address) => this.#connect(address),
+      onConnected: (socket, address) => {
+        this.#dialling.delete(attempt);
+        this.#handlers?.onDialed({ ...this.#adopt(socket, address), target }, direct);
+      },
+      onFailed: (error, address) => {
+        this.#dialling.delete(attempt);
+        const failure = describeDialFailure(error, this.#options.addresses, address);
+        this.#handlers?.onDialFailed(target, failure, address);
+      },
+    });
+    this.#dialling.add(attempt);
+  }
+
+  #connect(address: string): Socket {
+    const remote = parseEndpoint(address);
+    try {
+      if (remote === null) throw new WeaveError('EINVAL', address);
+      this.#options.beforeDial?.(remote);
+      const localAddress = this.#localIpFor(remote.ip);
+      return connect({
+        host: remote.ip,
+        port: remote.port,
+        noDelay: true,
+        keepAlive: true,
+        keepAliveInitialDelay: KEEPALIVE_MS,
+        ...(localAddress === null ? {} : { localAddress }),
+      });
+    } catch (error) {
+      return new Socket().destroy(error as Error);
+    }
+  }
+
+  /**
+   * Returns the source address for an outbound connection, or null to let the kernel choose. For
+   * IPv6, this method always chooses the address itself, because the kernel might pick a temporary
+   * address.
+   * @throws {WeaveError} With code `ENETUNREACH` if there is no route, or `EAFNOSUPPORT` if no
+   *   configured local address is in the remote address's family.
+   */
+  #localIpFor(remoteIp: Ip): Ip | null {
+    const { addresses } = this.#options;
+    const own = addresses.find((ip) => ipFamily(ip) === ipFamily(remoteIp));
+    if (own !== undefined) return own;
+    if (addresses.length > 0) throw new WeaveError('EAFNOSUPPORT', remoteIp);
+    return isIpv6(remoteIp) ? selectSourceAddress(remoteIp) : null;
+  }
+
+  /**
+   * Queues bytes for sending on a connection. Returns false if the socket is now blocked. In that
+   * case, `onWritable` is called once the backlog has been written.
+   */
+  write(connId: number, bytes: Uint8Array): boolean {
+    const session = this.#sessions.get(connId);
+    session?.write(bytes);
+    return session?.blocked !== true;
+  }
+
+  /** See `TcpSession.limitUnsent`. */
+  limitUnsent(connId: number): void {
+    this.#sessions.get(connId)?.limitUnsent();
+  }
+
+  /** Closes a connection. After this, `onClosed` is the only handler called for it. */
+  close(connId: number, graceful: boolean): void {
+    this.#sessions.get(connId)?.close(graceful);
+  }
+
+  /**
+   * Aborts all connection attempts in progress. Call this after a network change, because the
+   * attempts would otherwise keep using the old source address and route.
+   */
+  abortDials(): void {
+    for (const attempt of [...this.#dialling]) attempt.giveUp();
+  }
+
+  /**
+   * Returns the connections whose preferred source address has changed since the last call, for
+   * example because a VPN came up.
+   */
+  rerouted(): number[] {
+    const found: number[] = [];
+    for (const [connId, route] of this.#routes) {
+      const localIp = localAddressFor(route.remoteIp) ?? route.localIp;
+      if (localIp !== route.localIp) found.push(connId);
+      route.localIp = localIp;
+    }
+    return found;
+  }
+
+  /** Closes the connection unless the peer acknowledges outstanding data soon. */
+  probe(connId: number, probes = PROBES): void {
+    const timer = setTimeout(() => {
+      const isSettled = this.#sessions.get(connId)?.failIfLost(probes === 1) ?? true;
+      if (!isSettled) this.probe(connId, probes - 1);
+    }, PROBE_MS);
+    timer.unref();
+  }
+
+  /**
+   * Stops listening and dialling, and closes all connections. Resolves when the listeners have
+   * closed.
+   */
+  async shutDown(): Promise<void> {
+    this.stopListening();
+    for (const session of [...this.#sessions.values()]) session.close(true);
+    await this.#closeServers();
+  }
+
+  async #closeServers(): Promise<void> {
+    const servers = this.#servers.splice(0);
+    await Promise.all(
+      servers.map((server) => new Promise<void>((resolve) => server.close(() => resolve()))),
+    );
+  }
+
+  /** Stops accepting and dialling, but leaves existing connections open. */
+  stopListening(): void {
+    for (const attempt of this.#dialling) attempt.cancel();
+    this.#dialling.clear();
+    for (const server of this.#servers) {
+      server.removeAllListeners('connection');
+      server.on('connection', (socket: Socket) => socket.destroy());
+    }
+  }
+
+  #handleAccept(socket: Socket): void {
+    const { remoteAddress, remotePort } = socket;
+    // The peer may already have closed the connection.
+    if (remoteAddress === undefined || remotePort === undefined) {
+      socket.destroy();
+      return;
+    }
+    const remoteAddr = formatEndpoint({
+      ip: parseIp(withoutZone(remoteAddress)),
+      port: remotePort,
+    });
+    this.#handlers?.onAccepted(this.#adopt(socket, remoteAddr));
+  }
+
+  #adopt(socket: Socket, remoteAddr: string): TcpEndpoints {
+    const connId = this.#nextConnId++;
+    const { localAddress = '', localPort = 0 } = socket;
+    const localIp = parseIpOrNull(withoutZone(localAddress));
+    // A socket without a local address has already been closed.
+    const localAddr = localIp === null ? '' : formatEndpoint({ ip: localIp, port: localPort });
+    const session = new TcpSession(
+      { socket, remoteAddr, stallMs: this.#options.stallMs ?? WRITE_STALL_TIMEOUT_MS },
+      {
+        onBytes: (chunk) => this.#handlers?.onBytes(connId, chunk),
+        onWritable: () => this.#handlers?.onWritable(connId),
+        onClosed: (error) => {
+          this.#sessions.delete(connId);
+          this.#routes.delete(connId);
+          this.#handlers?.onClosed(connId, error);
+        },
+      },
+    );
+    this.#sessions.set(connId, session);
+    const remoteIp = parseEndpointIp(remoteAddr);
+    if (remoteIp !== null && localIp !== null) this.#routes.set(connId, { remoteIp, localIp });
+    const own = localIp === null ? [] : listAdvertisedAddresses(this.#options.addresses, localIp);
+    return { connId, localAddr, remoteAddr, ownAddresses: own };
+  }
+}
+
+/** Returns the source address for reaching `remoteIp`, or null if there is currently no route. */
+function localAddressFor(remoteIp: Ip): Ip | null {
+  try {
+    return selectSourceAddress(remoteIp);
+  } catch {
+    return null;
+  }
+}
+
+function limitSegments(server: Server): void {
+  // Node.js has no public API for a socket's file descriptor.
+  const { _handle: handle } = server as unknown as { _handle?: { fd?: number } | null };
+  if (handle?.fd !== undefined) {
+    trySetIntSocketOption(handle.fd, IPPROTO_TCP, TCP_MAXSEG, TCP_MSS_BYTES);
+  }
+}
+
+/** Strips the `%interface` zone suffix from a link-local address. */
+const withoutZone = (ip: string): string => ip.split('%')[0] ?? '';

@@ -1,0 +1,280 @@
+/**
+ * Manages this router's neighbours: which peers to dial (peer/dialer.ts), which connections to
+ * close as unnecessary (topology/link-selector.ts), and which peers to remember across restarts.
+ */
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
+import { formatEndpoint, parseEndpointIp } from '../core/ip.js';
+import type { PeerName } from '../core/peer-name.js';
+import type { Random } from '../core/random.js';
+import { CONTROL_TAG } from './control-message.js';
+import type { MeshAction, MeshOptions } from './mesh-types.js';
+import { listAlternativeEndpoints } from './pair/nat-candidates.js';
+import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
+import type { ResolvedTarget } from './peer/configured-peers.js';
+import { Dialer } from './peer/dialer.js';
+import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
+import type { PeerDepartureKind, PeerStateTracker } from './records/peer-presence-tracker.js';
+import type { SessionManager } from './session-manager.js';
+import type { LinkSelector } from './topology/link-selector.js';
+import type { PeerTable } from './topology/peer-table.js';
+
+const UNUSED = createLocalCloseReason(
+  'unused',
+  'the connection was closed because no workload uses it and the peer is reachable through other peers',
+);
+
+/** The values of the first byte of a forget message (docs/protocol.md 4.7). */
+const REMEMBER = 0;
+const FORGET = 1;
+
+export interface NeighbourManagerDeps {
+  readonly random: Random;
+  readonly chosen: LinkSelector;
+  readonly sessions: SessionManager;
+  readonly topology: PeerTable;
+  readonly peerStates: PeerStateTracker;
+  readonly nowMs: () => number;
+  readonly canReach: (peer: PeerName) => boolean;
+  /** Increments the counter for an event. */
+  readonly count: (event: string) => void;
+  readonly onTargets: (action: Extract<MeshAction, { type: 'targets-changed' }>) => void;
+}
+
+export class NeighbourManager {
+  readonly dialer: Dialer;
+  readonly #self: PeerName;
+  readonly #deps: NeighbourManagerDeps;
+  /**
+   * A fingerprint of the configured peers and known neighbours as they were last saved (see
+   * `#targetsKey`).
+   */
+  #savedTargets = '';
+  /** The connected neighbours for which the local user has run `weave forget`. */
+  readonly #forgotten = new Set<PeerName>();
+  /** The connected neighbours whose users have run `weave forget` for this host. */
+  readonly #forgottenBy = new Set<PeerName>();
+
+  constructor(options: MeshOptions, deps: NeighbourManagerDeps) {
+    const {
+      name: self,
+      port: ownPort,
+      discovery,
+      connLimit,
+      isOverlayAddress = () => false,
+    } = options;
+    const { random, chosen, sessions, peerStates, nowMs } = deps;
+    const { peers } = deps.topology;
+    this.#self = self;
+    this.#deps = deps;
+    this.dialer = new Dialer(
+      { ownPort, discovery, connLimit },
+      {
+        random,
+        view: () => ({
+          connections: sessions.table.admitted(),
+          otherAddresses: (peer) => {
+            const session = sessions.table.byPeer(peer);
+            const remote = parseEndpointIp(session?.remoteAddr ?? '');
+            if (session === undefined || remote === null) return [];
+            return listAlternativeEndpoints(
+              remote,
+              session.introduction.addresses,
+              isOverlayAddress,
+            ).map(formatEndpoint);
+          },
+          isForgotten: (peer) => this.isForgotten(peer),
+          peers,
+          self,
+          connectedPeers: sessions.table.admittedPeers(),
+          connectionCount: sessions.table.admittedCount,
+          chosen: chosen.choose(peers, nowMs()),
+          peerState: (peer) => peerStates.stateOf(peer),
+        }),
+      },
+    );
+  }
+
+  start(nowMs: number): void {
+    this.#deps.chosen.start(nowMs);
+  }
+
+  /** Adds configured peers, or replaces the whole list. Existing connections stay open. */
+  connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
+    this.dialer.connect(items, replace, nowMs);
+    const texts = this.#forgotten.size === 0 ? [] : items.map(({ text }) => text);
+    for (const session of this.#sessionsAt(texts)) {
+      if (!this.#forgotten.delete(session.introduction.name)) continue;
+      this.#sendForget(session, REMEMBER, nowMs);
+    }
+    this.saveTargets();
+  }
+
+  /**
+   * Removes configured peers like `forget`. If such a peer is connected, both routers also stop
+   * remembering each other, so that neither redials the other as a former neighbour.
+   */
+  forgetMutually(texts: readonly string[], nowMs: number): void {
+    for (const session of this.#sessionsAt(texts)) {
+      this.#forgotten.add(session.introduction.name);
+      this.#sendForget(session, FORGET, nowMs);
+    }
+    this.forget(texts, nowMs);
+  }
+
+  /** Handles a forget message, which affects only the entry of the neighbour that sent it. */
+  handleForget(session: Session, [value]: Uint8Array): void {
+    if (!isAdmitted(session)) return;
+    const { name } = session.introduction;
+    if (value === FORGET && !this.#forgottenBy.has(name)) {
+      this.#forgottenBy.add(name);
+      this.saveNeighbours();
+    } else if (value === REMEMBER) {
+      this.#forgottenBy.delete(name);
+    }
+  }
+
+  /** Returns whether `weave forget` was run at either end of the connection to a neighbour. */
+  isForgotten(peer: PeerName): boolean {
+    return this.#forgotten.has(peer) || this.#forgottenBy.has(peer);
+  }
+
+  #sendForget(session: AdmittedSession, value: number, nowMs: number): void {
+    if (this.#deps.sessions.table.legacySessions().includes(session)) return;
+    this.#deps.sessions.send(session, CONTROL_TAG.forget, Uint8Array.of(value), nowMs);
+  }
+
+  /** Returns the sessions with the peers that the given hostnames or addresses refer to. */
+  #sessionsAt(texts: readonly string[]): AdmittedSession[] {
+    const targets = texts.map((text) => this.dialer.identify(text));
+    return [...this.#deps.sessions.table.admitted()].filter(({ remoteAddr, introduction }) =>
+      targets.some(
+        ({ matches, peers }) => matches(remoteAddr) || peers.includes(introduction.name),
+      ),
+    );
+  }
+
+  /**
+   * Removes configured peers. If such a peer is not in the topology, this router also announces
+   * that the peer has left the network.
+   */
+  forget(texts: readonly string[], nowMs: number): void {
+    for (const peer of this.dialer.forget(texts, nowMs)) this.#dismiss(peer, 'left');
+    this.saveTargets();
+  }
+
+  /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
+  remove(peer: PeerName, nowMs: number): boolean {
+    if (this.#deps.topology.peers.has(peer)) return false;
+    const wasKnown = this.dialer.knows(peer);
+    this.#dismiss(peer, 'removed');
+    this.dialer.refresh(nowMs);
+    this.saveTargets();
+    return wasKnown;
+  }
+
+  /**
+   * Returns true if the peer should be accepted despite the connection limit, for example because
+   * it has few links or no route to this router.
+   */
+  needsLink(name: PeerName, uid: bigint): boolean {
+    const { topology, canReach, chosen } = this.#deps;
+    const entry = topology.peers.get(name);
+    // Accept a peer that is unknown, unreachable or has restarted. A different UID indicates a
+    // restart, which means that the peer's connections in the topology are out of date.
+    if (entry === undefined || entry.uid !== uid || !canReach(name)) return true;
+    const others = entry.connections.size - (entry.connections.has(this.#self) ? 1 : 0);
+    return chosen.isNeedy(name, others, topology.peers);
+  }
+
+  handleAdmitted(session: AdmittedSession, nowMs: number): void {
+    const { outbound, remoteAddr, target = remoteAddr, introduction } = session;
+    this.#deps.chosen.noteLink(this.#deps.topology.peers, nowMs);
+    if (outbound) this.dialer.handleConnected(target, introduction.name, nowMs);
+    else this.dialer.refresh(nowMs);
+  }
+
+  handleEnded(session: Session, reason: CloseReason, nowMs: number): void {
+    const { remoteAddr, outbound, target = remoteAddr, connection } = session;
+    if (isAdmitted(session) && !reason.byUs) {
+      this.#deps.chosen.noteEnded(session.introduction.name, nowMs);
+    }
+    const remoteName = session.hasProvedName ? (connection.introduction?.name ?? null) : null;
+    const peer = remoteName === this.#self ? null : remoteName;
+    const isLast = peer !== null && this.#deps.sessions.table.byPeer(peer) === undefined;
+    if (isLast && this.isForgotten(peer)) this.dialer.forgetNeighbour(peer);
+    if (outbound) this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
+    else if (isAdmitted(session)) this.dialer.refresh(nowMs);
+    // A later connection makes the two hosts ordinary neighbours again.
+    if (isLast) {
+      this.#forgotten.delete(peer);
+      this.#forgottenBy.delete(peer);
+    }
+  }
+
+  /** Records that local workloads are exchanging frames with workloads on the peer. */
+  noteTraffic(peer: PeerName, nowMs: number): void {
+    if (this.#deps.chosen.noteTraffic(peer, nowMs)) this.dialer.refresh(nowMs);
+  }
+
+  /** Handles a peer that has left the topology. */
+  handleGone(peer: PeerName, nowMs: number): void {
+    this.#deps.chosen.forget(peer);
+    // Refresh the dial targets, so that the peer is redialled if it was a neighbour.
+    this.dialer.refreshSoon(nowMs);
+  }
+
+  nextTimeout(): TimerDeadline | null {
+    return earliestTimeout(this.dialer.nextTimeout(), this.#deps.chosen.nextTimeout());
+  }
+
+  /**
+   * Closes the connections that neither end needs any more. Does nothing until the next periodic
+   * check is due.
+   */
+  closeUnusedLinks(nowMs: number): void {
+    const { chosen, sessions, topology, count } = this.#deps;
+    if (nowMs < (chosen.nextTimeout()?.atMs ?? Infinity)) return;
+    const eagerOf = (peer: PeerName): number =>
+      sessions.table.byPeer(peer)?.introduction.eager ?? Number.POSITIVE_INFINITY;
+    for (const neighbour of chosen.review(topology.peers, eagerOf, nowMs)) {
+      const session = sessions.table.byPeer(neighbour);
+      if (session === undefined) continue;
+      count('links-unused');
+      sessions.close(session, UNUSED, nowMs);
+    }
+    // In a large network, this router connects to only some peers, and that selection changes over
+    // time. Refresh the dial targets to follow it.
+    if (topology.peers.size > chosen.eager) this.dialer.refresh(nowMs);
+  }
+
+  saveTargets(): void {
+    this.#savedTargets = this.#targetsKey();
+    this.#deps.onTargets({
+      type: 'targets-changed',
+      texts: this.dialer.configuredTargets(),
+      neighbours: this.dialer
+        .knownPeers()
+        .map((peer) => (this.isForgotten(peer.name) ? { ...peer, isForgotten: true } : peer)),
+    });
+  }
+
+  /**
+   * Saves the known neighbours if they have changed. It is called periodically rather than on every
+   * change, to reduce disk writes.
+   */
+  saveNeighbours(): void {
+    if (this.#targetsKey() !== this.#savedTargets) this.saveTargets();
+  }
+
+  /** Returns a fingerprint of the known neighbours and configured peers, for detecting changes. */
+  #targetsKey(): string {
+    const neighbours = this.dialer
+      .knownPeers()
+      .map(({ name, address }) => `${name} ${address} ${this.isForgotten(name)}`);
+    return [...neighbours.sort(), ...this.dialer.configuredTargets()].join();
+  }
+
+  #dismiss(peer: PeerName, what: PeerDepartureKind): void {
+    if (!this.#deps.topology.peers.has(peer)) this.#deps.peerStates.dismiss(peer, what);
+  }
+}

@@ -1,0 +1,206 @@
+/**
+ * Tracks which peers are absent, and whether their absence is expected.
+ *
+ * Each host publishes two records. The first says whether the host is running, was stopped or has
+ * left permanently. The second lists the absent hosts for which its operator has run `weave forget`
+ * or `weave rmpeer`. Peers stop dialling those hosts until they return.
+ *
+ * The records have the following fields, with sizes in bytes:
+ *
+ *   host state     UID 8 ‖ state 1 (0 running, 1 stopped, 2 left)
+ *   absent hosts   for each host: peer name 6 ‖ reason 1 (0 forgotten, 1 removed)
+ *                  ‖ version of that host's state record 6
+ */
+import { ByteReader, ByteWriter } from '../../core/bytes.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.js';
+
+/**
+ * The presence of a peer:
+ *
+ *   here      The peer is in the topology.
+ *   stopped   Its router shut down cleanly and will probably start again.
+ *   left      It ran `weave reset`, or another host ran `weave forget` for it. Its former
+ *             neighbours stop dialling it.
+ *   removed   A host ran `weave rmpeer` or `weave remove`. It is also dropped from lists of
+ *             configured peers.
+ *   missing   It disappeared without notice, or stopped over an hour ago. This is an error.
+ */
+export type PeerState = 'here' | 'stopped' | 'left' | 'removed' | 'missing';
+
+const STATES = ['here', 'stopped', 'left'] as const;
+export type AnnouncedHostState = (typeof STATES)[number];
+const DISMISSALS = ['left', 'removed'] as const;
+export type PeerDepartureKind = (typeof DISMISSALS)[number];
+
+/** How long a cleanly stopped router may stay away before it is reported as missing. */
+const GRACE_MS = 3600_000;
+/**
+ * Maximum number of hosts that each router lists as dropped with `weave forget` or `weave rmpeer`.
+ * The most recent entries are kept.
+ */
+const MAX_DISMISSED = 256;
+
+interface HostStateRecord {
+  readonly uid: bigint;
+  readonly state: AnnouncedHostState;
+  readonly version: number;
+  /** The time at which this record was received. */
+  readonly heardMs: number;
+}
+
+interface Dismissed {
+  readonly what: PeerDepartureKind;
+  /**
+   * The version of the host's last state announcement before it was forgotten or removed, or 0 if
+   * it had made none. An announcement with a different version means that the host has come back.
+   */
+  readonly version: number;
+}
+
+export interface PeerStateTrackerDeps {
+  readonly self: PeerName;
+  readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
+  /** Returns the host's UID in the topology, or 0 if the host is absent. */
+  readonly uidOf: (host: PeerName) => bigint;
+  /** Returns whether an admin has removed the host with `weave remove`. */
+  readonly isRevoked: (host: PeerName) => boolean;
+  readonly nowMs: () => number;
+  /**
+   * Called when any host announces a new state, or changes its list of forgotten and removed hosts.
+   */
+  readonly onChange: () => void;
+}
+
+export class PeerStateTracker {
+  readonly #deps: PeerStateTrackerDeps;
+  /**
+   * The latest state (running, stopped or left) that each peer has announced. The map has at most
+   * one entry per host in the record store.
+   */
+  readonly #hosts = new Map<PeerName, HostStateRecord>();
+  /**
+   * The hosts that each peer has dropped with `weave forget` or `weave rmpeer`, keyed by that peer.
+   * The map has at most one entry per host in the record store.
+   */
+  readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, Dismissed>>();
+
+  constructor(deps: PeerStateTrackerDeps) {
+    const { records, nowMs, onChange } = deps;
+    this.#deps = deps;
+    const keep = <T>(map: Map<PeerName, T>, origin: PeerName, record: T | undefined): void => {
+      if (record === undefined) map.delete(origin);
+      else map.set(origin, record);
+      onChange();
+    };
+    records.subscribe(HOST_RECORD_TYPE.host, {
+      decode: (content, { version }): HostStateRecord => {
+        const reader = new ByteReader(content);
+        const uid = reader.u64be();
+        return { uid, state: STATES[reader.u8()] ?? 'here', version, heardMs: nowMs() };
+      },
+      onRecords: (host, [record]) => keep(this.#hosts, host, record),
+    });
+    records.subscribe(HOST_RECORD_TYPE.absent, {
+      decode: readDismissed,
+      onRecords: (origin, [record]) => keep(this.#dismissed, origin, record),
+    });
+  }
+
+  stateOf(host: PeerName): PeerState {
+    const { uid, state, heardMs } = this.#hosts.get(host) ?? UNKNOWN;
+    const present = this.#deps.uidOf(host);
+    // A stopped router stays in the topology for a few seconds, so check its announced state too.
+    if (present !== 0n && (state === 'here' || uid !== present)) return 'here';
+    if (this.#deps.isRevoked(host)) return 'removed';
+    for (const what of ['removed', 'left'] as const) {
+      if (state === what || this.#isDismissed(host, what)) return what;
+    }
+    const isLate = this.#deps.nowMs() - heardMs >= GRACE_MS;
+    return state === 'stopped' && !isLate ? 'stopped' : 'missing';
+  }
+
+  /** Returns the time since the host's last state announcement was received. */
+  silentMs(host: PeerName): number {
+    const { heardMs } = this.#hosts.get(host) ?? UNKNOWN;
+    return this.#deps.nowMs() - heardMs;
+  }
+
+  /** Returns true if the host has announced that it left, or the local operator has removed it. */
+  hasLeftPermanently(host: PeerName): boolean {
+    const { self } = this.#deps;
+    const hasLeft = this.#hosts.get(host)?.state === 'left';
+    return this.stateOf(host) !== 'here' && (hasLeft || this.#isDismissedBy(self, host, 'removed'));
+  }
+
+  /** Publishes the state of the local host. */
+  publishState(state: AnnouncedHostState): void {
+    const { self, records, uidOf } = this.#deps;
+    const content = new ByteWriter().u64be(uidOf(self)).u8(STATES.indexOf(state));
+    records.publish(HOST_RECORD_TYPE.host, 0, content.finish());
+  }
+
+  /**
+   * Records that the local operator has run `weave forget` or `weave rmpeer` for an absent host.
+   */
+  dismiss(host: PeerName, what: PeerDepartureKind): void {
+    const version = this.#hosts.get(host)?.version ?? 0;
+    const others = [...this.#localDismissals].filter(([name]) => name !== host);
+    this.#write([...others, [host, { what, version }]]);
+  }
+
+  /**
+   * Takes hosts off this router's list of forgotten and removed hosts if they are back in the
+   * topology. This is the only way to notice the return of a Weave Net 2 peer, which does not
+   * announce its state.
+   */
+  noteReturns(): void {
+    const absent = [...this.#localDismissals].filter(([host]) => this.#deps.uidOf(host) === 0n);
+    if (absent.length < this.#localDismissals.size) this.#write(absent);
+  }
+
+  get #localDismissals(): ReadonlyMap<PeerName, Dismissed> {
+    return this.#dismissed.get(this.#deps.self) ?? new Map();
+  }
+
+  #write(list: readonly (readonly [PeerName, Dismissed])[]): void {
+    const latest = list.slice(-MAX_DISMISSED);
+    this.#dismissed.set(this.#deps.self, new Map(latest));
+    const writer = new ByteWriter();
+    for (const [host, { what, version }] of latest) {
+      writer.u48be(host).u8(DISMISSALS.indexOf(what)).u48be(version);
+    }
+    this.#deps.records.publish(HOST_RECORD_TYPE.absent, 0, writer.finish());
+  }
+
+  #isDismissed(host: PeerName, what: PeerDepartureKind): boolean {
+    for (const origin of this.#dismissed.keys()) {
+      if (this.#isDismissedBy(origin, host, what)) return true;
+    }
+    return false;
+  }
+
+  #isDismissedBy(origin: PeerName, host: PeerName, what: PeerDepartureKind): boolean {
+    const dismissal = this.#dismissed.get(origin)?.get(host);
+    const announced = this.#hosts.get(host);
+    if (dismissal?.what !== what) return false;
+    // The announcement may have expired. It may also still be on its way, so another host's
+    // dismissal, which could be outdated, is not enough.
+    if (announced === undefined && origin === this.#deps.self) return true;
+    return dismissal.version === (announced?.version ?? 0);
+  }
+}
+
+const UNKNOWN = { uid: 0n, state: 'here', heardMs: 0 } as const;
+
+function readDismissed(content: Uint8Array): ReadonlyMap<PeerName, Dismissed> {
+  const reader = new ByteReader(content);
+  const all = new Map<PeerName, Dismissed>();
+  while (reader.remaining > 0 && all.size < MAX_DISMISSED) {
+    const host = reader.u48be() as PeerName;
+    const what = DISMISSALS[reader.u8()];
+    const version = reader.u48be();
+    if (what !== undefined) all.set(host, { what, version });
+  }
+  return all;
+}

@@ -1,0 +1,33 @@
+/** Tests that IPAM gossip never contains a change that is not on disk yet. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { decodeUtf8, encodeUtf8 } from '../../../../core/bytes.js';
+import { PersistedStateGossipChannel } from '../../../../ipam/io/persisted-state-gossip.js';
+import type { GossipChannel, GossipData } from '../../../../mesh/gossip-channel.js';
+
+const decoded = (data: GossipData | null | undefined): string[] =>
+  [...(data?.encode() ?? [])].map((payload) => decodeUtf8(payload));
+
+test('all IPAM gossip messages use the last saved state while a disk write is in progress', () => {
+  const current: GossipData = { encode: () => [encodeUtf8('current')], merge: () => current };
+  const channel: GossipChannel = {
+    name: 'IPallocation',
+    onGossip: () => current,
+    onGossipBroadcast: () => current,
+    onGossipUnicast: () => {},
+    completeState: () => current,
+  };
+  const gossip = new PersistedStateGossipChannel(channel, (input) => input());
+  const received = [new Uint8Array(), 1 as never, 0] as const;
+  const pending = [
+    gossip.completeState(),
+    gossip.onGossip(...received),
+    gossip.onGossipBroadcast(...received),
+    gossip.completeState()?.merge(gossip.completeState() as GossipData),
+  ];
+  gossip.noteDurable([encodeUtf8('persisted')]);
+  gossip.setAhead(true);
+  for (const data of pending) assert.deepEqual(decoded(data), ['persisted']);
+  gossip.setAhead(false);
+  for (const data of pending) assert.deepEqual(decoded(data), ['current']);
+});
