@@ -4,7 +4,7 @@
  * one that looks like part of a message.
  */
 import { truncateText } from '../core/truncate-and-escape.js';
-import type { MembershipReport } from './report.js';
+import type { MembershipReport } from './status-report.js';
 
 const MAX_NICKNAME_CHARS = 64;
 /** Matches a nickname that is a single word and cannot be mistaken for a peer name. */

@@ -1,6 +1,6 @@
 /** Formatting helpers for the network status that `weave top` and the web dashboard display. */
 import type { HostState } from './host-state.js';
-import type { NetworkEvent, NetworkOverview } from './overview.js';
+import type { NetworkEvent, NetworkOverview } from './network-overview.js';
 
 export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
   self: 'this host',

@@ -4,7 +4,7 @@
  */
 import { RequestError } from '../core/errors.js';
 import { parseIpOrNull } from '../core/ip.js';
-import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './defaults.js';
+import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './default-addresses-and-paths.js';
 
 export type ApiAddress =
   | { readonly kind: 'unix'; readonly path: string }

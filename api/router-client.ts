@@ -6,8 +6,8 @@
 import type { JsonEndpoint } from '../core/http/json-endpoint.js';
 import { ApiPath, fillPathPlaceholders } from './http-paths.js';
 import { API_WRITE_REQUEST_TIMEOUT_MS } from './limits.js';
-import { POLICIES_DISABLED_MESSAGE } from './policies.js';
-import type { RouterStatusReport } from './report.js';
+import { POLICIES_DISABLED_MESSAGE } from './network-policy-endpoints.js';
+import type { RouterStatusReport } from './status-report.js';
 import {
   ApiErrorStatus,
   type ApiRequest,
@@ -16,7 +16,7 @@ import {
   type RouterApiTransport,
   RouterUnreachableError,
 } from './transport.js';
-import { IPAM_DISABLED_MESSAGE } from './workloads.js';
+import { IPAM_DISABLED_MESSAGE } from './workload-endpoints.js';
 
 const DNS_DISABLED = 'DNS is disabled on this router (--no-dns)';
 

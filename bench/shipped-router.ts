@@ -5,7 +5,7 @@
  */
 import { join } from 'node:path';
 import { NODE_VERSION } from '../deploy/package/executables.js';
-import { fetchPackage } from '../deploy/package/npm-package.js';
+import { fetchPackage } from '../deploy/package/fetch-npm-package.js';
 import { ownRouter, type RouterKind } from '../test/support/lab/host.js';
 
 /** The download cache, which `npm run package` also uses. */

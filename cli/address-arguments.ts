@@ -5,8 +5,8 @@
  * Source: docs/reference/cli.md 3.
  */
 import { isIP } from 'node:net';
-import { ADDRESS_SPEC_PATTERN, type AddressSpec } from '../api/workloads.js';
-import { CommandUsageError } from './exit.js';
+import { ADDRESS_SPEC_PATTERN, type AddressSpec } from '../api/workload-endpoints.js';
+import { CommandUsageError } from './exit-codes-and-errors.js';
 
 /** Help text for the ADDRESS argument of the commands that assign IP addresses (attach, expose). */
 export const ADDRESS_HELP =

@@ -3,7 +3,7 @@
  * names, so an old script could otherwise stop or reset the wrong router.
  */
 import { hostname, networkInterfaces } from 'node:os';
-import { CliCommandError, EXIT_CODES } from './exit.js';
+import { CliCommandError, EXIT_CODES } from './exit-codes-and-errors.js';
 
 /** Throws a `CliCommandError` if the value of DOCKER_HOST names a host other than this one. */
 export function assertLocalDockerHost(dockerHost = ''): void {

@@ -1,13 +1,13 @@
 /** Detects the addresses that `weave ping` and `weave trace` cannot probe. */
 
-import { PING_ENDPOINT } from '../api/ping.js';
-import type { RouterStatusReport } from '../api/report.js';
-import { WorkloadEndpoints } from '../api/workloads.js';
+import { PING_ENDPOINT } from '../api/ping-endpoint.js';
+import type { RouterStatusReport } from '../api/status-report.js';
+import { WorkloadEndpoints } from '../api/workload-endpoints.js';
 import { EXTERNAL_ADDRESS_ID } from '../core/container-types.js';
 import { cidrContains, isIpv6, parseCidr, parseIp } from '../core/ip.js';
 import type { ResolvedEndpoint } from '../health/find-endpoint.js';
 import type { CommandContext } from './command-interface.js';
-import { CliCommandError, EXIT_CODES } from './exit.js';
+import { CliCommandError, EXIT_CODES } from './exit-codes-and-errors.js';
 
 const PROBE_COUNT = 2;
 

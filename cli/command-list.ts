@@ -5,7 +5,7 @@ import { attach, detach } from './commands/attach.js';
 import { bugreport } from './commands/bugreport.js';
 import { connect, forget } from './commands/connect.js';
 import { dnsAdd, dnsArgs, dnsLookup, dnsRemove } from './commands/dns.js';
-import { bridgeType, config, dockerBridgeIp, env } from './commands/docker.js';
+import { bridgeType, config, dockerBridgeIp, env } from './commands/docker-helpers.js';
 import { doctor } from './commands/doctor.js';
 import { events } from './commands/events.js';
 import { expose, hide } from './commands/expose.js';

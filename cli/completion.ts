@@ -1,8 +1,8 @@
 /** `weave completion` prints a shell script that asks yargs for completions on each Tab key. */
 import { required } from './argument-types.js';
 import { type Command, commandName, defineCommand } from './command-interface.js';
+import { createParser, GLOBAL_OPTIONS } from './command-line-parser.js';
 import { describeCommand, describeOptions } from './describe-command.js';
-import { createParser, GLOBAL_OPTIONS } from './parser.js';
 
 const SHELLS = ['bash', 'zsh', 'fish'] as const;
 

@@ -2,10 +2,10 @@
 import { formatHelpTable } from '../core/help-table.js';
 import { flag, list } from './argument-types.js';
 import { type CommandContext, commandName, defineCommand } from './command-interface.js';
+import { createParser, GLOBAL_OPTIONS } from './command-line-parser.js';
 import { COMMAND_GROUPS, COMMON_COMMANDS, findCommand } from './command-list.js';
 import { launch, parseLaunchRequest } from './commands/launch.js';
 import { describeCommand, describeOptions, describeSelectedCommand } from './describe-command.js';
-import { createParser, GLOBAL_OPTIONS } from './parser.js';
 
 export const help = defineCommand({
   command: 'help [COMMAND..]',

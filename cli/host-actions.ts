@@ -3,7 +3,7 @@
  * cleaning up after it. Tests substitute a fake implementation.
  */
 
-import type { JoinTokenReply, NetworkWideOptions } from '../api/join/token-request.js';
+import type { JoinTokenReply, NetworkWideOptions } from '../api/join/join-endpoints.js';
 import type { ContainerHostsFile } from '../core/etc-hosts/container-entries.js';
 import type { Family } from '../core/ip.js';
 import type { ConnectionError } from '../health/connection-problems.js';

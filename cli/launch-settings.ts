@@ -2,8 +2,8 @@
  * Helpers for the router's config file. `weave launch` saves its options there, so that a reboot or
  * a later `weave launch` starts the router with the same settings.
  */
-import { NETWORK_WIDE_OPTION_NAMES } from '../api/join/token-request.js';
-import { CliCommandError, EXIT_CODES } from './exit.js';
+import { NETWORK_WIDE_OPTION_NAMES } from '../api/join/join-endpoints.js';
+import { CliCommandError, EXIT_CODES } from './exit-codes-and-errors.js';
 
 /**
  * Matches file paths that the router cannot see when it runs under systemd, because its unit sets

@@ -5,7 +5,7 @@
  * Source: docs/reference/wire-protocol.md 7.
  */
 
-import type { PeerStatusReport, RouterStatusReport } from '../api/report.js';
+import type { PeerStatusReport, RouterStatusReport } from '../api/status-report.js';
 import { isConnectionOverTcp } from '../health/connection-problems.js';
 import { formatHostLabel } from '../health/find-endpoint.js';
 import { isUnencryptedConnection } from '../health/host-health.js';

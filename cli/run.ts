@@ -8,16 +8,21 @@ import type { RouterApiTransport } from '../api/transport.js';
 import { escapeTerminalOutput } from '../core/truncate-and-escape.js';
 import { assertLocalDockerHost } from './assert-local-docker-host.js';
 import type { CommandContext } from './command-interface.js';
+import { dispatchCommand, type GlobalArgs, parseGlobalOptions } from './command-line-parser.js';
 import { COMMANDS, findCommand, REMOVED_COMMANDS, UNSUPPORTED_COMMANDS } from './command-list.js';
 import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
 import { describeCommand } from './describe-command.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from './exit.js';
+import {
+  CliCommandError,
+  CommandUsageError,
+  EXIT_CODES,
+  toCliCommandError,
+} from './exit-codes-and-errors.js';
 import { help, printHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
 import { SECRET } from './io/hide-secret-arguments.js';
-import { dispatchCommand, type GlobalArgs, parseGlobalOptions } from './parser.js';
-import { withProgramPath } from './program-path.js';
 import { findOptionValue } from './router-arguments.js';
+import { withProgramPath } from './source-checkout-program-path.js';
 
 const ALL_COMMANDS = [...COMMANDS, help, completion];
 const CLEAR_SCREEN = '\u001b[H\u001b[2J';

@@ -5,14 +5,14 @@
 
 import { formatLocalRole } from '../api/host-labels.js';
 import type { HealthLevel } from '../api/host-state.js';
-import type { HostStatusSummary, NetworkOverview } from '../api/overview.js';
+import type { HostStatusSummary, NetworkOverview } from '../api/network-overview.js';
 import { formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
-import type { RouterStatusReport } from '../api/report.js';
+import type { RouterStatusReport } from '../api/status-report.js';
 import { compareSeverities } from '../core/problem.js';
 import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import { formatProblemLines } from '../health/problem-list.js';
 import { joinLines } from './command-interface.js';
-import { formatTable } from './table.js';
+import { formatTable } from './format-table.js';
 
 /** Maximum number of hosts to list, so that the summary of a healthy network fits in 24 lines. */
 const MAX_HOST_ROWS = 10;

@@ -1,7 +1,12 @@
 /** Connects the CNI operations to the router's host networking and IP allocator. */
 
 import { dirname, join } from 'node:path';
-import { CniErrorCode, type CniReply, type CniRequest, formatCniAttachmentId } from '../api/cni.js';
+import {
+  CniErrorCode,
+  type CniReply,
+  type CniRequest,
+  formatCniAttachmentId,
+} from '../api/cni-endpoint.js';
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
 import { readKernelBootId } from '../core/io/boot-id.js';

@@ -14,7 +14,7 @@ import {
   cniNetworkIdPrefix,
   formatCniAttachmentId,
   isThirdPartyIpam,
-} from '../api/cni.js';
+} from '../api/cni-endpoint.js';
 import { errorText } from '../core/errors.js';
 import {
   type Cidr,

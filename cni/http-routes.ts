@@ -2,7 +2,7 @@
  * Defines the API endpoint that the CNI plugin calls. A single endpoint serves all CNI commands:
  * the request body carries the command, and the response body carries any error code.
  */
-import { CniEndpoints } from '../api/cni.js';
+import { CniEndpoints } from '../api/cni-endpoint.js';
 import { createPostRoute, type Route } from '../core/http/io/route-helpers.js';
 import type { CniService } from './cni-service.js';
 import { cniRequestSchema } from './request-schema.js';

@@ -3,7 +3,7 @@
  * is in plugin/. The plugin forwards each call to the router's `POST /cni` endpoint, and must not
  * import this file.
  */
-import type { RouterFeature } from '../api/feature.js';
+import type { RouterFeature } from '../api/router-feature.js';
 import { CniService, type CniServiceDeps, type CniServiceOptions } from './cni-service.js';
 import { createCniApiRoutes } from './http-routes.js';
 

@@ -12,7 +12,7 @@ import {
   DEFAULT_CNI_VERSION,
   isThirdPartyIpam,
   SUPPORTED_CNI_VERSIONS,
-} from '../api/cni.js';
+} from '../api/cni-endpoint.js';
 import {
   type Cidr,
   type Ip,

@@ -4,7 +4,7 @@
  * this.
  * Source: CNI specification 1.1.0 section 2; docs/reference/kubernetes.md 1.
  */
-import { CniError, CniErrorCode, type CniRequest } from '../api/cni.js';
+import { CniError, CniErrorCode, type CniRequest } from '../api/cni-endpoint.js';
 import { MULTICAST_NETWORK } from '../core/cidr-validation.js';
 import {
   type Cidr,

@@ -8,7 +8,7 @@ import {
   CniError,
   CniErrorCode,
   parseCniAttachmentId,
-} from '../api/cni.js';
+} from '../api/cni-endpoint.js';
 import { type Cidr, formatCidr } from '../core/ip.js';
 import { formatMac } from '../core/mac.js';
 import type { BandwidthLimits, HostDeps, NetnsHandle } from '../host/linux/host-deps.js';

@@ -4,7 +4,7 @@ import {
   CNI_CONTAINER_ID_PATTERN,
   CNI_INTERFACE_NAME_PATTERN,
   MAX_NETNS_PATH_CHARS,
-} from '../api/cni.js';
+} from '../api/cni-endpoint.js';
 
 const emptyOr =
   (pattern: RegExp) =>

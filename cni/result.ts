@@ -4,7 +4,7 @@
  * Source: CNI specification 0.2.0, 0.3.1, 1.0.0, 1.1.0, section "Result types".
  */
 import * as z from 'zod';
-import { CniError, CniErrorCode } from '../api/cni.js';
+import { CniError, CniErrorCode } from '../api/cni-endpoint.js';
 import {
   type Cidr,
   type Family,

@@ -4,7 +4,7 @@
  */
 
 import * as z from 'zod';
-import { CniErrorCode, type CniReply, type CniRequest } from '../api/cni.js';
+import { CniErrorCode, type CniReply, type CniRequest } from '../api/cni-endpoint.js';
 import {
   createSpoolDirectory,
   listSpooledRequests,

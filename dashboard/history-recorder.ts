@@ -4,9 +4,9 @@
 
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
-import type { NetworkEvent, NetworkHistory } from '../api/overview.js';
+import type { NetworkEvent, NetworkHistory } from '../api/network-overview.js';
 import { formatEventSuffix } from '../api/overview-format.js';
-import type { RouterStatusReport } from '../api/report.js';
+import type { RouterStatusReport } from '../api/status-report.js';
 import type { Env } from '../core/env.js';
 import { formatPeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';

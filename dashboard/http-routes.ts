@@ -3,9 +3,9 @@
  * are imported on first use.
  */
 import { ApiPath } from '../api/http-paths.js';
-import { OverviewEndpoints } from '../api/overview.js';
-import type { RouterStatusReport } from '../api/report.js';
-import type { WorkloadAttachmentInfo } from '../api/workloads.js';
+import { OverviewEndpoints } from '../api/network-overview.js';
+import type { RouterStatusReport } from '../api/status-report.js';
+import type { WorkloadAttachmentInfo } from '../api/workload-endpoints.js';
 import { sendResponse } from '../core/http/io/http-routes.js';
 import {
   createGetRoute,

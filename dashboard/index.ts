@@ -2,7 +2,7 @@
  * The entry point of the dashboard. It serves the web page and records the history of the network.
  * It also serves the JSON overview of the network, which `weave top` and `weave events` use too.
  */
-import type { RouterFeature } from '../api/feature.js';
+import type { RouterFeature } from '../api/router-feature.js';
 import type { Env } from '../core/env.js';
 import type { Mesh } from '../mesh/mesh.js';
 import { HistoryRecorder, type HistoryRecorderDeps } from './history-recorder.js';

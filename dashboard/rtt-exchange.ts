@@ -4,9 +4,9 @@
  * traffic, values are rounded to steps of 25% and are republished rarely.
  *
  * The router passes other hosts' measurements to the browser without decoding them. Their format is
- * described in api/overview.ts.
+ * described in api/network-overview.ts.
  */
-import { type NetworkHistory, RTT_ENCODING } from '../api/overview.js';
+import { type NetworkHistory, RTT_ENCODING } from '../api/network-overview.js';
 import { ByteWriter } from '../core/bytes.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/signed-record.js';

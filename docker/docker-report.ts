@@ -1,7 +1,7 @@
 /** Builds the Docker section of the report. Source: docs/reference/http-api.md 8. */
 import { basename } from 'node:path/posix';
-import type { ReportSection } from '../api/feature.js';
-import type { RouterStatusReport } from '../api/report.js';
+import type { ReportSection } from '../api/router-feature.js';
+import type { RouterStatusReport } from '../api/status-report.js';
 import type { DockerConfig } from './options.js';
 
 export interface DockerStatus {

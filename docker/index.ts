@@ -3,8 +3,9 @@
  * implementation is imported on demand, so a host without a container engine doesn't spend memory
  * on it.
  */
-import type { RouterFeature } from '../api/feature.js';
-import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
+
+import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resource-names.js';
+import type { RouterFeature } from '../api/router-feature.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/container-types.js';
 import { isUnprivilegedRelay } from '../core/io/router-requirements.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';

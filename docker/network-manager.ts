@@ -4,7 +4,7 @@
  */
 
 import { basename } from 'node:path/posix';
-import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
+import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resource-names.js';
 import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
 import { createWarning, type Problem } from '../core/problem.js';

@@ -4,7 +4,7 @@
  * Source: docs/reference/docker.md 3.
  */
 import { resolve } from 'node:path/posix';
-import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
+import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resource-names.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/container-types.js';
 import { isSocketPath, type ListenAddress } from '../core/listen-address.js';
 import {

@@ -2,7 +2,7 @@
  * Creates and removes the veth pairs for Docker endpoints. The engine moves one end of each pair
  * into the container.
  */
-import { WEAVE_INTERFACE_NAME_PREFIX } from '../api/host-resources.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../api/host-resource-names.js';
 import { parseCidr } from '../core/ip.js';
 import { parseMac } from '../core/mac.js';
 import { buildNeighbourSysctls } from '../host/bridge/sysctls.js';

@@ -7,9 +7,9 @@
  *   unchecked     The name was never seen, but an absent host may have it.
  */
 
+import type { UnmatchedRule } from '../api/allow-and-route-endpoints.js';
 import { joinLabels } from '../api/host-labels.js';
-import type { RouterStatusReport } from '../api/report.js';
-import type { UnmatchedRule } from '../api/rules.js';
+import type { RouterStatusReport } from '../api/status-report.js';
 import { toDnsLabel } from '../core/domain-name.js';
 import { assessHostHealth } from './host-health.js';
 

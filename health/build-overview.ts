@@ -1,8 +1,8 @@
-/** Builds the dashboard's overview from the router's report. The types are in api/overview.ts. */
+/** Builds the dashboard's overview from the router's report. The types are in api/network-overview.ts. */
 
 import { createMemberLabeler } from '../api/host-labels.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../api/host-resources.js';
-import { buildMulticastStatusRows } from '../api/multicast-rows.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../api/host-resource-names.js';
+import { buildMulticastStatusRows } from '../api/multicast-status-rows.js';
 import {
   type FrameDropSummary,
   type HostStatusSummary,
@@ -11,12 +11,19 @@ import {
   OverviewLinkState,
   type PeerConnectionSummary,
   type WorkloadSummary,
-} from '../api/overview.js';
-import type { MembershipReport, PeerStatusReport, RouterStatusReport } from '../api/report.js';
-import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/workloads.js';
+} from '../api/network-overview.js';
+import type {
+  MembershipReport,
+  PeerStatusReport,
+  RouterStatusReport,
+} from '../api/status-report.js';
+import {
+  EXPOSE_PSEUDO_CONTAINER_ID,
+  type WorkloadAttachmentInfo,
+} from '../api/workload-endpoints.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/container-types.js';
 import { areaOf, identifyProblem, type Problem } from '../core/problem.js';
-import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-descriptions.js';
+import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-reason-descriptions.js';
 import {
   assessHostHealth,
   compareNames,
@@ -26,8 +33,8 @@ import {
   levelOf,
 } from './host-health.js';
 import { problemsOf } from './problem-list.js';
-import { summarizeRoutes, summarizeRules } from './rules-and-routes.js';
 import { summarizeHealth } from './summarize-health.js';
+import { summarizeRoutes, summarizeRules } from './summarize-rules-and-routes.js';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;

@@ -4,7 +4,7 @@ import type {
   ConnectionStatusReport,
   ExtendedStatusReport,
   MembershipReport,
-} from '../api/report.js';
+} from '../api/status-report.js';
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
 import { formatTargetArgument, parseTargetHost } from '../core/peer-target-address.js';

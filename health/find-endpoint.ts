@@ -4,8 +4,11 @@
  * Source: docs/reference/cli.md 5.
  */
 
-import type { RouterStatusReport } from '../api/report.js';
-import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../api/workloads.js';
+import type { RouterStatusReport } from '../api/status-report.js';
+import {
+  EXPOSE_PSEUDO_CONTAINER_ID,
+  type WorkloadAttachmentInfo,
+} from '../api/workload-endpoints.js';
 import { EXTERNAL_ADDRESS_ID } from '../core/container-types.js';
 import { RequestError } from '../core/errors.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';

@@ -8,7 +8,7 @@ import type {
   ConnectionStatusReport,
   ExtendedStatusReport,
   RouterStatusReport,
-} from '../api/report.js';
+} from '../api/status-report.js';
 import { nameSuffixOf } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/peer-target-address.js';

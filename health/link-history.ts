@@ -1,6 +1,6 @@
 /** Records per-minute statistics of the connection to each host for the last hour. */
 import { HEALTH_LEVELS, type HealthLevel } from '../api/host-state.js';
-import type { HostConnectionHistory, PeerConnectionSummary } from '../api/overview.js';
+import type { HostConnectionHistory, PeerConnectionSummary } from '../api/network-overview.js';
 import type { NetworkSnapshot } from './build-overview.js';
 
 const MINUTES = 60;

@@ -10,7 +10,7 @@
  */
 
 import type { HostState } from '../api/host-state.js';
-import type { HostStatusSummary, NetworkEvent } from '../api/overview.js';
+import type { HostStatusSummary, NetworkEvent } from '../api/network-overview.js';
 import { parseIpOrNull } from '../core/ip.js';
 import { MAX_PEERS } from '../core/limits.js';
 import { parseTargetHost } from '../core/peer-target-address.js';

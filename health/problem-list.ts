@@ -3,7 +3,7 @@
  * dashboard and the metrics show that list, and `weave doctor` adds the results of its probes.
  */
 
-import type { RouterStatusReport } from '../api/report.js';
+import type { RouterStatusReport } from '../api/status-report.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import {
   areaOf,

@@ -1,7 +1,7 @@
 /** Summarises the health of the network in one sentence. */
 
 import { joinLabels } from '../api/host-labels.js';
-import type { NetworkOverview } from '../api/overview.js';
+import type { NetworkOverview } from '../api/network-overview.js';
 import { areaOf, identifyProblem, type Problem } from '../core/problem.js';
 import { truncateText } from '../core/truncate-and-escape.js';
 import { HOST_AREA, type HostHealth, levelOf } from './host-health.js';

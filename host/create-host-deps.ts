@@ -1,5 +1,5 @@
 /** Creates the dependencies that `HostNetwork` uses on a real host. */
-import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
+import { DEFAULT_BRIDGE_NAME } from '../api/host-resource-names.js';
 import type { ContainerEngines } from '../core/container-types.js';
 import type { Env } from '../core/env.js';
 import type { Cidr } from '../core/ip.js';

@@ -6,7 +6,7 @@
  * Source: docs/reference/host-network.md.
  */
 
-import type { PacketVerdict, ProbePacket } from '../api/packet-filter.js';
+import type { PacketVerdict, ProbePacket } from '../api/firewall-probe-endpoints.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../core/cidr-validation.js';
 import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';

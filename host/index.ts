@@ -2,7 +2,7 @@
  * The entry point of the host network feature, which manages the bridge, the firewall and the
  * host's overlay addresses.
  */
-import type { RouterFeature } from '../api/feature.js';
+import type { RouterFeature } from '../api/router-feature.js';
 import type { ContainerEngines } from '../core/container-types.js';
 import type { Env } from '../core/env.js';
 import type { Cidr } from '../core/ip.js';

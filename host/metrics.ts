@@ -1,7 +1,7 @@
 /** The Prometheus metrics of the bridge ports. */
 
 import { Counter, Gauge, type Registry } from 'prom-client';
-import type { RouterStatusReport } from '../api/report.js';
+import type { RouterStatusReport } from '../api/status-report.js';
 import type { CollectorFactory } from '../core/metrics.js';
 
 export function registerHostMetrics(

@@ -2,7 +2,7 @@
  * Defines the command-line options of the host network and builds their configuration. The options
  * are split into several tables because `--help` lists them under different headings.
  */
-import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
+import { DEFAULT_BRIDGE_NAME } from '../api/host-resource-names.js';
 import { DEFAULT_MTU } from '../core/limits.js';
 import {
   createOptionSchema,

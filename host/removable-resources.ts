@@ -27,7 +27,7 @@ import {
   NPC_NFT_TABLE,
   SERVICES_NFT_TABLE,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../api/host-resources.js';
+} from '../api/host-resource-names.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import {
   HOSTS_FILE,

@@ -7,7 +7,7 @@
 import { closeSync, constants, existsSync, mkdirSync, openSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { StateFileName } from '../api/host-resources.js';
+import { StateFileName } from '../api/host-resource-names.js';
 import type { Clock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { tryLock } from '../sys/file-lock.js';

@@ -2,7 +2,7 @@
  * The entry point of Kubernetes support. The implementation is imported on demand, so a host
  * outside a cluster doesn't spend memory on it.
  */
-import type { RouterFeature } from '../api/feature.js';
+import type { RouterFeature } from '../api/router-feature.js';
 import type { Env } from '../core/env.js';
 import type { Logger } from '../core/log.js';
 import type { KubernetesClient } from './client/client.js';

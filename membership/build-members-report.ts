@@ -1,5 +1,5 @@
 /** Builds the section of the router's report that lists the current and former members. */
-import type { MembershipReport } from '../api/report.js';
+import type { MembershipReport } from '../api/status-report.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/truncate-and-escape.js';
 import {

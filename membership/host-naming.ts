@@ -1,5 +1,5 @@
 /** Decides which host names an admin certifies, and implements `weave rename`. */
-import type { RenameHostReply, RenameHostRequest } from '../api/members.js';
+import type { RenameHostReply, RenameHostRequest } from '../api/membership-endpoints.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../core/container-types.js';
 import { isCertifiableHostName } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';

@@ -3,7 +3,7 @@
  * requests on the mesh port. The protocol is in api/join/exchange.ts.
  */
 import * as z from 'zod';
-import { StateFileName } from '../api/host-resources.js';
+import { StateFileName } from '../api/host-resource-names.js';
 import {
   computeNetworkTag,
   JOIN_GREETING,
@@ -14,8 +14,8 @@ import {
   type JoinTokenIssuer,
   runJoinResponder,
 } from '../api/join/exchange.js';
+import type { JoinTokenReply, NetworkWideOptions } from '../api/join/join-endpoints.js';
 import { formatJoinToken } from '../api/join/token.js';
-import type { JoinTokenReply, NetworkWideOptions } from '../api/join/token-request.js';
 import { equalBytes, fromHex } from '../core/bytes.js';
 import { computeHostId } from '../core/crypto/host-key.js';
 import { isGeneratedPassword } from '../core/crypto/network-password.js';

@@ -4,7 +4,7 @@
  * plans both the preview that the user sees and the actual change, so that the two are consistent.
  */
 
-import type { ListedEntry, ListedHost, MembersChangeSummary } from '../api/members.js';
+import type { ListedEntry, ListedHost, MembersChangeSummary } from '../api/membership-endpoints.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { describeRingLeftovers } from '../ipam/removal/ring-forgery-check.js';
 import { isConfirmedName } from '../mesh/members/certified-host-names.js';

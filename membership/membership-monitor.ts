@@ -7,7 +7,7 @@
  * receives them.
  */
 import { joinLabels } from '../api/host-labels.js';
-import type { NetworkEvent } from '../api/overview.js';
+import type { NetworkEvent } from '../api/network-overview.js';
 import type { Env } from '../core/env.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { MemberSummary } from '../mesh/members/membership-types.js';

@@ -7,7 +7,7 @@
 import { existsSync, realpathSync, renameSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import * as z from 'zod';
-import { StateFileName } from '../api/host-resources.js';
+import { StateFileName } from '../api/host-resource-names.js';
 import { storeHostKey } from '../api/join/io/host-key-file.js';
 import {
   listMembershipFiles,

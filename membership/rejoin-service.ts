@@ -11,8 +11,8 @@ import {
   type ReusableToken,
 } from '../api/join/io/pending-join.js';
 import { redeemJoinToken, requestJoin } from '../api/join/io/redeem-join-token.js';
+import type { JoinReply, JoinRequest } from '../api/join/join-endpoints.js';
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../api/join/token.js';
-import type { JoinReply, JoinRequest } from '../api/join/token-request.js';
 import { equalBytes, fromHex, toHex } from '../core/bytes.js';
 import { computeHostId } from '../core/crypto/host-key.js';
 import type { Env } from '../core/env.js';

@@ -14,7 +14,7 @@ import type {
   ChangeMembersRequest,
   MembersChangePreview,
   MembersChangeResult,
-} from '../api/members.js';
+} from '../api/membership-endpoints.js';
 import { toHex } from '../core/bytes.js';
 import type { Env } from '../core/env.js';
 import { errorText, RequestError } from '../core/errors.js';

@@ -1,5 +1,5 @@
 /** Builds the multicast section of the status report. */
-import type { MulticastStatusReport, PortSecurityReport } from '../api/report.js';
+import type { MulticastStatusReport, PortSecurityReport } from '../api/status-report.js';
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/truncate-and-escape.js';

@@ -2,8 +2,8 @@
  * Entry point of the multicast feature, which sends a group's traffic only to the hosts that have
  * listeners for that group.
  */
-import type { RouterFeature } from '../api/feature.js';
-import type { PortSecurityReport } from '../api/report.js';
+import type { RouterFeature } from '../api/router-feature.js';
+import type { PortSecurityReport } from '../api/status-report.js';
 import { cacheResult } from '../core/cache-result.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { DataPlaneStatus } from '../fastdp/status.js';

@@ -1,7 +1,7 @@
 /** Prometheus metrics for multicast. */
 
 import { Counter, Gauge, type Registry } from 'prom-client';
-import type { MulticastStatusReport, RouterStatusReport } from '../api/report.js';
+import type { MulticastStatusReport, RouterStatusReport } from '../api/status-report.js';
 import type { CollectorFactory, MetricSample } from '../core/metrics.js';
 
 export function registerMulticastMetrics(

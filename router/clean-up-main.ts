@@ -3,7 +3,7 @@
  * interfaces and firewall rules, that a stopped router has left on this host. With `--remove`, it
  * removes them instead, and prints a line for each resource that it could not remove.
  */
-import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
+import { DEFAULT_BRIDGE_NAME } from '../api/host-resource-names.js';
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
 import { HealthTracker } from '../core/health-tracker.js';

@@ -8,10 +8,10 @@ import type { HostFeature } from '../host/index.js';
 import { TRIAL_PASSED_EXIT_CODE, TRIAL_VARIABLE } from '../kubernetes/options.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../mesh/io/handshake-probe.js';
 import { warmUpMesh } from '../mesh/warm-up.js';
-import { shouldReuseStoredPeers } from './peers/choose-start-targets.js';
+import type { RouterDeps, RouterInstanceContext } from './instance-context.js';
+import { shouldReuseStoredPeers } from './peers/choose-initial-peers.js';
 import { chooseMinProtocolVersion } from './peers/min-protocol-version.js';
 import { buildHandshakeFeatures } from './peers/peer-connection-service.js';
-import type { RouterDeps, RouterInstanceContext } from './run-context.js';
 import { RouterTakeOver } from './upgrade/take-over.js';
 
 /**

@@ -4,9 +4,9 @@ import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { createHostNetworkFeature, type HostFeature } from '../host/index.js';
 import { listPodNamesBySandboxId } from '../kubernetes/index.js';
 import { checkRangeOverlap, createContainerEngines } from '../workloads/index.js';
+import type { RouterInstanceContext } from './instance-context.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
 import { readSystemIds } from './peers/system-ids.js';
-import type { RouterInstanceContext } from './run-context.js';
 
 /**
  * Inspects the host without changing it.

@@ -1,12 +1,12 @@
 /** Locks and loads the state files that the router keeps across restarts. */
-import { removeStateFiles } from '../api/io/stored-files.js';
+import { removeStateFiles } from '../api/io/state-files.js';
+import type { RouterInstanceContext } from './instance-context.js';
 import { adoptJoinedPeerName } from './peers/change-identity.js';
-import { assertNoPeerNameConflict } from './peers/name-taken.js';
-import type { RouterInstanceContext } from './run-context.js';
+import { assertNoPeerNameConflict } from './peers/peer-name-conflict.js';
 import { findDamagedStateFiles, recordDeletedState } from './state/check-state-files.js';
+import { formatResetCommand } from './state/format-reset-command.js';
+import { checkLegacyDatabase } from './state/legacy/check-database-after-import.js';
 import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
-import { checkLegacyDatabase } from './state/legacy/newer-database.js';
-import { formatResetCommand } from './state/reset-command.js';
 import type { RouterTakeOver } from './upgrade/take-over.js';
 
 const FILE_POLL_MS = 5_000;

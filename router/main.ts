@@ -6,9 +6,9 @@
 import { existsSync, mkdirSync, realpathSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
-import { DEFAULT_DB_PREFIX } from '../api/defaults.js';
+import { DEFAULT_DB_PREFIX } from '../api/default-addresses-and-paths.js';
 import { hasStoredMembership, readPendingJoin } from '../api/join/io/pending-join.js';
-import type { RouterIdentityOutput } from '../api/join/token-request.js';
+import type { RouterIdentityOutput } from '../api/join/join-endpoints.js';
 import { systemClock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { HealthTracker } from '../core/health-tracker.js';
@@ -22,7 +22,7 @@ import { disableCoreDumps } from '../sys/core-dumps.js';
 import { LogFile } from '../sys/log-file.js';
 import { systemRandom } from '../sys/random.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
-import { readLocalFile } from './options/local-files.js';
+import { readLocalFile } from './options/read-local-file.js';
 import {
   type LoadedConfig,
   parseStartupAction,
@@ -34,11 +34,11 @@ import { ensureNetworkPassword } from './peers/ensure-network-password.js';
 import { readSystemIds } from './peers/system-ids.js';
 import { ConfigReloader } from './process/config-reloader.js';
 import { createLogger } from './process/create-logger.js';
-import { ExitReasonRecorder } from './process/exit-reason.js';
+import { describeStartFailure } from './process/describe-start-failure.js';
+import { ExitReasonRecorder } from './process/exit-reason-recorder.js';
 import { applyMemorySettings } from './process/memory-settings.js';
 import { handleSignals } from './process/signals.js';
 import { writeToStandardError } from './process/standard-error.js';
-import { describeStartFailure } from './process/start-failure.js';
 import { raiseControlThreadPriority } from './process/thread-priority.js';
 import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';

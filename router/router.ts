@@ -1,26 +1,26 @@
 /**
  * Manages the router's lifecycle: start, stop, and restart with a new peer name or host
- * key. The components are assembled in compose.ts.
+ * key. The components are assembled in router-instance.ts.
  */
 import { systemClock } from '../core/clock.js';
 import { errorText, WeaveError } from '../core/errors.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { ShutdownCoordinator } from '../core/shutdown-coordinator.js';
 import { type ConfiguredPassword, MembersStore } from '../membership/index.js';
-import { RouterInstance } from './compose.js';
+import type { RouterDeps, RouterInstanceContext } from './instance-context.js';
 import type { LoadedConfig, RouterConfig } from './options/router-config.js';
 import {
   discardHostKey,
   type IdentityChange,
   replacePeerIdentity,
 } from './peers/change-identity.js';
-import { createPeerNameConflictError } from './peers/name-taken.js';
-import { filterSupportedCiphers } from './process/usable-ciphers.js';
-import type { RouterDeps, RouterInstanceContext } from './run-context.js';
-import type { RunningComponents } from './started-parts.js';
-import { formatResetCommand } from './state/reset-command.js';
+import { createPeerNameConflictError } from './peers/peer-name-conflict.js';
+import { filterSupportedCiphers } from './process/supported-ciphers.js';
+import { RouterInstance } from './router-instance.js';
+import type { RunningComponents } from './started-components.js';
+import { formatResetCommand } from './state/format-reset-command.js';
 import { StateStore } from './state/state-store.js';
-import { Linger } from './upgrade/lingering.js';
+import { Linger } from './upgrade/lingering-router.js';
 
 export class Router {
   readonly #deps: RouterDeps;

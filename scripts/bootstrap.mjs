@@ -19,10 +19,10 @@ import {
   PACKAGE_TOOLS,
   RUN_TOOLS,
 } from './debian-packages.mjs';
-import { installNode, installPackages } from './npm-packages.mjs';
+import { checkRouterTools, provideDemoTools } from './find-required-tools.mjs';
+import { installNode, installPackages } from './install-npm-packages.mjs';
+import { inspectHost, planStart } from './plan-npm-start.mjs';
 import { runDemo } from './run-demo.mjs';
-import { inspectHost, planStart } from './start-plan.mjs';
-import { checkRouterTools, provideDemoTools } from './start-tools.mjs';
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const [verb, ...rest] = process.argv.slice(2);

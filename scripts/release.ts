@@ -16,6 +16,7 @@ import {
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
+import { buildRepository } from '../deploy/package/apt-dnf-repository.js';
 import {
   buildReleaseManifest,
   extractReleaseNotes,
@@ -24,7 +25,6 @@ import {
   ReleaseKey,
   writeSignedChecksums,
 } from '../deploy/package/release-files.js';
-import { buildRepository } from '../deploy/package/repository.js';
 
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
 const root = dirname(dist);

@@ -6,21 +6,21 @@
 import { existsSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
-import { DEFAULT_PASSWORD_PATH } from '../api/defaults.js';
+import { DEFAULT_PASSWORD_PATH } from '../api/default-addresses-and-paths.js';
 import { hasStoredMembership } from '../api/join/io/pending-join.js';
 import { ApiResponseError } from '../api/transport.js';
+import { dispatchCommand } from '../cli/command-line-parser.js';
 import { COMMANDS } from '../cli/command-list.js';
 import { launchRouter } from '../cli/commands/launch.js';
-import { waitAndDescribeOverlayAddress } from '../cli/describe-this-host.js';
-import { CliCommandError, EXIT_CODES } from '../cli/exit.js';
-import { waitForFirstPeerConnection } from '../cli/first-connection.js';
-import { dispatchCommand } from '../cli/parser.js';
-import { formatJoinCommand, requestJoinInvitation } from '../cli/request-invitation.js';
+import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
+import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
+import { formatJoinCommand, requestJoinInvitation } from '../cli/request-join-invitation.js';
 import { findOptionValue, removeOptionFromArgs } from '../cli/router-arguments.js';
-import { readLocalFile } from '../router/options/local-files.js';
+import { waitForFirstPeerConnection } from '../cli/wait-for-first-peer.js';
 import { parseCommandLineSettings } from '../router/options/option-sources.js';
+import { readLocalFile } from '../router/options/read-local-file.js';
 import { parseStartupAction } from '../router/options/router-config.js';
-import { createSourceCheckoutContext, runMain } from './source-checkout.js';
+import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
 const CONNECT_TIMEOUT_MS = 5_000;
 

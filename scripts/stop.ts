@@ -10,12 +10,12 @@ import {
   DEFAULT_LOG_PATH,
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
-} from '../api/defaults.js';
-import { StateFileName } from '../api/host-resources.js';
+} from '../api/default-addresses-and-paths.js';
+import { StateFileName } from '../api/host-resource-names.js';
+import { dispatchCommand } from '../cli/command-line-parser.js';
 import { reset, stop } from '../cli/commands/stop.js';
-import { CliCommandError, EXIT_CODES } from '../cli/exit.js';
-import { dispatchCommand } from '../cli/parser.js';
-import { createSourceCheckoutContext, runMain } from './source-checkout.js';
+import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
+import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
 const args = process.argv.slice(2);
 const context = createSourceCheckoutContext(null);

@@ -6,11 +6,11 @@ import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { test } from 'node:test';
-import { StateFileName } from '../api/host-resources.js';
+import { StateFileName } from '../api/host-resource-names.js';
 import { COMMAND_GROUPS } from '../cli/command-list.js';
 import { listDocumentPaths } from '../deploy/package/document-paths.js';
 import { optionGroups } from '../router/options/option-table.js';
-import { regenerateDocumentTables } from '../scripts/manual-tables.js';
+import { regenerateDocumentTables } from '../scripts/regenerate-doc-tables.js';
 import { projectRoot } from './support/vectors.js';
 
 const IGNORED_DIRECTORIES = new Set(['node_modules', 'dist', 'dist-packages', '.git', '.tmp']);

@@ -6,7 +6,7 @@ import type {
   EtcHostsSpec,
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
-} from '../api/workloads.js';
+} from '../api/workload-endpoints.js';
 
 export interface AttachOptions {
   readonly multicastRoute: boolean;

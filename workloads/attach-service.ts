@@ -5,12 +5,12 @@
  *    address and interface (addresses/address-assigner.ts) ─> registry ─> DNS ─> gateway ─> disk
  */
 
-import { parseCniAttachmentId } from '../api/cni.js';
+import { parseCniAttachmentId } from '../api/cni-endpoint.js';
 import type {
   AddressesReply,
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
-} from '../api/workloads.js';
+} from '../api/workload-endpoints.js';
 import { isContainerId } from '../core/container-types.js';
 import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';

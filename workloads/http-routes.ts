@@ -10,7 +10,7 @@ import {
   MAX_ATTACH_TARGET_LENGTH,
   MAX_DNS_NAMES_PER_REQUEST,
 } from '../api/limits.js';
-import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../api/workloads.js';
+import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../api/workload-endpoints.js';
 import { parseHostName } from '../core/domain-name.js';
 import { errorText, RequestError } from '../core/errors.js';
 import type { HttpRequest } from '../core/http/io/http-routes.js';

@@ -11,7 +11,7 @@
  *   serve                   after the control API has started listening
  *   finishStart             after the Docker and CNI services have started
  */
-import type { RouterFeature } from '../api/feature.js';
+import type { RouterFeature } from '../api/router-feature.js';
 import type { Env } from '../core/env.js';
 import { type Cidr, parseCidr } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';

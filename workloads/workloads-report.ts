@@ -1,7 +1,7 @@
 /** Builds the section of the report that covers addresses, names and virtual machines. */
 
-import type { ReportSection } from '../api/feature.js';
-import type { ExtendedStatusReport } from '../api/report.js';
+import type { ReportSection } from '../api/router-feature.js';
+import type { ExtendedStatusReport } from '../api/status-report.js';
 import { parseCidr } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
 import type { Problem } from '../core/problem.js';

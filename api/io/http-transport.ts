@@ -19,7 +19,7 @@ import {
   type RouterApiTransport,
   RouterUnreachableError,
 } from '../transport.js';
-import { isTcpListenerTrusted } from './port-owner.js';
+import { isTcpListenerTrusted } from './tcp-listener-trust.js';
 
 /** Creates a transport that tries each endpoint in order until one accepts the connection. */
 export function createHttpTransport(endpoints: readonly ApiAddress[]): RouterApiTransport {

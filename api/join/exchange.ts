@@ -36,8 +36,8 @@ import {
 } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { isSafeWord } from '../../core/untrusted-text.js';
+import type { NetworkWideOptions } from './join-endpoints.js';
 import { type JoinToken, TOKEN_ID_BYTES } from './token.js';
-import type { NetworkWideOptions } from './token-request.js';
 
 /** The first bytes sent by a joining host. */
 export const JOIN_GREETING = encodeUtf8('wjoin');

@@ -1,13 +1,13 @@
 /** `weave allow` adds, removes and lists access rules, and synchronises them with a file. */
 
-import type { RouterStatusReport } from '../../api/report.js';
 import {
   type AllowRuleChangeEffect,
   AllowRuleEndpoints,
   formatDeniedTraffic,
   type RuleFileReply,
   type UnmatchedRule,
-} from '../../api/rules.js';
+} from '../../api/allow-and-route-endpoints.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import { errorText } from '../../core/errors.js';
 import {
   explainMissingName,
@@ -16,14 +16,14 @@ import {
 } from '../../health/absent-hosts.js';
 import { assessHostHealth } from '../../health/host-health.js';
 import { flag, optional, singleValue } from '../argument-types.js';
-import { checkLiveness } from '../check-liveness.js';
+import { checkLiveness } from '../check-peer-liveness.js';
 import {
   type CommandContext,
   defineCommand,
   joinLines,
   printResult,
 } from '../command-interface.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
 /**
  * How long to wait after a rule or route is changed, so that the other hosts can receive the change

@@ -3,7 +3,7 @@
  * Source: docs/reference/cli.md 3, 4.
  */
 
-import { WorkloadEndpoints } from '../../api/workloads.js';
+import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { parseUnicastIpOrNull } from '../../core/cidr-validation.js';
 import { errorText } from '../../core/errors.js';
 import {
@@ -19,9 +19,9 @@ import {
   splitAddressArguments,
 } from '../address-arguments.js';
 import { flag, list, repeatedValue } from '../argument-types.js';
+import { awaitAddressAllocation } from '../await-address-allocation.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
-import { awaitAddressAllocation } from '../wait-for-address.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import { assertDnsEnabled } from './dns.js';
 
 const WORKLOAD = 'a network namespace (name or path), a process id or a container';

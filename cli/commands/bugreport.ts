@@ -1,10 +1,10 @@
 /** `weave bugreport` collects diagnostic information in a single file, with secrets removed. */
 
-import { WorkloadEndpoints } from '../../api/workloads.js';
+import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { formatProblem } from '../../core/problem.js';
 import { value } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
-import { toCliCommandError } from '../exit.js';
+import { toCliCommandError } from '../exit-codes-and-errors.js';
 import { redactMessage } from '../redact-bugreport.js';
 import { runDoctor } from './doctor.js';
 import { REPORT_FIELD_BY_STATUS_VIEW } from './status.js';

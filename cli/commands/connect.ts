@@ -2,7 +2,7 @@
 
 import { flag, list } from '../argument-types.js';
 import { defineCommand, printResult } from '../command-interface.js';
-import { CommandUsageError } from '../exit.js';
+import { CommandUsageError } from '../exit-codes-and-errors.js';
 
 export const connect = defineCommand({
   command: 'connect [PEER..]',

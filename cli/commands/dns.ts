@@ -6,7 +6,7 @@
 import { isIPv6 } from 'node:net';
 import type { Argv } from 'yargs';
 import { type ContainerDnsRecord, isFeatureDisabledError } from '../../api/router-client.js';
-import { WorkloadEndpoints } from '../../api/workloads.js';
+import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { EXTERNAL_ADDRESS_ID } from '../../core/container-types.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { findAttachments } from '../../health/find-endpoint.js';
@@ -18,7 +18,7 @@ import {
   type HandlerArgs,
   printResult,
 } from '../command-interface.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 

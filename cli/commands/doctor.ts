@@ -8,7 +8,7 @@ import { optional } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import { runDoctorChecks } from '../doctor/checks.js';
 import { createDoctorDataSources } from '../doctor/data-sources.js';
-import { EXIT_CODES } from '../exit.js';
+import { EXIT_CODES } from '../exit-codes-and-errors.js';
 
 const LABELS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;
 

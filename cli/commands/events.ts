@@ -1,5 +1,5 @@
 /** `weave events` lists recent events in the network. */
-import { OverviewEndpoints } from '../../api/overview.js';
+import { OverviewEndpoints } from '../../api/network-overview.js';
 import { formatEventSuffix, formatLocalTime } from '../../api/overview-format.js';
 import { defineCommand, printResult } from '../command-interface.js';
 

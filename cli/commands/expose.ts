@@ -3,7 +3,7 @@
  * Source: docs/reference/cli.md 3, 4.
  */
 
-import { WorkloadEndpoints } from '../../api/workloads.js';
+import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { parseHostName } from '../../core/domain-name.js';
 import {
   ADDRESS_HELP,
@@ -12,9 +12,9 @@ import {
   splitAddressArguments,
 } from '../address-arguments.js';
 import { flag, list, singleValue } from '../argument-types.js';
+import { awaitAddressAllocation } from '../await-address-allocation.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
-import { CommandUsageError } from '../exit.js';
-import { awaitAddressAllocation } from '../wait-for-address.js';
+import { CommandUsageError } from '../exit-codes-and-errors.js';
 import { assertDnsEnabled } from './dns.js';
 
 const addressList = (describe: string) => ({

@@ -1,11 +1,11 @@
 /** The IPAM commands: `weave ipam check`, `weave prime` and `weave rmpeer`. */
 
-import { WorkloadEndpoints } from '../../api/workloads.js';
+import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { formatProblem } from '../../core/problem.js';
 import { flag, list } from '../argument-types.js';
+import { awaitAddressAllocation } from '../await-address-allocation.js';
 import { defineCommand, printResult } from '../command-interface.js';
-import { CliCommandError, EXIT_CODES, toCliCommandError } from '../exit.js';
-import { awaitAddressAllocation } from '../wait-for-address.js';
+import { CliCommandError, EXIT_CODES, toCliCommandError } from '../exit-codes-and-errors.js';
 
 const OWNS_NOTHING =
   "owns no addresses, so there is nothing to do; 'weave status ipam' lists the owners";

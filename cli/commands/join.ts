@@ -5,13 +5,13 @@
  * all local users. The protocol is in api/join/exchange.ts.
  */
 
-import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
-import { parseJoinToken } from '../../api/join/token.js';
+import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
 import {
   JOIN_ENDPOINT,
   MAX_JOIN_TOKEN_TTL_SECONDS,
   NETWORK_WIDE_OPTION_NAMES,
-} from '../../api/join/token-request.js';
+} from '../../api/join/join-endpoints.js';
+import { parseJoinToken } from '../../api/join/token.js';
 import { nameSuffixOf } from '../../core/domain-name.js';
 import { parseDuration } from '../../core/duration.js';
 import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
@@ -22,18 +22,23 @@ import {
 } from '../../core/peer-target-address.js';
 import { flag, list, optional, required, value } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
-import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from '../exit.js';
-import { waitForFirstPeerConnection } from '../first-connection.js';
+import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
+import {
+  CliCommandError,
+  CommandUsageError,
+  EXIT_CODES,
+  toCliCommandError,
+} from '../exit-codes-and-errors.js';
 import type { AcceptedJoin } from '../host-actions.js';
 import {
   formatJoinCommand,
   type JoinInvitation,
   requestJoinInvitation,
-} from '../request-invitation.js';
+} from '../request-join-invitation.js';
 import { findOptionValue, removeOptionFromArgs } from '../router-arguments.js';
 import { shellQuote } from '../shell-quote.js';
-import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
+import { waitForFirstPeerConnection } from '../wait-for-first-peer.js';
+import { warnIfUnjoinable } from '../warn-if-firewall-blocks-joins.js';
 import { checkHostRequirements, launchRouter, parseLaunchRequest } from './launch.js';
 import { findHost } from './members.js';
 

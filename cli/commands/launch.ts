@@ -4,17 +4,17 @@
  * `weaver` on the command line.
  * Source: docs/reference/cli.md 4 "launch".
  */
-import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
+import { DEFAULT_LOG_PATH } from '../../api/default-addresses-and-paths.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import { list, optional } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
-import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';
+import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
 import { isAwaitingFirstPeer } from '../doctor/firewall-checks.js';
-import { CliCommandError, EXIT_CODES } from '../exit.js';
-import { waitForFirstPeerConnection } from '../first-connection.js';
+import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import type { LaunchRequest } from '../host-actions.js';
-import { formatJoinCommand, requestJoinInvitation } from '../request-invitation.js';
-import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
+import { formatJoinCommand, requestJoinInvitation } from '../request-join-invitation.js';
+import { waitForFirstPeerConnection } from '../wait-for-first-peer.js';
+import { warnIfUnjoinable } from '../warn-if-firewall-blocks-joins.js';
 
 const START_TIMEOUT_MS = 30_000;
 const POLL_MS = 100;

@@ -11,8 +11,8 @@ import {
   type ChangeMembersRequest,
   type MembersChangePreview,
   RENAME_HOST_ENDPOINT,
-} from '../../api/members.js';
-import type { RouterStatusReport } from '../../api/report.js';
+} from '../../api/membership-endpoints.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import { parseDuration } from '../../core/duration.js';
 import { flag, list, required, value } from '../argument-types.js';
 import {
@@ -23,8 +23,12 @@ import {
   joinLines,
   printResult,
 } from '../command-interface.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
-import { formatChangePreview, formatChangeResult, listLabels } from '../member-change-text.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import {
+  formatChangePreview,
+  formatChangeResult,
+  listLabels,
+} from '../format-membership-change.js';
 
 /** Declares the options that `remove` and `password rotate` share. */
 const declareChangeOptions = (yargs: Argv<HandlerArgs>) =>

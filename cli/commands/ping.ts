@@ -6,8 +6,8 @@ import {
   MIN_PING_BYTES,
   PING_ENDPOINT,
   type PingTarget,
-} from '../../api/ping.js';
-import type { RouterStatusReport } from '../../api/report.js';
+} from '../../api/ping-endpoint.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
 import { describeAbsentHosts, listAbsentHosts } from '../../health/absent-hosts.js';
 import {
@@ -18,9 +18,9 @@ import {
 import { formatSetMtuCommand, suggestWorkloadMtu } from '../../health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
-import { checkLiveness } from '../check-liveness.js';
+import { checkLiveness } from '../check-peer-liveness.js';
 import { type CommandContext, defineCommand } from '../command-interface.js';
-import { CliCommandError, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
 
 const DEFAULT_COUNT = 4;

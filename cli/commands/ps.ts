@@ -4,8 +4,8 @@
  * Source: docs/reference/cli.md 5.
  */
 
-import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
-import { WorkloadEndpoints } from '../../api/workloads.js';
+import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
+import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import {
   findAttachments,
   isPod,

@@ -2,13 +2,17 @@
  * `weave route` advertises, approves and lists external networks that are reachable through a host.
  */
 
-import { ExitNodeEndpoints, NO_EXIT_NODE } from '../../api/exit-node.js';
 import type {
   AdvertisedRouteInfo,
   LanRouteChangeRequest,
   RouteGatewayInfo,
-} from '../../api/rules.js';
-import { EXIT_ROUTE, formatReturnRouteAdvice, LanRouteEndpoints } from '../../api/rules.js';
+} from '../../api/allow-and-route-endpoints.js';
+import {
+  EXIT_ROUTE,
+  formatReturnRouteAdvice,
+  LanRouteEndpoints,
+} from '../../api/allow-and-route-endpoints.js';
+import { ExitNodeEndpoints, NO_EXIT_NODE } from '../../api/exit-node-endpoints.js';
 import { formatProblem } from '../../core/problem.js';
 import { flag, required, value } from '../argument-types.js';
 import {

@@ -1,6 +1,6 @@
 /** `weave setup` installs the CNI plugin on this host. Source: docs/reference/cli.md 4. */
 import { defineCommand, printResult } from '../command-interface.js';
-import { CliCommandError, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
 export const setup = defineCommand({
   command: 'setup',

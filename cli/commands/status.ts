@@ -1,17 +1,17 @@
 /** `weave status [VIEW]` prints the state of the network. Source: docs/reference/cli.md 5. */
-import { OverviewEndpoints } from '../../api/overview.js';
+import { OverviewEndpoints } from '../../api/network-overview.js';
 import type { RouterClient } from '../../api/router-client.js';
 import { findClosestWord } from '../../core/find-closest-word.js';
 import { escapeUnprintable } from '../../core/truncate-and-escape.js';
 import { flag, optional } from '../argument-types.js';
-import { checkLiveness } from '../check-liveness.js';
+import { checkLiveness } from '../check-peer-liveness.js';
 import { type CommandContext, defineCommand } from '../command-interface.js';
 import {
   CliCommandError,
   EXIT_CODES,
   failIfRouterUnreachable,
   toCliCommandError,
-} from '../exit.js';
+} from '../exit-codes-and-errors.js';
 import { formatStatusSummary } from '../status-summary.js';
 import { printPolicyStatus } from './npc.js';
 

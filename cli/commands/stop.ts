@@ -4,7 +4,7 @@ import { errorText } from '../../core/errors.js';
 import { getMembershipState } from '../../health/host-health.js';
 import { flag } from '../argument-types.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
-import { CliCommandError, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 
 const STOP_TIMEOUT_MS = 10_000;

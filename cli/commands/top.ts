@@ -8,7 +8,7 @@ import {
   type NetworkOverview,
   OverviewEndpoints,
   type TrafficFlowSummary,
-} from '../../api/overview.js';
+} from '../../api/network-overview.js';
 import {
   computeThroughput,
   formatBitRate,
@@ -19,7 +19,7 @@ import {
 import { formatProblem } from '../../core/problem.js';
 import { numberValue } from '../argument-types.js';
 import { defineCommand } from '../command-interface.js';
-import { formatTable } from '../table.js';
+import { formatTable } from '../format-table.js';
 
 const DEFAULT_SECONDS = 2;
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT', 'LOSS', 'SENT', 'RECEIVED'] as const;

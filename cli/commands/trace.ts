@@ -1,14 +1,14 @@
 /** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
-import { PacketFilterEndpoints } from '../../api/packet-filter.js';
-import { PING_ENDPOINT } from '../../api/ping.js';
-import { PolicyEndpoints, type PortSpec, parsePort } from '../../api/policies.js';
-import type { RouterStatusReport } from '../../api/report.js';
+import { AllowRuleEndpoints, LanRouteEndpoints } from '../../api/allow-and-route-endpoints.js';
+import { PacketFilterEndpoints } from '../../api/firewall-probe-endpoints.js';
+import { PolicyEndpoints, type PortSpec, parsePort } from '../../api/network-policy-endpoints.js';
+import { PING_ENDPOINT } from '../../api/ping-endpoint.js';
 import { isFeatureDisabledError } from '../../api/router-client.js';
-import { AllowRuleEndpoints, LanRouteEndpoints } from '../../api/rules.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
-import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
-import { WorkloadEndpoints } from '../../api/workloads.js';
+import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
+import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { cidrContains, isIpv6, parseCidr, parseIp } from '../../core/ip.js';
 import { createSkippedCheck, type Problem } from '../../core/problem.js';
 import {
@@ -23,14 +23,14 @@ import {
 } from '../../health/find-endpoint.js';
 import { optional, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
-import { checkLiveness } from '../check-liveness.js';
+import { checkLiveness } from '../check-peer-liveness.js';
 import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
 import {
   buildTraceProbe,
   diagnoseFirewallDrops,
   type TracedFlow,
 } from '../doctor/firewall-checks.js';
-import { EXIT_CODES } from '../exit.js';
+import { EXIT_CODES } from '../exit-codes-and-errors.js';
 import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
 
 const DEFAULT_PORT = 443;

@@ -3,8 +3,8 @@
  * A check that throws is reported as `UNKNOWN`.
  */
 
-import { DEFAULT_CONFIG_PATH } from '../../api/defaults.js';
-import type { RouterStatusReport } from '../../api/report.js';
+import { DEFAULT_CONFIG_PATH } from '../../api/default-addresses-and-paths.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import { errorText } from '../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import {
@@ -26,14 +26,14 @@ import {
 import { explainConnectionError } from '../../health/connection-problems.js';
 import { assessHostHealth, HOST_AREA } from '../../health/host-health.js';
 import { explainNotReady, isCutOff, problemsOf } from '../../health/problem-list.js';
-import { CliCommandError } from '../exit.js';
+import { CliCommandError } from '../exit-codes-and-errors.js';
+import { checkRuleTargets, describeRules } from './allow-rule-checks.js';
 import type { DoctorDataSources } from './data-sources.js';
 import {
   buildFirewallProbes,
   diagnoseFirewallDrops,
   formatForwardingCommand,
 } from './firewall-checks.js';
-import { checkRuleTargets, describeRules } from './rule-checks.js';
 
 /** A `weave doctor` check that can only be performed while a router is running. */
 type Check = (

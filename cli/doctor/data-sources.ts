@@ -4,11 +4,11 @@
  * cannot pass by accident.
  */
 
-import { PacketFilterEndpoints, type ProbePacket } from '../../api/packet-filter.js';
-import type { RouterStatusReport } from '../../api/report.js';
-import { AllowRuleEndpoints } from '../../api/rules.js';
-import { WorkloadEndpoints } from '../../api/workloads.js';
-import { checkLiveness } from '../check-liveness.js';
+import { AllowRuleEndpoints } from '../../api/allow-and-route-endpoints.js';
+import { PacketFilterEndpoints, type ProbePacket } from '../../api/firewall-probe-endpoints.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
+import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
+import { checkLiveness } from '../check-peer-liveness.js';
 import type { CommandContext } from '../command-interface.js';
 import { checkRoutes } from './route-checks.js';
 

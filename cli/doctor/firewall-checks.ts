@@ -4,10 +4,17 @@
  * host/firewall/probe-firewall.ts.
  */
 
-import { NFT_TABLE } from '../../api/host-resources.js';
-import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
-import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
-import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../../api/workloads.js';
+import type {
+  FirewallDrop,
+  PacketVerdict,
+  ProbePacket,
+} from '../../api/firewall-probe-endpoints.js';
+import { NFT_TABLE } from '../../api/host-resource-names.js';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../api/status-report.js';
+import {
+  EXPOSE_PSEUDO_CONTAINER_ID,
+  type WorkloadAttachmentInfo,
+} from '../../api/workload-endpoints.js';
 import {
   cidrContains,
   FAMILIES,

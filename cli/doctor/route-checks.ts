@@ -1,9 +1,9 @@
 /** Asks the router to probe this host's routes, for `weave doctor` and `weave route`. */
 
-import { ExitNodeEndpoints } from '../../api/exit-node.js';
-import type { RouterStatusReport } from '../../api/report.js';
-import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check.js';
-import { AllowRuleEndpoints } from '../../api/rules.js';
+import { AllowRuleEndpoints } from '../../api/allow-and-route-endpoints.js';
+import { ExitNodeEndpoints } from '../../api/exit-node-endpoints.js';
+import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check-endpoint.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import { createPassedCheck, type Problem } from '../../core/problem.js';
 import type { CommandContext } from '../command-interface.js';
 

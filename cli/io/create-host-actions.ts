@@ -7,26 +7,30 @@ import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline/promises';
 import { text as readStream } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../api/defaults.js';
+import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
-import { removeStateFiles } from '../../api/io/stored-files.js';
-import type { RouterIdentityOutput } from '../../api/join/token-request.js';
+import { removeStateFiles } from '../../api/io/state-files.js';
+import type { RouterIdentityOutput } from '../../api/join/join-endpoints.js';
 import { ApiErrorStatus } from '../../api/transport.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../core/container-types.js';
 import { findContainerHostsFile } from '../../core/etc-hosts/io/container-hosts-file.js';
 import { readPackageVersion, resolvePackageFile } from '../../core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../../core/io/router-requirements.js';
 import { makePathOptionsAbsolute } from '../absolute-path-options.js';
-import { CliCommandError, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';
-import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './cni-plugin.js';
+import { cleanUpHost, findLeftoverResources } from './clean-up-host.js';
 import { collectHostDiagnostics, saveBugReportFile } from './collect-bugreport.js';
 import { buildDaemonEnvironment } from './daemon-environment.js';
 import { hostInspector, probePeer } from './doctor-probes.js';
-import { askToJoin, readToken } from './join.js';
-import { removeLaunchSettings, saveSettingsAndStartRouter, usesHostConfigFile } from './launch.js';
-import { detectUnderlayAddress } from './own-address.js';
-import { cleanUpHost, findLeftoverResources } from './run-clean-up.js';
+import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './install-cni-plugin.js';
+import {
+  removeLaunchSettings,
+  saveSettingsAndStartRouter,
+  usesHostConfigFile,
+} from './launch-daemon.js';
+import { askToJoin, readToken } from './request-join.js';
+import { detectUnderlayAddress } from './underlay-address.js';
 
 const DNS_TIMEOUT_MS = 2000;
 const DNS_TRIES = 2;

@@ -2,20 +2,20 @@
 
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
-import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
+import { DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
 import {
   DEFAULT_BRIDGE_NAME as BRIDGE,
   type RouterExitRecord,
   StateFileName,
-} from '../../api/host-resources.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from '../../api/io/connect-options.js';
+} from '../../api/host-resource-names.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from '../../api/io/slow-link-connect-options.js';
 import { errorCode } from '../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import { parseTargetAddress } from '../../core/peer-target-address.js';
 import type { ConnectionError } from '../../health/connection-problems.js';
 import type { HostInspector } from '../host-actions.js';
 import { findIpv4DefaultRouteDevice } from './default-route.js';
-import { detectUnderlayCidr } from './own-address.js';
+import { detectUnderlayCidr } from './underlay-address.js';
 
 const MAX_FAULT_CHARS = 300;
 const PEER_TIMEOUT_MS = 5000;

@@ -3,7 +3,7 @@ import { mkdirSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { errorText } from '../../core/errors.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
-import { CliCommandError, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
 /**
  * Atomically writes the password file, creating its directory if necessary. If `password` is null,

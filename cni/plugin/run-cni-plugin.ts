@@ -21,7 +21,7 @@ import {
   parseAddressesFromCniArgs,
   parsePodIdFromCniArgs,
   SUPPORTED_CNI_VERSIONS,
-} from '../../api/cni.js';
+} from '../../api/cni-endpoint.js';
 import { CNI_ROUTER_WAIT_MS } from '../../api/limits.js';
 
 const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']);

@@ -9,7 +9,7 @@ import {
   CniErrorCode,
   type CniReply,
   type CniRequest,
-} from '../../api/cni.js';
+} from '../../api/cni-endpoint.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
 import {
   type ApiResponse,

@@ -8,7 +8,10 @@
  * CommonJS, which does not allow top-level `await`.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { DEFAULT_CNI_SPOOL_DIR, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
+import {
+  DEFAULT_CNI_SPOOL_DIR,
+  DEFAULT_SOCKET_PATH,
+} from '../../api/default-addresses-and-paths.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { pluginFromBinaryName, runCniPlugin } from './run-cni-plugin.js';
 import { sendCniRequestToRouter } from './send-to-router.js';

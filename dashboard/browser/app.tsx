@@ -4,15 +4,14 @@
  */
 import { render } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
-import type { HostStatusSummary } from '../../api/overview.js';
+import type { HostStatusSummary } from '../../api/network-overview.js';
 import { Card, Command, CopyButton, ToggleHost } from './controls.js';
 import { useRetainedFocus } from './hooks.js';
 import { HostDetails } from './host-details.js';
 import { HostTable } from './host-table.js';
-import { NetworkMap } from './map.js';
 import { MAX_HOSTS_ON_NETWORK_MAP } from './map-layout.js';
-import { RttMatrix } from './matrix.js';
-import { hostId, type Network, useNetwork } from './network.js';
+import { NetworkMap } from './network-map.js';
+import { RttMatrix } from './rtt-matrix.js';
 import { createSearch, type Search } from './search.js';
 import { Facts, Headline, ProblemList } from './summary.js';
 import {
@@ -24,6 +23,7 @@ import {
   RuleTable,
   WorkloadTable,
 } from './tables.js';
+import { hostId, type Network, useNetwork } from './use-network-status.js';
 
 function App() {
   const { network, isStale } = useNetwork();

@@ -2,7 +2,7 @@
 import { type ComponentChildren, createContext } from 'preact';
 import { useContext, useId, useState } from 'preact/hooks';
 import type { HealthLevel } from '../../api/host-state.js';
-import type { HostStatusSummary } from '../../api/overview.js';
+import type { HostStatusSummary } from '../../api/network-overview.js';
 
 /** Provides the function that selects a host, or deselects it if it is already selected. */
 export const ToggleHost = createContext<(host: HostStatusSummary) => void>(() => {});

@@ -4,7 +4,7 @@
  */
 import { useLayoutEffect, useMemo, useRef } from 'preact/hooks';
 import uPlot from 'uplot';
-import type { HostConnectionHistory } from '../../api/overview.js';
+import type { HostConnectionHistory } from '../../api/network-overview.js';
 import { formatBitRate, formatLatency } from '../../api/overview-format.js';
 import { type Palette, usePalette, useWidth } from './hooks.js';
 

@@ -1,11 +1,11 @@
 /** The card that shows the properties and the history of the selected host. */
 import { type ComponentChildren, Fragment } from 'preact';
-import type { HostStatusSummary } from '../../api/overview.js';
+import type { HostStatusSummary } from '../../api/network-overview.js';
 import { formatBitRate } from '../../api/overview-format.js';
 import { formatDuration } from '../../core/duration.js';
 import { CopyButton } from './controls.js';
 import { HistoryCharts } from './history-charts.js';
-import { formatHostCount, type Network } from './network.js';
+import { formatHostCount, type Network } from './use-network-status.js';
 
 const MAX_WORKLOADS = 25;
 

@@ -1,12 +1,12 @@
 /** The table of hosts, in which the hosts that need attention come first. */
 import { HEALTH_LEVELS } from '../../api/host-state.js';
-import type { HostStatusSummary } from '../../api/overview.js';
+import type { HostStatusSummary } from '../../api/network-overview.js';
 import { formatBitRate, formatLatency, HOST_STATE_LABELS } from '../../api/overview-format.js';
 import { formatDuration } from '../../core/duration.js';
 import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
 import { Sparkline } from './history-charts.js';
-import { countVersions, hasRecovered, hostId, type Network } from './network.js';
 import { Table, type TableCardProps } from './tables.js';
+import { countVersions, hasRecovered, hostId, type Network } from './use-network-status.js';
 
 export function HostTable({ network, search }: TableCardProps) {
   const hosts = network.hosts

@@ -2,7 +2,7 @@
  * Combines the RTTs measured by this router with the RTTs published by other hosts, and identifies
  * slow hosts.
  */
-import type { HostStatusSummary } from '../../api/overview.js';
+import type { HostStatusSummary } from '../../api/network-overview.js';
 
 /**
  * The thresholds for marking a host as slow. They apply to the host's median RTT to all other

@@ -1,10 +1,16 @@
 /** The top of the dashboard: the headline, the network's key figures and the list of problems. */
 import { useLayoutEffect } from 'preact/hooks';
-import type { HostStatusSummary, OverviewProblem } from '../../api/overview.js';
+import type { HostStatusSummary, OverviewProblem } from '../../api/network-overview.js';
 import { formatHostList, formatLatency } from '../../api/overview-format.js';
-import { splitAtQuotedCommands, splitFixAtCommands } from '../../health/split-commands.js';
+import { splitAtQuotedCommands, splitFixAtCommands } from '../../health/split-at-shell-commands.js';
 import { Command, HostButton, StatusIcon } from './controls.js';
-import { countVersions, formatHostCount, hasRecovered, hostId, type Network } from './network.js';
+import {
+  countVersions,
+  formatHostCount,
+  hasRecovered,
+  hostId,
+  type Network,
+} from './use-network-status.js';
 
 /** Maximum number of entries in the problem list. */
 const MAX_PROBLEMS = 6;

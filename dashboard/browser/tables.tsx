@@ -3,8 +3,8 @@ import type { VNode } from 'preact';
 import { useState } from 'preact/hooks';
 import { formatBitRate, formatEventSuffix } from '../../api/overview-format.js';
 import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
-import type { Network } from './network.js';
 import type { Search } from './search.js';
+import type { Network } from './use-network-status.js';
 
 /** Tables with more rows than this are truncated until the user clicks "Show all". */
 const MAX_ROWS = 40;

@@ -8,7 +8,7 @@ RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-de
 COPY deploy/package/libaegis.sh ./
 RUN mkdir dist && sh libaegis.sh dist
 COPY . .
-RUN npm run build && node dist/deploy/package/image-files.js --out /image
+RUN npm run build && node dist/deploy/package/assemble-container-image.js --out /image
 
 # Build the standard loopback and portmap CNI plugins, for nodes that do not have them.
 FROM golang:1.26 AS reference

@@ -13,8 +13,8 @@ import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { findProgram } from '../../core/io/find-program.js';
 import { parseProgramOptions } from '../../core/io/program-options.js';
+import { buildNodePrograms } from './build-node-programs.js';
 import { buildDebianPackage } from './debian-package.js';
-import { buildNodePrograms } from './node-programs.js';
 import { buildRpmPackage } from './rpm-package.js';
 
 /** The package formats, each with its required tool and its build function. */

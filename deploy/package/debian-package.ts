@@ -7,13 +7,13 @@ import { createHash } from 'node:crypto';
 import { lstatSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { listDebianLibraryDependencies } from './debian-dependencies.js';
+import { listRequiredSharedLibraries } from './elf-files.js';
 import type { Architecture } from './executables.js';
 import {
   POST_INSTALL_SCRIPT,
   POST_REMOVE_SCRIPT,
   PRE_REMOVE_SCRIPT,
 } from './maintainer-scripts.js';
-import { listRequiredSharedLibraries } from './native-code.js';
 import {
   type DistributionInstallPaths,
   gzipText,
@@ -26,7 +26,7 @@ import {
   type PackageTarget,
   populatePackageTree,
   writePackageFile,
-} from './system-files.js';
+} from './package-contents.js';
 
 const DEBIAN_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'amd64',

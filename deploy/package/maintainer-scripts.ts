@@ -1,5 +1,5 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
-import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
+import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
 
 /**
  * Returns shell code that looks for a `weave` script or systemd unit left over from Weave Net 2.

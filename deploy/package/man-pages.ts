@@ -4,6 +4,7 @@
  * Source: man(7), man-pages(7).
  */
 
+import { GLOBAL_OPTIONS } from '../../cli/command-line-parser.js';
 import { COMMAND_GROUPS } from '../../cli/command-list.js';
 import {
   type ArgumentDescription,
@@ -11,7 +12,6 @@ import {
   describeCommand,
   describeOptions,
 } from '../../cli/describe-command.js';
-import { GLOBAL_OPTIONS } from '../../cli/parser.js';
 import type { OptionSpec } from '../../core/option-spec.js';
 import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.js';
 import { optionGroups } from '../../router/options/option-table.js';

@@ -7,9 +7,9 @@
 import { execFileSync } from 'node:child_process';
 import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
+import { listRequiredSharedLibraries } from './elf-files.js';
 import type { Architecture } from './executables.js';
 import { LEAVE_NETWORK_SCRIPT, POST_INSTALL_SCRIPT } from './maintainer-scripts.js';
-import { listRequiredSharedLibraries } from './native-code.js';
 import {
   type DistributionInstallPaths,
   MAINTAINER,
@@ -22,7 +22,7 @@ import {
   type PackageTarget,
   populatePackageTree,
   writePackageFile,
-} from './system-files.js';
+} from './package-contents.js';
 
 const RPM_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'x86_64',

@@ -2,7 +2,7 @@
  * Builds the nftables table that translates cluster IPs to pod addresses on a host outside the
  * cluster. Source addresses are not translated, so network policies see the real client.
  */
-import { SERVICES_NFT_TABLE } from '../../api/host-resources.js';
+import { SERVICES_NFT_TABLE } from '../../api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import type { NftTableSpec } from '../../host/firewall/nft-table-spec.js';

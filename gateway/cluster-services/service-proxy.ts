@@ -4,7 +4,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resource-names.js';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import { createWarning, fixByRunning, type Problem } from '../../core/problem.js';

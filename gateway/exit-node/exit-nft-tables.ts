@@ -3,7 +3,7 @@
  * would bypass the exit node, redirect DNS queries, and masquerade workloads behind this host's
  * overlay address.
  */
-import { EXIT_NFT_TABLE } from '../../api/host-resources.js';
+import { EXIT_NFT_TABLE } from '../../api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { type Cidr, type Endpoint, type Family, type Ip, ipFamily } from '../../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';

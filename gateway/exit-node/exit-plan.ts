@@ -2,7 +2,7 @@
  * Defines `ExitPlan`, which describes the traffic that is sent through the exit node. Both the
  * routes and the nftables rules are generated from it.
  */
-import { LAN_ROUTING_TABLE } from '../../api/host-resources.js';
+import { LAN_ROUTING_TABLE } from '../../api/host-resource-names.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import { type Cidr, type Family, type Ip, networkOf, parseCidr } from '../../core/ip.js';
 import { PRIVATE_NETWORKS } from '../../host/firewall/host-ruleset.js';

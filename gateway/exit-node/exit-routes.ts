@@ -8,7 +8,7 @@
  *
  * All functions throw a `SysError` if a netlink request fails.
  */
-import { EXIT_DNS_ROUTING_TABLE, EXIT_ROUTING_TABLE } from '../../api/host-resources.js';
+import { EXIT_DNS_ROUTING_TABLE, EXIT_ROUTING_TABLE } from '../../api/host-resource-names.js';
 import { type Cidr, type Family, type Ip, parseCidr } from '../../core/ip.js';
 import type { NetnsHandle } from '../../host/linux/host-deps.js';
 import {

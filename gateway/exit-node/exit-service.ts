@@ -4,9 +4,9 @@
  */
 
 import { existsSync, rmSync } from 'node:fs';
-import { NO_EXIT_NODE } from '../../api/exit-node.js';
-import { StateFileName } from '../../api/host-resources.js';
-import type { ExitNodeReport } from '../../api/report.js';
+import { NO_EXIT_NODE } from '../../api/exit-node-endpoints.js';
+import { StateFileName } from '../../api/host-resource-names.js';
+import type { ExitNodeReport } from '../../api/status-report.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { replaceFile } from '../../core/io/replace-file.js';

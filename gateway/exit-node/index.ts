@@ -1,7 +1,7 @@
 /** The entry point of the exit node feature, which sends Internet traffic through another host. */
 import * as z from 'zod';
-import { ExitNodeEndpoints } from '../../api/exit-node.js';
-import type { RouterFeature } from '../../api/feature.js';
+import { ExitNodeEndpoints } from '../../api/exit-node-endpoints.js';
+import type { RouterFeature } from '../../api/router-feature.js';
 import { createGetRoute, createPostRoute } from '../../core/http/io/route-helpers.js';
 import { type ExitNodeConfig, type ExitNodeDeps, ExitNodeService } from './exit-service.js';
 

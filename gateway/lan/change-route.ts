@@ -1,5 +1,5 @@
 /** Validates the commands of `weave route`, and records them in the saved state. */
-import { EXIT_ROUTE, type LanRouteChangeRequest } from '../../api/rules.js';
+import { EXIT_ROUTE, type LanRouteChangeRequest } from '../../api/allow-and-route-endpoints.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import type { StoredState } from '../../core/stored-state.js';

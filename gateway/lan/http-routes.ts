@@ -1,7 +1,7 @@
 /** The HTTP API endpoints that `weave route` calls. */
 import * as z from 'zod';
-import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check.js';
-import { LanRouteEndpoints } from '../../api/rules.js';
+import { LanRouteEndpoints } from '../../api/allow-and-route-endpoints.js';
+import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check-endpoint.js';
 import { createGetRoute, createPostRoute, type Route } from '../../core/http/io/route-helpers.js';
 import type { RouteDirectory } from './route-directory.js';
 import { siteSchema } from './route-record.js';

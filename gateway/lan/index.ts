@@ -2,7 +2,7 @@
  * The entry point of the LAN gateway feature (`weave route`), which routes traffic to LANs behind
  * other hosts.
  */
-import type { RouterFeature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/router-feature.js';
 import type { Cidr } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Mesh } from '../../mesh/mesh.js';

@@ -3,7 +3,7 @@
  * events for route approvals come from membership/membership-monitor.ts.
  */
 import { quoteNickname } from '../../api/host-labels.js';
-import type { NetworkEvent } from '../../api/overview.js';
+import type { NetworkEvent } from '../../api/network-overview.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 /**

@@ -9,7 +9,7 @@
  * reusing the peer name.
  */
 
-import type { RouteGatewayInfo } from '../../api/rules.js';
+import type { RouteGatewayInfo } from '../../api/allow-and-route-endpoints.js';
 import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';

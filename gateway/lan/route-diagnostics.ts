@@ -3,8 +3,8 @@
  * kernel where it would send a packet, and pings the gateway and some machines behind it.
  */
 
-import type { RouteCheck } from '../../api/route-check.js';
-import { formatReturnRouteAdvice, type ReturnRoute } from '../../api/rules.js';
+import { formatReturnRouteAdvice, type ReturnRoute } from '../../api/allow-and-route-endpoints.js';
+import type { RouteCheck } from '../../api/route-check-endpoint.js';
 import { type Cidr, cidrContains, getCidrBounds, type Ip, ipFromBytes } from '../../core/ip.js';
 import {
   createFault,

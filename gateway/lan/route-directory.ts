@@ -2,7 +2,7 @@
  * Holds the route records that hosts publish in the mesh's record store, and the approvals and
  * gateway choices that follow from them. Only `update` and `publish` change anything.
  */
-import type { AdvertisedRouteInfo } from '../../api/rules.js';
+import type { AdvertisedRouteInfo } from '../../api/allow-and-route-endpoints.js';
 import { encodeUtf8 } from '../../core/bytes.js';
 import type { Env } from '../../core/env.js';
 import type { Ip } from '../../core/ip.js';

@@ -6,7 +6,7 @@
  * unencrypted through the default route. Service ranges share the routing table, but need no
  * gateway (see ../cluster-services/).
  */
-import { EXIT_ROUTE, type ReturnRoute } from '../../api/rules.js';
+import { EXIT_ROUTE, type ReturnRoute } from '../../api/allow-and-route-endpoints.js';
 import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import {

@@ -4,12 +4,12 @@
  * plan. Queries change nothing.
  */
 
-import type { RouteCheck } from '../../api/route-check.js';
 import type {
   AdvertisedRouteInfo,
   LanRouteChangeReply,
   LanRouteChangeRequest,
-} from '../../api/rules.js';
+} from '../../api/allow-and-route-endpoints.js';
+import type { RouteCheck } from '../../api/route-check-endpoint.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, type Ip, isIpv6, parseCidr } from '../../core/ip.js';

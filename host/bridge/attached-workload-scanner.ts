@@ -5,7 +5,7 @@
  * Source: docs/reference/cli.md 9 (`ps`).
  */
 
-import { NFT_TABLE } from '../../api/host-resources.js';
+import { NFT_TABLE } from '../../api/host-resource-names.js';
 import { errorText, isResourceExhaustion } from '../../core/errors.js';
 import { formatCidr } from '../../core/ip.js';
 import type { DiscoveredNetns, HostDeps, NetnsHandle } from '../linux/host-deps.js';

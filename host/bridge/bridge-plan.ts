@@ -3,7 +3,7 @@
  * bridge from a previous run or from Weave Net 2.
  * Source: docs/reference/host-network.md 1, 2, 3.
  */
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
 import { WeaveError } from '../../core/errors.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
 import {

@@ -5,7 +5,7 @@
  * Source: docs/reference/host-network.md 6, 7.
  */
 
-import { NFT_TABLE } from '../../api/host-resources.js';
+import { NFT_TABLE } from '../../api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { errorCode, errorText, isResourceExhaustion } from '../../core/errors.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';

@@ -7,7 +7,7 @@
  * Source: docs/reference/host-network.md 4, 6, 7; nft(8).
  */
 
-import { NFT_TABLE } from '../../api/host-resources.js';
+import { NFT_TABLE } from '../../api/host-resource-names.js';
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../core/cidr-validation.js';
 import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
 import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../core/mesh-ports.js';

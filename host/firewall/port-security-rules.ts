@@ -28,7 +28,7 @@ import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   OVERSIZED_NFLOG_GROUP,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../api/host-resources.js';
+} from '../../api/host-resource-names.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
 import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables-types.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';

@@ -3,7 +3,7 @@
  * written with `nft` or over netlink, and are read back when the router restarts.
  * Source: linux/netfilter/nf_tables.h, nft(8).
  */
-import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resources.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resource-names.js';
 import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import type { NftSetElement, NftSetElementInfo } from '../../core/nftables-types.js';

@@ -5,8 +5,8 @@
  * restart.
  */
 
-import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resources.js';
-import type { PortSecurityReport } from '../../api/report.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resource-names.js';
+import type { PortSecurityReport } from '../../api/status-report.js';
 import { errorText, isResourceExhaustion } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';

@@ -3,11 +3,16 @@
  * a probe packet and reads the kernel's nftrace events. A probe takes about a millisecond, and is
  * normally discarded after the last chain.
  */
+
+import type {
+  FirewallDrop,
+  PacketVerdict,
+  ProbePacket,
+} from '../../api/firewall-probe-endpoints.js';
 import {
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
-} from '../../api/host-resources.js';
-import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
+} from '../../api/host-resource-names.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
   cidrContains,

@@ -5,7 +5,7 @@
  *
  *    prerouting, output: trace ── all other chains ── input, postrouting: drop
  */
-import { FIREWALL_PROBE_NFT_TABLE } from '../../api/host-resources.js';
+import { FIREWALL_PROBE_NFT_TABLE } from '../../api/host-resource-names.js';
 import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
 import { completeChecksum, foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.js';

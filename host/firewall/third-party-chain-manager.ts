@@ -12,7 +12,7 @@
  * Source: docs/reference/host-network.md 6, 7; nft(8).
  */
 
-import { NPC_NFT_TABLE } from '../../api/host-resources.js';
+import { NPC_NFT_TABLE } from '../../api/host-resource-names.js';
 import { errorText } from '../../core/errors.js';
 import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';
 import { createWarning, type Fix, fixByCommand, type Problem } from '../../core/problem.js';

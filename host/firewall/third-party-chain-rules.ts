@@ -4,7 +4,7 @@
  * Source: docs/reference/host-network.md 6; nft(8).
  */
 
-import { NFT_TABLE } from '../../api/host-resources.js';
+import { NFT_TABLE } from '../../api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';

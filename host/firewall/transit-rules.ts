@@ -12,7 +12,7 @@
  *                      runs first, because other programs can overwrite marks with CONNMARK.
  *   ip forward         Drops packets from the recorded addresses, except replies and DNAT traffic.
  */
-import { OVERLAY_INTERFACE_NAME_PREFIX, TRANSIT_NFT_TABLE } from '../../api/host-resources.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX, TRANSIT_NFT_TABLE } from '../../api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../core/cidr-validation.js';
 import { type Cidr, type Family, ipFamily } from '../../core/ip.js';
 import type { NftTableName } from '../linux/host-deps.js';

@@ -11,7 +11,7 @@ import {
   REPLY_ROUTING_TABLE,
   ROUTING_RULE_PROTOCOL_ID,
   UNDERLAY_ROUTING_TABLE,
-} from '../../api/host-resources.js';
+} from '../../api/host-resource-names.js';
 import {
   type Cidr,
   FAMILIES,

@@ -9,7 +9,7 @@ import {
   LAN_ROUTING_TABLE,
   REPLY_ROUTING_TABLE,
   UNDERLAY_ROUTING_TABLE,
-} from '../../api/host-resources.js';
+} from '../../api/host-resource-names.js';
 import {
   type Cidr,
   cidrContains,

@@ -1,6 +1,6 @@
 /** Schemas and helpers for Kubernetes object fields that several modules read. */
 import * as z from 'zod';
-import { formatPodId, isStaticPodUid } from '../../api/cni.js';
+import { formatPodId, isStaticPodUid } from '../../api/cni-endpoint.js';
 
 /**
  * The annotation that contains the UID which the kubelet assigned to a static pod. It is set on the

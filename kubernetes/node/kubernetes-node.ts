@@ -4,8 +4,8 @@
  * features: membership, rolling updates, node setup and the publishing of Services.
  */
 
-import type { RouterFeature } from '../../api/feature.js';
-import type { PodNetworkReport } from '../../api/report.js';
+import type { RouterFeature } from '../../api/router-feature.js';
+import type { PodNetworkReport } from '../../api/status-report.js';
 import type { Env } from '../../core/env.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { FAMILIES, type Family, ipFamily, parseIpOrNull } from '../../core/ip.js';

@@ -9,13 +9,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
 import { CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE } from '../../api/cni-conflist.js';
 import { findConflistProblems, updateConflist } from '../../api/cni-conflist-update.js';
-import { DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
+import { DEFAULT_SOCKET_PATH } from '../../api/default-addresses-and-paths.js';
 import {
   DEFAULT_BRIDGE_NAME,
   LEGACY_DATABASE_FILES,
   StateFileName,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../api/host-resources.js';
+} from '../../api/host-resource-names.js';
 import { createSpoolDirectory } from '../../api/io/cni-spool.js';
 import { WeaveError } from '../../core/errors.js';
 import { DurableFile } from '../../core/io/durable-file.js';

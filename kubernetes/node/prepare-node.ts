@@ -6,7 +6,7 @@
 
 import { readlinkSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
+import { DEFAULT_SOCKET_PATH } from '../../api/default-addresses-and-paths.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { RouterClient } from '../../api/router-client.js';
 import { errorText } from '../../core/errors.js';

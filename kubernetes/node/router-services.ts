@@ -1,5 +1,5 @@
 /** Declares the router configuration and services that a Kubernetes node depends on. */
-import type { RouterStatusReport } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import type { PeerRemovalOptions } from '../../ipam/allocator-types.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';

@@ -6,7 +6,7 @@
  * A failed step is retried until it succeeds. Meanwhile, running pods keep their network and new
  * pods wait.
  */
-import type { IpamStatusReport } from '../../api/report.js';
+import type { IpamStatusReport } from '../../api/status-report.js';
 import { nextBackoffMs } from '../../core/backoff.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';

@@ -5,7 +5,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../api/limits.js';
-import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
+import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../api/workload-endpoints.js';
 import { WeaveError } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { createWarning } from '../../core/problem.js';

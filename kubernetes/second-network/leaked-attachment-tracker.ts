@@ -3,7 +3,7 @@
  * it has no interface and the container runtime does not list its pod. There is a grace period,
  * because the runtime does not list a pod that is still starting.
  */
-import { parseCniAttachmentId } from '../../api/cni.js';
+import { parseCniAttachmentId } from '../../api/cni-endpoint.js';
 
 const GRACE_PERIOD_MS = 60_000;
 

@@ -2,7 +2,7 @@
  * Parses a pod's second-network annotation. The value is `true`, or any combination of an IP
  * address, a MAC address and an interface name, such as `198.18.0.7, 02:00:00:00:00:07, lan0`.
  */
-import { CNI_INTERFACE_NAME_PATTERN } from '../../api/cni.js';
+import { CNI_INTERFACE_NAME_PATTERN } from '../../api/cni-endpoint.js';
 import { RequestError } from '../../core/errors.js';
 import { parseIpOrNull } from '../../core/ip.js';
 import { toSafeWord } from '../../core/untrusted-text.js';

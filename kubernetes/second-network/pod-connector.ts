@@ -2,7 +2,12 @@
  * Adds and removes a pod's interface on the second network through the CNI service. Several code
  * paths can discover the same pod, so both operations are idempotent.
  */
-import { CniError, type CniReply, formatCniAttachmentId, formatPodId } from '../../api/cni.js';
+import {
+  CniError,
+  type CniReply,
+  formatCniAttachmentId,
+  formatPodId,
+} from '../../api/cni-endpoint.js';
 import type { CniService } from '../../cni/cni-service.js';
 import { MULTICAST_NETWORK } from '../../core/cidr-validation.js';
 import { SerialQueue } from '../../core/serial-queue.js';

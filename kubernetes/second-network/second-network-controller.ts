@@ -12,7 +12,7 @@
  */
 
 import { join } from 'node:path';
-import { formatPodId } from '../../api/cni.js';
+import { formatPodId } from '../../api/cni-endpoint.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
 import type { AttachedPodInterface } from '../../cni/pod-network.js';
 import type { Env } from '../../core/env.js';

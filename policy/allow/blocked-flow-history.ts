@@ -4,7 +4,7 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import type { AllowRulesReport } from '../../api/rules.js';
+import type { AllowRulesReport } from '../../api/allow-and-route-endpoints.js';
 import { parseUnicastIpOrNull } from '../../core/cidr-validation.js';
 import { isFirewallProbePacket } from '../../host/firewall/probe-packet.js';
 import { parseFlow } from '../parse-flow.js';

@@ -2,8 +2,8 @@
  * Identifies the workload or VM behind each bridge port, using only facts that a workload cannot
  * change.
  */
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
-import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
+import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
 import { isContainerId } from '../../core/container-types.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { isWeaveBridgePort, isWorkloadBridgePort } from '../../host/linux/interface-names.js';

@@ -18,7 +18,7 @@ import {
   ALLOW_RULES_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../api/host-resources.js';
+} from '../../api/host-resource-names.js';
 import { type Cidr, FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
 import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
 import type { NftTableSpec } from '../../host/firewall/nft-table-spec.js';

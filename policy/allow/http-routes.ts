@@ -1,6 +1,6 @@
 /** Defines the HTTP API routes for `weave allow` and for the rule check in `weave trace`. */
 import * as z from 'zod';
-import { AllowRuleEndpoints } from '../../api/rules.js';
+import { AllowRuleEndpoints } from '../../api/allow-and-route-endpoints.js';
 import { createGetRoute, createPostRoute, type Route } from '../../core/http/io/route-helpers.js';
 import type { RuleCommands } from './rule-commands.js';
 import type { RuleDiagnostics } from './rule-diagnostics.js';

@@ -1,5 +1,5 @@
 /** The entry point of `weave allow`: access rules between named workloads and hosts. */
-import type { RouterFeature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/router-feature.js';
 import { RequestError, WeaveError } from '../../core/errors.js';
 import type { Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';

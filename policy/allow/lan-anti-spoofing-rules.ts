@@ -6,7 +6,7 @@
  * the LAN's gateways. Other LANs are not checked, so they add no per-packet cost.
  */
 
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../api/host-resource-names.js';
 import { cidrContains, cidrsOverlap, formatCidr, type Ip, isIpv6 } from '../../core/ip.js';
 import type { RoutedNetwork } from '../../gateway/lan/gateway-selector.js';
 import type { RuleEvaluator } from './rule-evaluator.js';

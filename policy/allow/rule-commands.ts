@@ -6,7 +6,7 @@ import type {
   AllowRuleChangeRequest,
   RuleFileReply,
   RuleFileRequest,
-} from '../../api/rules.js';
+} from '../../api/allow-and-route-endpoints.js';
 import { RequestError } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import type { StoredState } from '../../core/stored-state.js';

@@ -3,9 +3,12 @@
  * `weave remove`. Nothing here changes the rules or the tables.
  */
 
-import type { PolicyExplanationReply } from '../../api/policies.js';
-import { parsePort } from '../../api/policies.js';
-import type { AllowRulesReport, RuleTargetProbeResult } from '../../api/rules.js';
+import type {
+  AllowRulesReport,
+  RuleTargetProbeResult,
+} from '../../api/allow-and-route-endpoints.js';
+import type { PolicyExplanationReply } from '../../api/network-policy-endpoints.js';
+import { parsePort } from '../../api/network-policy-endpoints.js';
 import { RequestError } from '../../core/errors.js';
 import { type Ip, parseCidr, parseIpOrNull } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';

@@ -10,11 +10,12 @@
  * A bridged probe has an unknown destination MAC address, so the bridge floods it. Only the copy
  * for the target's port is kept. This works for any port, and does not need br_netfilter.
  */
+
+import type { RuleTargetProbeResult } from '../../api/allow-and-route-endpoints.js';
 import {
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
-} from '../../api/host-resources.js';
-import type { RuleTargetProbeResult } from '../../api/rules.js';
+} from '../../api/host-resource-names.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
   type Cidr,

@@ -3,7 +3,7 @@
  * often a typo, which leaves the intended workload unprotected, or an attempt to write an egress
  * rule.
  */
-import type { UnmatchedRule } from '../../api/rules.js';
+import type { UnmatchedRule } from '../../api/allow-and-route-endpoints.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, cidrsOverlap } from '../../core/ip.js';
 import { type AllowRule, formatAllowRule, formatRuleArguments, isNamedEndpoint } from './rule.js';

@@ -14,7 +14,7 @@
  * Well-formed ARP and neighbour discovery always pass. IGMP and MLD reports may reach only the
  * Weave Net router. The rules match IPv4 first, because nearly all frames are IPv4.
  */
-import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resource-names.js';
 import {
   type NftChains,
   type NftTableSpec,

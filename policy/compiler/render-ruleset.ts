@@ -3,7 +3,7 @@
  * Injection is impossible, because every string is generated here or validated by parse-objects.ts,
  * and Kubernetes object names never appear in the script.
  */
-import { NPC_NFT_TABLE } from '../../api/host-resources.js';
+import { NPC_NFT_TABLE } from '../../api/host-resource-names.js';
 import { FAMILIES, formatCidr, ipFamily } from '../../core/ip.js';
 import {
   type NftChainSpec,

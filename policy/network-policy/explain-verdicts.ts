@@ -2,7 +2,11 @@
  * Describes policy verdicts in terms of pod names instead of IP addresses. The descriptions appear
  * in the output of `weave npc explain` and in the log lines for dropped connections.
  */
-import { invalidPortError, type PolicyExplanationReply, parsePort } from '../../api/policies.js';
+import {
+  invalidPortError,
+  type PolicyExplanationReply,
+  parsePort,
+} from '../../api/network-policy-endpoints.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
 import {

@@ -1,7 +1,10 @@
 /** Defines the HTTP API routes for network policies. All of them are read-only. */
 
 import { ApiPath } from '../../api/http-paths.js';
-import { PolicyEndpoints, type PolicyExplanationReply } from '../../api/policies.js';
+import {
+  PolicyEndpoints,
+  type PolicyExplanationReply,
+} from '../../api/network-policy-endpoints.js';
 import { RequestError } from '../../core/errors.js';
 import { sendResponse } from '../../core/http/io/http-routes.js';
 import { createGetRoute, type Route, sendText } from '../../core/http/io/route-helpers.js';

@@ -2,7 +2,7 @@
  * The entry point of Kubernetes network policies. The implementation is imported on demand, so a
  * host that doesn't enforce policies doesn't spend memory on it.
  */
-import type { RouterFeature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/router-feature.js';
 import type { Env } from '../../core/env.js';
 import type { Cidr } from '../../core/ip.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';

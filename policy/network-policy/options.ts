@@ -1,7 +1,7 @@
 /**
  * Defines the command-line options for Kubernetes network policies, and builds their configuration.
  */
-import { DEFAULT_NPC_METRICS_ADDRESS } from '../../api/defaults.js';
+import { DEFAULT_NPC_METRICS_ADDRESS } from '../../api/default-addresses-and-paths.js';
 import {
   flagOption,
   listenAddressSchema,

@@ -12,7 +12,7 @@
 
 import { Registry } from 'prom-client';
 import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
-import type { PolicyExplanationReply } from '../../api/policies.js';
+import type { PolicyExplanationReply } from '../../api/network-policy-endpoints.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { type Cidr, type Ip, ipFromBytes } from '../../core/ip.js';

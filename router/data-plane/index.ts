@@ -4,7 +4,7 @@
  * unencrypted connections.
  */
 
-import type { RouterFeature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/router-feature.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { singleFlight } from '../../core/io/single-flight.js';
@@ -24,20 +24,20 @@ import {
 } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterConfig } from '../options/router-config.js';
-import type { Linger } from '../upgrade/lingering.js';
+import type { Linger } from '../upgrade/lingering-router.js';
 import { FlowSampler } from './flow-sampler.js';
+import { updateDataPlaneWarnings } from './health-warnings.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
 import { KernelSelfTestCache } from './kernel-self-test-cache.js';
 import { registerDataPlaneMetrics } from './metrics.js';
-import { probeTapDevice } from './probe-device.js';
+import { probeTapDevice } from './probe-tap-device.js';
+import type { DataPlaneState } from './state.js';
 import {
   buildFlowReport,
   collectDataPlaneReportInput,
   type DataPlaneReportInput,
   type UserspaceDataPlaneStatus,
-} from './report.js';
-import type { DataPlaneState } from './state.js';
-import { updateDataPlaneWarnings } from './warnings.js';
+} from './status-report.js';
 
 /** The parts of the router's configuration and shared services that the data plane uses. */
 export interface DataPlaneContext {

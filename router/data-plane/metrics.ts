@@ -1,7 +1,7 @@
 /** The Prometheus metrics of the data plane. Source: docs/reference/metrics.md 4. */
 
 import { Counter, Gauge, type Registry } from 'prom-client';
-import type { ExtendedStatusReport, RouterStatusReport } from '../../api/report.js';
+import type { ExtendedStatusReport, RouterStatusReport } from '../../api/status-report.js';
 import {
   buildLabelledSamples,
   type CollectorFactory,

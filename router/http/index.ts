@@ -8,7 +8,7 @@ import { openOptionalListener } from '../../core/io/optional-listeners.js';
 import type { ShutdownCoordinator } from '../../core/shutdown-coordinator.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { lookUpClientUid } from './client-uid.js';
-import { ApiRejectionCounters } from './counters.js';
+import { ApiRejectionCounters } from './rejection-counters.js';
 import type { ApiServer } from './server.js';
 
 export interface RouterHttpApiContext {

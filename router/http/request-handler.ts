@@ -24,9 +24,9 @@ import {
 } from '../../core/http/io/route-helpers.js';
 import type { Logger } from '../../core/log.js';
 import { BlockingRequestLimiter } from './blocking-request-limiter.js';
-import type { ApiRejectionCounters } from './counters.js';
 import { checkCrossSiteRequest } from './cross-site-guard.js';
-import { isRequestAllowed, ROOT_REQUIRED_MESSAGE } from './root-only.js';
+import type { ApiRejectionCounters } from './rejection-counters.js';
+import { isRequestAllowed, ROOT_REQUIRED_MESSAGE } from './require-root-for-changes.js';
 
 const ROUTER_UID = process.getuid?.() ?? 0;
 

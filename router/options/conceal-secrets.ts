@@ -1,9 +1,10 @@
 /**
  * Hides this process's secrets from other users and from child processes. It must run before any
- * other daemon code. See options/password.ts for the rationale.
+ * other daemon code. See options/load-password.ts for the rationale.
  */
+
+import { PASSWORD_ENV_VAR_NAME, redactArguments } from './load-password.js';
 import { parseCommandLineSettings } from './option-sources.js';
-import { PASSWORD_ENV_VAR_NAME, redactArguments } from './password.js';
 
 /** The original arguments and environment, including secrets. */
 export interface UnredactedArgsAndEnv {

@@ -11,7 +11,7 @@ import {
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
   DEFAULT_STATUS_ADDRESS,
-} from '../../api/defaults.js';
+} from '../../api/default-addresses-and-paths.js';
 import { parseUnicastIpOrNull } from '../../core/cidr-validation.js';
 import { ipFamily, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';

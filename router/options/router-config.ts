@@ -4,7 +4,7 @@
  * object, so that the configuration is safe to log.
  */
 
-import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
+import { DEFAULT_PASSWORD_PATH } from '../../api/default-addresses-and-paths.js';
 import { decodeUtf8 } from '../../core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../core/errors.js';
 import { formatHelpTable } from '../../core/help-table.js';
@@ -28,8 +28,14 @@ import {
 } from '../../workloads/addresses/options.js';
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import { buildWorkloadsConfig } from '../../workloads/options.js';
-import { checkLegacyVariables } from './legacy-variables.js';
+import { checkLegacyVariables } from './legacy-env-variables.js';
 import { countAvailableLanes, findListenerConflicts } from './listener-conflicts.js';
+import {
+  type FileReader,
+  type PasswordSource,
+  readPassword,
+  SYSTEMD_CREDENTIAL_NAME,
+} from './load-password.js';
 import {
   parseCommandLineSettings,
   parseConfigFileSettings,
@@ -43,12 +49,6 @@ import {
   type RouterOptionValues,
   unsupportedOptions,
 } from './option-table.js';
-import {
-  type FileReader,
-  type PasswordSource,
-  readPassword,
-  SYSTEMD_CREDENTIAL_NAME,
-} from './password.js';
 import { isWeakPassword } from './password-strength.js';
 import { mergeSettingsIntoYaml } from './save-settings.js';
 

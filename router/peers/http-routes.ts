@@ -2,21 +2,21 @@
 
 import * as z from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
-import { JOIN_TOKEN_ENDPOINT, MAX_JOIN_TOKEN_TTL_SECONDS } from '../../api/join/token-request.js';
+import { JOIN_TOKEN_ENDPOINT, MAX_JOIN_TOKEN_TTL_SECONDS } from '../../api/join/join-endpoints.js';
 import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';
 import {
   CHANGE_MEMBERS_ENDPOINT,
   RENAME_HOST_ENDPOINT,
   type RenameHostReply,
   type RenameHostRequest,
-} from '../../api/members.js';
+} from '../../api/membership-endpoints.js';
 import {
   MAX_PING_BYTES,
   MIN_PING_BYTES,
   PING_ENDPOINT,
   type PingQuery,
   type PingTarget,
-} from '../../api/ping.js';
+} from '../../api/ping-endpoint.js';
 import { RequestError } from '../../core/errors.js';
 import type { HttpRequest } from '../../core/http/io/http-routes.js';
 import {

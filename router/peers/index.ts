@@ -4,8 +4,8 @@
  * separately because they start at different stages of the router's startup.
  */
 
-import type { RouterFeature } from '../../api/feature.js';
-import { LIVENESS_ENDPOINT } from '../../api/liveness.js';
+import { LIVENESS_ENDPOINT } from '../../api/peer-liveness-endpoint.js';
+import type { RouterFeature } from '../../api/router-feature.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import { createGetRoute } from '../../core/http/io/route-helpers.js';
 import { readKernelBootId } from '../../core/io/boot-id.js';
@@ -24,23 +24,23 @@ import {
 } from '../../membership/index.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
+import {
+  findUnderlayOverlapWarning,
+  updateForwardingLoopWarning,
+  updateIpv6RangeWarning,
+} from './health-warnings.js';
 import { createMemberApiRoutes, createPeerApiRoutes } from './http-routes.js';
-import { LivenessChecker } from './liveness.js';
 import { registerPeerMetrics } from './metrics.js';
-import { findPeerNameChangeWarning } from './name-taken.js';
-import { collectNetworkOptions } from './network-options.js';
+import { collectNetworkOptions } from './network-wide-options.js';
 import { PeerCommands, type PeerCommandsDeps } from './peer-commands.js';
 import {
   PeerConnectionService,
   type PeerConnectionServiceDeps,
   type PeerManagementContext,
 } from './peer-connection-service.js';
-import { RouterInfoExchange } from './router-info.js';
-import {
-  findUnderlayOverlapWarning,
-  updateForwardingLoopWarning,
-  updateIpv6RangeWarning,
-} from './warnings.js';
+import { LivenessChecker } from './peer-liveness-checker.js';
+import { findPeerNameChangeWarning } from './peer-name-conflict.js';
+import { RouterInfoExchange } from './router-info-exchange.js';
 
 const BOOT_ID_CHARS = 8;
 const MEMBER_POLL_INTERVAL_MS = 1_000;

@@ -3,7 +3,7 @@
  * them.
  */
 
-import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resource-names.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
 import type { PeerName } from '../../core/peer-name.js';

@@ -2,7 +2,7 @@
 
 import { Counter, Gauge, type Registry } from 'prom-client';
 import { HOST_STATES } from '../../api/host-state.js';
-import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../api/status-report.js';
 import {
   buildLabelledSamples,
   type CollectorFactory,

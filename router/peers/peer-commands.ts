@@ -2,8 +2,8 @@
  * Implements the commands `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. It also
  * implements the operation with which this host leaves the network.
  */
-import type { JoinTokenReply, JoinTokenRequest } from '../../api/join/token-request.js';
-import type { PingReply, PingTarget } from '../../api/ping.js';
+import type { JoinTokenReply, JoinTokenRequest } from '../../api/join/join-endpoints.js';
+import type { PingReply, PingTarget } from '../../api/ping-endpoint.js';
 import { errorText } from '../../core/errors.js';
 import { parseEndpointIp } from '../../core/ip.js';
 import { parsePeerName } from '../../core/peer-name.js';

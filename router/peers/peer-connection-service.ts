@@ -28,11 +28,10 @@ import {
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterConfig } from '../options/router-config.js';
-import type { Linger } from '../upgrade/lingering.js';
+import type { Linger } from '../upgrade/lingering-router.js';
 import type { IdentityChange } from './change-identity.js';
-import { chooseInitialPeers, shouldReuseStoredPeers } from './choose-start-targets.js';
-import { waitForInitialConnections } from './initial-connections.js';
-import { MACHINE_POLL_INTERVAL_MS, MachineBinding } from './machine-binding.js';
+import { chooseInitialPeers, shouldReuseStoredPeers } from './choose-initial-peers.js';
+import { MACHINE_POLL_INTERVAL_MS, MachineBinding } from './host-key-machine-binding.js';
 import { chooseMinProtocolVersion } from './min-protocol-version.js';
 import { NatPmpPortMapper } from './nat-pmp-port-mapper.js';
 import { HostNetworkChangeWatcher } from './network-change-watcher.js';
@@ -40,6 +39,7 @@ import { PeerHostnameResolver } from './peer-hostname-resolver.js';
 import type { PeersState } from './state.js';
 import { currentHostName, readMachineFingerprint } from './system-ids.js';
 import { VmCloneDetector } from './vm-clone-detector.js';
+import { waitForInitialConnections } from './wait-for-initial-connections.js';
 
 /** The number of possible short peer IDs. A short ID is 12 bits long. */
 const SHORT_IDS = 4096;

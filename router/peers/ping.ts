@@ -1,5 +1,5 @@
 /** Implements `GET /ping`, which measures the RTT to a neighbour or to an overlay address. */
-import type { PingReply, PingTarget } from '../../api/ping.js';
+import type { PingReply, PingTarget } from '../../api/ping-endpoint.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import { isIpv6, parseIp } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';

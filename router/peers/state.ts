@@ -18,7 +18,7 @@ export const peersStateSchema = z.object({
   configuredTargets: z.array(z.string()).default([]),
   /** Previously connected peers, with the addresses at which they can be dialled. */
   neighbours: z.array(z.object({ name: z.string(), address: z.string() })).default([]),
-  /** The machine on which the host key was last used (see machine-binding.ts). */
+  /** The machine on which the host key was last used (see host-key-machine-binding.ts). */
   machineBinding: z
     .object({
       keyId: z.string(),

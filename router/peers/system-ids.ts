@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { SystemIds } from './derive-peer-name.js';
-import type { MachineFingerprint } from './machine-binding.js';
+import type { MachineFingerprint } from './host-key-machine-binding.js';
 
 /** Returns the contents of the first readable, non-empty file, or an empty array. */
 function firstOf(paths: readonly string[]): Uint8Array {

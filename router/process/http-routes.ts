@@ -22,7 +22,8 @@ export interface RouterLifecycleHandlers {
   stop(): void;
   /**
    * Starts a clean shutdown so that a new router process can replace this one.
-   * @param mayLinger Whether the new process asked this one to keep forwarding (see lingering.ts).
+   * @param mayLinger Whether the successor asked this process to keep forwarding
+   * (see lingering-router.ts).
    */
   handOver(mayLinger: boolean): void;
 }

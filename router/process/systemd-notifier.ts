@@ -7,7 +7,7 @@
 import { errorCode } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { sdNotify } from '../../sys/sd-notify.js';
-import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/readiness.js';
+import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/health-probe-handler.js';
 
 /**
  * The message that resets systemd's watchdog timer. The timer keeps running while a new router

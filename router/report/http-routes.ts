@@ -5,8 +5,8 @@
  */
 
 import { ApiPath, fillPathPlaceholders } from '../../api/http-paths.js';
-import type { RouterStatusReport } from '../../api/report.js';
-import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
+import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
 import { RequestError } from '../../core/errors.js';
 import {
   type HttpRequest,
@@ -27,11 +27,11 @@ import {
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../health/find-endpoint.js';
-import type { HealthProbeHandler, HealthProbeResult } from './readiness.js';
+import type { HealthProbeHandler, HealthProbeResult } from './health-probe-handler.js';
+import { mapInTimeSlices } from './map-in-time-slices.js';
+import { renderReportTemplate } from './render-go-template.js';
 import type { Reporter } from './reporter.js';
 import { renderStatus, statusViewRenderers } from './status-views.js';
-import { renderReportTemplate } from './template.js';
-import { mapInTimeSlices } from './time-slices.js';
 
 export interface ReportProvider
   extends Pick<Reporter, 'ready' | 'report' | 'metrics' | 'publicMetrics'> {

@@ -2,7 +2,7 @@
  * The entry point for the router's monitoring features: the JSON status report (`weave report`),
  * the text output of `weave status`, the Prometheus metrics and the health probes.
  */
-import type { RouterFeature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/router-feature.js';
 import type { ResolvedEndpoint } from '../../health/find-endpoint.js';
 import { Reporter, type ReporterContext, type ReportSources } from './reporter.js';
 

@@ -5,8 +5,8 @@
  * Source: docs/reference/metrics.md 2, 4.
  */
 import { Counter, Gauge, Registry } from 'prom-client';
-import type { RouterFeature } from '../../api/feature.js';
-import type { RouterStatusReport } from '../../api/report.js';
+import type { RouterFeature } from '../../api/router-feature.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import type { Logger } from '../../core/log.js';
 import { buildLabelledSamples, type CollectorFactory, collectFrom } from '../../core/metrics.js';
 import { registerProcessMetrics, startEventLoopDelayGauge } from './process-metrics.js';

@@ -3,9 +3,9 @@
  * health probes.
  */
 
-import type { RouterFeature } from '../../api/feature.js';
 import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
-import type { RouterStatusReport } from '../../api/report.js';
+import type { RouterFeature } from '../../api/router-feature.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { singleFlight } from '../../core/io/single-flight.js';
@@ -14,10 +14,10 @@ import type { WorkloadsFeature } from '../../workloads/index.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterHttpApi } from '../http/index.js';
 import type { PeerManagementFeature } from '../peers/index.js';
+import { buildReport } from './build-report.js';
+import { HealthProbeHandler } from './health-probe-handler.js';
+import { mapInTimeSlices } from './map-in-time-slices.js';
 import { RouterMetrics } from './metrics.js';
-import { HealthProbeHandler } from './readiness.js';
-import { buildReport } from './report.js';
-import { mapInTimeSlices } from './time-slices.js';
 
 const WARNING_INTERVAL_MS = 30_000;
 

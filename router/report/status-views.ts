@@ -11,7 +11,7 @@
  */
 
 import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../api/host-labels.js';
-import { buildMulticastStatusRows } from '../../api/multicast-rows.js';
+import { buildMulticastStatusRows } from '../../api/multicast-status-rows.js';
 import { formatLocalTime } from '../../api/overview-format.js';
 import type {
   ConnectionStatusReport,
@@ -22,7 +22,7 @@ import type {
   PodNetworkReport,
   RoundTripTimeReport,
   RouterStatusReport,
-} from '../../api/report.js';
+} from '../../api/status-report.js';
 import { areaOf, formatProblem, type Problem } from '../../core/problem.js';
 import { HOST_AREA } from '../../health/host-health.js';
 import { labelProblem } from '../../health/problem-list.js';

@@ -15,8 +15,8 @@ import {
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { StateFileName } from '../../api/host-resources.js';
-import { listStateFiles } from '../../api/io/stored-files.js';
+import { StateFileName } from '../../api/host-resource-names.js';
+import { listStateFiles } from '../../api/io/state-files.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { renameToBackup } from '../../core/io/backup-file.js';
 import { checkStateVersion } from '../../core/io/durable-file.js';

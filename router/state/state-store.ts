@@ -6,7 +6,7 @@
 
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
-import { StateFileName } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resource-names.js';
 import { errorText } from '../../core/errors.js';
 import type { HealthTracker } from '../../core/health-tracker.js';
 import { DebouncedSaver } from '../../core/io/debounced-saver.js';

@@ -4,7 +4,7 @@
  * first. It starts a temporary, isolated router (dry-run.ts), and it makes test connections to the
  * old router's peers. Only if both checks pass does it ask the old router to hand over. The old
  * router then saves its state and releases the lock on the state files. If asked to, it keeps
- * forwarding until the new process is ready to open the TAP device (lingering.ts).
+ * forwarding until the new process is ready to open the TAP device (lingering-router.ts).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createHttpTransport } from '../../api/io/http-transport.js';
@@ -16,7 +16,7 @@ import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/peer-target-address.js';
 import { StateLock } from '../../host/index.js';
 import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
-import { LingeringRouter } from './lingering.js';
+import { LingeringRouter } from './lingering-router.js';
 
 /**
  * How long a router that is started without `--take-over` waits for the lock on the state files. A

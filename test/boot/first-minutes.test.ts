@@ -15,7 +15,7 @@ import { spawn } from 'node:child_process';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { buildRepository } from '../../deploy/package/repository.js';
+import { buildRepository } from '../../deploy/package/apt-dnf-repository.js';
 import { Machine } from '../support/lab/machine.js';
 import { Newcomer } from '../support/lab/newcomer.js';
 import { buildNextVersion, providePackages } from '../support/lab/packages.js';

@@ -7,7 +7,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
 import { formatProblem } from '../../core/problem.js';
-import { buildReport } from '../../router/report/report.js';
+import { buildReport } from '../../router/report/build-report.js';
 import { sampleReportInput } from '../unit/router/report/report-rig.js';
 import { isConverged } from './world/expect.js';
 import { forSeeds } from './world/seeded-random.js';

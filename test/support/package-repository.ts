@@ -3,7 +3,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { buildRepository } from '../../deploy/package/repository.js';
+import { buildRepository } from '../../deploy/package/apt-dnf-repository.js';
 import { newReleaseKey } from './release-key.js';
 import { runOk } from './shell.js';
 

@@ -1,6 +1,6 @@
 /** Helpers for tests of the list of problems. */
 
-import type { RouterStatusReport } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import type { HealthTracker } from '../../core/health-tracker.js';
 import { formatProblem, type Problem } from '../../core/problem.js';
 import { assembleProblems } from '../../health/problem-list.js';

@@ -53,7 +53,7 @@ import {
   decodeMulticastSubscriptions,
   encodeMulticastSubscriptions,
 } from '../../multicast/group-subscriptions.js';
-import { RouterInfoExchange } from '../../router/peers/router-info.js';
+import { RouterInfoExchange } from '../../router/peers/router-info-exchange.js';
 import { loadAesGcmBackend, loadAndTestAegisBackend } from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { requireAegis } from '../support/requirements.js';

@@ -43,7 +43,7 @@ import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
 import { decodeMulticastSubscriptions } from '../../multicast/group-subscriptions.js';
 import { decodeRuleFault } from '../../policy/allow/rule-faults.js';
 import { decodeRuleNameNotices } from '../../policy/allow/rule-name-notices.js';
-import { decodeRouterInfo } from '../../router/peers/router-info.js';
+import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
 import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
 import { dhcpRequest } from '../support/traffic/dhcp.js';
 import { projectRoot } from '../support/vectors.js';
@@ -98,7 +98,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     (s) => decodeMulticastSubscriptions(afterHeader(9, s('router'))),
   ],
   facts: [
-    'router/peers/router-info.ts',
+    'router/peers/router-info-exchange.ts',
     (s) => decodeRouterInfo(afterHeader(6, `${s('3.0.0+1')} ${s('eth0')}`)),
   ],
   linkCosts: [
@@ -268,7 +268,7 @@ const EXEMPT = {
     'ipam/legacy/persisted-state.ts',
     'router/options/router-config.ts',
     'router/upgrade/dry-run.ts',
-    'router/state/legacy/bolt.ts',
+    'router/state/legacy/boltdb-reader.ts',
   ],
 };
 

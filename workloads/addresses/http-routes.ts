@@ -5,9 +5,9 @@
  * test/vectors/data/http-api-calls.json.
  */
 
-import { parseCniAttachmentId } from '../../api/cni.js';
+import { parseCniAttachmentId } from '../../api/cni-endpoint.js';
 import { ApiPath } from '../../api/http-paths.js';
-import { WorkloadEndpoints } from '../../api/workloads.js';
+import { WorkloadEndpoints } from '../../api/workload-endpoints.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import type { HttpRequest, HttpResponse } from '../../core/http/io/http-routes.js';
 import {

@@ -4,7 +4,7 @@
  */
 
 import { Counter, Gauge, type Registry } from 'prom-client';
-import type { RouterStatusReport } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import { buildLabelledSamples, type CollectorFactory } from '../../core/metrics.js';
 
 const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];

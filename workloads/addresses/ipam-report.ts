@@ -3,7 +3,7 @@
  * and the fields added in version 3.
  */
 
-import type { ExtendedIpamReport, IpamStatusReport } from '../../api/report.js';
+import type { ExtendedIpamReport, IpamStatusReport } from '../../api/status-report.js';
 import { formatIpv4, formatIpv4Cidr } from '../../core/numeric-ipv4.js';
 import { formatPeerName } from '../../core/peer-name.js';
 import type { Problem } from '../../core/problem.js';

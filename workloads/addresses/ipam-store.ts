@@ -12,7 +12,7 @@
 
 import { randomUUID } from 'node:crypto';
 import { existsSync, linkSync, readFileSync, renameSync, rmSync, statSync } from 'node:fs';
-import { StateFileName } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resource-names.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { createBackupHardLink, renameToBackup } from '../../core/io/backup-file.js';
 import { DurableFile } from '../../core/io/durable-file.js';

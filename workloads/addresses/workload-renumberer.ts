@@ -10,7 +10,7 @@
  *    no known interface  The address is left alone, and both hosts report any conflict.
  */
 
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
 import type { ContainerEngines } from '../../core/container-types.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';

@@ -5,7 +5,7 @@
  */
 
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client';
-import type { RouterStatusReport } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
 import { buildLabelledSamples, type CollectorFactory } from '../../core/metrics.js';
 
 /** A series that makes the query counter exist before the first query. */

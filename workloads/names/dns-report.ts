@@ -2,7 +2,7 @@
  * Builds the DNS sections of the status report. They contain the fields that Weave Net 2 defined
  * and the fields added in version 3.
  */
-import type { DnsStatusReport, ExtendedDnsReport } from '../../api/report.js';
+import type { DnsStatusReport, ExtendedDnsReport } from '../../api/status-report.js';
 import { EXTERNAL_ADDRESS_ID } from '../../core/container-types.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { toSortedDictionary } from '../../core/report-json.js';

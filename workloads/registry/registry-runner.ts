@@ -7,7 +7,7 @@
  *                                               └──> reattach restarted containers
  */
 
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
 import type { ContainerState } from '../../core/container-types.js';
 import { isContainerId } from '../../core/container-types.js';
 import type { Env } from '../../core/env.js';

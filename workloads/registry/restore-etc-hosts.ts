@@ -2,7 +2,7 @@
  * Restores the entries that were added to a container's /etc/hosts, which the engine regenerates on
  * every start.
  */
-import type { EtcHostsSpec } from '../../api/workloads.js';
+import type { EtcHostsSpec } from '../../api/workload-endpoints.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { addHostsFileEntries } from '../../core/etc-hosts/container-entries.js';
 import { findContainerHostsFile } from '../../core/etc-hosts/io/container-hosts-file.js';

@@ -8,8 +8,8 @@
  * Everything is done over netlink, because forking a process blocks the router for about 10 ms. A
  * failed attach is rolled back, and an interrupted attach is completed by the next call.
  */
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
-import { NFT_TABLE } from '../../api/host-resources.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
+import { NFT_TABLE } from '../../api/host-resource-names.js';
 import {
   cidrListIncludesAddress,
   cidrListIncludesCidr,

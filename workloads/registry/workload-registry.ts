@@ -11,7 +11,7 @@
  * Source: docs/reference/ipam.md 13.
  */
 
-import type { EtcHostsSpec } from '../../api/workloads.js';
+import type { EtcHostsSpec } from '../../api/workload-endpoints.js';
 import { type ContainerState, isContainerId } from '../../core/container-types.js';
 import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { createWarning, type Problem } from '../../core/problem.js';

@@ -5,7 +5,7 @@
  */
 
 import * as z from 'zod';
-import { StateFileName } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resource-names.js';
 import type { Env } from '../../core/env.js';
 import { createBackupHardLink } from '../../core/io/backup-file.js';
 import { DebouncedSaver } from '../../core/io/debounced-saver.js';

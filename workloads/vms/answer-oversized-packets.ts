@@ -5,7 +5,7 @@
  * The error is sent even if the packet lacks the DF bit, because a bridge does not fragment either.
  * TCP needs none of this, because its MSS is clamped.
  */
-import { OVERSIZED_NFLOG_GROUP } from '../../api/host-resources.js';
+import { OVERSIZED_NFLOG_GROUP } from '../../api/host-resource-names.js';
 import type { Env } from '../../core/env.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
 import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-too-big.js';

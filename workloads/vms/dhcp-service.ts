@@ -11,7 +11,7 @@
 
 import { setTimeout as delay } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
-import { DHCP_NFLOG_GROUP } from '../../api/host-resources.js';
+import { DHCP_NFLOG_GROUP } from '../../api/host-resource-names.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';

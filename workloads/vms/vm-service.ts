@@ -5,7 +5,7 @@
  *    nftables: observed NICs ──> VM registry ──> allocator: claim, release ──> other hosts
  */
 
-import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
+import type { WorkloadAttachmentInfo } from '../../api/workload-endpoints.js';
 import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import { readKernelBootId } from '../../core/io/boot-id.js';

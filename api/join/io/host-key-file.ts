@@ -6,7 +6,7 @@ import { readFileSync } from 'node:fs';
 import { HOST_KEY_SEED_BYTES } from '../../../core/crypto/host-key.js';
 import { errorCode } from '../../../core/errors.js';
 import { replaceFileSync } from '../../../core/io/replace-file.js';
-import { StateFileName } from '../../host-resources.js';
+import { StateFileName } from '../../host-resource-names.js';
 
 const hostKeyPath = (dbPrefix: string): string => `${dbPrefix}${StateFileName.hostKey}`;
 

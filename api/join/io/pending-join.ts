@@ -9,8 +9,8 @@ import * as z from 'zod';
 import { WeaveError } from '../../../core/errors.js';
 import { DurableFile } from '../../../core/io/durable-file.js';
 import { silentLogger } from '../../../core/log.js';
-import { StateFileName } from '../../host-resources.js';
-import { listStateFiles } from '../../io/stored-files.js';
+import { StateFileName } from '../../host-resource-names.js';
+import { listStateFiles } from '../../io/state-files.js';
 
 const hexBytes = (count: number) => z.string().regex(new RegExp(`^[0-9a-f]{${2 * count}}$`));
 

@@ -12,15 +12,15 @@ import { DEFAULT_MESH_PORT } from '../../../core/mesh-ports.js';
 import { formatPeerName, type PeerName, peerNameFromBytes } from '../../../core/peer-name.js';
 import { parseTargetAddress, replaceTargetPort } from '../../../core/peer-target-address.js';
 import type { Random } from '../../../core/random.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/connect-options.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/slow-link-connect-options.js';
 import {
   JoinExchange,
   type JoiningIdentity,
   type NetworkSecrets,
   runJoinInitiator,
 } from '../exchange.js';
+import type { NetworkWideOptions } from '../join-endpoints.js';
 import { formatJoinToken, type JoinToken } from '../token.js';
-import type { NetworkWideOptions } from '../token-request.js';
 import { joinGrantSchema, type PendingJoin } from './pending-join.js';
 
 const TIMEOUT_MS = 10_000;

@@ -14,7 +14,7 @@ import {
   decodeStoredRing,
   type LegacyAllocation,
 } from '../../../ipam/legacy/persisted-state.js';
-import { readBoltBucket } from './bolt.js';
+import { readBoltBucket } from './boltdb-reader.js';
 
 const BUCKET = 'top';
 /**

@@ -8,7 +8,7 @@
  */
 
 import { closeSync, existsSync, fstatSync, openSync, readFileSync } from 'node:fs';
-import { LEGACY_DATABASE_FILES } from '../../../api/host-resources.js';
+import { LEGACY_DATABASE_FILES } from '../../../api/host-resource-names.js';
 import { errorCode, errorText, WeaveError } from '../../../core/errors.js';
 import { type Cidr, formatCidr } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';

@@ -8,9 +8,9 @@ import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import type { Page } from 'playwright-core';
-import type { NetworkOverview } from '../../../api/overview.js';
+import type { NetworkOverview } from '../../../api/network-overview.js';
 import { silentLogger } from '../../../core/log.js';
-import { ApiRejectionCounters } from '../../../router/http/counters.js';
+import { ApiRejectionCounters } from '../../../router/http/rejection-counters.js';
 import { ApiServer } from '../../../router/http/server.js';
 import { assertAccessible, openPage, requireBrowser } from '../../support/browser/browser.js';
 import {

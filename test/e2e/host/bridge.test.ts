@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
-import { BRIDGE_PORT_NFT_TABLE } from '../../../api/host-resources.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../api/host-resource-names.js';
 import { parseIp } from '../../../core/ip.js';
 import { parseMac } from '../../../core/mac.js';
 import { readBridgeMac } from '../../../host/bridge/bridge.js';

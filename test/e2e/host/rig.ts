@@ -5,7 +5,7 @@
 import { execFile } from 'node:child_process';
 import type { TestContext } from 'node:test';
 import { promisify } from 'node:util';
-import { DEFAULT_BRIDGE_NAME } from '../../../api/host-resources.js';
+import { DEFAULT_BRIDGE_NAME } from '../../../api/host-resource-names.js';
 import { PodNetwork } from '../../../cni/pod-network.js';
 import type { Cidr } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
@@ -30,7 +30,7 @@ export const PEER_MAC = '82:00:00:00:00:01';
 
 let rigs = 0;
 
-/** A HostNetwork with the components that attach workloads, wired together as in compose.ts. */
+/** A HostNetwork with the components that attach workloads, wired together as in the router. */
 export class FixtureNetwork extends HostNetwork {
   readonly weaveAttach: WorkloadInterfaceManager;
   readonly pods: PodNetwork;

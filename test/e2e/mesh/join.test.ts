@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { listStateFiles } from '../../../api/io/stored-files.js';
+import { listStateFiles } from '../../../api/io/state-files.js';
 import { generateNetworkPassword } from '../../../core/crypto/network-password.js';
 import { systemRandom } from '../../../sys/random.js';
 import { e2e } from '../../support/e2e.js';

@@ -144,7 +144,12 @@ e2e(
   async (lab, t) => {
     if (!requireTool(t, 'strip')) return;
     const out = join(lab.folder, 'image');
-    const argv = inOuterNetwork([process.execPath, join(BUILD, '../image-files.js'), '--out', out]);
+    const argv = inOuterNetwork([
+      process.execPath,
+      join(BUILD, '../assemble-container-image.js'),
+      '--out',
+      out,
+    ]);
     const { code, stderr } = await run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
     if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
       t.skip(`needs Node from the npm registry: ${stderr.slice(0, 200)}`);

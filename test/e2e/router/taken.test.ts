@@ -10,7 +10,7 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, symlinkSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { StateFileName } from '../../../api/host-resources.js';
+import { StateFileName } from '../../../api/host-resource-names.js';
 import {
   OPTIONAL_LISTENERS,
   type OptionalListenerName,

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { renderWeaveWrapperScript } from '../../../deploy/package/weave-command.js';
+import { renderWeaveWrapperScript } from '../../../deploy/package/wrapper-script.js';
 import { e2e } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';

@@ -5,8 +5,8 @@ import {
   type HostConnectionHistory,
   type NetworkHistory,
   RTT_ENCODING,
-} from '../../../api/overview.js';
-import type { RouterStatusReport } from '../../../api/report.js';
+} from '../../../api/network-overview.js';
+import type { RouterStatusReport } from '../../../api/status-report.js';
 import { ByteWriter } from '../../../core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { DashboardHistorySource } from '../../../dashboard/http-routes.js';

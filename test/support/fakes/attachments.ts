@@ -2,7 +2,10 @@
  * In-memory fake of workload attachments and exposed addresses, for testing the routes in
  * workloads/.
  */
-import type { ExposedAddressInfo, WorkloadAttachmentInfo } from '../../../api/workloads.js';
+import type {
+  ExposedAddressInfo,
+  WorkloadAttachmentInfo,
+} from '../../../api/workload-endpoints.js';
 import { formatCidr } from '../../../core/ip.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
 import type {

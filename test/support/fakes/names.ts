@@ -2,7 +2,7 @@
  * Fake DNS service for API tests. It has a real name table, but no DNS server or container engine.
  */
 
-import type { DnsStatusReport } from '../../../api/report.js';
+import type { DnsStatusReport } from '../../../api/status-report.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/name-registry.js';
 import type { DnsRecordData } from '../../../dns/record-data.js';

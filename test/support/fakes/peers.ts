@@ -1,9 +1,12 @@
 /**
  * Fakes for peer and membership commands, for testing the routes in router/peers/ without a mesh.
  */
-import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join/token-request.js';
-import type { ChangeMembersReply, ChangeMembersRequest } from '../../../api/members.js';
-import type { PingReply, PingTarget } from '../../../api/ping.js';
+import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join/join-endpoints.js';
+import type {
+  ChangeMembersReply,
+  ChangeMembersRequest,
+} from '../../../api/membership-endpoints.js';
+import type { PingReply, PingTarget } from '../../../api/ping-endpoint.js';
 import { errorText } from '../../../core/errors.js';
 import { parseTargetAddress } from '../../../core/peer-target-address.js';
 import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';

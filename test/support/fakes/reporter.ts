@@ -1,7 +1,7 @@
 /** Fake reporter that serves a fixed report to the real status routes. */
-import type { RouterStatusReport } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/status-report.js';
+import type { HealthProbeResult } from '../../../router/report/health-probe-handler.js';
 import type { ReportProvider } from '../../../router/report/http-routes.js';
-import type { HealthProbeResult } from '../../../router/report/readiness.js';
 
 export function emptyReport(): RouterStatusReport {
   return {

@@ -1,5 +1,5 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
-import { EXIT_ROUTE } from '../../../api/rules.js';
+import { EXIT_ROUTE } from '../../../api/allow-and-route-endpoints.js';
 import { createCniApiRoutes } from '../../../cni/http-routes.js';
 import type { Route } from '../../../core/http/io/route-helpers.js';
 import {

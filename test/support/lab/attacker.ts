@@ -6,7 +6,7 @@
 import { readFileSync } from 'node:fs';
 import type { Socket } from 'node:net';
 import { join } from 'node:path';
-import { StateFileName } from '../../../api/host-resources.js';
+import { StateFileName } from '../../../api/host-resource-names.js';
 import { readHostKey } from '../../../api/join/io/host-key-file.js';
 import { encodeUtf8, fromHex, toHex } from '../../../core/bytes.js';
 import { HOST_KEY_SEED_BYTES, HostKey, SigningKey } from '../../../core/crypto/host-key.js';

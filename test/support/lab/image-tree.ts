@@ -14,7 +14,7 @@ import {
 } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { copyRuntimeFiles } from '../../../deploy/package/node-programs.js';
+import { copyRuntimeFiles } from '../../../deploy/package/build-node-programs.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
 const DOCKERFILE = join(projectRoot, 'deploy/kubernetes/Dockerfile');
@@ -68,7 +68,7 @@ export function buildImageTree(root: string): ImageTree {
   return { root, entry };
 }
 
-/** Stands in for deploy/package/image-files.ts, using the test machine's Node. */
+/** Stands in for deploy/package/assemble-container-image.ts, using the test machine's Node. */
 function addImageFiles(root: string, target: string): void {
   const directory = join(root, target);
   mkdirSync(directory, { recursive: true });

@@ -15,7 +15,10 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { type CniInstallDirectories, installCniPlugin } from '../../../cli/io/cni-plugin.js';
+import {
+  type CniInstallDirectories,
+  installCniPlugin,
+} from '../../../cli/io/install-cni-plugin.js';
 import { assertDeclared } from '../../runner/declarations.js';
 import { requireRealRoot } from '../requirements.js';
 import { type RunResult, run } from '../shell.js';

@@ -9,7 +9,7 @@ import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'n
 import { join } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
 import { POST_INSTALL_SCRIPT } from '../../../deploy/package/maintainer-scripts.js';
-import { renderWeaveWrapperScript } from '../../../deploy/package/weave-command.js';
+import { renderWeaveWrapperScript } from '../../../deploy/package/wrapper-script.js';
 import { type RunResult, run, runOk } from '../shell.js';
 import { projectRoot } from '../vectors.js';
 import { waitFor } from '../wait.js';

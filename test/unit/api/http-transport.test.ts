@@ -12,7 +12,7 @@ import { ApiPath, fillPathPlaceholders } from '../../../api/http-paths.js';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
 import { API_CONNECT_TIMEOUT_MS } from '../../../api/limits.js';
 import { RouterClient } from '../../../api/router-client.js';
-import { WorkloadEndpoints } from '../../../api/workloads.js';
+import { WorkloadEndpoints } from '../../../api/workload-endpoints.js';
 import { requireRealRoot, requireTool } from '../../support/requirements.js';
 
 const unix = (path: string) => ({ kind: 'unix', path }) as const;

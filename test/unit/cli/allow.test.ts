@@ -1,7 +1,7 @@
 /** Tests the rule listing of `weave allow`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/status-report.js';
 import { preserveEmptyJsonArrays } from '../../../core/report-json.js';
 import { fixture } from './fixture.js';
 

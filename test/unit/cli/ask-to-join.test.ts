@@ -17,7 +17,7 @@ import {
 import { storeHostKey } from '../../../api/join/io/host-key-file.js';
 import { readPendingJoin } from '../../../api/join/io/pending-join.js';
 import { formatJoinToken } from '../../../api/join/token.js';
-import { askToJoin } from '../../../cli/io/join.js';
+import { askToJoin } from '../../../cli/io/request-join.js';
 import { computeHostId, HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { systemRandom } from '../../../sys/random.js';

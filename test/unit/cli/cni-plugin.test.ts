@@ -14,7 +14,7 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { installCniPlugin } from '../../../cli/io/cni-plugin.js';
+import { installCniPlugin } from '../../../cli/io/install-cni-plugin.js';
 import { run } from '../../support/shell.js';
 
 test('installing the CNI plugin creates weave-net and weave-ipam, replacing the Weave Net 2 plugin', async (t) => {

@@ -2,10 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/status-report.js';
 import { runDoctorChecks } from '../../../cli/doctor/checks.js';
 import type { DoctorDataSources } from '../../../cli/doctor/data-sources.js';
-import { CliCommandError } from '../../../cli/exit.js';
+import { CliCommandError } from '../../../cli/exit-codes-and-errors.js';
 import { createFault, identifyProblem, type Problem } from '../../../core/problem.js';
 import { CONNECTION_ERRORS, type ConnectionError } from '../../../health/connection-problems.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';

@@ -3,8 +3,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../api/packet-filter.js';
-import type { RouterStatusReport } from '../../../api/report.js';
+import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../api/firewall-probe-endpoints.js';
+import type { RouterStatusReport } from '../../../api/status-report.js';
 import {
   buildFirewallProbes,
   diagnoseFirewallDrops,

@@ -17,7 +17,7 @@ import type {
 import { runCli } from '../../../cli/run.js';
 import { silentLogger } from '../../../core/log.js';
 import type { ConnectionError } from '../../../health/connection-problems.js';
-import { ApiRejectionCounters } from '../../../router/http/counters.js';
+import { ApiRejectionCounters } from '../../../router/http/rejection-counters.js';
 import { ApiServer } from '../../../router/http/server.js';
 import { FakeRouter } from '../../support/fakes/router.js';
 

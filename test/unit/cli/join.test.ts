@@ -4,7 +4,7 @@ import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { CliCommandError, EXIT_CODES } from '../../../cli/exit.js';
+import { CliCommandError, EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
 import { savePassword } from '../../../cli/io/password-file.js';
 import { fixture, setRouterPid } from './fixture.js';
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { isWeaveRouterUnit } from '../../../api/host-resources.js';
+import { isWeaveRouterUnit } from '../../../api/host-resource-names.js';
 import {
   checkPathsAccessibleToService,
   listSettingsOnlyInConfigFile,

@@ -11,7 +11,7 @@ import { parseApiAddress } from '../../../api/router-address.js';
 import { RouterClient } from '../../../api/router-client.js';
 import { RouterUnreachableError } from '../../../api/transport.js';
 import { assertRouterNotRunning } from '../../../cli/commands/launch.js';
-import { launchDaemon } from '../../../cli/io/launch.js';
+import { launchDaemon } from '../../../cli/io/launch-daemon.js';
 import { runCli } from '../../../cli/run.js';
 import { RequestError } from '../../../core/errors.js';
 import { FakeHost, fixture, setRouterPid } from './fixture.js';

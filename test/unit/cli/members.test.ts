@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import type { MembersChangeResult } from '../../../api/members.js';
-import { EXIT_CODES } from '../../../cli/exit.js';
+import type { MembersChangeResult } from '../../../api/membership-endpoints.js';
+import { EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
 import { addRule, MemberRig, nameOf, peerOf, replicate } from '../membership/member-rig.js';
 import { fixture } from './fixture.js';
 

@@ -1,7 +1,7 @@
 /** Tests which local address `weave join-token` prints. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { chooseUnderlayAddress } from '../../../cli/io/own-address.js';
+import { chooseUnderlayAddress } from '../../../cli/io/underlay-address.js';
 
 const ipv4 = (address: string) => ({
   address,

@@ -6,7 +6,7 @@ import { type AddressInfo, createServer } from 'node:net';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { formatJoinToken } from '../../../api/join/token.js';
-import { renderWeaveWrapperScript } from '../../../deploy/package/weave-command.js';
+import { renderWeaveWrapperScript } from '../../../deploy/package/wrapper-script.js';
 import { systemRandom } from '../../../sys/random.js';
 import { requireRoot } from '../../support/requirements.js';
 import { type RunResult, run } from '../../support/shell.js';

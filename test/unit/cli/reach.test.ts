@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerConnectionReport, RouterStatusReport } from '../../../api/report.js';
+import type { PeerConnectionReport, RouterStatusReport } from '../../../api/status-report.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { type CliFixture, fixture } from './fixture.js';

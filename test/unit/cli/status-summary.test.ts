@@ -3,8 +3,8 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { ApiPath } from '../../../api/http-paths.js';
-import { OverviewEndpoints } from '../../../api/overview.js';
-import type { RouterStatusReport } from '../../../api/report.js';
+import { OverviewEndpoints } from '../../../api/network-overview.js';
+import type { RouterStatusReport } from '../../../api/status-report.js';
 import { type ApiResponse, RouterUnreachableError } from '../../../api/transport.js';
 import { runCli } from '../../../cli/run.js';
 import { createFault, createWarning, fixByCommand } from '../../../core/problem.js';

@@ -6,8 +6,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
-import type { RouterStatusReport } from '../../../api/report.js';
 import { listCandidateApiAddresses } from '../../../api/router-address.js';
+import type { RouterStatusReport } from '../../../api/status-report.js';
 import { runCli } from '../../../cli/run.js';
 import { RequestError } from '../../../core/errors.js';
 import { createFault } from '../../../core/problem.js';

@@ -7,7 +7,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { formatCniAttachmentId } from '../../../api/cni.js';
+import { formatCniAttachmentId } from '../../../api/cni-endpoint.js';
 import {
   createSpoolDirectory,
   listSpooledRequests,

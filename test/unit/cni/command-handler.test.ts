@@ -1,7 +1,7 @@
 /** Tests the CNI commands with fake dependencies: results, gateways, rollback and serialisation. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { CniReply, CniRequest } from '../../../api/cni.js';
+import type { CniReply, CniRequest } from '../../../api/cni-endpoint.js';
 import { CniCommandHandler, type PodNetworkOperations } from '../../../cni/command-handler.js';
 import type { PodInterfaceSpec } from '../../../cni/pod-network.js';
 import { type Cidr, FAMILIES, formatCidr, parseCidr } from '../../../core/ip.js';

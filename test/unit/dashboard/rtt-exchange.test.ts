@@ -1,7 +1,7 @@
 /** Tests how hosts share RTT measurements, and how the updates are rate-limited. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeRoundTripTimes } from '../../../api/overview.js';
+import { decodeRoundTripTimes } from '../../../api/network-overview.js';
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { RttExchange } from '../../../dashboard/rtt-exchange.js';
 import type {

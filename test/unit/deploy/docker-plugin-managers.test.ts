@@ -30,7 +30,7 @@ test('the plugin asks the engine for the Swarm managers again after a response t
   });
   await once(server.listen(socket), 'listening');
 
-  const program = join(projectRoot, 'dist/deploy/docker-plugin/managers.js');
+  const program = join(projectRoot, 'dist/deploy/docker-plugin/connect-to-swarm-managers.js');
   const { code, stderr } = await run([process.execPath, program, socket, socket]);
   assert.equal(code, 0, stderr);
   assert.match(routerRequests.join('\n'), /^\/connect .*$/);

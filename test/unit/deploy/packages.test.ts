@@ -12,8 +12,8 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { listDebianLibraryDependencies } from '../../../deploy/package/debian-dependencies.js';
 import { buildDebianPackage } from '../../../deploy/package/debian-package.js';
-import { SBOM_AND_LICENCE_FILES } from '../../../deploy/package/inventory.js';
 import { buildRpmPackage } from '../../../deploy/package/rpm-package.js';
+import { SBOM_AND_LICENCE_FILES } from '../../../deploy/package/sbom-and-licences.js';
 import { requireTool } from '../../support/requirements.js';
 import { projectRoot } from '../../support/vectors.js';
 

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MAX_HEALTHY_LINKS_IN_OVERVIEW, OverviewLinkState } from '../../../api/overview.js';
+import { MAX_HEALTHY_LINKS_IN_OVERVIEW, OverviewLinkState } from '../../../api/network-overview.js';
 import {
   compareSeverities,
   createFault,

@@ -5,7 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/status-report.js';
 import { findEndpoint } from '../../../health/find-endpoint.js';
 import {
   assessHostHealth,

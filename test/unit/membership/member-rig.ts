@@ -19,7 +19,7 @@ import type {
 } from '../../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { peersStateSchema } from '../../../router/peers/state.js';
-import { buildReport } from '../../../router/report/report.js';
+import { buildReport } from '../../../router/report/build-report.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { testEnv } from '../../support/env.js';
 import { hostKeyOf, networkPassword } from '../../support/members.js';

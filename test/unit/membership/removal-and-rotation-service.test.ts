@@ -6,7 +6,7 @@ import type {
   ListedEntry,
   MembersChangePreview,
   MembersChangeResult,
-} from '../../../api/members.js';
+} from '../../../api/membership-endpoints.js';
 import { RequestError } from '../../../core/errors.js';
 import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
 

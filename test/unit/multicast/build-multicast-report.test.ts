@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PortSecurityReport, RouterStatusReport } from '../../../api/report.js';
+import type { PortSecurityReport, RouterStatusReport } from '../../../api/status-report.js';
 import { parseMac } from '../../../core/mac.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { stringifyReportJson } from '../../../core/report-json.js';
@@ -12,7 +12,7 @@ import type { MulticastStreamStats } from '../../../fastdp/status.js';
 import { buildDashboardOverview } from '../../../health/build-overview.js';
 import { buildMulticastReport } from '../../../multicast/build-multicast-report.js';
 import { registerMulticastMetrics } from '../../../multicast/metrics.js';
-import { buildReport } from '../../../router/report/report.js';
+import { buildReport } from '../../../router/report/build-report.js';
 import { statusViewRenderers } from '../../../router/report/status-views.js';
 import { scrapeReport } from '../../support/metrics.js';
 import { HOST1_PEER, HOST2_PEER, sampleReportInput } from '../router/report/report-rig.js';

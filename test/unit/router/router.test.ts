@@ -4,8 +4,8 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { RouterInstance } from '../../../router/compose.js';
 import { Router } from '../../../router/router.js';
+import { RouterInstance } from '../../../router/router-instance.js';
 import { testEnv } from '../../support/env.js';
 import { loadRouterConfig } from '../../support/load-router-config.js';
 

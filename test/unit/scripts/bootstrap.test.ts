@@ -74,7 +74,7 @@ test('an unreachable npm registry produces a clear error message', async (t) => 
     join(folder, 'package-lock.json'),
     JSON.stringify({ lockfileVersion: 3, requires: true, packages }),
   );
-  const module = pathToFileURL(join(scripts, 'npm-packages.mjs')).href;
+  const module = pathToFileURL(join(scripts, 'install-npm-packages.mjs')).href;
   const program = `
     const { installPackages } = await import(${JSON.stringify(module)});
     console.log(await installPackages(${JSON.stringify(folder)}, 0, 1000));
@@ -101,7 +101,7 @@ test('build tools are installed even with NODE_ENV=production', async (t) => {
   write('tool/package.json', { name: 'tool', version: '1.0.0' });
   write('package.json', { devDependencies });
   write('package-lock.json', { lockfileVersion: 3, requires: true, packages });
-  const module = pathToFileURL(join(scripts, 'npm-packages.mjs')).href;
+  const module = pathToFileURL(join(scripts, 'install-npm-packages.mjs')).href;
   const program = `
     const { installPackages } = await import(${JSON.stringify(module)});
     console.log(await installPackages(${JSON.stringify(folder)}));`;

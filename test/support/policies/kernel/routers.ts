@@ -5,7 +5,7 @@
  *   pods ── [h1] ──── overlay ──── [h2] ── pods
  */
 import assert from 'node:assert/strict';
-import { PolicyEndpoints } from '../../../../api/policies.js';
+import { PolicyEndpoints } from '../../../../api/network-policy-endpoints.js';
 import type { NetworkPolicyReport } from '../../../../policy/network-policy/status-report.js';
 import { waitFullMesh } from '../../e2e.js';
 import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.js';

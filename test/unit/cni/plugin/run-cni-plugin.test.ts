@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { CniError, type CniReply, type CniRequest } from '../../../../api/cni.js';
+import { CniError, type CniReply, type CniRequest } from '../../../../api/cni-endpoint.js';
 import { CNI_ROUTER_WAIT_MS } from '../../../../api/limits.js';
 import { type CniPluginDeps, runCniPlugin } from '../../../../cni/plugin/run-cni-plugin.js';
 

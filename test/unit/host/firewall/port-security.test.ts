@@ -5,7 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { BRIDGE_PORT_NFT_TABLE } from '../../../../api/host-resources.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../../api/host-resource-names.js';
 import { SysError, WeaveError } from '../../../../core/errors.js';
 import { parseIp } from '../../../../core/ip.js';
 import { parseMac } from '../../../../core/mac.js';

@@ -1,7 +1,7 @@
 /** Tests the order of the node setup steps and the handling of failed steps. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { IpamStatusReport } from '../../../../api/report.js';
+import type { IpamStatusReport } from '../../../../api/status-report.js';
 import { WeaveError } from '../../../../core/errors.js';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { findServiceRangeOverlap } from '../../../../kubernetes/node/service-range-overlap.js';

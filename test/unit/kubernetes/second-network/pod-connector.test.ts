@@ -4,7 +4,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type CniReply, type CniRequest, formatCniAttachmentId } from '../../../../api/cni.js';
+import {
+  type CniReply,
+  type CniRequest,
+  formatCniAttachmentId,
+} from '../../../../api/cni-endpoint.js';
 import type { AttachedPodInterface } from '../../../../cni/pod-network.js';
 import { parseCidr } from '../../../../core/ip.js';
 import type { Sandbox } from '../../../../kubernetes/runtime/sandbox.js';

@@ -7,7 +7,7 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import type { CniReply, CniRequest } from '../../../../api/cni.js';
+import type { CniReply, CniRequest } from '../../../../api/cni-endpoint.js';
 import type { AttachedPodInterface } from '../../../../cni/pod-network.js';
 import { systemClock } from '../../../../core/clock.js';
 import { Scheduler } from '../../../../core/io/scheduler.js';

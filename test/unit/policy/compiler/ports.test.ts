@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parsePodIdFromCniArgs } from '../../../../api/cni.js';
+import { parsePodIdFromCniArgs } from '../../../../api/cni-endpoint.js';
 import { parseIp } from '../../../../core/ip.js';
 import type { PodPort } from '../../../../policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../../policy/compiler/cluster-state.js';

@@ -11,7 +11,7 @@ import { test } from 'node:test';
 import { createHttpTransport } from '../../../../api/io/http-transport.js';
 import { RequestError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
-import { ApiRejectionCounters } from '../../../../router/http/counters.js';
+import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
 import {
   createApiHandler,
   selectRoutesForListener,

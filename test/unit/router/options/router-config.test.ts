@@ -6,13 +6,13 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isDeepStrictEqual } from 'node:util';
 import fc from 'fast-check';
-import { DEFAULT_PASSWORD_PATH } from '../../../../api/defaults.js';
+import { DEFAULT_PASSWORD_PATH } from '../../../../api/default-addresses-and-paths.js';
 import { decodeUtf8 } from '../../../../core/bytes.js';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
-import { LEGACY_VARIABLES } from '../../../../router/options/legacy-variables.js';
+import { LEGACY_VARIABLES } from '../../../../router/options/legacy-env-variables.js';
+import { type FileReader, redactArguments } from '../../../../router/options/load-password.js';
 import { unsupportedOptions } from '../../../../router/options/option-table.js';
-import { type FileReader, redactArguments } from '../../../../router/options/password.js';
 import {
   type LoadedConfig,
   parseStartupAction,

@@ -1,6 +1,6 @@
 /** Sample mesh and data plane status for the report tests. */
 
-import type { RouterStatusReport } from '../../../../api/report.js';
+import type { RouterStatusReport } from '../../../../api/status-report.js';
 import { parseMac } from '../../../../core/mac.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { createWarning } from '../../../../core/problem.js';
@@ -8,8 +8,8 @@ import type { DataPlaneStatus } from '../../../../fastdp/status.js';
 import type { ConnectionStatus, MeshStatus } from '../../../../mesh/mesh-status-types.js';
 import { registerDataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
 import { registerPeerMetrics } from '../../../../router/peers/metrics.js';
+import { buildReport, type ReportInput } from '../../../../router/report/build-report.js';
 import { RouterMetrics } from '../../../../router/report/metrics.js';
-import { buildReport, type ReportInput } from '../../../../router/report/report.js';
 import { failingLogger } from '../../../support/metrics.js';
 
 export const HOST1_PEER = parsePeerName('82:00:00:00:00:01');

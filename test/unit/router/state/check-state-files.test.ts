@@ -7,7 +7,7 @@ import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { StateFileName } from '../../../../api/host-resources.js';
+import { StateFileName } from '../../../../api/host-resource-names.js';
 import { savePendingJoin } from '../../../../api/join/io/pending-join.js';
 import { encodeUtf8 } from '../../../../core/bytes.js';
 import { systemClock } from '../../../../core/clock.js';

@@ -10,7 +10,7 @@ import { Allocator } from '../../../../ipam/allocator.js';
 import { IpamClient } from '../../../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../../../ipam/io/stall-detection.js';
-import { ApiRejectionCounters } from '../../../../router/http/counters.js';
+import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
 import {
   createApiHandler,
   selectRoutesForListener,

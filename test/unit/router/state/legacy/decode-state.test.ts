@@ -5,7 +5,7 @@ import fc from 'fast-check';
 import { DecodeError } from '../../../../../core/errors.js';
 import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../../../core/numeric-ipv4.js';
 import { formatPeerName } from '../../../../../core/peer-name.js';
-import { readBoltBucket } from '../../../../../router/state/legacy/bolt.js';
+import { readBoltBucket } from '../../../../../router/state/legacy/boltdb-reader.js';
 import {
   type LegacyRouterState,
   readLegacyRouterState,

@@ -1,0 +1,23 @@
+/** Brings the router's view of the other hosts up to date before a command reports on them. */
+import { joinLabels } from '../api/host-labels.js';
+import { LIVENESS_ENDPOINT } from '../api/peer-liveness-endpoint.js';
+import { ApiResponseError } from '../api/transport.js';
+import type { CommandContext } from './command-interface.js';
+
+const MAX_NAMED_HOSTS = 5;
+
+/** Asks the router to probe all hosts, and prints a note if the result is inconclusive for some. */
+export async function checkLiveness({
+  router,
+  note,
+}: Pick<CommandContext, 'router' | 'note'>): Promise<void> {
+  try {
+    const { silent } = await router.call(LIVENESS_ENDPOINT, {});
+    if (silent.length === 0) return;
+    const hosts = joinLabels(silent, MAX_NAMED_HOSTS);
+    note(`UNKNOWN: no reply from ${hosts} yet, so what follows may be out of date`);
+  } catch (error) {
+    // Weave Net 2 lacks the endpoint. Any other refusal also affects the command's own requests.
+    if (!(error instanceof ApiResponseError)) throw error;
+  }
+}

@@ -1,0 +1,80 @@
+/** Implements the `weave doctor` checks for access rules. */
+
+import {
+  formatDeniedTraffic,
+  type RuleTargetProbeResult,
+} from '../../api/allow-and-route-endpoints.js';
+import { joinLabels } from '../../api/host-labels.js';
+import type { RouterStatusReport } from '../../api/status-report.js';
+import {
+  createFault,
+  createPassedCheck,
+  createSkippedCheck,
+  type Problem,
+} from '../../core/problem.js';
+import type { DoctorDataSources } from './data-sources.js';
+
+/** Maximum number of entries of one kind. `weave allow` prints the full lists. */
+const MAX_SHOWN = 5;
+
+/** Lists the rules that are idle or could not be checked, and the denied traffic. */
+export function describeRules(report: RouterStatusReport): Problem[] {
+  const { Unmatched: unmatched = [], Denied: denied = [] } = report.WeaveNet?.Rules ?? {};
+  const unchecked = unmatched
+    .filter(({ Side, Cause }) => Side === 'target' && Cause === 'unchecked')
+    .slice(0, MAX_SHOWN)
+    .map(({ Rule, Reason }) =>
+      createSkippedCheck(
+        `rules/${Rule}`,
+        `the rule ${Rule} could not be checked, because ${Reason}`,
+      ),
+    );
+  const notes = [
+    ...unmatched
+      .filter(({ Cause }) => Cause === 'unreachable')
+      .slice(0, MAX_SHOWN)
+      .map(({ Rule, Reason }) => `the rule ${Rule} is idle: ${Reason}`),
+    ...unmatched
+      .filter(
+        ({ Side, Cause }) => Side === 'source' && Cause !== 'unreachable' && Cause !== 'unchecked',
+      )
+      .slice(0, MAX_SHOWN)
+      .map(({ Rule, Reason }) => `the rule ${Rule} allows nothing, because ${Reason}`),
+    ...denied.slice(0, MAX_SHOWN).map((traffic) => `denied ${formatDeniedTraffic(traffic)}`),
+  ];
+  return [...unchecked, ...notes.map((text) => createPassedCheck('rules', text))];
+}
+
+/**
+ * Asks the router to test that the access rules are enforced. For each local workload or host that
+ * the rules protect, the router sends a packet that should be denied, and verifies that the kernel
+ * drops it.
+ */
+export async function checkRuleTargets(
+  sources: DoctorDataSources,
+  report: RouterStatusReport,
+): Promise<Problem[]> {
+  if (report.WeaveNet?.Rules === undefined) return [];
+  const results = await sources.probeRuleTargets();
+  const withOutcome = (wanted: RuleTargetProbeResult['outcome']) =>
+    results.filter(({ outcome }) => outcome === wanted);
+  const accepted = withOutcome('accepted');
+  const unknown = withOutcome('unknown');
+  if (results.length > 0 && accepted.length + unknown.length === 0) {
+    const text = `the kernel correctly drops unauthorised test packets sent to ${listTargets(results)}`;
+    return [createPassedCheck('rules', text)];
+  }
+  const faults = accepted.map(({ target, from, to, port }) =>
+    createFault(
+      'rule-not-enforced',
+      `rules/${target} ${to}`,
+      `${target} (${to}) accepts tcp/${port} from ${from}, although no rule allows it; the cause is unknown`,
+      "look for errors in 'weave status', and for tables of other programs in 'nft list ruleset'",
+    ),
+  );
+  const text = `not checked: could not determine whether the kernel dropped the test packets sent to ${listTargets(unknown)}`;
+  return [...faults, ...(unknown.length === 0 ? [] : [createSkippedCheck('rules', text)])];
+}
+
+const listTargets = (results: readonly RuleTargetProbeResult[]): string =>
+  joinLabels(results.map(({ target }) => target).sort(), MAX_SHOWN);

@@ -1,0 +1,176 @@
+/** Formats the preview and the result of `weave remove` and `weave password rotate`. */
+import { joinLabels } from '../api/host-labels.js';
+import type {
+  ListedEntry,
+  ListedHost,
+  MembersChangeResult,
+  MembersChangeSummary,
+  RotationSummary,
+} from '../api/membership-endpoints.js';
+import { formatLocalTime } from '../api/overview-format.js';
+import { formatTable } from './format-table.js';
+
+/** Maximum number of hosts to name in one sentence. Tables are never truncated. */
+const MAX_NAMES = 20;
+const COLUMNS = ['FIRST SEEN', 'ADDED BY', 'TYPE', 'ENTRY'] as const;
+
+const labelsOf = (hosts: readonly ListedHost[]): string[] => hosts.map(({ label }) => label);
+
+export const listLabels = (hosts: readonly ListedHost[]): string =>
+  joinLabels(labelsOf(hosts), MAX_NAMES);
+
+/** Returns the singular or the plural wording, depending on the number of distinct hosts. */
+const inflect = (hosts: readonly ListedHost[], singular: string, plural: string): string =>
+  new Set(labelsOf(hosts)).size === 1 ? singular : plural;
+
+/** Builds one output line that names the given hosts. Returns no lines if `hosts` is empty. */
+const sentence = (hosts: readonly ListedHost[], text: (names: string) => string): string[] =>
+  hosts.length === 0 ? [] : [text(listLabels(hosts))];
+
+export function formatChangePreview(summary: MembersChangeSummary): string[] {
+  const { removed, departed, sameToken, unreachable, rotation } = summary;
+  return [
+    ...section('These hosts will be removed, and cannot rejoin without a new token:', removed),
+    ...section('These hosts have left the network, and will be removed too:', departed),
+    ...section(
+      "These hosts joined with the same token and will stay. If you don't recognise one, remove it too:",
+      sameToken,
+    ),
+    ...(rotation === null ? [] : formatRotationPreview(rotation, removed)),
+    ...summary.aftermath.map((warning) => `Warning: ${warning}`),
+    ...(rotation?.isNewCa === true ? [] : formatUnreachable(unreachable, rotation !== null)),
+  ];
+}
+
+function formatRotationPreview(
+  rotation: RotationSummary,
+  removed: readonly ListedHost[],
+): string[] {
+  const { isNewCa, kept, tooNew, unknownEntries, demoted, disconnected } = rotation;
+  const admins = removed.filter(({ role }) => role === 'admin');
+  const reason = isNewCa
+    ? 'This host is a worker. It will generate a new password and become the only admin. It will be disconnected from all other hosts until they join again.'
+    : admins.length === 0
+      ? 'The password will change.'
+      : `${listLabels(admins)} ${inflect(admins, 'is an admin', 'are admins')}, so the password will change.`;
+  return [
+    reason,
+    ...section('These entries are newer than the --since time, and will be dropped:', tooNew),
+    ...(kept.length === 0
+      ? ['No other hosts, rules or routes will be kept.']
+      : section('These entries will be kept (newest first):', kept)),
+    ...(unknownEntries === 0
+      ? []
+      : [
+          `Warning: ${formatUnknownEntries(unknownEntries)} will be dropped. To keep such entries, upgrade this host first.`,
+        ]),
+    ...sentence(
+      isNewCa ? [] : demoted,
+      (names) => `${names} will become ${inflect(demoted, 'a worker', 'workers')}.`,
+    ),
+    ...sentence(
+      disconnected,
+      (names) =>
+        `These Weave Net 2 hosts will be disconnected until you restart them with the new password: ${names}.`,
+    ),
+  ];
+}
+
+export function formatChangeResult(result: MembersChangeResult): string[] {
+  const { removed, unreachable, rotation, members, confirmations, addresses, faults } = result;
+  if (removed.length === 0 && rotation === null) return ['Those hosts were already removed.'];
+  const isNewCa = rotation?.isNewCa === true;
+  const isUnconfirmed = !isNewCa && members > 1 && confirmations === 0;
+  return [
+    ...sentence(removed, (names) => `Removed ${names}.`),
+    ...(rotation === null ? [] : formatRotationResult(rotation, result)),
+    ...(addresses > 1 ? [`${addresses} addresses were reclaimed.`] : []),
+    ...(isNewCa ? [] : formatUnreachable(unreachable, rotation !== null)),
+    ...(isUnconfirmed
+      ? [
+          'Warning: no other host has confirmed the change. Keep this router running until another host connects, or the change may be lost.',
+        ]
+      : []),
+    ...faults.map((fault) => `Warning: ${fault}`),
+  ];
+}
+
+function formatRotationResult(
+  rotation: RotationSummary,
+  { password, passwordFile, members }: MembersChangeResult,
+): string[] {
+  const { isNewCa, addedAfterPreview, removedAfterPreview, unknownEntries, demoted } = rotation;
+  const nextStep = isNewCa
+    ? [
+        "Every other host must rejoin. For each one, run 'weave join-token' on this host to get a join command. On the other host, run 'weave stop' and then the join command.",
+      ]
+    : sentence(
+        demoted,
+        (names) =>
+          `${names} ${inflect(demoted, 'is now a worker', 'are now workers')}. To make a worker an admin again, run 'weave join-token --admin' on this host, then run the printed command on the worker.`,
+      );
+  return [
+    ...(passwordFile === null
+      ? [
+          'The password has changed. This host has no writable password file, so save the new password now:',
+          `    ${password}`,
+        ]
+      : [`The new password is in ${passwordFile}. Save a copy in a safe place.`]),
+    ...section(
+      'Warning: these entries were added after the preview, and were dropped:',
+      addedAfterPreview,
+    ),
+    ...section(
+      'Warning: these entries were removed on another host after the preview. Add them again if you need them:',
+      removedAfterPreview,
+    ),
+    ...(unknownEntries === 0 ? [] : [`Dropped ${formatUnknownEntries(unknownEntries)}.`]),
+    ...(members > 1 ? nextStep : []),
+    ...sentence(
+      rotation.disconnected,
+      (names) => `Restart these Weave Net 2 hosts with the new password: ${names}.`,
+    ),
+  ];
+}
+
+const formatUnknownEntries = (count: number): string =>
+  `${count} ${count === 1 ? 'entry' : 'entries'} that only a later version of Weave Net understands`;
+
+function formatUnreachable(hosts: readonly ListedHost[], isRotation: boolean): string[] {
+  const admins = hosts.filter(({ role }) => role === 'admin');
+  const risk = isRotation
+    ? 'Changes made on an admin host before it reconnects will be lost, and changing the password on it would split the network.'
+    : 'Join tokens from an unreachable admin stay valid until that admin reconnects, and a removed host could use them.';
+  return [
+    ...sentence(
+      hosts,
+      (names) =>
+        `${names} ${inflect(hosts, 'is unreachable, and will learn of the change when it reconnects', 'are unreachable, and will learn of the change when they reconnect')}.`,
+    ),
+    ...sentence(
+      admins,
+      (names) =>
+        `Warning: ${names} ${inflect(admins, 'is an unreachable admin', 'are unreachable admins')}. ${risk}`,
+    ),
+  ];
+}
+
+/** Formats a heading and a table, or nothing if there are no entries. */
+function section(heading: string, entries: readonly ListedEntry[]): string[] {
+  if (entries.length === 0) return [];
+  return [heading, ...formatTable(COLUMNS, entries.map(entryCells)).map((row) => `  ${row}`)];
+}
+
+/**
+ * Returns the table cells for one host, rule or route. Untrusted text, such as the host's nickname,
+ * goes in the last column so that it cannot imitate the other columns.
+ */
+function entryCells(entry: ListedEntry): string[] {
+  const firstSeen = entry.firstSeen === null ? '-' : formatLocalTime(Date.parse(entry.firstSeen));
+  const start = [firstSeen, entry.author ?? '-'];
+  if (entry.type !== 'host') return [...start, entry.type, entry.text];
+  const { role, status, peer, label, fingerprint } = entry;
+  const name = label.includes(peer) ? label : `${label} (${peer})`;
+  const type = status === 'active' ? role : `${role}, ${status}`;
+  return [...start, type, `${fingerprint ?? 'Weave Net 2'}  ${name}`];
+}

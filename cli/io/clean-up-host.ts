@@ -1,0 +1,39 @@
+/**
+ * Finds and removes the resources that a router left behind, for use when no router is running.
+ * Source: docs/reference/cli.md 4 "reset", docs/reference/host-network.md.
+ */
+import { spawnSync } from 'node:child_process';
+import { DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
+import { listStateFiles, removeStateFiles } from '../../api/io/state-files.js';
+import { resolvePackageFile } from '../../core/io/package-file.js';
+import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
+
+/**
+ * Path of the cleanup program, which finds and removes every kind of resource that a router
+ * creates.
+ */
+const CLEAN_UP = resolvePackageFile(import.meta.url, 'dist/router/clean-up-main.js');
+
+function run(...options: string[]): { readonly lines: string[]; readonly fault: string | null } {
+  const argv = [CLEAN_UP, ...options];
+  const { status, stdout, stderr, error } = spawnSync(process.execPath, argv, { encoding: 'utf8' });
+  const lines = (stdout ?? '').split('\n').filter((line) => line !== '');
+  return { lines, fault: status === 0 ? null : (error?.message ?? stderr.trim()) };
+}
+
+/**
+ * Lists the leftover resources and state files, each as `KIND: NAME`.
+ * @throws {CliCommandError} If the cleanup helper fails.
+ */
+export function findLeftoverResources(): string[] {
+  const { lines, fault } = run();
+  if (fault !== null) throw new CliCommandError(EXIT_CODES.failed, fault);
+  return [...lines, ...listStateFiles(DEFAULT_DB_PREFIX).map((path) => `stored state: ${path}`)];
+}
+
+/** Removes all leftover resources and state files. Returns a message for each failure. */
+export function cleanUpHost(): string[] {
+  const { lines, fault } = run('--remove');
+  const problems = fault === null ? [] : [`cannot clean up this host: ${fault}`];
+  return [...lines, ...problems, ...removeStateFiles(DEFAULT_DB_PREFIX)];
+}

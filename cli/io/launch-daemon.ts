@@ -1,0 +1,268 @@
+/**
+ * Starts the router in the background: as the systemd unit `weave.service` if it is installed, and
+ * otherwise as a detached process. In both cases the router reads its settings from the config
+ * file.
+ * Source: docs/reference/cli.md 4 "launch", 9.
+ */
+import { spawn, spawnSync } from 'node:child_process';
+import {
+  closeSync,
+  existsSync,
+  fchmodSync,
+  fstatSync,
+  openSync,
+  readFileSync,
+  readlinkSync,
+  readSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
+import {
+  DEFAULT_CONFIG_PATH,
+  DEFAULT_LOG_PATH,
+  DEFAULT_PASSWORD_PATH,
+} from '../../api/default-addresses-and-paths.js';
+import { isWeaveRouterUnit } from '../../api/host-resource-names.js';
+import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
+import {
+  checkPathsAccessibleToService,
+  listSettingsOnlyInConfigFile,
+  stripLaunchSettings,
+} from '../launch-settings.js';
+import { buildDaemonEnvironment } from './daemon-environment.js';
+import { assertPasswordIsSingleLine, savePassword } from './password-file.js';
+
+const UNIT = 'weave.service';
+/** The directories that are searched for the systemd unit file, highest precedence first. */
+const UNIT_DIRS = ['/etc/systemd/system', '/lib/systemd/system', '/usr/lib/systemd/system'];
+/** Number of bytes from the end of the log to show if startup fails. */
+const LOG_TAIL_BYTES = 4096;
+
+/**
+ * Reports whether the systemd unit is installed.
+ * @throws {CliCommandError} If a unit with the same name starts a different program.
+ */
+function serviceIsInstalled(): boolean {
+  const path = findUnit();
+  if (path === null) return false;
+  if (isWeaveRouterUnit(readFileSync(path, 'utf8'))) return true;
+  throw new CliCommandError(
+    EXIT_CODES.failed,
+    `${path} was installed by another version of Weave Net, such as Weave Net 2. ` +
+      "Remove it, run 'systemctl daemon-reload', and try again",
+  );
+}
+
+function findUnit(): string | null {
+  if (!existsSync('/run/systemd/system') || !inInitialNamespace()) return null;
+  const files = UNIT_DIRS.map((dir) => `${dir}/${UNIT}`);
+  return files.find((file) => existsSync(file)) ?? null;
+}
+
+/**
+ * Reports whether the options of `weave launch` will be saved to the host's config file. They are
+ * not saved if the router runs in a separate network namespace, or if `--config` is given.
+ */
+export const usesHostConfigFile = ({ options }: LaunchRequest): boolean =>
+  inInitialNamespace() && !options.some((arg) => /^--config(=|$)/.test(arg));
+
+/**
+ * Reports whether this process is in the host's initial network namespace (that of PID 1). systemd
+ * starts the router in that namespace.
+ */
+function inInitialNamespace(): boolean {
+  try {
+    return readlinkSync('/proc/self/ns/net') === readlinkSync('/proc/1/ns/net');
+  } catch {
+    return true;
+  }
+}
+
+export function launchDaemon(request: LaunchRequest, program: string): LaunchedRouter {
+  let log: number;
+  try {
+    log = openSync(request.logFile, 'a+', 0o600);
+    // Tighten the permissions in case the file already existed, but leave /dev/null usable.
+    if (fstatSync(log).isFile()) fchmodSync(log, 0o600);
+  } catch (error) {
+    const text = error instanceof Error ? error.message : String(error);
+    throw new CliCommandError(
+      EXIT_CODES.badInput,
+      `--log-file: cannot open the log file for writing: ${text}`,
+    );
+  }
+  const logStart = fstatSync(log).size;
+  const child = spawn(process.execPath, [program, ...request.options], {
+    detached: true,
+    stdio: ['ignore', log, log],
+    env: buildDaemonEnvironment(request),
+    cwd: '/',
+  });
+  let ended = false;
+  child.once('exit', () => {
+    ended = true;
+  });
+  child.once('error', () => {
+    ended = true;
+  });
+  child.unref();
+  return {
+    pid: child.pid ?? -1,
+    exited: () => {
+      if (!ended) return null;
+      const text = readLogTail(log, logStart);
+      closeSync(log);
+      return { log: text };
+    },
+  };
+}
+
+/** Returns the tail of the log, ignoring anything before offset `start`. */
+function readLogTail(fd: number, start: number): string {
+  const { size } = fstatSync(fd);
+  const from = Math.max(start, size - LOG_TAIL_BYTES);
+  const buffer = Buffer.alloc(size - from);
+  const count = readSync(fd, buffer, 0, buffer.length, from);
+  return buffer.toString('utf8', 0, count);
+}
+
+/**
+ * Saves the settings and starts the router.
+ * @param request The launch options. Paths must be absolute.
+ * @param program The path of `weaver`.
+ * @throws {CliCommandError} If the router cannot be started.
+ */
+export function saveSettingsAndStartRouter(
+  request: LaunchRequest,
+  program: string,
+): LaunchedRouter {
+  const isService = serviceIsInstalled();
+  if (!usesHostConfigFile(request)) {
+    if (!isService) return launchDaemon(request, program);
+    const text = `the systemd service always reads ${DEFAULT_CONFIG_PATH}; put the settings in that file`;
+    throw new CliCommandError(EXIT_CODES.badInput, `--config: ${text}`);
+  }
+  if (isService && request.logFile !== DEFAULT_LOG_PATH) {
+    throw new CliCommandError(
+      EXIT_CODES.badInput,
+      "--log-file: the systemd service logs to the journal; omit the option, and use 'journalctl -u weave'",
+    );
+  }
+  if (isService) checkPathsAccessibleToService(request.options);
+  if (request.password !== null) assertPasswordIsSingleLine(request.password);
+  // Snapshot the config file and the password file, so that they can be restored if the launch
+  // fails.
+  const restore = snapshotFiles([DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH]);
+  const notes: string[] = [];
+  try {
+    save(request, program);
+  } catch (error) {
+    restore();
+    if (!(error instanceof CliCommandError)) throw error;
+    // The settings cannot be saved, for example because /etc is read-only. Start the router anyway.
+    const given = [...request.options, ...(request.password === null ? [] : ['the password'])];
+    const text = `Warning: these settings could not be saved for the next start: ${given.join(' ')} (${error.message})`;
+    return { ...launchDaemon(request, program), notes: [text] };
+  }
+  const others = listSettingsOnlyInConfigFile(readSettings() ?? '', request.options);
+  if (others.length > 0)
+    notes.push(`These settings from ${DEFAULT_CONFIG_PATH} also apply: ${others.join(', ')}`);
+  if (isService) {
+    const started = startService(request, restore);
+    return { ...started, notes: [...notes, ...(started.notes ?? [])] };
+  }
+  const forThisStart = request.options.filter((arg) => /^--(take-over|resume)$/.test(arg));
+  let launched: LaunchedRouter;
+  try {
+    launched = launchDaemon({ ...request, password: null, options: forThisStart }, program);
+  } catch (error) {
+    restore();
+    throw error;
+  }
+  return {
+    pid: launched.pid,
+    notes,
+    exited: () => {
+      const end = launched.exited();
+      if (end !== null) restore();
+      return end;
+    },
+  };
+}
+
+/** Snapshots the files, and returns a function that restores them. */
+export function snapshotFiles(paths: readonly string[]): () => void {
+  const read = (path: string): Buffer | null => (existsSync(path) ? readFileSync(path) : null);
+  const before = paths.map(read);
+  return () => {
+    for (const [i, path] of paths.entries()) {
+      const content = before[i] ?? null;
+      if (content === null) rmSync(path, { force: true });
+      // If the file was deleted and has to be recreated, give it mode 0600, because it may contain
+      // the password.
+      else if (read(path)?.equals(content) !== true) writeFileSync(path, content, { mode: 0o600 });
+    }
+  };
+}
+
+function readSettings(): string | null {
+  return existsSync(DEFAULT_CONFIG_PATH) ? readFileSync(DEFAULT_CONFIG_PATH, 'utf8') : null;
+}
+
+/**
+ * Saves the options and environment settings to the config file, and the password to its own file.
+ * @throws {CliCommandError} If they cannot be saved.
+ */
+function save({ options, password }: LaunchRequest, program: string): void {
+  const args = ['--save-config', ...options];
+  if (password !== null) {
+    savePassword(password, DEFAULT_PASSWORD_PATH);
+    args.splice(1, 0, `--password-file=${DEFAULT_PASSWORD_PATH}`);
+  }
+  const { WEAVE_PASSWORD: _given, ...env } = process.env;
+  const result = spawnSync(process.execPath, [program, ...args], { encoding: 'utf8', env });
+  if (result.status === 0) return;
+  const text = (result.error?.message ?? result.stderr).trim();
+  throw new CliCommandError(EXIT_CODES.failed, text);
+}
+
+function startService(request: LaunchRequest, restore: () => void): LaunchedRouter {
+  // If the service is already running (`weave launch --take-over`), `systemctl start` would do
+  // nothing. Use `systemctl reload` in that case.
+  const isRunning = spawnSync('systemctl', ['is-active', '--quiet', UNIT]).status === 0;
+  const start = isRunning ? 'reload' : 'start';
+  const result = spawnSync('systemctl', [start, UNIT], { encoding: 'utf8' });
+  if (result.status !== 0) {
+    // Stop the unit, or systemd would keep trying to restart it.
+    if (!isRunning) spawnSync('systemctl', ['stop', UNIT]);
+    restore();
+    const args = ['--unit', UNIT, '--identifier=weave', '--lines=5', '--output=cat', '--no-pager'];
+    const log = spawnSync('journalctl', args, { encoding: 'utf8' }).stdout ?? '';
+    const text = `${(result.stderr ?? '').trim()}\n${log}`.trimEnd();
+    throw new CliCommandError(EXIT_CODES.failed, `systemctl ${start} ${UNIT} failed: ${text}`);
+  }
+  const notes: string[] = [];
+  const verb = request.isPermanent ? 'enable' : 'disable';
+  const enabled = spawnSync('systemctl', [verb, UNIT], { encoding: 'utf8' });
+  if (enabled.status !== 0 && request.isPermanent) {
+    notes.push(`Warning: the router will not start at boot: ${enabled.stderr.trim()}`);
+  }
+  // The unit has Type=notify, so `systemctl start` has waited until the router was ready.
+  return { pid: null, exited: () => null, notes };
+}
+
+/**
+ * Removes the settings that `weave launch` saved in the config file, and keeps any that were added
+ * by hand. Returns the path of the password file, or null if it is missing or empty.
+ */
+export function removeLaunchSettings(): string | null {
+  if (!inInitialNamespace()) return null;
+  const before = readSettings();
+  const after = before === null ? null : stripLaunchSettings(before);
+  if (after === null) rmSync(DEFAULT_CONFIG_PATH, { force: true });
+  else if (after !== before) writeFileSync(DEFAULT_CONFIG_PATH, after);
+  const passwordBytes = statSync(DEFAULT_PASSWORD_PATH, { throwIfNoEntry: false })?.size ?? 0;
+  return passwordBytes > 0 ? DEFAULT_PASSWORD_PATH : null;
+}

@@ -1,0 +1,31 @@
+/**
+ * Assembles the container image's `/opt/weave-net` for this machine's architecture. The directory
+ * contains the same Node.js binary and libraries as the release packages. The Dockerfile runs this
+ * program.
+ *
+ *   node dist/deploy/package/assemble-container-image.js --out DIRECTORY
+ */
+import { copyFileSync, mkdirSync } from 'node:fs';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { parseProgramOptions } from '../../core/io/program-options.js';
+import { assertWaitProgramBuilt, copyRuntimeFiles } from './build-node-programs.js';
+import { stripNativeCode } from './elf-files.js';
+import { NODE_VERSION } from './executables.js';
+import { fetchPackage } from './fetch-npm-package.js';
+import { writeSbomAndLicences } from './sbom-and-licences.js';
+
+const root = fileURLToPath(new URL('../../..', import.meta.url));
+const { out } = parseProgramOptions({
+  options: { out: { type: 'string', default: join(root, 'dist-packages/image') } },
+}).values;
+const architecture = process.arch === 'arm64' ? 'arm64' : 'x64';
+assertWaitProgramBuilt(root, architecture);
+const cache = join(root, 'dist-packages/runtimes');
+const node = fetchPackage(`node-linux-${architecture}@${NODE_VERSION}`, cache);
+
+mkdirSync(out, { recursive: true });
+copyFileSync(join(node, 'bin/node'), join(out, 'node'));
+copyRuntimeFiles(root, out, architecture);
+stripNativeCode(out, architecture);
+writeSbomAndLicences(root, out, architecture, node);

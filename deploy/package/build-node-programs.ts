@@ -1,0 +1,164 @@
+/**
+ * Assembles the router, CLI and CNI plugin in one self-contained directory that includes Node. Node
+ * and koffi's native library are downloaded from the npm registry.
+ *
+ *   weaver, weave, …  scripts that start the programs
+ *   lib/              Node, `dist` and the packages that it needs
+ */
+import {
+  chmodSync,
+  copyFileSync,
+  cpSync,
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
+import { arch } from 'node:os';
+import { join, relative } from 'node:path';
+import { stripNativeCode } from './elf-files.js';
+import { type Architecture, NODE_PROGRAMS, NODE_VERSION } from './executables.js';
+import { fetchPackage } from './fetch-npm-package.js';
+import { writeSbomAndLicences } from './sbom-and-licences.js';
+
+/** Matches the files in `dist/` that are only used in development and are not packaged. */
+const FOR_DEVELOPERS = /^(test|bench|scripts|deploy)\b|\.map$|^\./;
+/**
+ * Patterns for the files in an npm package that are not needed at runtime. The patterns are matched
+ * against paths relative to the package directory.
+ */
+const NOT_NEEDED = [
+  /^(tests?|docs?|examples?|bench(marks?)?|vendor)(\/|$)/,
+  /(^|\/)\./,
+  /\.(c|cc|cpp|h|hh|inc|S|asm|[cm]?ts|map|html|sh)$/,
+  /(^|\/)(README|CHANGELOG)\.md$/i,
+  // Skip native builds for the Bare runtime and for musl libc.
+  /\.bare$|^musl_/,
+];
+/** esbuild is needed only when running from a source checkout, and is not packaged. */
+const BUILD_TOOL = 'esbuild';
+/** Matches the packages whose code is in the dashboard's bundle. Only their licences are copied. */
+const IN_DASHBOARD_BUNDLE = /^node_modules\/(preact|uplot)$/;
+
+/** Returns a shell script that runs `entry`, a path relative to `dist/`, with the bundled Node. */
+const launcherScript = (entry: string): string => `#!/bin/sh
+lib=$(dirname "$(readlink -f "$0")")/lib
+exec "$lib/node" "$lib/dist/${entry}" "$@"
+`;
+
+interface LockFile {
+  /** Packages keyed by directory, such as `node_modules/zod`. */
+  readonly packages: Readonly<Record<string, { readonly dev?: boolean }>>;
+}
+
+const readJson = <T>(...path: string[]): T => JSON.parse(readFileSync(join(...path), 'utf8')) as T;
+
+/** Returns the directories of all npm packages needed at runtime. */
+function neededPackages(root: string): string[] {
+  const { packages } = readJson<LockFile>(root, 'package-lock.json');
+  // Nested packages are copied along with their parents.
+  const isOutermost = /^node_modules\/(@[^/]+\/)?[^/]+$/;
+  return Object.entries(packages).flatMap(([directory, { dev }]) =>
+    isOutermost.test(directory) &&
+    dev !== true &&
+    !directory.includes(BUILD_TOOL) &&
+    existsSync(join(root, directory))
+      ? [directory]
+      : [],
+  );
+}
+
+/** Copies an npm package. Source files, tests and other platforms' binaries are left out. */
+function copyPackage(from: string, to: string, architecture: Architecture): void {
+  const filter = (source: string): boolean => {
+    const path = relative(from, source).replace(/^.*node_modules\/(@[^/]+\/)?[^/]+\/?/, '');
+    const platform = /^prebuilds\/([^/]+)/.exec(path)?.[1];
+    if (platform !== undefined && platform !== `linux-${architecture}`) return false;
+    return !NOT_NEEDED.some((pattern) => pattern.test(path));
+  };
+  cpSync(from, to, { recursive: true, filter });
+}
+
+/**
+ * Copies `package.json`, and the parts of `dist` and `node_modules` that are needed at runtime, from
+ * the project root to the existing directory `lib`.
+ */
+export function copyRuntimeFiles(root: string, lib: string, architecture: Architecture): void {
+  copyFileSync(join(root, 'package.json'), join(lib, 'package.json'));
+  const dist = join(root, 'dist');
+  const other = architecture === 'x64' ? 'arm64' : 'x64';
+  const foreign = [`aegis/${other}.so`, `wait/${other}`];
+  const isNeeded = (path: string): boolean => !FOR_DEVELOPERS.test(path) && !foreign.includes(path);
+  cpSync(dist, join(lib, 'dist'), {
+    recursive: true,
+    filter: (source) => isNeeded(relative(dist, source)),
+  });
+  for (const needed of neededPackages(root)) {
+    const from = join(root, needed);
+    const to = join(lib, needed);
+    if (IN_DASHBOARD_BUNDLE.test(needed)) cpSync(join(from, 'LICENSE'), join(to, 'LICENSE'));
+    else copyPackage(from, to, architecture);
+  }
+}
+
+/** Throws unless `/w/w` has been compiled, because a package's user could not build it later. */
+export function assertWaitProgramBuilt(root: string, architecture: Architecture): void {
+  const directory = join(root, 'dist/wait', architecture);
+  if (['wait', 'no-wait'].every((name) => existsSync(join(directory, name)))) return;
+  throw new Error(
+    `/w/w has not been built; install gcc for ${architecture}, and run 'npm run build'`,
+  );
+}
+
+/**
+ * Clears the executable bit and removes the `#!` line from all scripts in `lib`, so that the
+ * bundled Node is the only executable there. The scripts must not be run directly, because their
+ * `#!` lines refer to a Node that may not be installed on the host.
+ */
+function disableScripts(lib: string): void {
+  for (const entry of readdirSync(lib, { recursive: true, withFileTypes: true })) {
+    if (!entry.isFile()) continue;
+    const path = join(entry.parentPath, entry.name);
+    chmodSync(path, path === join(lib, 'node') ? 0o755 : 0o644);
+    if (!/\.[cm]?js$/.test(path)) continue;
+    const text = readFileSync(path, 'utf8');
+    if (text.startsWith('#!')) writeFileSync(path, text.replace(/^.*/, ''));
+  }
+}
+
+/**
+ * Builds the directory `weave-linux-ARCHITECTURE` in `out`. Throws if the npm registry is
+ * unreachable.
+ * @param root The project root.
+ * @param cache The download cache directory.
+ */
+export function buildNodePrograms(
+  root: string,
+  out: string,
+  architecture: Architecture,
+  cache: string,
+): void {
+  assertWaitProgramBuilt(root, architecture);
+  const directory = join(out, `weave-linux-${architecture}`);
+  rmSync(directory, { recursive: true, force: true });
+  const lib = join(directory, 'lib');
+  mkdirSync(lib, { recursive: true });
+  const node = fetchPackage(`node-linux-${architecture}@${NODE_VERSION}`, cache);
+  copyFileSync(join(node, 'bin/node'), join(lib, 'node'));
+  copyRuntimeFiles(root, lib, architecture);
+  if (architecture !== arch()) {
+    const koromix = join(lib, 'node_modules/@koromix');
+    rmSync(koromix, { recursive: true, force: true });
+    const { version } = readJson<{ version: string }>(root, 'node_modules/koffi/package.json');
+    const koffi = fetchPackage(`@koromix/koffi-linux-${architecture}@${version}`, cache);
+    copyPackage(koffi, join(koromix, `koffi-linux-${architecture}`), architecture);
+  }
+  disableScripts(lib);
+  stripNativeCode(lib, architecture);
+  writeSbomAndLicences(root, directory, architecture, node);
+  for (const { name, entry } of NODE_PROGRAMS) {
+    writeFileSync(join(directory, name), launcherScript(entry), { mode: 0o755 });
+  }
+}

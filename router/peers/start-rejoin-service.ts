@@ -1,0 +1,49 @@
+/**
+ * Creates the `RejoinService`, which lets a running router join the network with a token, and sets
+ * up its API route and its periodic certificate check.
+ */
+import * as z from 'zod';
+import { JOIN_ENDPOINT } from '../../api/join/join-endpoints.js';
+import type { RouterFeature } from '../../api/router-feature.js';
+import { createPostRoute } from '../../core/http/io/route-helpers.js';
+import { RejoinService } from '../../membership/index.js';
+import type { PeerApi, PeerManagementFeature } from './index.js';
+import type {
+  PeerConnectionServiceDeps,
+  PeerManagementContext,
+} from './peer-connection-service.js';
+
+const CLONE_CHECK_INTERVAL_MS = 1_000;
+
+const joinRequestSchema = z.strictObject({
+  peer: z.string('expected HOST[:PORT]').max(300, 'expected HOST[:PORT]'),
+  token: z.string('expected a join token'),
+});
+
+export function startRejoining(
+  { config, env, members: store }: PeerManagementContext,
+  { peering }: PeerManagementFeature,
+  { commands }: PeerApi,
+  { onIdentityChange }: Pick<PeerConnectionServiceDeps, 'onIdentityChange'>,
+): RouterFeature {
+  const { dbPrefix, port, name, kubernetes } = config;
+  const service = new RejoinService(
+    { dbPrefix, port, isNameConfigured: name !== null, isKubernetesNode: kubernetes !== null },
+    {
+      env,
+      store,
+      connect: async (peer) => {
+        await commands.connect([peer], false);
+        peering.runner.handleNetworkChange(new Set());
+      },
+      restart: ({ isRenamed }) => onIdentityChange({ type: 'joined', isRenamed }),
+    },
+  );
+  env.scheduler.every(CLONE_CHECK_INTERVAL_MS, 'certificate of a clone', () => {
+    void service.certifyClone();
+  });
+  const route = createPostRoute(JOIN_ENDPOINT, joinRequestSchema, (body) => service.join(body), {
+    mayBlock: true,
+  });
+  return { routes: [route], stop: () => service.stop() };
+}

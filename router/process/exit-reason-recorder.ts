@@ -1,0 +1,93 @@
+/**
+ * Writes the reason for the router's last exit to a file, so that `weave doctor` does not have to
+ * find and parse the log. At startup, the router writes "killed or crashed" as the reason, because
+ * it would have no chance to write a reason during a crash. A controlled exit replaces this with
+ * the real reason.
+ */
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { dirname } from 'node:path';
+import { type RouterExitRecord, StateFileName } from '../../api/host-resource-names.js';
+
+const KILLED = 'the process was killed or crashed, or the host lost power';
+/**
+ * The zero-based index of `starttime` in /proc/PID/stat, counting from the first field after the
+ * process name. Source: proc_pid_stat(5).
+ */
+const START_TIME_FIELD = 19;
+
+/**
+ * Returns an ID for a process that is unique since boot (PID and start time), or null if the
+ * process has exited.
+ */
+function identify(pid: number): string | null {
+  try {
+    const stat = readFileSync(`/proc/${pid}/stat`, 'utf8');
+    const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
+    return fields[0] === 'Z' ? null : `${pid} ${fields[START_TIME_FIELD]}`;
+  } catch {
+    return null;
+  }
+}
+
+export class ExitReasonRecorder {
+  readonly #path: string;
+  readonly #process = identify(process.pid) ?? '';
+
+  constructor(dbPrefix: string) {
+    this.#path = `${dbPrefix}${StateFileName.exitReason}`;
+  }
+
+  /**
+   * Writes "killed or crashed" as a provisional exit reason when this process starts. The file is
+   * left unchanged if another router process wrote it and is still running.
+   */
+  starting(): void {
+    this.ended(KILLED);
+  }
+
+  /**
+   * Writes "killed or crashed" as a provisional exit reason, even if another process wrote the file
+   * before. Call this once this process has become the host's active router.
+   */
+  running(): void {
+    this.#write(KILLED);
+  }
+
+  /**
+   * Saves the error that is causing the router to exit. Pass null for a stop that the user
+   * requested, in which case the file is deleted.
+   */
+  ended(reason: string | null): void {
+    if (this.#isOwnedByOtherProcess()) return;
+    if (reason === null) this.#change(() => rmSync(this.#path, { force: true }));
+    else this.#write(reason);
+  }
+
+  #isOwnedByOtherProcess(): boolean {
+    try {
+      const { process: other } = JSON.parse(readFileSync(this.#path, 'utf8')) as RouterExitRecord;
+      return other !== this.#process && identify(Number.parseInt(other, 10)) === other;
+    } catch {
+      return false;
+    }
+  }
+
+  #write(reason: string): void {
+    const record: RouterExitRecord = { process: this.#process, reason };
+    this.#change(() => {
+      mkdirSync(dirname(this.#path), { recursive: true, mode: 0o700 });
+      // Never follow a symlink, because the directory may belong to an unprivileged relay.
+      rmSync(this.#path, { force: true });
+      writeFileSync(this.#path, JSON.stringify(record), { mode: 0o600, flag: 'wx' });
+    });
+  }
+
+  /**
+   * Runs a file operation and ignores errors, because a read-only disk must not stop the router.
+   */
+  #change(work: () => void): void {
+    try {
+      work();
+    } catch {}
+  }
+}

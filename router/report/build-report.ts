@@ -1,0 +1,367 @@
+/**
+ * Builds the router's status report, which is the JSON document that `weave report` prints. The
+ * output of `weave status` and the metrics are generated from it. Its keys and their order match
+ * Weave Net 2, and all new keys are under `WeaveNet`. Strings from peers are passed through
+ * `escapeUnprintable`, because the report is shown in terminals.
+ * Source: docs/reference/http-api.md 7 (connection states), 8.
+ */
+
+import type { ReportSection } from '../../api/router-feature.js';
+import type {
+  ConnectionStatusReport,
+  ExtendedStatusReport,
+  MacTableEntryReport,
+  MeshRouterReport,
+  PeerStatusReport,
+  RoundTripTimeReport,
+  RouterStatusReport,
+} from '../../api/status-report.js';
+import { formatMac } from '../../core/mac.js';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
+import type { Problem } from '../../core/problem.js';
+import { preserveEmptyJsonArrays, toSortedDictionary } from '../../core/report-json.js';
+import { escapeUnprintable } from '../../core/truncate-and-escape.js';
+import type { DataPlaneStatus } from '../../fastdp/status.js';
+import { explainUnmatchedRules } from '../../health/absent-hosts.js';
+import { assembleProblems, explainNotReady } from '../../health/problem-list.js';
+import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.js';
+import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.js';
+import {
+  buildDataPlaneReport,
+  buildKernelForwardingReport,
+  type DataPlaneReportInput,
+  explainFastdpUnavailable,
+} from '../data-plane/status-report.js';
+import type { HealthProbeResult } from './health-probe-handler.js';
+
+export interface ReportInput extends DataPlaneReportInput {
+  /**
+   * The parts of the status report that the individual features, such as DNS and IPAM, contribute.
+   */
+  readonly sections?: readonly ReportSection[];
+  readonly ready: boolean;
+  /** The result of the readiness probe. If omitted, it has passed. */
+  readonly readiness?: HealthProbeResult;
+  readonly version: string;
+  readonly port: number;
+  readonly pid: number;
+  readonly wallMs: number;
+  readonly mesh: MeshStatus;
+  readonly apiRejections: Readonly<Record<string, number>>;
+  /** The problems that are not in `sections`. */
+  readonly problems: readonly Problem[];
+}
+
+/** The zero value of Go's `time.Time`, which Weave Net 2 used in its report to mean "never". */
+const NEVER = '0001-01-01T00:00:00Z';
+
+export function buildReport(input: ReportInput): RouterStatusReport {
+  const extras = { ...buildExtras(input), ...merged(input, 'extras') };
+  const report = {
+    Ready: input.ready,
+    Version: input.version,
+    VersionCheck: { Enabled: false, Success: false, NewVersion: '', NextCheckAt: NEVER },
+    Router: buildRouter(input),
+    IPAM: undefined,
+    DNS: undefined,
+    Proxy: undefined,
+    Plugin: undefined,
+    ...merged(input, 'legacy'),
+    WeaveNet: extras,
+  };
+  // The rules and the absent hosts come from different sections, so they are combined here.
+  if (extras.Rules !== undefined) {
+    const Unmatched = explainUnmatchedRules(extras.Rules.Unmatched, report);
+    extras.Rules = { ...extras.Rules, Unmatched };
+  }
+  const reported = [
+    ...input.problems,
+    ...(input.sections ?? []).flatMap(({ problems = [] }) => problems),
+  ];
+  const problems = addReadiness(assembleProblems(report, reported), input.readiness).map(
+    escapeProblem,
+  );
+  return { ...report, WeaveNet: preserveEmptyJsonArrays({ ...extras, Problems: problems }) };
+}
+
+/** Adds the reason why the router is not ready, unless a listed fault explains it. */
+function addReadiness(problems: Problem[], readiness: HealthProbeResult | undefined): Problem[] {
+  if (readiness === undefined || readiness.ok) return problems;
+  if (readiness.isSymptom && problems[0]?.severity === 'fault') return problems;
+  return [explainNotReady(readiness.text), ...problems];
+}
+
+const escapeProblem = ({ subject, message, fix, code, severity }: Problem): Problem => ({
+  code,
+  severity,
+  subject: escapeUnprintable(subject),
+  message: escapeUnprintable(message),
+  fix: fix && {
+    text: escapeUnprintable(fix.text),
+    command: fix.command && escapeUnprintable(fix.command),
+  },
+});
+
+/**
+ * Each feature contributes a `ReportSection` to the status report. This function takes one field,
+ * `part`, from all of those sections and merges the values into a single object.
+ */
+function merged<Part extends keyof ReportSection>(
+  { sections = [] }: ReportInput,
+  part: Part,
+): NonNullable<ReportSection[Part]> {
+  return Object.assign({}, ...sections.map((section) => section[part]));
+}
+
+/**
+ * Builds the `Router` section of the status report. The routing tables are computed only when
+ * accessed, because they are large in a large mesh and most callers don't need them.
+ */
+function buildRouter(input: ReportInput): MeshRouterReport {
+  const { mesh, dataPlane } = input;
+  let unicast: MeshRouterReport['UnicastRoutes'] | undefined;
+  let broadcast: MeshRouterReport['BroadcastRoutes'] | undefined;
+  return {
+    Protocol: 'weave',
+    ProtocolMinVersion: mesh.protocolMinVersion,
+    ProtocolMaxVersion: mesh.protocolMaxVersion,
+    Encryption: mesh.encryption,
+    PeerDiscovery: mesh.discovery,
+    Name: formatPeerName(mesh.name),
+    NickName: escapeUnprintable(mesh.nickname),
+    Port: input.port,
+    Peers: mesh.peers.map(buildPeer),
+    get UnicastRoutes() {
+      unicast ??= unicastRoutes(mesh);
+      return unicast;
+    },
+    get BroadcastRoutes() {
+      broadcast ??= broadcastRoutes(mesh);
+      return broadcast;
+    },
+    Connections: mesh.connections.map((connection) => buildConnection(connection, mesh.encryption)),
+    TerminationCount: mesh.terminationCount,
+    Targets: mesh.targets.map(escapeUnprintable),
+    OverlayDiagnostics: toSortedDictionary({
+      sleeve: { ...input.diagnostics, ...merged(input, 'diagnostics') },
+    }),
+    TrustedSubnets: preserveEmptyJsonArrays([...mesh.trustedSubnets]),
+    Interface: `${input.tapName} (via TAP)`,
+    CaptureStats: toSortedDictionary<number>(
+      dataPlane === null
+        ? {}
+        : {
+            PacketsReceived: dataPlane.framesCaptured,
+            PacketsInjected: dataPlane.framesInjected,
+          },
+    ),
+    MACs: dataPlane === null ? [] : buildMacs(dataPlane, mesh, input.wallMs),
+  };
+}
+
+/**
+ * Builds one peer's entry in the status report. Its list of connections is computed only when
+ * accessed, because most callers don't need it.
+ */
+function buildPeer(peer: PeerStatus): PeerStatusReport {
+  return {
+    Name: formatPeerName(peer.name),
+    NickName: escapeUnprintable(peer.nickname),
+    UID: peer.uid,
+    ShortID: peer.shortId ?? 0,
+    Version: peer.version,
+    get Connections() {
+      return peer.connections.map((connection) => ({
+        Name: formatPeerName(connection.peer),
+        NickName: escapeUnprintable(connection.nickname),
+        Address: escapeUnprintable(connection.address),
+        Outbound: connection.outbound,
+        Established: connection.established,
+      }));
+    },
+  };
+}
+
+/**
+ * Returns the unicast routing table for the status report. For compatibility with Weave Net 2, it
+ * includes a route to the local peer, whose next hop is the all-zero peer name.
+ */
+function unicastRoutes(mesh: MeshStatus): readonly { Dest: string; Via: string }[] {
+  const routes = mesh.routes.unicast.map((route) => ({
+    Dest: formatPeerName(route.dest),
+    Via: formatPeerName(route.via),
+  }));
+  const localName = formatPeerName(mesh.name);
+  if (routes.some((route) => route.Dest === localName)) return routes;
+  return [{ Dest: localName, Via: formatPeerName(UNKNOWN_PEER) }, ...routes];
+}
+
+/**
+ * Returns the broadcast routing table for the status report. Each peer name is formatted only once,
+ * because the table can have about n² entries for n peers.
+ */
+function broadcastRoutes(mesh: MeshStatus): MeshRouterReport['BroadcastRoutes'] {
+  const texts = new Map<PeerName, string>();
+  const textOf = (name: PeerName): string => {
+    let text = texts.get(name);
+    if (text === undefined) {
+      text = formatPeerName(name);
+      texts.set(name, text);
+    }
+    return text;
+  };
+  return mesh.routes.broadcast.map((route) => ({
+    Source: textOf(route.source),
+    Via: route.via.map(textOf),
+  }));
+}
+
+function buildConnection(connection: ConnectionStatus, password: boolean): ConnectionStatusReport {
+  const { overlay, attributes } = connection;
+  return {
+    Address: connection.address,
+    Outbound: connection.outbound,
+    State: connection.state,
+    Info: connectionInfo(connection, password),
+    Attrs: overlay === null ? null : toSortedDictionary({ name: overlay, ...attributes }),
+  };
+}
+
+function connectionInfo(connection: ConnectionStatus, password: boolean): string {
+  const { state, retryAt } = connection;
+  const errorText = escapeUnprintable(connection.lastError?.text ?? '');
+  switch (state) {
+    case 'established':
+    case 'pending': {
+      const label = isDataEncrypted(connection) ? 'encrypted' : 'unencrypted';
+      const peer = connection.peer;
+      const who =
+        peer === null ? '' : `${formatPeerName(peer.name)}(${escapeUnprintable(peer.nickname)})`;
+      const encryptionColumn = password ? `${label.padEnd(11)} ` : '';
+      const fault = errorText === '' ? '' : ` (${errorText})`;
+      return `${encryptionColumn}${(connection.overlay ?? 'none').padEnd(6)} ${who}${fault}`;
+    }
+    case 'connecting':
+      return '';
+    case 'retrying':
+    case 'stopped':
+      return errorText;
+    case 'failed':
+      return `${errorText}, retry: ${retryText(retryAt)}`;
+    case 'waiting':
+      return `until: ${retryText(retryAt)}`;
+  }
+}
+
+/**
+ * Returns whether the data frames of a connection are encrypted. The connection's TCP control
+ * channel may be encrypted while its data frames are not, as happens within trusted subnets. The
+ * data path only reports its encryption state after MTU discovery. Until then, this function
+ * returns the state of the control channel.
+ */
+function isDataEncrypted(connection: ConnectionStatus): boolean {
+  const { encrypted, mtu } = connection.attributes;
+  if (typeof encrypted === 'boolean') return encrypted;
+  return mtu === undefined && connection.encrypted;
+}
+
+/** Formats a retry time like Go does, for example `2026-11-22 20:31:05.966 +0000 UTC`. */
+function retryText(at: number | null): string {
+  if (at === null) return 'now';
+  return new Date(at).toISOString().replace('T', ' ').replace('Z', ' +0000 UTC');
+}
+
+/** Explains why a direct connection to a peer failed, and how to fix it. */
+function relayReason(fault: HolePunchFailure, peerNickname: string, port: number): string {
+  switch (fault) {
+    case 'ports-here':
+      return `the NAT in front of this host uses a different port for each destination; forward UDP and TCP port ${port} on that NAT`;
+    case 'ports-there':
+      return `the NAT in front of ${peerNickname} uses a different port for each destination; forward UDP and TCP port ${port} on that NAT`;
+    case 'ports-both':
+      return `this host and ${peerNickname} are each behind a NAT that uses a different port for each destination; forward UDP and TCP port ${port} on one of the NATs`;
+    case 'silent':
+      return `direct UDP traffic between this host and ${peerNickname} is blocked; forward UDP and TCP port ${port} to one of the two hosts`;
+  }
+}
+
+function nicknames(mesh: MeshStatus): ReadonlyMap<PeerName, string> {
+  return new Map(mesh.peers.map((peer) => [peer.name, escapeUnprintable(peer.nickname)]));
+}
+
+function buildMacs(
+  dataPlane: DataPlaneStatus,
+  mesh: MeshStatus,
+  wallMs: number,
+): MacTableEntryReport[] {
+  const names = nicknames(mesh);
+  return dataPlane.macs.map((entry) => ({
+    Mac: formatMac(entry.mac),
+    Name: formatPeerName(entry.peer),
+    NickName: names.get(entry.peer) ?? '',
+    LastSeen: new Date(wallMs - entry.ageMs).toISOString(),
+  }));
+}
+
+function roundTripOf(
+  { peer, overlay }: ConnectionStatus,
+  dataPlane: DataPlaneStatus | null,
+): RoundTripTimeReport | null {
+  const link = dataPlane?.links.find((candidate) => candidate.peer === peer?.name);
+  if (link === undefined || overlay === null) return null;
+  const { roundTripMs, probes, lost } = link;
+  return {
+    Milliseconds: roundTripMs === null ? null : Math.round(roundTripMs * 1000) / 1000,
+    LossPercent: Math.round((1000 * lost) / probes) / 10,
+    Probes: probes,
+    TotalProbes: link.totalProbes,
+    TotalLost: link.totalLost,
+    ReplyPath: link.answersByDatagram ? 'datagram' : 'control',
+  };
+}
+
+function buildExtras(input: ReportInput): ExtendedStatusReport {
+  const { mesh, dataPlane } = input;
+  const names = nicknames(mesh);
+  return {
+    Problems: [],
+    Connections: mesh.connections.map((connection) => ({
+      Address: connection.address,
+      Overlay: connection.overlay,
+      OverlayReason: connection.overlayReason && escapeUnprintable(connection.overlayReason),
+      FastdpError: explainFastdpUnavailable(connection, input.kernel ?? null),
+      ...(input.kernel?.status &&
+        connection.isPreferredTransportSilent && { IsFastdpSilent: true }),
+      ErrorCode: connection.lastError?.code ?? null,
+      ProtocolVersion: connection.protocolVersion,
+      Peer: connection.peer === null ? null : formatPeerName(connection.peer.name),
+      NickName: escapeUnprintable(connection.peer?.nickname ?? ''),
+      RoundTrip: roundTripOf(connection, dataPlane),
+    })),
+    RelayedPeers: mesh.holePunchFailures.map(({ peer, fault }) => ({
+      Peer: formatPeerName(peer),
+      Reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer), input.port),
+    })),
+    AvoidedLinks: mesh.avoidedLinks.map(({ peer, reason }) => ({
+      Peer: formatPeerName(peer),
+      Reason: reason,
+    })),
+    Members: null,
+    Routers: [],
+    Counters: toSortedDictionary({ ...mesh.counters, ...merged(input, 'counters') }),
+    Flows: null,
+    Ports: null,
+    PodNetwork: null,
+    Dhcp: null,
+    Multicast: undefined,
+    ApiRejections: toSortedDictionary(input.apiRejections),
+    DataPlane: dataPlane && buildDataPlaneReport(dataPlane, input.offloads ?? [], names),
+    Fastdp: input.kernel == null ? null : buildKernelForwardingReport(input.kernel),
+    Dns: null,
+    Ipam: null,
+    Docker: null,
+    Hosts: [],
+    OwnAddress: { Address: null, IsPending: false, Error: null },
+    Process: { Pid: input.pid },
+  };
+}

@@ -1,0 +1,427 @@
+/**
+ * Creates and starts the router's features. This is the only file that imports all of them.
+ *
+ * During an upgrade, the old router forwards for as long as possible, which keeps the pause short:
+ *
+ *   1. State       Read the stored state and inspect the host. The old router keeps running.
+ *   2. Forwarding  Load the data plane threads, take over the state and set up the bridge. Ports
+ *                  protected by `weave allow` rules are blocked before any frame is forwarded.
+ *   3. Mesh        Create everything that exchanges state with peers, so that no message is missed.
+ *                  Then replace the old data plane (the pause begins) and connect (the pause ends).
+ *   4. Services    Start network policies before anything can add a pod, then CNI and Docker.
+ *   5. API         Serve the routes of all features. The router is ready after this step.
+ *   6. Background  Start background work, such as DHCP and assigning the host's overlay address.
+ *
+ * Features stop in the reverse order of their registration, even after a failed start. If a feature
+ * starts its components in different steps, the feature itself registers each component with
+ * `context.shutdown`.
+ */
+
+import { resolve } from 'node:path';
+import type { ResetReply } from '../api/router-client.js';
+import type { RouterFeature } from '../api/router-feature.js';
+import { createCniFeature } from '../cni/index.js';
+import { cniStoreSection } from '../cni/state.js';
+import { setEd25519Backend } from '../core/crypto/host-key.js';
+import { type Cidr, FAMILIES } from '../core/ip.js';
+import { formatPeerName } from '../core/peer-name.js';
+import { createDashboard, subscribeToPeerRtts } from '../dashboard/index.js';
+import {
+  createDockerFeature,
+  type ManagedPluginSocket,
+  openManagedPluginSocket,
+  preloadDockerModules,
+} from '../docker/index.js';
+import { dockerStateSection } from '../docker/state.js';
+import { startExitNodeFeature } from '../gateway/exit-node/index.js';
+import { startLanGateway } from '../gateway/lan/index.js';
+import type { HostFeature } from '../host/index.js';
+import { watchCluster } from '../kubernetes/index.js';
+import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
+import { createMulticastFeature } from '../multicast/index.js';
+import {
+  assertNoSavedRules,
+  createRuleEnforcement,
+  startAllowRulesFeature,
+} from '../policy/allow/index.js';
+import { createNetworkPolicyFeature } from '../policy/network-policy/index.js';
+import { loadEd25519Backend } from '../sys/crypto/ed25519.js';
+import {
+  preloadWorkloadModules,
+  resolveAllocationRange,
+  startWorkloads,
+} from '../workloads/index.js';
+import { createRouterTakeOver } from './create-take-over.js';
+import { loadDataPlane } from './data-plane/index.js';
+import { createRouterHttpApi } from './http/index.js';
+import { inspectHost } from './inspect-host.js';
+import type { RouterInstanceContext, RouterInstanceDeps } from './instance-context.js';
+import { lockAndLoadState } from './lock-and-load-state.js';
+import { createPeerApi, createPeerManagementFeature, startMembership } from './peers/index.js';
+import { startRejoining } from './peers/start-rejoin-service.js';
+import { createLifecycleRoutes } from './process/http-routes.js';
+import { SystemdNotifier } from './process/systemd-notifier.js';
+import { type StatusReportingFeature, startReporting } from './report/index.js';
+import type {
+  AllRouterComponents,
+  HostAndMeshComponents,
+  HostNetworkingComponents,
+  RunningComponents,
+} from './started-components.js';
+import { formatResetCommand } from './state/format-reset-command.js';
+import type { RouterTakeOver } from './upgrade/take-over.js';
+
+export class RouterInstance {
+  /**
+   * The component that manages the bridge and the firewall. It is null until the host has been
+   * inspected during startup.
+   */
+  host: HostFeature | null = null;
+  /**
+   * The configuration and services that all features share. The object is replaced once during
+   * startup, because the stored state can override the configured IP allocation range.
+   */
+  context: RouterInstanceContext;
+  readonly #deps: RouterInstanceDeps;
+  /** The features created so far, in start order. */
+  readonly #features: RouterFeature[] = [];
+  #isReady = false;
+  #isReset = false;
+
+  constructor(context: RouterInstanceContext, deps: RouterInstanceDeps) {
+    this.context = context;
+    this.#deps = deps;
+  }
+
+  /**
+   * Starts all features. The caller must call `stop` afterwards, even if this fails.
+   * @throws {WeaveError} With a message for the user.
+   */
+  async start(): Promise<RunningComponents> {
+    const pluginSocket = await openManagedPluginSocket(this.context.config);
+    this.#use('Docker plugin socket', pluginSocket);
+    const takeOver = createRouterTakeOver(this, this.#deps.processEnv);
+    await lockAndLoadState(this.context, takeOver, () => this.#isReset);
+    const { config, members, store } = this.context;
+    if (!members.isEncrypted) assertNoSavedRules(store.state, formatResetCommand(config.dbPrefix));
+    const { ipam, previousRange } = resolveAllocationRange(this.context.config, this.context);
+    this.context = { ...this.context, config: { ...this.context.config, ipam } };
+    this.host = this.#use('firewall', await inspectHost(this.context));
+
+    const forwarding = await this.#startForwarding(this.host, takeOver);
+    const mesh = await this.#createMesh(forwarding);
+    await this.#connect(mesh);
+    const parts = await this.#startServices(mesh, pluginSocket);
+    await this.#startApi(parts);
+    await this.#startBackgroundWork(parts, previousRange);
+
+    const service = this.#notifyServiceManager(parts);
+    const { peering } = parts.peers;
+    await peering.connected;
+    this.#deps.checkIdentity();
+    this.#startKubernetesNode(parts);
+    return { service, peering, flows: parts.dataPlane.flows };
+  }
+
+  /** Stops all features. The bridge, the workloads and their addresses are left in place. */
+  stop(): Promise<void> {
+    this.context.env.scheduler.stop();
+    return this.context.shutdown.run();
+  }
+
+  /**
+   * Registers a feature as running, so that it is stopped on shutdown, and returns it. If `feature`
+   * is null, which means that it is disabled, nothing is registered.
+   */
+  #use<F extends RouterFeature | null>(name: string, feature: F): F {
+    if (feature === null) return feature;
+    this.#features.push(feature);
+    this.context.shutdown.add(name, () => feature.stop?.());
+    return feature;
+  }
+
+  async #startForwarding(
+    found: HostFeature,
+    takeOver: RouterTakeOver,
+  ): Promise<HostNetworkingComponents> {
+    const { config, env, store } = this.context;
+    const { name, host, hostDeps } = found;
+    const rules = createRuleEnforcement(config, { env, store, host, hostDeps });
+    this.#use('rule enforcement', rules);
+    const preload = async (): Promise<void> => {
+      await preloadWorkloadModules(config);
+      await preloadDockerModules(config);
+    };
+    const dataPlane = await loadDataPlane(this.context, { name, host, onEnd: this.#deps.onEnd });
+    this.#use('forwarding', dataPlane);
+    if (takeOver.isPending) await preload();
+    // With kernel forwarding, the data plane must be opened before the mesh is created, so the old
+    // router cannot linger. The kernel keeps forwarding without a router.
+    const oldRouter = await takeOver.finish({ linger: !dataPlane.mayUseKernel });
+    store.load();
+    const hasOldRules = await host.setUpBridge({ isTapHandedOver: oldRouter !== null });
+    await rules.start();
+    // If no previous router has set up this host, a slow startup does not interrupt any traffic.
+    if (!hasOldRules) await Promise.all([host.setUpRules(), preload()]);
+    if (oldRouter === null) await dataPlane.open();
+    return { found, rules, dataPlane, hasOldRules, oldRouter };
+  }
+
+  /**
+   * Creates the mesh and the features that exchange state with peers. No connections are opened
+   * yet.
+   */
+  async #createMesh(parts: HostNetworkingComponents): Promise<HostAndMeshComponents> {
+    const { config, env, store, shutdown } = this.context;
+    const { onIdentityChange, kubernetes } = this.#deps;
+    const { found, rules, dataPlane } = parts;
+    const { name, host, hostDeps } = found;
+    const shared = { env, store, shutdown, name, host, hostDeps };
+
+    setEd25519Backend(await loadEd25519Backend());
+    const peers = createPeerManagementFeature(this.context, {
+      ...shared,
+      dataPlane,
+      onIdentityChange,
+    });
+    this.#use('peers', peers);
+    const { peering, members } = peers;
+    const { mesh } = peering;
+    const isSynced = (): boolean => peering.isInitialSyncDone();
+
+    const multicast = createMulticastFeature(name, {
+      env,
+      mesh,
+      dataPlane: dataPlane.sleeve,
+      dataPlaneStatus: dataPlane.status,
+      listWorkloads: () => workloads.attachments.listWorkloads(),
+      ports: () => host.portSecurity.report(),
+    });
+    this.#use('multicast groups', multicast);
+    const roundTrips = subscribeToPeerRtts(mesh, env);
+    const authority: PolicyAuthority | null = members && {
+      members,
+      assertAdmin: () => membership?.service.assertAdmin(),
+      flush: () => this.context.members.flush(),
+      isSynced: () => mesh.isMembershipSynced(),
+      nicknameOf: (peer) =>
+        members.hostNames.nameOf(peer) ||
+        mesh.topology.peers.get(peer)?.nickname ||
+        store.state.memberNicknames[formatPeerName(peer)] ||
+        formatPeerName(peer),
+    };
+    const lans = startLanGateway(config, { ...shared, mesh, authority, isSynced });
+    this.#use('LAN gateway', lans);
+    const exitNode = await startExitNodeFeature(config, {
+      ...shared,
+      mesh,
+      authority,
+      enableForwarding: () => lans.check(),
+      setPeerLookup: (lookUp) => peering.unresolved.setPreferredLookup(lookUp),
+    });
+    this.#use('exit node', exitNode);
+
+    const sections = [cniStoreSection, dockerStateSection];
+    const workloads = await startWorkloads(config, { ...shared, peering, members, sections, lans });
+    this.#use('workloads', workloads);
+    const { ipam, names, vms } = workloads;
+    if (peers.naming !== null) peers.naming.dns = names;
+
+    const nodeOf = (peer: string): string | null => kubernetes?.nodeOf(peer) ?? null;
+    const membership = startMembership(this.context, peers, {
+      ipam,
+      nodeOf,
+      describeEndingNames: (hosts) => allow.describeRemoval(hosts),
+      ...(kubernetes && { storeInSecret: kubernetes.storeNewPassword.bind(kubernetes) }),
+    });
+    this.#use('membership', membership);
+
+    const nickname = (): string => mesh.topology.self.nickname;
+    const identities = names && { names, workloads: workloads.workloads.registry, vms, nickname };
+    const { isGatewayFor, listOffers, listRouted } = lans;
+    const networks = { isGatewayFor, listOffers, listRouted, range: config.ipam?.universe ?? null };
+    const allow = startAllowRulesFeature({
+      ...shared,
+      ...networks,
+      mesh,
+      authority,
+      identities,
+      enforcement: rules,
+      hasRemoteNames: isSynced,
+    });
+    this.#use('allow rules', allow);
+    return { ...parts, peers, multicast, roundTrips, lans, exitNode, workloads, membership };
+  }
+
+  async #connect(parts: HostAndMeshComponents): Promise<void> {
+    const { found, hasOldRules, oldRouter, dataPlane, workloads } = parts;
+    const { peering } = parts.peers;
+    if (oldRouter !== null) {
+      await oldRouter.stop();
+      await dataPlane.open();
+    }
+    await peering.start();
+    await peering.connect();
+    this.#deps.checkIdentity();
+    await workloads.serving;
+    if (hasOldRules) await found.host.setUpRules();
+    peering.watchNetwork();
+  }
+
+  async #startServices(
+    parts: HostAndMeshComponents,
+    pluginSocket: ManagedPluginSocket | null,
+  ): Promise<AllRouterComponents> {
+    const { config, env, store, version } = this.context;
+    const { processEnv, kubernetes } = this.#deps;
+    const { found, dataPlane, peers, roundTrips, workloads } = parts;
+    const { attachments, ipam, probes } = workloads;
+    const { host, hostDeps } = found;
+    const shared = { env, store, version, processEnv, host, hostDeps };
+
+    const findEndpoint: StatusReportingFeature['findEndpoint'] = (name) =>
+      reporting.findEndpoint(name);
+    const policies = await createNetworkPolicyFeature(config, { ...shared, findEndpoint });
+    const cluster = await watchCluster(policies?.kinds ?? [], { ...shared, kubernetes });
+    this.#use('cluster watch', cluster);
+    if (cluster !== null) await this.#use('network policies', policies)?.start(cluster);
+
+    const families = () => kubernetes?.podFamilies ?? FAMILIES;
+    const cni = createCniFeature(config, { ...shared, ...workloads, families, kubernetes });
+    this.#use('CNI service', cni);
+    const opened = pluginSocket?.socket ?? null;
+    const docker = await createDockerFeature(config, { ...shared, ...workloads, opened });
+    this.#use('Docker', docker);
+    this.#use('pod network report', kubernetes?.podNetwork(cni) ?? null);
+    dataPlane.startSampling();
+    workloads.watch(peers.routerInfo);
+
+    const api = createRouterHttpApi(this.context);
+    const features = this.#features;
+    const isReady = (): boolean => this.#isReady;
+    const sources = { features, dataPlane, peers, workloads, policies, api, isReady };
+    const reporting = await startReporting(this.context, sources);
+    this.#use('reporting', reporting);
+
+    const { reporter } = reporting;
+    const dashboard = createDashboard({
+      ...shared,
+      mesh: peers.peering.mesh,
+      roundTrips,
+      report: reporter.report,
+      probeReadiness: () => reporter.health.ready(),
+      attachments: () => attachments.list(),
+      takeEvents: () => [
+        ...(parts.membership?.monitor.takeEvents() ?? []),
+        ...features.flatMap((feature) => feature.takeEvents?.() ?? []),
+      ],
+    });
+    this.#use('dashboard', dashboard);
+
+    const { sleeve } = dataPlane;
+    const localMacs = async () => (await attachments.list()).map(({ mac }) => mac);
+    const assertAdmin = (): void => parts.membership?.service.assertAdmin();
+    const peerDeps = { sleeve, probes, ipam, localMacs, assertAdmin };
+    const peerApi = createPeerApi(this.context, peers, peerDeps);
+    this.#use('peer commands', peerApi);
+    this.#use('rejoining', startRejoining(this.context, peers, peerApi, this.#deps));
+    return { ...parts, policies, cni, docker, api, reporting, dashboard, peerApi };
+  }
+
+  async #startApi(parts: AllRouterComponents): Promise<void> {
+    const { found, dataPlane, peers, multicast, workloads, cni, api } = parts;
+    await cni.start({
+      expose: (addresses, options) => workloads.attachments.expose(addresses, options),
+      ready: () => this.#isReady,
+    });
+    const lifecycle = createLifecycleRoutes({
+      reset: () => this.#reset(parts),
+      stop: () => this.#requestStop(parts),
+      handOver: (mayLinger) => {
+        const { linger, config } = this.context;
+        if (mayLinger && dataPlane.kernel.transport === null) linger.enable(config.socketPath);
+        this.#deps.onHandOver();
+      },
+    });
+    await api.start([...lifecycle, ...this.#features.flatMap(({ routes = [] }) => routes)]);
+
+    peers.peering.storeRun();
+    dataPlane.storePassedTests();
+    found.watch((floodMulticastReason) =>
+      multicast.needEverything('workloads', floodMulticastReason),
+    );
+    peers.peering.watchHost();
+    this.#isReady = true;
+  }
+
+  async #startBackgroundWork(
+    parts: AllRouterComponents,
+    previousRange: Cidr | null,
+  ): Promise<void> {
+    const { dashboard, workloads, docker, cni, rules } = parts;
+    dashboard.start();
+    await workloads.serve(previousRange);
+    await docker?.start();
+    workloads.finishStart({ docker, cni, rules });
+  }
+
+  #notifyServiceManager({ found, dataPlane }: AllRouterComponents): SystemdNotifier {
+    const { env, shutdown } = this.context;
+    const { processEnv } = this.#deps;
+    const service = new SystemdNotifier(
+      { socketPath: processEnv['NOTIFY_SOCKET'], watchdogMicros: processEnv['WATCHDOG_USEC'] },
+      { log: env.log, loopAgeMs: () => dataPlane.sleeve.loopAgeMs() },
+    );
+    service.ready(`peer ${formatPeerName(found.name)}`);
+    shutdown.add('service manager', () => service.stopping());
+    return service;
+  }
+
+  #startKubernetesNode(parts: AllRouterComponents): void {
+    const { kubernetes } = this.#deps;
+    if (kubernetes === null) return;
+    const { found, peers, workloads, membership, cni, reporting, peerApi } = parts;
+    const router = {
+      mesh: peers.peering.mesh,
+      peers: peerApi.commands,
+      members: membership?.forNode ?? null,
+      attachments: workloads.attachments,
+      names: workloads.names,
+      reporter: reporting.reporter,
+    };
+    const { env } = this.context;
+    this.#use('node setup', kubernetes.start(router, { env, cni, name: found.name }));
+  }
+
+  /** Implements `weave stop`: asks the process to shut down. */
+  #requestStop({ workloads }: AllRouterComponents): void {
+    workloads.names?.hostResolver.withdraw();
+    this.#deps.onEnd(null);
+  }
+
+  /**
+   * Implements `weave reset`: stops forwarding and removes the bridge, the firewall rules and the
+   * workloads' interfaces. The state files are deleted later, when the router stops.
+   */
+  async #reset(parts: AllRouterComponents): Promise<ResetReply> {
+    const { found, rules, dataPlane, peers, lans, workloads, policies, docker } = parts;
+    workloads.stopExposing();
+    this.#isReady = false;
+    peers.peering.runner.leave();
+    // Remove the Docker integration first, while its containers can still be disconnected
+    // cleanly.
+    const problems = (await docker?.discard()) ?? [];
+    await workloads.discard();
+    // Stop the data plane before tearing down the host's interfaces. A running data plane would
+    // recreate the TAP device as soon as it was deleted.
+    await dataPlane.sleeve.close();
+    await policies?.stop();
+    await rules.stop();
+    await lans.stopChecks();
+    await parts.exitNode.stop();
+    await found.host.tearDown();
+    await workloads.ipam?.stop();
+    this.#isReset = true;
+    return { dbPrefix: resolve(this.context.config.dbPrefix), problems };
+  }
+}

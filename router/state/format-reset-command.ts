@@ -1,0 +1,19 @@
+/** Builds the command that a router suggests when its stored state keeps it from starting. */
+import { resolve } from 'node:path';
+import { DEFAULT_DB_PREFIX } from '../../api/default-addresses-and-paths.js';
+import { listStateFiles } from '../../api/io/state-files.js';
+
+const RESET = 'weave reset --force';
+
+const quotePath = (path: string): string =>
+  /^[\w./-]+$/.test(path) ? path : `"${path.replace(/["$`\\]/g, '\\$&')}"`;
+
+/**
+ * Returns a shell command that discards the stored state. Without a running router, `weave reset`
+ * finds only the state at the default prefix, so any other files are listed.
+ */
+export function formatResetCommand(dbPrefix: string): string {
+  if (dbPrefix === DEFAULT_DB_PREFIX) return RESET;
+  const paths = listStateFiles(dbPrefix).map((path) => quotePath(resolve(path)));
+  return `${RESET} && rm -rf ${paths.join(' ')}`;
+}

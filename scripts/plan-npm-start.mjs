@@ -1,0 +1,183 @@
+/**
+ * Decides what `npm start` can do on this machine: launch a router, run the demo, or neither.
+ * This is plain JavaScript because it runs before anything is installed or built.
+ */
+import { spawnSync } from 'node:child_process';
+import { closeSync, openSync, readFileSync } from 'node:fs';
+import { findProgram, installAdvice, packageManager } from './find-required-tools.mjs';
+import { unshareOptions } from './run-demo.mjs';
+
+/** The bit number of CAP_NET_ADMIN in a capability set. Source: capabilities(7). */
+const CAP_NET_ADMIN = 12n;
+
+/**
+ * Sysctls that restrict user namespaces, each with a value that blocks them and a value that allows
+ * them.
+ */
+const USER_NAMESPACE_SYSCTLS = [
+  { key: 'kernel.apparmor_restrict_unprivileged_userns', blocking: '1', allowing: '0' },
+  { key: 'kernel.unprivileged_userns_clone', blocking: '0', allowing: '1' },
+  { key: 'user.max_user_namespaces', blocking: '0', allowing: '1000' },
+];
+
+/**
+ * The sudo command to suggest. It preserves PATH, because sudo would otherwise not find a Node
+ * binary that was installed by a version manager.
+ */
+const SUDO = 'sudo env "PATH=$PATH"';
+
+const quote = (arg) => (/^[\w@%+=:,./-]+$/.test(arg) ? arg : `'${arg.replaceAll("'", "'\\''")}'`);
+
+/**
+ * Returns the command that reruns `npm start` as root. Any password in the arguments is replaced by
+ * a placeholder.
+ */
+function asRoot(args) {
+  const shown = args.map((arg, i) =>
+    /^--?password$/.test(args[i - 1] ?? '')
+      ? 'PASSWORD'
+      : quote(arg.replace(/^(--?password=).+/s, '$1PASSWORD')),
+  );
+  return [SUDO, 'npm start', ...(args.length === 0 ? [] : ['--', ...shown])].join(' ');
+}
+
+function readSysctl(key) {
+  try {
+    return readFileSync(`/proc/sys/${key.replaceAll('.', '/')}`, 'utf8').trim();
+  } catch {
+    return null;
+  }
+}
+
+/** Returns the error code from opening /dev/net/tun, or null if it can be opened. */
+function tunError() {
+  try {
+    closeSync(openSync('/dev/net/tun', 'r+'));
+    return null;
+  } catch (error) {
+    return error.code;
+  }
+}
+
+/**
+ * Tests whether the demo's namespaces and mounts can be created. Returns an error message, or null
+ * on success.
+ */
+function namespaceError(inUserNamespace) {
+  const mounts = 'mount -t tmpfs tmpfs /run && mount -t sysfs sysfs /sys';
+  const argv = [...unshareOptions(inUserNamespace), 'sh', '-c', mounts];
+  const { status, stderr, error } = spawnSync(findProgram('unshare'), argv, { encoding: 'utf8' });
+  return status === 0 ? null : (error?.message ?? stderr.trim().split('\n')[0]);
+}
+
+/**
+ * Collects the information about this host that `planStart` needs. Makes no changes to the host.
+ */
+export function inspectHost() {
+  const [, capabilities] = /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8'));
+  return {
+    isRoot: process.getuid() === 0,
+    hasNetAdmin: ((BigInt(`0x${capabilities}`) >> CAP_NET_ADMIN) & 1n) === 1n,
+    tunError: tunError(),
+    packageManager: packageManager(),
+    hasProgram: (name) => findProgram(name) !== null,
+    namespaceError,
+    readSysctl,
+  };
+}
+
+function tunProblem({ tunError, isRoot }, args) {
+  if (tunError === null) return null;
+  const sudo = isRoot ? '' : 'sudo ';
+  if (tunError === 'EACCES' && !isRoot) {
+    return (
+      'This user does not have permission to open /dev/net/tun, although most distributions grant it. Run one of these commands:\n' +
+      `    sudo chmod 666 /dev/net/tun\n    ${asRoot(args)}`
+    );
+  }
+  const state = tunError === 'ENOENT' ? 'is missing' : `cannot be opened (${tunError})`;
+  return (
+    `/dev/net/tun ${state}, and the router needs it for its TAP device.\n` +
+    `    On a host, run:          ${sudo}modprobe tun\n` +
+    '    Start a container with:  --cap-add NET_ADMIN --device /dev/net/tun'
+  );
+}
+
+/**
+ * Decides how the demo can create its namespaces. Returns `{ inUserNamespace }`, which says whether
+ * a user namespace is needed. If the namespaces cannot be created at all, returns `{ problem }`
+ * with a message for the user.
+ */
+function planNamespaces(host) {
+  const missing = ['unshare', 'mount'].filter((name) => !host.hasProgram(name));
+  if (missing.length > 0) return { problem: installAdvice(missing, host) };
+  if (host.isRoot && host.hasNetAdmin && host.namespaceError(false) === null) {
+    return { inUserNamespace: false };
+  }
+  const error = host.namespaceError(true);
+  if (error === null) return { inUserNamespace: true };
+  const lines = [`The demo cannot create its namespaces (${error}).`];
+  const sysctl = USER_NAMESPACE_SYSCTLS.find(
+    ({ key, blocking }) => host.readSysctl(key) === blocking,
+  );
+  if (!host.isRoot) lines.push(`    Run the demo as root:    ${asRoot(['--demo'])}`);
+  if (sysctl !== undefined) {
+    const command = `${host.isRoot ? '' : 'sudo '}sysctl -w ${sysctl.key}=${sysctl.allowing}`;
+    lines.push(`    Allow user namespaces:   ${command}    # for all users, until the next boot`);
+  }
+  lines.push('    In a container, the demo needs --privileged.');
+  return { problem: lines.join('\n') };
+}
+
+/**
+ * Checks whether this process has the privileges to launch a router. Returns null if it does, or
+ * otherwise a message that explains how to get them.
+ */
+function privilegeProblem({ isRoot, hasNetAdmin }, args) {
+  if (!isRoot) {
+    // For `join`, suggest a command that reads the join token from a pipe.
+    const pipe = args[0] === 'join' ? 'echo TOKEN | ' : '';
+    return (
+      'A router on this host needs root, because it creates a bridge and a TAP device. To launch one:\n' +
+      `    ${pipe}${asRoot(args)}`
+    );
+  }
+  if (hasNetAdmin) return null;
+  return (
+    'This process is root but lacks CAP_NET_ADMIN, which the router needs to create its bridge.\n' +
+    '    Start a container with:  --cap-add NET_ADMIN --device /dev/net/tun'
+  );
+}
+
+/**
+ * Decides whether `npm start` launches a router or runs the demo. Returns `mode` (`router`, `demo`
+ * or `impossible`), `messages` for the user, and `inUserNamespace` for the demo.
+ * @param host The result of `inspectHost`.
+ * @param args The arguments of `npm start`.
+ */
+export function planStart(host, args) {
+  const asksDemo = args.includes('--demo');
+  const demoArgs = args.filter((arg) => arg === '--demo' || arg === '--keep');
+  const routerArgs = args.filter((arg) => !demoArgs.includes(arg));
+  const impossible = (...problems) => ({
+    mode: 'impossible',
+    messages: [...problems.filter(Boolean), 'Nothing was started or changed.'],
+  });
+  if (demoArgs.length > 0 && (!asksDemo || routerArgs.length > 0)) {
+    return impossible('Demo usage: npm start -- --demo [--keep]');
+  }
+  const privilege = asksDemo ? null : privilegeProblem(host, args);
+  const tun = tunProblem(host, args);
+  if (!asksDemo && privilege === null) {
+    return tun === null ? { mode: 'router', messages: [] } : impossible(tun);
+  }
+  // Do not fall back to the demo if the user passed router options.
+  if (routerArgs.length > 0) return impossible(privilege, host.isRoot && tun);
+  const { problem, inUserNamespace } = planNamespaces(host);
+  if (tun !== null || problem !== undefined) {
+    return impossible(privilege, privilege && 'The two-host demo cannot run either:', tun, problem);
+  }
+  const instead =
+    'Running the two-host demo instead, in a user namespace. It changes nothing outside this directory.';
+  return { mode: 'demo', inUserNamespace, messages: asksDemo ? [] : [privilege, instead] };
+}

@@ -1,0 +1,45 @@
+/** Runs `weave` commands for `npm start` and `npm stop`, when `weave` is not on the PATH. */
+import { createHttpTransport } from '../api/io/http-transport.js';
+import { listCandidateApiAddresses } from '../api/router-address.js';
+import { RouterClient } from '../api/router-client.js';
+import type { CommandContext } from '../cli/command-interface.js';
+import { toCliCommandError } from '../cli/exit-codes-and-errors.js';
+import { createHostActions } from '../cli/io/create-host-actions.js';
+import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/source-checkout-program-path.js';
+
+/**
+ * Creates the context for running `weave` commands from a source checkout.
+ * @param socket The value of `--socket`, or null for the default.
+ */
+export function createSourceCheckoutContext(socket: string | null): CommandContext {
+  return {
+    router: new RouterClient(createHttpTransport(listCandidateApiAddresses(socket, process.env))),
+    // Disable the interactive output of commands, because `npm start` and `npm stop` print their
+    // own summary.
+    host: { ...createHostActions(), isTerminal: false },
+    stdout: (text) => process.stdout.write(withProgramPath(text, CLONE_PROGRAM_PATH)),
+    redraw: (text) => process.stdout.write(withProgramPath(text, CLONE_PROGRAM_PATH)),
+    note: (text) => console.error(withProgramPath(text, CLONE_PROGRAM_PATH)),
+    json: false,
+    env: process.env,
+    socketOption: socket,
+  };
+}
+
+/**
+ * Runs a program's main function. If it fails, prints the error and sets the exit code in the same
+ * way as the `weave` command.
+ */
+export async function runMain(main: () => Promise<number>): Promise<void> {
+  // Use the standard umask, as the `weave` command does, so that new files are world-readable even
+  // if root has a stricter umask. Code that writes secrets sets a stricter mode explicitly.
+  process.umask(0o022);
+  try {
+    process.exitCode = await main();
+  } catch (error) {
+    const failure = toCliCommandError(error);
+    if (failure === null) throw error;
+    console.error(withProgramPath(failure.message, CLONE_PROGRAM_PATH));
+    process.exitCode = failure.exitCode;
+  }
+}

@@ -1,0 +1,78 @@
+/**
+ * Tests the last line printed by `weave launch` and `weave join`, which shows this host's address
+ * and name.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { RouterStatusReport } from '../../../api/status-report.js';
+import { waitAndDescribeOverlayAddress } from '../../../cli/describe-overlay-address.js';
+
+const named = (number: number) => ({
+  Peer: `host${number}`,
+  Hostname: `p${number}.weave.local.`,
+  Address: `10.32.0.${number}`,
+});
+type Hosts = readonly ReturnType<typeof named>[];
+
+/**
+ * Runs `waitAndDescribeOverlayAddress` against a sequence of router states. The last state repeats
+ * indefinitely.
+ */
+async function describe(
+  states: readonly { own: string | null; isPending?: boolean; hosts?: Hosts; peers?: number }[],
+  resolve: (name: string) => string | null = () => null,
+): Promise<string | null> {
+  let nowMs = 0;
+  let calls = 0;
+  const report = (): RouterStatusReport => {
+    const {
+      own,
+      isPending = false,
+      hosts = [],
+      peers = 0,
+    } = states[calls] ?? states.at(-1) ?? { own: null };
+    calls += 1;
+    return {
+      Router: { Name: 'host1', Connections: Array(peers).fill({ State: 'established' }) },
+      DNS: {},
+      WeaveNet: { Hosts: hosts, OwnAddress: { Address: own, IsPending: isPending } },
+    } as unknown as RouterStatusReport;
+  };
+  const context = {
+    router: { report: async () => report() },
+    host: {
+      nowMs: () => nowMs,
+      resolve: async (name: string) => resolve(name),
+      sleep: async (ms: number) => {
+        nowMs += ms;
+      },
+    },
+  };
+  return await waitAndDescribeOverlayAddress(
+    context as unknown as Parameters<typeof waitAndDescribeOverlayAddress>[0],
+  );
+}
+
+test('weave launch suggests a ping command only once the host has an address, a DNS name and a peer', async () => {
+  const both = [named(1), named(2)];
+  const states = [
+    { own: null, isPending: true },
+    { own: '10.32.0.1', peers: 1 },
+    { own: '10.32.0.1', peers: 1, hosts: [named(1)] },
+    { own: '10.32.0.1', peers: 1, hosts: both },
+  ];
+  assert.equal(
+    await describe(states, () => '10.32.0.2'),
+    'This host is 10.32.0.1, p1.weave.local. Try: ping p2.weave.local',
+  );
+  // If the name resolves to a different address on this host, the peer's IP address is suggested
+  // instead.
+  assert.match((await describe(states, () => '192.0.2.7')) ?? '', /Try: ping 10\.32\.0\.2$/);
+});
+
+test('the launch summary says when the host has no peers or no overlay address yet', async () => {
+  const alone = { own: '10.32.0.1', hosts: [named(1)] };
+  assert.equal(await describe([alone]), 'This host is 10.32.0.1, p1.weave.local.');
+  assert.equal(await describe([{ own: null }]), null);
+  assert.match((await describe([{ own: null, isPending: true }])) ?? '', /no overlay address yet/);
+});

@@ -1,0 +1,51 @@
+/** Tests waiting for the first peer connection after launch. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { RouterStatusReport } from '../../../api/status-report.js';
+import { RouterUnreachableError } from '../../../api/transport.js';
+import type { CommandContext } from '../../../cli/command-interface.js';
+import { waitForFirstPeerConnection } from '../../../cli/wait-for-first-peer.js';
+
+function hostWhere(report: (nowMs: number) => RouterStatusReport) {
+  let nowMs = 0;
+  const notes: string[] = [];
+  const context = {
+    router: { report: async () => report(nowMs) },
+    host: {
+      nowMs: () => nowMs,
+      sleep: async (ms: number) => {
+        nowMs += ms;
+      },
+    },
+    note: (text: string) => notes.push(text),
+  } as unknown as CommandContext;
+  return { notes, context };
+}
+
+const connectedReport = (Info: string, ErrorCode: string | null) =>
+  ({
+    Router: { Connections: [{ State: 'established', Info, Attrs: {} }], Encryption: true },
+    WeaveNet: { Connections: [{ NickName: 'host7', ErrorCode }] },
+  }) as unknown as RouterStatusReport;
+
+test('a first connection over TCP is described in one plain sentence', async () => {
+  const report = connectedReport('sleeve ::1(host7) (over TCP: no UDP datagrams)', 'over-tcp');
+  const { notes, context } = hostWhere(() => report);
+  await waitForFirstPeerConnection(context, 5000);
+  assert.deepEqual(notes, ['Connected to host7, encrypted, over TCP because UDP is blocked.']);
+});
+
+test('the wait for the first peer connection survives a router restart, but fails if the router stays down', async () => {
+  const report = connectedReport('sleeve ::1(host7)', null);
+  const away = new RouterUnreachableError('refused', ['/run/weave/weave.sock']);
+  const { notes, context } = hostWhere((nowMs) => {
+    if (nowMs < 1000) throw away;
+    return report;
+  });
+  assert.equal(await waitForFirstPeerConnection(context, 5000), null);
+  assert.match(notes.join(), /^Connected to host7/);
+  const dead = hostWhere(() => {
+    throw away;
+  });
+  await assert.rejects(waitForFirstPeerConnection(dead.context, 5000), away);
+});

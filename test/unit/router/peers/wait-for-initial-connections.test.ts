@@ -1,0 +1,34 @@
+/** Tests how long startup waits for the first peer connections. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
+import { waitForInitialConnections } from '../../../../router/peers/wait-for-initial-connections.js';
+
+const TOO_LATE_MS = 30_000;
+
+function meshIn(states: readonly ConnectionStatus['state'][]) {
+  let asked = 0;
+  return {
+    asked: () => asked,
+    status: () => {
+      const state = states[Math.min(asked, states.length - 1)];
+      asked += 1;
+      return { connections: [{ state }, { state: 'established' }] as ConnectionStatus[] };
+    },
+  };
+}
+
+test('startup waits until every initial connection has succeeded or failed', async () => {
+  for (const last of ['established', 'failed', 'retrying'] as const) {
+    const mesh = meshIn(['waiting', 'connecting', 'pending', last, 'pending']);
+    await waitForInitialConnections(Promise.resolve(), mesh);
+    assert.equal(mesh.asked(), 4, last);
+  }
+});
+
+test('startup does not wait indefinitely for an unresponsive peer or a DNS lookup', async () => {
+  const startedMs = performance.now();
+  await waitForInitialConnections(Promise.resolve(), meshIn(['connecting']));
+  await waitForInitialConnections(new Promise(() => {}), meshIn(['established']));
+  assert.ok(performance.now() - startedMs < TOO_LATE_MS);
+});

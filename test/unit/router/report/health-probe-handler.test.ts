@@ -1,0 +1,117 @@
+/** Tests the router's readiness and liveness checks. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parsePeerName } from '../../../../core/peer-name.js';
+import type {
+  ConnectionStatus,
+  PeerStatus,
+  ReportedConnectionState,
+} from '../../../../mesh/mesh-status-types.js';
+import { HealthProbeHandler } from '../../../../router/report/health-probe-handler.js';
+
+const SELF = parsePeerName('7a:00:00:00:00:01');
+const OTHER = parsePeerName('7a:00:00:00:00:02');
+
+interface Scenario {
+  started?: boolean;
+  peers?: readonly number[];
+  states?: readonly ReportedConnectionState[];
+  loopAgeMs?: number;
+  /** The last error code reported for every connection. */
+  error?: string;
+  comesThrough?: boolean;
+  policyProblem?: string;
+  addressFault?: string;
+  socketFault?: string;
+}
+
+function readiness(scenario: Scenario): {
+  readonly subject: HealthProbeHandler;
+  readonly probes: () => number;
+} {
+  let probes = 0;
+  const peers = (scenario.peers ?? [SELF]).map((name) => ({ name }) as unknown as PeerStatus);
+  const lastError = scenario.error === undefined ? null : { code: scenario.error, text: 'x' };
+  const connections = (scenario.states ?? []).map(
+    (state) =>
+      ({ state, outbound: true, address: '192.0.2.2:6783', lastError }) as ConnectionStatus,
+  );
+  const subject = new HealthProbeHandler({
+    started: () => scenario.started ?? true,
+    mesh: () => ({ name: SELF, peers, connections }),
+    loopAgeMs: () => scenario.loopAgeMs ?? 3,
+    policyProblem: () => scenario.policyProblem ?? null,
+    addressError: () => scenario.addressFault ?? null,
+    socketError: () => scenario.socketFault ?? null,
+    probeDevice: async () => {
+      probes += 1;
+      return scenario.comesThrough ?? true;
+    },
+  });
+  return { subject, probes: () => probes };
+}
+
+const isReady = async (scenario: Scenario): Promise<boolean> =>
+  (await readiness(scenario).subject.ready()).ok;
+
+test('a router with configured peers is ready only once it has an established connection', async () => {
+  const peers = [SELF, OTHER];
+  assert.equal(await isReady({ peers, states: ['established'] }), true);
+  assert.equal(await isReady({ peers, states: ['pending'] }), false);
+  assert.equal(await isReady({ peers, states: ['failed', 'established'] }), true);
+  assert.equal(await isReady({ peers, states: [] }), false);
+  // The peer is not in the topology yet, but a connection attempt is in progress.
+  for (const state of ['waiting', 'connecting', 'pending'] as const) {
+    assert.equal(await isReady({ states: [state] }), false, state);
+  }
+});
+
+test('the router is not ready while network policies cannot be enforced', async () => {
+  const peers = [SELF, OTHER];
+  const policyProblem = 'br_netfilter is not loaded';
+  assert.equal(await isReady({ peers, states: ['established'], policyProblem }), false);
+});
+
+test('the router is not ready if addresses conflict or its API socket was deleted', async () => {
+  const socketFault = 'the socket /run/weave/weave.sock was deleted';
+  const hidden = readiness({ states: ['established'], socketFault });
+  assert.deepEqual(await hidden.subject.ready(), { ok: false, text: socketFault });
+  const addressFault = 'addresses conflict with host2: 10.32.0.1 in use twice';
+  const { subject } = readiness({ states: ['established'], addressFault });
+  assert.deepEqual(await subject.ready(), { ok: false, text: addressFault, isSymptom: true });
+  assert.deepEqual(subject.checkLocal(), { ok: true, text: 'ok' }, 'the fault may not be local');
+});
+
+test('a router with no reachable peers is ready if its data plane can forward a test frame', async () => {
+  assert.equal(await isReady({}), true);
+  assert.equal(await isReady({ comesThrough: false }), false);
+  assert.equal(await isReady({ states: ['failed', 'retrying'] }), true);
+  assert.equal(await isReady({ states: ['retrying'], error: 'tcp-econnrefused' }), true);
+  const { subject, probes } = readiness({});
+  await Promise.all([subject.ready(), subject.ready(), subject.ready()]);
+  assert.equal(probes(), 1);
+  await subject.ready();
+  assert.equal(probes(), 2);
+});
+
+test('the router is not ready if its peers reject its password or have removed it from the network', async () => {
+  for (const error of ['wrong-password', 'password-only-remote', 'password-only-local']) {
+    const { ok, text } = await readiness({ states: ['retrying'], error }).subject.ready();
+    assert.deepEqual(
+      [ok, /connect to 192\.0\.2\.2:6783: the peer has (a|no) [a-z ]*password/.test(text)],
+      [false, true],
+    );
+    assert.equal(await isReady({ states: ['established'], error }), true);
+  }
+  const { text } = await readiness({ states: ['retrying'], error: 'removed' }).subject.ready();
+  assert.equal(text, 'a peer says that this host was removed from the network');
+});
+
+test('the router is not ready while it is starting or its data plane is hung', async () => {
+  assert.equal(await isReady({ started: false, states: ['established'] }), false);
+  assert.equal(await isReady({ loopAgeMs: 11_000, states: ['established'] }), false);
+  assert.equal(readiness({ started: false }).subject.live().ok, true);
+  const hung = readiness({ loopAgeMs: 12_000 }).subject.live();
+  assert.deepEqual(hung, { ok: false, text: 'the data plane has not responded for 12 s' });
+  assert.equal(readiness({ loopAgeMs: Number.POSITIVE_INFINITY }).subject.live().ok, false);
+});

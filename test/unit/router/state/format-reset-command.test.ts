@@ -1,0 +1,24 @@
+/** Tests the suggested command for discarding the stored state by running it in a shell. */
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join, relative } from 'node:path';
+import { test } from 'node:test';
+import { DEFAULT_DB_PREFIX } from '../../../../api/default-addresses-and-paths.js';
+import { StateFileName } from '../../../../api/host-resource-names.js';
+import { formatResetCommand } from '../../../../router/state/format-reset-command.js';
+
+test('the reset command deletes the state under any --db-prefix, and nothing else', (t) => {
+  assert.equal(formatResetCommand(DEFAULT_DB_PREFIX), 'weave reset --force');
+  const folder = mkdtempSync(join(tmpdir(), 'my "$state" '));
+  t.after(() => rmSync(folder, { recursive: true }));
+  for (const name of [StateFileName.router, StateFileName.routerMarker, 'other']) {
+    writeFileSync(join(folder, name), '');
+  }
+  const command = formatResetCommand(`${relative('.', folder)}/`);
+  const script = `weave() { echo "$*"; }; ${command}`;
+  const output = execFileSync('sh', ['-c', script], { cwd: folder, encoding: 'utf8' });
+  assert.equal(output, 'reset --force\n');
+  assert.deepEqual(readdirSync(folder), ['other']);
+});
