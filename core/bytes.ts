@@ -93,43 +93,43 @@ export class ByteReader {
     return this.#offset;
   }
 
-  get remaining(): number {
+  get remainingBytes(): number {
     return this.#bytes.length - this.#offset;
   }
 
   u8(): number {
-    return this.#view.getUint8(this.#take(1));
+    return this.#view.getUint8(this.#advance(1));
   }
 
   u16be(): number {
-    return this.#view.getUint16(this.#take(2));
+    return this.#view.getUint16(this.#advance(2));
   }
 
   u32be(): number {
-    return this.#view.getUint32(this.#take(4));
+    return this.#view.getUint32(this.#advance(4));
   }
 
   /** Reads a 48-bit integer, such as a peer name or a MAC address. */
   u48be(): number {
-    const at = this.#take(6);
+    const at = this.#advance(6);
     return this.#view.getUint16(at) * 0x1_0000_0000 + this.#view.getUint32(at + 2);
   }
 
   u64be(): bigint {
-    return this.#view.getBigUint64(this.#take(8));
+    return this.#view.getBigUint64(this.#advance(8));
   }
 
   /** Returns the next `count` bytes as a view of the input, without copying. */
   bytes(count: number): Uint8Array {
-    const at = this.#take(count);
+    const at = this.#advance(count);
     return this.#bytes.subarray(at, at + count);
   }
 
   rest(): Uint8Array {
-    return this.bytes(this.remaining);
+    return this.bytes(this.remainingBytes);
   }
 
-  #take(count: number): number {
+  #advance(count: number): number {
     const at = this.#offset;
     if (count < 0 || count > this.#bytes.length - at) {
       throw new DecodeError(

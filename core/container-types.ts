@@ -42,14 +42,14 @@ export interface ContainerEngines {
    * container.
    * @throws {WeaveError} `container-not-running` or `container-engine-failed`.
    */
-  find(id: string): Promise<RunningContainer | null>;
+  findRunning(id: string): Promise<RunningContainer | null>;
   /**
    * Returns the names of running containers, keyed by full ID. Engines that fail to respond are
    * skipped.
    */
-  names(): Promise<ReadonlyMap<string, string>>;
+  listNames(): Promise<ReadonlyMap<string, string>>;
   /** Returns the running sidecar containers. Engines that fail to respond are skipped. */
-  sidecars(): Promise<readonly SidecarContainer[]>;
+  listSidecars(): Promise<readonly SidecarContainer[]>;
   /**
    * A human-readable description of the container engines that are queried. It is included in
    * "container not found" errors.

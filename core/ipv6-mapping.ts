@@ -103,7 +103,7 @@ export class Ipv4ToIpv6Mapping {
    * @param present The addresses that the interface has now.
    * @param given The addresses that Weave Net assigned to the interface.
    */
-  diff(present: readonly Cidr[], given: readonly Cidr[]) {
+  diffDerived(present: readonly Cidr[], given: readonly Cidr[]) {
     const has = (list: readonly Cidr[], { address }: Cidr): boolean =>
       list.some((entry) => entry.address === address);
     const assigned = present.filter((cidr) => has(given, cidr));
@@ -163,7 +163,7 @@ export class Ipv4ToIpv6Mapping {
    * IPv6 address is tracked under the IPv4 address that it embeds, so an IPv4 address and its
    * derived address yield a single entry.
    */
-  allocated(cidrs: readonly Cidr[]): readonly Cidr[] {
+  toIpamCidrs(cidrs: readonly Cidr[]): readonly Cidr[] {
     return this.withoutDerived(cidrs).flatMap((cidr) => this.toIpv4Cidr(cidr) ?? []);
   }
 }

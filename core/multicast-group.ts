@@ -50,9 +50,9 @@ export interface MulticastMembershipQuery {
   /** The group to query, or null for a general query. */
   readonly group: MulticastGroup | null;
   /** The destination MAC address, or null to query all workloads on the bridge. */
-  readonly to: Mac | null;
+  readonly destinationMac: Mac | null;
   /** The maximum response time advertised in the query. */
-  readonly responseMs: number;
+  readonly maxResponseMs: number;
 }
 
 /**

@@ -34,7 +34,7 @@ export interface NftRuleInfo {
    * such as `payload`. A verdict is written like `accept` or `jump NAME`, and an equality test like
    * `== TEXT`. An iptables match or target is described by its own name.
    */
-  readonly steps: readonly string[];
+  readonly expressionSummaries: readonly string[];
 }
 
 /** A base chain whose only rule passes packets to another chain. */
@@ -48,7 +48,7 @@ export interface NftBaseChainSpec {
   readonly hook: number;
   readonly priority: number;
   /** The name of the chain to which the base chain sends all packets with `goto`. */
-  readonly chain: string;
+  readonly gotoChain: string;
 }
 
 /** An element of an nftables set. */
@@ -71,7 +71,7 @@ export interface NftSetElementInfo {
   /** The element's packet count, or 0 if it has no counter. */
   readonly packets: number;
   /** Whether the element has a timeout. */
-  readonly expires: boolean;
+  readonly hasTimeout: boolean;
 }
 
 /** An nftables trace event: a rule that matched a packet, or a chain policy that applied to it. */

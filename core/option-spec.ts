@@ -21,23 +21,23 @@ export interface OptionSpec<Schema extends z.ZodType = z.ZodType> {
    */
   readonly description: string;
   /** The environment variable that sets the option. An empty value is treated as unset. */
-  readonly env?: string;
+  readonly envVariable?: string;
 }
 
 export const valueOption = <Schema extends z.ZodType>(
   schema: Schema,
   description: string,
   fallback = '',
-  env?: string,
+  envVariable?: string,
 ): OptionSpec<Schema> => ({
   schema,
   switch: false,
   default: fallback,
   description,
-  ...(env === undefined ? {} : { env }),
+  ...(envVariable === undefined ? {} : { envVariable }),
 });
-export const flagOption = (description: string, env?: string) => ({
-  ...valueOption(onOff, description, 'false', env),
+export const flagOption = (description: string, envVariable?: string) => ({
+  ...valueOption(onOff, description, 'false', envVariable),
   switch: true,
 });
 
@@ -53,7 +53,10 @@ export type ParsedOptions<Group extends Readonly<Record<string, OptionSpec>>> = 
 export function formatOptionHelp(name: string, spec: OptionSpec): readonly [string, string] {
   const typed = `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`;
   const fallback = spec.switch || spec.default === '' ? '' : ` (default: ${spec.default})`;
-  return [typed, `${spec.description}${fallback}${spec.env === undefined ? '' : ` [${spec.env}]`}`];
+  return [
+    typed,
+    `${spec.description}${fallback}${spec.envVariable === undefined ? '' : ` [${spec.envVariable}]`}`,
+  ];
 }
 
 /**

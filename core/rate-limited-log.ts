@@ -13,15 +13,15 @@ const REFILL_INTERVAL_MS = 10_000;
 const MAX_KINDS = 64;
 const OVERFLOW_KIND = 'other';
 
-interface Kind {
+interface MessageKindLimit {
   readonly bucket: TokenBucket;
-  suppressed: number;
+  suppressedCount: number;
 }
 
 export class RateLimitedLog {
   readonly #log: Logger;
   /** Rate limit state by message kind. The map holds at most MAX_KINDS entries. */
-  readonly #kinds = new Map<string, Kind>();
+  readonly #limitByKind = new Map<string, MessageKindLimit>();
 
   constructor(deps: { readonly log: Logger }) {
     this.#log = deps.log;
@@ -32,12 +32,12 @@ export class RateLimitedLog {
    * @param kind A constant key. Each key allows a burst of 10 messages, then one every 10 s.
    */
   info(kind: string, text: string, fields: LogFields, nowMs: number): void {
-    const allowed = this.#take(kind, nowMs);
+    const allowed = this.#applyLimit(kind, nowMs);
     if (allowed !== null) this.#log.info(text, { ...fields, ...allowed });
   }
 
   warn(kind: string, text: string, fields: LogFields, nowMs: number): void {
-    const allowed = this.#take(kind, nowMs);
+    const allowed = this.#applyLimit(kind, nowMs);
     if (allowed !== null) this.#log.warn(text, { ...fields, ...allowed });
   }
 
@@ -46,20 +46,21 @@ export class RateLimitedLog {
    * Otherwise, returns extra log fields that report how many earlier messages were suppressed, if
    * any.
    */
-  #take(kind: string, nowMs: number): LogFields | null {
-    const name = this.#kinds.has(kind) || this.#kinds.size < MAX_KINDS ? kind : OVERFLOW_KIND;
-    let entry = this.#kinds.get(name);
+  #applyLimit(kind: string, nowMs: number): LogFields | null {
+    const name =
+      this.#limitByKind.has(kind) || this.#limitByKind.size < MAX_KINDS ? kind : OVERFLOW_KIND;
+    let entry = this.#limitByKind.get(name);
     if (entry === undefined) {
       const bucket = new TokenBucket({ capacity: BURST, refillMs: REFILL_INTERVAL_MS }, nowMs);
-      entry = { bucket, suppressed: 0 };
-      this.#kinds.set(name, entry);
+      entry = { bucket, suppressedCount: 0 };
+      this.#limitByKind.set(name, entry);
     }
     if (!entry.bucket.tryTake(nowMs)) {
-      entry.suppressed++;
+      entry.suppressedCount++;
       return null;
     }
-    const suppressed = entry.suppressed;
-    entry.suppressed = 0;
+    const suppressed = entry.suppressedCount;
+    entry.suppressedCount = 0;
     return suppressed === 0 ? {} : { suppressed };
   }
 }

@@ -90,12 +90,12 @@ class ReportWriter {
   }
 
   *finish(): Iterable<string> {
-    this.#join();
+    this.#joinFragments();
     for (const pieces of this.#output) yield* pieces;
   }
 
   write(value: unknown, depth: number): void {
-    if (this.#fragments.length >= MAX_FRAGMENTS) this.#join();
+    if (this.#fragments.length >= MAX_FRAGMENTS) this.#joinFragments();
     if (value === null || value === undefined) this.#fragments.push('null');
     else if (typeof value === 'string') this.#writeText(value);
     else if (typeof value !== 'object') this.#fragments.push(String(value));
@@ -116,7 +116,7 @@ class ReportWriter {
     this.#fragments.push('[', this.#lineBreak(depth + 1));
     if (list.length <= LIST_ITEMS_PER_PIECE) this.#writeItems(list, 0, depth + 1);
     else {
-      this.#join();
+      this.#joinFragments();
       this.#output.push(this.#splitItems(list, depth + 1));
     }
     this.#fragments.push(this.#lineBreak(depth), ']');
@@ -155,7 +155,7 @@ class ReportWriter {
     else this.#fragments.push(this.#lineBreak(depth), '}');
   }
 
-  #join(): void {
+  #joinFragments(): void {
     this.#output.push([this.#fragments.join('')]);
     this.#fragments.length = 0;
   }

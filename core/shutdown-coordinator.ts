@@ -2,7 +2,7 @@
 import { errorCode, errorText } from './errors.js';
 import type { Logger } from './log.js';
 
-interface Component {
+interface StoppableComponent {
   readonly name: string;
   readonly stop: () => void | Promise<void>;
 }
@@ -13,7 +13,7 @@ export class ShutdownCoordinator {
    * Components in start order. The size of the list is limited by the number of components in the
    * program.
    */
-  readonly #components: Component[] = [];
+  readonly #components: StoppableComponent[] = [];
   #stopping: Promise<void> | null = null;
 
   constructor(log: Logger) {

@@ -8,19 +8,19 @@ export class SocketAddress implements Endpoint {
   readonly family: Family;
   readonly port: number;
   /** The address as signed 32-bit words in network order. IPv4 uses only the first word. */
-  readonly w0: number;
-  readonly w1: number;
-  readonly w2: number;
-  readonly w3: number;
+  readonly word0: number;
+  readonly word1: number;
+  readonly word2: number;
+  readonly word3: number;
   #ip: Ip | null = null;
 
   constructor(family: Family, port: number, w0: number, w1 = 0, w2 = 0, w3 = 0) {
     this.family = family;
     this.port = port;
-    this.w0 = w0;
-    this.w1 = w1;
-    this.w2 = w2;
-    this.w3 = w3;
+    this.word0 = w0;
+    this.word1 = w1;
+    this.word2 = w2;
+    this.word3 = w3;
   }
 
   static of({ ip, port }: Endpoint): SocketAddress {
@@ -39,10 +39,10 @@ export class SocketAddress implements Endpoint {
   hasSameIp(other: SocketAddress): boolean {
     return (
       this === other ||
-      (this.w0 === other.w0 &&
-        this.w1 === other.w1 &&
-        this.w2 === other.w2 &&
-        this.w3 === other.w3 &&
+      (this.word0 === other.word0 &&
+        this.word1 === other.word1 &&
+        this.word2 === other.word2 &&
+        this.word3 === other.word3 &&
         this.family === other.family)
     );
   }
@@ -53,11 +53,11 @@ export class SocketAddress implements Endpoint {
 
   #format(): Ip {
     const view = new DataView(new ArrayBuffer(this.family === 4 ? 4 : 16));
-    view.setInt32(0, this.w0);
+    view.setInt32(0, this.word0);
     if (this.family === 6) {
-      view.setInt32(4, this.w1);
-      view.setInt32(8, this.w2);
-      view.setInt32(12, this.w3);
+      view.setInt32(4, this.word1);
+      view.setInt32(8, this.word2);
+      view.setInt32(12, this.word3);
     }
     return ipFromBytes(new Uint8Array(view.buffer));
   }

@@ -18,14 +18,14 @@ const UNSTABLE_FLAGS = 0x01 | 0x10 | 0x08 | 0x20 | 0x40;
 
 export interface LocalIpv6Address {
   readonly ip: Ip;
-  readonly device: string;
+  readonly interfaceName: string;
 }
 
 /** Returns the stable global addresses listed in the content of `/proc/net/if_inet6`. */
 export function parseStableIpv6Addresses(text: string): LocalIpv6Address[] {
   return text.split('\n').flatMap((line) => {
-    const [address = '', , , scope, flags = '', device = ''] = line.trim().split(/\s+/);
+    const [address = '', , , scope, flags = '', interfaceName = ''] = line.trim().split(/\s+/);
     const isStable = scope === GLOBAL && (Number.parseInt(flags, 16) & UNSTABLE_FLAGS) === 0;
-    return isStable ? [{ ip: ipFromBytes(fromHex(address)), device }] : [];
+    return isStable ? [{ ip: ipFromBytes(fromHex(address)), interfaceName }] : [];
   });
 }

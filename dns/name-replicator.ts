@@ -126,7 +126,7 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
     return length === HEX_ID ? toHex(reader.bytes(HEX_ID_BYTES)) : decodeUtf8(reader.bytes(length));
   };
   const names: DnsNameEntry[] = [];
-  for (let count = 1; reader.remaining > 0; count++) {
+  for (let count = 1; reader.remainingBytes > 0; count++) {
     const hostname = text();
     const containerId = text();
     const type = text();

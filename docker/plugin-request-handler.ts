@@ -195,7 +195,7 @@ export function createPluginListener(
     routes,
     maxBodyBytes: MAX_BODY_BYTES,
     parseBody,
-    onUnknown: (_path, _isKnown, response) =>
+    onNoRoute: (_path, _isKnown, response) =>
       sendResponse(response, 404, 'text/plain', '404 page not found\n'),
     onError: (error, request, response) => {
       counters['docker-request-failures'] += 1;

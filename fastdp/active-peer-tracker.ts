@@ -9,13 +9,13 @@ import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay-transport.js';
 export class ActivePeerTracker {
   readonly #onActive: (peer: PeerName) => void;
   /** The time at which each peer was last reported as active. */
-  readonly #reportedMs = new Map<PeerName, number>();
+  readonly #reportedMsByPeer = new Map<PeerName, number>();
   /**
    * The peer of the previous frame. It is cached to skip the map lookup, because consecutive frames
    * usually involve the same peer.
    */
   #lastPeer = -1;
-  #lastUntilMs = 0;
+  #lastPeerCachedUntilMs = 0;
 
   /**
    * Creates a tracker that calls `onActive` when a peer has traffic. For each peer, the callback
@@ -25,20 +25,20 @@ export class ActivePeerTracker {
     this.#onActive = onActive;
   }
 
-  note(peer: PeerName, nowMs: number): void {
-    if (peer === this.#lastPeer && nowMs < this.#lastUntilMs) return;
-    let reportedMs = this.#reportedMs.get(peer);
+  noteTraffic(peer: PeerName, nowMs: number): void {
+    if (peer === this.#lastPeer && nowMs < this.#lastPeerCachedUntilMs) return;
+    let reportedMs = this.#reportedMsByPeer.get(peer);
     if (reportedMs === undefined || nowMs - reportedMs >= PEER_ACTIVITY_REPORT_INTERVAL_MS) {
       reportedMs = nowMs;
-      this.#reportedMs.set(peer, nowMs);
+      this.#reportedMsByPeer.set(peer, nowMs);
       this.#onActive(peer);
     }
     this.#lastPeer = peer;
-    this.#lastUntilMs = reportedMs + PEER_ACTIVITY_REPORT_INTERVAL_MS;
+    this.#lastPeerCachedUntilMs = reportedMs + PEER_ACTIVITY_REPORT_INTERVAL_MS;
   }
 
   forget(peer: PeerName): void {
-    this.#reportedMs.delete(peer);
+    this.#reportedMsByPeer.delete(peer);
     this.#lastPeer = -1;
   }
 }

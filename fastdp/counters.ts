@@ -52,7 +52,7 @@ export class DataPlaneCounters {
   /** Number of TCP SYN and SYN-ACK packets whose MSS was clamped. */
   mssClamped = 0;
   /** Traffic counters for each neighbour. An entry is removed when its peer leaves the network. */
-  readonly #traffic = new Map<PeerName, PeerTrafficCounters>();
+  readonly #trafficByPeer = new Map<PeerName, PeerTrafficCounters>();
 
   /** Total number of workload frames captured, injected or relayed. */
   get framesMoved(): number {
@@ -60,27 +60,27 @@ export class DataPlaneCounters {
   }
 
   /** Counts a drop and returns its reason. `DropReason.none` is not counted. */
-  drop(reason: DropReason): DropReason {
+  countDrop(reason: DropReason): DropReason {
     if (reason !== 0) this.drops[reason] = (this.drops[reason] as number) + 1;
     return reason;
   }
 
   /** Returns a neighbour's traffic counters, which persist across reconnections. */
   trafficOf(peer: PeerName): PeerTrafficCounters {
-    let traffic = this.#traffic.get(peer);
+    let traffic = this.#trafficByPeer.get(peer);
     if (traffic === undefined) {
       traffic = new PeerTrafficCounters();
-      this.#traffic.set(peer, traffic);
+      this.#trafficByPeer.set(peer, traffic);
     }
     return traffic;
   }
 
   forgetPeer(peer: PeerName): void {
-    this.#traffic.delete(peer);
+    this.#trafficByPeer.delete(peer);
   }
 
   trafficStatus(): PeerTraffic[] {
-    return [...this.#traffic].map(([peer, traffic]) => ({ peer, ...traffic }));
+    return [...this.#trafficByPeer].map(([peer, traffic]) => ({ peer, ...traffic }));
   }
 
   /** Returns the drop count for every reason, including zeros, so that all metric series exist. */

@@ -45,9 +45,9 @@ import type { Pong } from './link/rtt-prober.js';
 import { TCP_SOURCE } from './link/tcp-fallback.js';
 import { LinkSupervisor } from './link-supervisor.js';
 import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
-import { DirectedArp } from './outbound/arp-unicast-converter.js';
+import { ArpUnicastConverter } from './outbound/arp-unicast-converter.js';
 import { OutboundDatagramBuilder } from './outbound/datagram-builder.js';
-import { FrameSealer } from './outbound/end-to-end-frame-sealer.js';
+import { EndToEndFrameSealer } from './outbound/end-to-end-frame-sealer.js';
 import { FrameForwarder } from './outbound/frame-forwarder.js';
 import { MulticastLinkSelector } from './outbound/multicast-link-selector.js';
 import { OutboundPipeline } from './outbound/pipeline.js';
@@ -83,14 +83,14 @@ export interface DataPlaneOptions {
 }
 
 export interface DataPlaneDeps extends AeadCiphers {
-  readonly datagrams: DatagramPort;
+  readonly datagramPort: DatagramPort;
   readonly tap: TapPort;
   readonly secretbox: Secretbox;
   /**
    * Looks up MAC addresses in the primary thread's MAC table. It is set only on lanes, which have
    * no MAC table of their own.
    */
-  readonly laneMacs?: MacLookup;
+  readonly sharedMacTable?: MacLookup;
   readonly log?: Logger;
   /**
    * Returns a high-resolution time in milliseconds, for measuring RTTs. If omitted, the data plane
@@ -122,25 +122,27 @@ const MIN_BATCH_DATAGRAM_BYTES = 64;
 export class DataPlane {
   readonly #localPeer: PeerName;
   readonly #lane: number;
-  readonly #datagrams: DatagramPort;
+  readonly #datagramPort: DatagramPort;
   readonly #tap: TapPort;
   readonly #counters = new DataPlaneCounters();
   readonly #routes: ForwardingTable;
-  readonly #active = new ActivePeerTracker((peer) => this.#events.push({ type: 'active', peer }));
+  readonly #activePeers = new ActivePeerTracker((peer) =>
+    this.#events.push({ type: 'active', peer }),
+  );
   readonly #macs: MacTable;
   readonly #links: LinkSupervisor;
-  readonly #pairs: RelayedPeerKeyStore;
-  readonly #tooBigReports = new TokenBucket(TOO_BIG_REPORTS, 0);
-  readonly #sealer: OutboundDatagramBuilder;
-  readonly #forwarding: FrameForwarder;
-  readonly #arp: DirectedArp | null;
-  readonly #groups: MulticastLinkSelector;
+  readonly #pairKeys: RelayedPeerKeyStore;
+  readonly #tooBigReportLimit = new TokenBucket(TOO_BIG_REPORTS, 0);
+  readonly #datagramBuilder: OutboundDatagramBuilder;
+  readonly #forwarder: FrameForwarder;
+  readonly #arpConverter: ArpUnicastConverter | null;
+  readonly #multicastSelector: MulticastLinkSelector;
   readonly #outbound: OutboundPipeline;
   readonly #inbound: InboundPipeline;
   readonly #dispatcher: InboundFrameDispatcher;
   /** The datagram being processed. The object is reused to avoid allocation. */
   readonly #datagram = new ReceivedDatagram();
-  readonly #opened = new Uint8Array(MAX_BATCH_DATAGRAMS);
+  readonly #batchDecryptResults = new Uint8Array(MAX_BATCH_DATAGRAMS);
   /**
    * Events waiting to be returned by `pollEvent`. A remote peer cannot flood this queue, because
    * replies to probes are rate-limited.
@@ -150,7 +152,7 @@ export class DataPlane {
    * Copies learnt MAC addresses to the eBPF map of the kernel fast path. It is null if the fast
    * path is not in use.
    */
-  #kernelAddresses: BpfMacTableMirror | null = null;
+  #bpfMacMirror: BpfMacTableMirror | null = null;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   /**
    * The time that the caller passed to the method now running. It is stored for callbacks that
@@ -163,81 +165,91 @@ export class DataPlane {
   constructor(options: DataPlaneOptions, deps: DataPlaneDeps) {
     const { localPeer, lane = 0 } = options;
     this.#lane = lane;
-    const { datagrams, tap, secretbox } = deps;
+    const { datagramPort, tap, secretbox } = deps;
     this.#tap = tap;
     const counters = this.#counters;
     this.#localPeer = localPeer;
-    this.#datagrams = datagrams;
-    const ciphers = { aead: deps.aead, aegis: deps.aegis ?? null };
+    this.#datagramPort = datagramPort;
+    const ciphers = { aesGcm: deps.aesGcm, aegis: deps.aegis ?? null };
     const preciseMs = deps.preciseMs ?? (() => this.#nowMs);
     const routes = new ForwardingTable(localPeer);
     this.#routes = routes;
     this.#macs = new MacTable(options);
-    const macs = deps.laneMacs ?? this.#macs;
-    const sealer = new OutboundDatagramBuilder(options, { datagrams, secretbox, counters });
-    this.#sealer = sealer;
-    sealer.onTcpDatagram = (connId, datagram) =>
+    const macs = deps.sharedMacTable ?? this.#macs;
+    const datagramBuilder = new OutboundDatagramBuilder(options, {
+      datagramPort,
+      secretbox,
+      counters,
+    });
+    this.#datagramBuilder = datagramBuilder;
+    datagramBuilder.onTcpDatagram = (connId, datagram) =>
       void this.#events.push({ type: 'datagram', connId, datagram });
     this.#links = new LinkSupervisor(lane, {
       ciphers,
       counters,
-      datagrams,
+      datagramPort,
       routes,
-      sealer,
+      datagramBuilder,
       preciseMs,
       log: deps.log ?? silentLogger,
       onEvent: (event) => this.#events.push(event),
       onLinksChange: () => this.#invalidateFlowCaches(),
     });
-    const active = this.#active;
-    const arp = options.floodsArp === true || lane > 0 ? null : new DirectedArp();
-    this.#arp = arp;
-    const groups = new MulticastLinkSelector(options, { routes, active });
-    this.#groups = groups;
-    groups.onBranchesWanted = (source) =>
+    const activePeers = this.#activePeers;
+    const arpConverter = options.floodsArp === true || lane > 0 ? null : new ArpUnicastConverter();
+    this.#arpConverter = arpConverter;
+    const multicastSelector = new MulticastLinkSelector(options, { routes, activePeers });
+    this.#multicastSelector = multicastSelector;
+    multicastSelector.onBranchesWanted = (source) =>
       void this.#events.push({ type: 'branches-wanted', source });
-    this.#macs.onArrival = (mac, nowMs) => groups.snooping.handleArrival(mac, nowMs);
-    const common = { macs, counters, active, arp, groups };
-    const onWanted = (peer: PeerName): void =>
+    this.#macs.onNewLocalMac = (mac, nowMs) =>
+      multicastSelector.snooping.handleNewLocalMac(mac, nowMs);
+    const common = { macs, counters, activePeers, arpConverter, multicastSelector };
+    const onKeyNeeded = (peer: PeerName): void =>
       void this.#events.push({ type: 'pair-wanted', peer });
-    const pairs = new RelayedPeerKeyStore(options, { ...ciphers, counters, onWanted });
-    this.#pairs = pairs;
-    pairs.onReady = (peer) => {
-      this.#forwarding.confirmPairKey(peer, this.#nowMs);
-      this.#sendWaiting(peer);
+    const pairKeys = new RelayedPeerKeyStore(options, { ...ciphers, counters, onKeyNeeded });
+    this.#pairKeys = pairKeys;
+    pairKeys.onKeyReady = (peer) => {
+      this.#forwarder.confirmPairKey(peer, this.#nowMs);
+      this.#sendFramesAwaitingKey(peer);
     };
-    const frameSealer = new FrameSealer({ pairs, sealer, counters });
-    const forwarding = new FrameForwarder(options, { ...common, routes, sealer, frameSealer });
-    this.#forwarding = forwarding;
-    const loops = new ForwardingLoopDetector();
+    const frameSealer = new EndToEndFrameSealer({ pairKeys, datagramBuilder, counters });
+    const forwarder = new FrameForwarder(options, {
+      ...common,
+      routes,
+      datagramBuilder,
+      frameSealer,
+    });
+    this.#forwarder = forwarder;
+    const loopDetector = new ForwardingLoopDetector();
     const dispatcher = new InboundFrameDispatcher(
       { localPeer, strictSource: options.strictSource ?? true, isLane: lane > 0 },
-      { ...common, tap, forwarding, routes, pairs, preciseMs, loops },
+      { ...common, tap, forwarder, routes, pairKeys, preciseMs, loopDetector },
     );
     this.#dispatcher = dispatcher;
     const onIcmpError: IcmpErrorSink = (buffer, frameBytes, source, destination) =>
       dispatcher.handleIcmpError(buffer, frameBytes, source, destination, this.#nowMs);
-    forwarding.onIcmpError = onIcmpError;
+    forwarder.onIcmpError = onIcmpError;
     frameSealer.onIcmpError = onIcmpError;
-    forwarding.onSealedTooBig = (source, destination, mtu) => {
-      if (!this.#tooBigReports.tryTake(this.#nowMs)) return;
+    forwarder.onSealedTooBig = (source, destination, mtu) => {
+      if (!this.#tooBigReportLimit.tryTake(this.#nowMs)) return;
       this.#events.push({ type: 'pair-too-big', source, destination, mtu });
     };
-    this.#outbound = new OutboundPipeline(options, { macs, forwarding, counters, loops });
+    this.#outbound = new OutboundPipeline(options, { macs, forwarder, counters, loopDetector });
     this.#inbound = new InboundPipeline({ routes, dispatcher, secretbox, counters });
-    datagrams.onSendFailure = (failure) => this.#handleSendFailure(failure);
+    datagramPort.onSendFailure = (failure) => this.#handleSendFailure(failure);
   }
 
   /** Sets the bridge's MTU, which is the highest MTU that ICMP errors advertise. */
   setWorkloadMtu(mtu: number): void {
-    this.#forwarding.setWorkloadMtu(mtu);
+    this.#forwarder.setWorkloadMtu(mtu);
   }
 
   setForwarding(tables: ForwardingTables): void {
     this.#invalidateFlowCaches();
     this.#routes.setTables(tables);
     this.#shortIds = tables.shortIds ?? this.#shortIds;
-    this.#kernelAddresses?.setShortIds(this.#shortIds);
+    this.#bpfMacMirror?.setShortIds(this.#shortIds);
   }
 
   /**
@@ -249,12 +261,12 @@ export class DataPlane {
     // cause nonce reuse.
     if (this.#lane > 0) return;
     this.#nowMs = nowMs;
-    this.#pairs.install(peer, key, nowMs);
+    this.#pairKeys.install(peer, key, nowMs);
     this.flush(nowMs);
   }
 
   setPairMtu(peer: PeerName, mtu: number): void {
-    this.#pairs.setMtu(peer, mtu);
+    this.#pairKeys.setRelayedPathMtu(peer, mtu);
   }
 
   /**
@@ -262,7 +274,7 @@ export class DataPlane {
    * destination host to the neighbour that leads to it. See `Overlay.setBranches`.
    */
   setBranches(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void {
-    this.#groups.setBranches(source, branches);
+    this.#multicastSelector.setBranches(source, branches);
   }
 
   /**
@@ -326,10 +338,10 @@ export class DataPlane {
    */
   forgetPeer(peer: PeerName): void {
     this.#invalidateFlowCaches();
-    this.#kernelAddresses?.peerForgotten(peer, this.#nowMs);
+    this.#bpfMacMirror?.onPeerForgotten(peer, this.#nowMs);
     this.#macs.forgetPeer(peer);
-    this.#active.forget(peer);
-    this.#pairs.forget(peer);
+    this.#activePeers.forget(peer);
+    this.#pairKeys.forget(peer);
     this.#links.forgetPeer(peer);
   }
 
@@ -343,8 +355,8 @@ export class DataPlane {
   }
 
   /** Starts mirroring learnt MAC addresses to the kernel fast path. */
-  useKernel(addresses: BpfMacTableMirror): void {
-    this.#kernelAddresses = addresses;
+  mirrorMacsToKernel(addresses: BpfMacTableMirror): void {
+    this.#bpfMacMirror = addresses;
     addresses.setShortIds(this.#shortIds);
     this.#macs.addObserver(addresses);
   }
@@ -353,22 +365,22 @@ export class DataPlane {
    * Registers an observer of the MAC table. The observer copies learnt addresses to a shared table,
    * which the lanes read.
    */
-  shareMacs(observer: MacTableObserver): void {
+  addMacObserver(observer: MacTableObserver): void {
     this.#macs.addObserver(observer);
   }
 
   /** Updates the MAC table with a source address seen by a lane. */
-  learnFromLane({ mac, peer, isMove }: ObservedMac, nowMs: number): void {
+  learnMacFromLane({ mac, peer, isMove }: ObservedMac, nowMs: number): void {
     if (!isMove && this.#macs.lookup(mac) !== peer) return;
     if (peer === this.#localPeer) this.#macs.learnLocal(mac, nowMs);
-    else if (this.#routes.isKnown(peer)) this.#macs.learnRemote(mac, peer, nowMs);
+    else if (this.#routes.isKnownPeer(peer)) this.#macs.learnRemote(mac, peer, nowMs);
   }
 
   /**
    * Handles a VXLAN frame that the kernel fast path punted to user space. The VNI encodes the
    * source and destination peers.
    */
-  handleFromKernel(
+  handlePuntedFrame(
     vni: number,
     buffer: Uint8Array,
     offset: number,
@@ -376,15 +388,15 @@ export class DataPlane {
     nowMs: number,
   ): void {
     this.#nowMs = nowMs;
-    const source = this.#routes.peerOf(getSourcePeerIdFromVni(vni));
-    const destination = this.#routes.peerOf(getDestinationPeerIdFromVni(vni));
+    const source = this.#routes.peerByShortId(getSourcePeerIdFromVni(vni));
+    const destination = this.#routes.peerByShortId(getDestinationPeerIdFromVni(vni));
     if (source === -1 || destination === -1) {
-      this.#counters.drop(DropReason.unknownPeer);
+      this.#counters.countDrop(DropReason.unknownPeer);
       return;
     }
     const dispatcher = this.#dispatcher;
     dispatcher.invalidateFlowCache();
-    this.#counters.drop(
+    this.#counters.countDrop(
       dispatcher.handleForwarded(
         buffer,
         offset,
@@ -415,10 +427,10 @@ export class DataPlane {
    * caller must still pass each datagram and its result to `handleDatagram`.
    */
   openBatch(buffer: Uint8Array, offset: number, bytes: number, segmentBytes: number): Uint8Array {
-    const results = this.#opened.fill(DecryptResult.notTried);
+    const results = this.#batchDecryptResults.fill(DecryptResult.notTried);
     if (segmentBytes < MIN_BATCH_DATAGRAM_BYTES) return results;
     const link = this.#routes.senderLink(buffer, offset);
-    link?.receiveKeys?.openGroup(buffer, offset, bytes, segmentBytes, results);
+    link?.receiveKeys?.openBatch(buffer, offset, bytes, segmentBytes, results);
     return results;
   }
 
@@ -436,7 +448,7 @@ export class DataPlane {
   ): void {
     this.#nowMs = nowMs;
     const datagram = this.#datagram;
-    datagram.opened = opened as DecryptResult;
+    datagram.batchDecryptResult = opened as DecryptResult;
     datagram.buffer = buffer;
     datagram.offset = offset;
     datagram.bytes = bytes;
@@ -450,9 +462,9 @@ export class DataPlane {
   handleTcpDatagram(connId: number, buffer: Uint8Array, bytes: number, nowMs: number): void {
     const link = this.#routes.senderLink(buffer, 0);
     // Without encryption, only this check stops a neighbour from using another sender's name.
-    if (link?.connId === connId && link.path.handleTcpDatagram(nowMs)) {
+    if (link?.connId === connId && link.lifecycle.handleTcpDatagram(nowMs)) {
       this.handleDatagram(buffer, 0, bytes, TCP_SOURCE, nowMs);
-    } else this.#counters.drop(DropReason.unknownSender);
+    } else this.#counters.countDrop(DropReason.unknownSender);
   }
 
   /**
@@ -463,33 +475,33 @@ export class DataPlane {
     this.#nowMs = nowMs;
     if (this.#flushedRoutesVersion !== this.#routes.version) this.#sendWaitingToNeighbours();
     this.#links.scheduleSilenceCheck(nowMs);
-    this.#sealer.sealAll();
-    this.#datagrams.flush();
+    this.#datagramBuilder.sealAll();
+    this.#datagramPort.flush();
     for (let round = 0; round < MAX_FLUSH_ROUNDS && this.#links.hasPendingActions; round++) {
       this.#links.performActions(nowMs);
-      this.#datagrams.flush();
+      this.#datagramPort.flush();
     }
   }
 
   handleTimeout(nowMs: number): void {
     this.#nowMs = nowMs;
     this.#macs.handleTimeout(nowMs);
-    this.#pairs.handleTimeout(nowMs);
-    this.#kernelAddresses?.handleTimeout(nowMs);
+    this.#pairKeys.handleTimeout(nowMs);
+    this.#bpfMacMirror?.handleTimeout(nowMs);
     this.#floodUnansweredArp(nowMs);
-    this.#links.handleTimeout(nowMs, this.#kernelAddresses === null);
+    this.#links.handleTimeout(nowMs, this.#bpfMacMirror === null);
     this.flush(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
     if (this.#links.hasPendingActions) return { atMs: this.#nowMs, reason: 'flush' };
-    const arpAtMs = this.#arp?.nextTimeoutMs() ?? Number.POSITIVE_INFINITY;
-    const arp =
+    const arpAtMs = this.#arpConverter?.nextTimeoutMs() ?? Number.POSITIVE_INFINITY;
+    const arpConverter =
       arpAtMs === Number.POSITIVE_INFINITY ? null : { atMs: arpAtMs, reason: 'arp-reply' };
-    const tables = earliestTimeout(this.#macs.nextTimeout(), this.#pairs.nextTimeout());
-    const kernel = this.#kernelAddresses?.nextTimeout() ?? null;
+    const tables = earliestTimeout(this.#macs.nextTimeout(), this.#pairKeys.nextTimeout());
+    const kernel = this.#bpfMacMirror?.nextTimeout() ?? null;
     const links = this.#links.nextTimeout();
-    return earliestTimeout(earliestTimeout(kernel, links), earliestTimeout(arp, tables));
+    return earliestTimeout(earliestTimeout(kernel, links), earliestTimeout(arpConverter, tables));
   }
 
   /** Total number of workload frames captured, injected or relayed. */
@@ -529,30 +541,31 @@ export class DataPlane {
   }
 
   /** Returns the next snooped IGMP or MLD event, or null if there is none. */
-  pollGroupMessage(): MulticastSnoopingEvent | null {
-    return this.#groups.snooping.poll();
+  pollSnoopingEvent(): MulticastSnoopingEvent | null {
+    return this.#multicastSelector.snooping.pollEvent();
   }
 
   /** Sends an IGMP or MLD query to local workloads. */
   sendMulticastQuery(groupQuery: MulticastMembershipQuery): void {
     const query = buildMembershipQuery(groupQuery, this.#querierMac);
-    if (!this.#tap.write(query, 0, query.length, false)) this.#counters.drop(DropReason.tapRefused);
+    if (!this.#tap.write(query, 0, query.length, false))
+      this.#counters.countDrop(DropReason.tapRefused);
   }
 
   /**
    * Sets the multicast groups that a remote host subscribes to, identified by their MAC addresses.
    * If `macs` is null, the host receives all groups.
    */
-  setGroups(host: PeerName, macs: readonly Mac[] | null): void {
-    this.#groups.setNeeds(host, macs);
+  setMulticastSubscriptions(host: PeerName, macs: readonly Mac[] | null): void {
+    this.#multicastSelector.setSubscriptions(host, macs);
   }
 
   /**
    * Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. Delivery
    * is enabled by default.
    */
-  setReportDelivery(isWanted: boolean): void {
-    this.#groups.deliversReports = isWanted;
+  setIgmpReportDelivery(isWanted: boolean): void {
+    this.#multicastSelector.deliversIgmpReports = isWanted;
   }
 
   /** Disables UDP GSO on the current connections to a neighbour. */
@@ -576,12 +589,12 @@ export class DataPlane {
       datagramsSealed,
       datagramsOpened,
       keyChanges: this.#counters.keyChanges,
-      macMoves: this.#macs.moves,
-      contestedMacs: this.#macs.contested(nowMs),
-      macsNotLearnt: this.#macs.notLearnt,
-      unicastArpRequests: this.#arp?.asked ?? 0,
+      macMoves: this.#macs.moveCount,
+      contestedMacs: this.#macs.flappingMacs(nowMs),
+      macsNotLearnt: this.#macs.notLearntCount,
+      unicastArpRequests: this.#arpConverter?.unicastCount ?? 0,
       mssClamped: this.#counters.mssClamped,
-      streams: this.#groups.traffic.status(nowMs),
+      streams: this.#multicastSelector.counters.status(nowMs),
     };
   }
 
@@ -589,20 +602,20 @@ export class DataPlane {
    * Sends the frames that were waiting for a peer's end-to-end key. The frames are routed again,
    * because the peer may have become a direct neighbour in the meantime.
    */
-  #sendWaiting(peer: PeerName): void {
+  #sendFramesAwaitingKey(peer: PeerName): void {
     const nowMs = this.#nowMs;
-    for (const bytes of this.#pairs.takeWaiting(peer)) {
+    for (const bytes of this.#pairKeys.takeWaitingFrames(peer)) {
       const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
-      frame.mayBePartial = true;
-      this.#forwarding.sendToPeer(frame, peer, nowMs);
+      frame.mayHavePartialChecksum = true;
+      this.#forwarder.sendToPeer(frame, peer, nowMs);
     }
   }
 
   /** Sends the frames that no longer need an end-to-end key, because their route is now direct. */
   #sendWaitingToNeighbours(): void {
     this.#flushedRoutesVersion = this.#routes.version;
-    for (const peer of this.#pairs.waitingPeers()) {
-      if (this.#routes.plainLink(peer)?.remotePeer === peer) this.#sendWaiting(peer);
+    for (const peer of this.#pairKeys.waitingPeers()) {
+      if (this.#routes.plainLink(peer)?.remotePeer === peer) this.#sendFramesAwaitingKey(peer);
     }
   }
 
@@ -610,10 +623,10 @@ export class DataPlane {
   #floodUnansweredArp(nowMs: number): void {
     const wasHeard = (mac: number): boolean => this.#macs.takeSeen(mac, nowMs);
     for (;;) {
-      const bytes = this.#arp?.takeUnanswered(wasHeard, nowMs) ?? null;
+      const bytes = this.#arpConverter?.takeUnanswered(wasHeard, nowMs) ?? null;
       if (bytes === null) return;
       const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
-      this.#forwarding.broadcast(frame, this.#localPeer, null, nowMs);
+      this.#forwarder.broadcast(frame, this.#localPeer, null, nowMs);
     }
   }
 
@@ -640,7 +653,7 @@ export class DataPlane {
    * must not send anything itself.
    */
   #handleSendFailure(failure: SendFailure): void {
-    this.#counters.drop(errnoToDropReason(failure.errno));
+    this.#counters.countDrop(errnoToDropReason(failure.errno));
     if (failure.errno !== EMSGSIZE) return;
     this.#links.handleTooBig(failure.connId, failure.pathMtuBytes, this.#nowMs);
   }

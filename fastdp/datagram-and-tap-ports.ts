@@ -23,15 +23,15 @@ export interface DatagramPort {
    * The buffer in which outgoing datagrams are built. It does not change during the port's
    * lifetime.
    */
-  readonly arena: Uint8Array;
+  readonly sendBuffer: Uint8Array;
   /**
    * Scratch memory for assembling outgoing datagrams. It must have room for 16 datagrams of 65,507
    * bytes each. Copying is faster if it is part of the same ArrayBuffer as the send buffer
-   * (`arena`). If omitted, the data plane allocates its own scratch memory.
+   * (`sendBuffer`). If omitted, the data plane allocates its own scratch memory.
    */
   readonly scratch?: Uint8Array;
   /**
-   * Reserves up to 65,507 bytes of the send buffer (`arena`) and returns their offset. Flushes
+   * Reserves up to 65,507 bytes of the send buffer (`sendBuffer`) and returns their offset. Flushes
    * first if the buffer is full. The reservation lasts until `commit` or the next `reserve`.
    */
   reserve(bytes: number): number;

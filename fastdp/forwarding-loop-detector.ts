@@ -38,10 +38,10 @@ const TCP_SYN = 0x02;
 
 export class ForwardingLoopDetector {
   readonly #views = new DataViewCache();
-  readonly #hashes = new Int32Array(TABLE_SIZE);
-  readonly #sources = new Float64Array(TABLE_SIZE);
-  readonly #links = new Float64Array(TABLE_SIZE);
-  readonly #times = new Float64Array(TABLE_SIZE).fill(Number.NEGATIVE_INFINITY);
+  readonly #frameHashes = new Int32Array(TABLE_SIZE);
+  readonly #sourcePeers = new Float64Array(TABLE_SIZE);
+  readonly #connIds = new Float64Array(TABLE_SIZE);
+  readonly #receivedAtMs = new Float64Array(TABLE_SIZE).fill(Number.NEGATIVE_INFINITY);
 
   /**
    * Records a frame and returns true if it recently arrived on a different link.
@@ -51,13 +51,13 @@ export class ForwardingLoopDetector {
   isLooping(frame: Frame, source: PeerName, connId: number, nowMs: number): boolean {
     const hash = this.#hash(frame);
     const at = hash & (TABLE_SIZE - 1);
-    const isKnown = this.#hashes[at] === hash && this.#sources[at] === source;
-    const isRecent = nowMs - (this.#times[at] as number) < LOOP_DETECTION_WINDOW_MS;
-    if (isKnown && isRecent && this.#links[at] !== connId) return true;
-    this.#hashes[at] = hash;
-    this.#sources[at] = source;
-    this.#links[at] = connId;
-    this.#times[at] = nowMs;
+    const isKnown = this.#frameHashes[at] === hash && this.#sourcePeers[at] === source;
+    const isRecent = nowMs - (this.#receivedAtMs[at] as number) < LOOP_DETECTION_WINDOW_MS;
+    if (isKnown && isRecent && this.#connIds[at] !== connId) return true;
+    this.#frameHashes[at] = hash;
+    this.#sourcePeers[at] = source;
+    this.#connIds[at] = connId;
+    this.#receivedAtMs[at] = nowMs;
     return false;
   }
 
@@ -66,7 +66,8 @@ export class ForwardingLoopDetector {
     const hash = this.#hash(frame);
     const at = hash & (TABLE_SIZE - 1);
     return (
-      this.#hashes[at] === hash && nowMs - (this.#times[at] as number) < LOOP_DETECTION_WINDOW_MS
+      this.#frameHashes[at] === hash &&
+      nowMs - (this.#receivedAtMs[at] as number) < LOOP_DETECTION_WINDOW_MS
     );
   }
 
@@ -77,7 +78,7 @@ export class ForwardingLoopDetector {
    */
   #hash(frame: Frame): number {
     const { buffer, offset, bytes } = frame;
-    const view = this.#views.of(buffer);
+    const view = this.#views.viewOf(buffer);
     const field = checksumField(frame);
     const checksumAt = offset + field;
     let end = offset + bytes;
@@ -95,7 +96,7 @@ function checksumField(frame: Frame): number {
   const { kind, ipOffset, ipHeaderBytes } = frame;
   if (kind !== FrameKind.ipv4 && kind !== FrameKind.ipv6) return 0;
   const transport = findTransportProtocol(protocolOf(frame));
-  return transport === null ? 0 : ipOffset + ipHeaderBytes + transport.checksumField;
+  return transport === null ? 0 : ipOffset + ipHeaderBytes + transport.checksumFieldOffset;
 }
 
 const protocolOf = ({ buffer, offset, kind, ipOffset }: Frame): number =>

@@ -22,7 +22,7 @@ export class ForwardingTable {
   readonly #broadcastLinks = new Map<PeerName, readonly Link[]>();
   #version = 0;
   /** Index from short ID to peer, built on first use. */
-  #byShortId: ReadonlyMap<number, PeerName> | null = null;
+  #peerByShortId: ReadonlyMap<number, PeerName> | null = null;
   /**
    * The following fields cache the most recent route lookups, because consecutive frames usually go
    * to the same peer. A peer name of -1 means that nothing is cached.
@@ -30,14 +30,14 @@ export class ForwardingTable {
   #lastDestination = -1;
   #lastLink: Link | null = null;
   #lastPlainLink: Link | null = null;
-  #lastKnown = -1;
+  #lastKnownPeer = -1;
   /**
    * These fields cache the most recent result of `senderLink`. The sender's 48-bit peer name is
    * stored as its high 16 bits and its low 32 bits.
    */
-  #senderHigh = -1;
-  #senderLow = 0;
-  #senderLink: Link | undefined;
+  #lastSenderHigh = -1;
+  #lastSenderLow = 0;
+  #lastSenderLink: Link | undefined;
 
   constructor(localPeer: PeerName) {
     this.#localPeer = localPeer;
@@ -45,7 +45,7 @@ export class ForwardingTable {
 
   setTables(tables: ForwardingTables): void {
     this.#tables = tables;
-    this.#byShortId = null;
+    this.#peerByShortId = null;
     this.#invalidateCaches();
   }
 
@@ -64,25 +64,27 @@ export class ForwardingTable {
   senderLink(buffer: Uint8Array, offset: number): Link | undefined {
     const high = readU16(buffer, offset);
     const low = readU32(buffer, offset + 2) | 0;
-    if (high !== this.#senderHigh || low !== this.#senderLow) {
-      this.#senderLink = this.#links.get(readU48(buffer, offset) as PeerName);
-      this.#senderHigh = high;
-      this.#senderLow = low;
+    if (high !== this.#lastSenderHigh || low !== this.#lastSenderLow) {
+      this.#lastSenderLink = this.#links.get(readU48(buffer, offset) as PeerName);
+      this.#lastSenderHigh = high;
+      this.#lastSenderLow = low;
     }
-    return this.#senderLink;
+    return this.#lastSenderLink;
   }
 
-  isKnown(peer: PeerName): boolean {
-    if (peer === this.#lastKnown || peer === this.#localPeer) return true;
+  isKnownPeer(peer: PeerName): boolean {
+    if (peer === this.#lastKnownPeer || peer === this.#localPeer) return true;
     if (!this.#tables.peers.has(peer)) return false;
-    this.#lastKnown = peer;
+    this.#lastKnownPeer = peer;
     return true;
   }
 
   /** Returns the peer with the given short ID, or −1 if there is none. */
-  peerOf(shortId: number): PeerName | -1 {
-    this.#byShortId ??= new Map([...(this.#tables.shortIds ?? [])].map(([peer, id]) => [id, peer]));
-    return this.#byShortId.get(shortId) ?? -1;
+  peerByShortId(shortId: number): PeerName | -1 {
+    this.#peerByShortId ??= new Map(
+      [...(this.#tables.shortIds ?? [])].map(([peer, id]) => [id, peer]),
+    );
+    return this.#peerByShortId.get(shortId) ?? -1;
   }
 
   get sealingPolicy(): SealingPolicy | undefined {
@@ -108,7 +110,7 @@ export class ForwardingTable {
   }
 
   /** Returns the link to the next hop for a destination, or null if there is none. */
-  nextLink(destination: PeerName): Link | null {
+  nextHopLink(destination: PeerName): Link | null {
     if (destination !== this.#lastDestination) this.#findLink(destination);
     return this.#lastLink;
   }
@@ -156,8 +158,8 @@ export class ForwardingTable {
     this.#lastDestination = -1;
     this.#lastLink = null;
     this.#lastPlainLink = null;
-    this.#lastKnown = -1;
-    this.#senderHigh = -1;
-    this.#senderLink = undefined;
+    this.#lastKnownPeer = -1;
+    this.#lastSenderHigh = -1;
+    this.#lastSenderLink = undefined;
   }
 }

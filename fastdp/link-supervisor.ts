@@ -42,9 +42,9 @@ const KEY_EXHAUSTED_REASON =
 export interface LinkSupervisorDeps {
   readonly ciphers: AeadCiphers;
   readonly counters: DataPlaneCounters;
-  readonly datagrams: DatagramPort;
+  readonly datagramPort: DatagramPort;
   readonly routes: ForwardingTable;
-  readonly sealer: OutboundDatagramBuilder;
+  readonly datagramBuilder: OutboundDatagramBuilder;
   readonly log: Logger;
   readonly preciseMs: () => number;
   readonly onEvent: (event: OverlayEvent) => void;
@@ -55,12 +55,12 @@ export interface LinkSupervisorDeps {
 export class LinkSupervisor {
   readonly #lane: number;
   readonly #deps: LinkSupervisorDeps;
-  readonly #quality: LinkQualityMonitor;
-  readonly #gso: GsoFallback;
+  readonly #qualityMonitor: LinkQualityMonitor;
+  readonly #gsoFallback: GsoFallback;
   /** The UDP link of each peer connection, keyed by connection ID. */
   readonly #links = new Map<number, Link>();
   /** Links whose state machines may have queued actions for `performActions`. */
-  readonly #dirty = new Set<Link>();
+  readonly #linksWithActions = new Set<Link>();
   /** Ping replies waiting to be returned by `pollPong`. */
   readonly #pongs: Pong[] = [];
   /**
@@ -74,23 +74,23 @@ export class LinkSupervisor {
    */
   #framesAtLastCheck = 0;
   /** The earliest timeout of any link, or undefined if it must be recomputed. */
-  #linkTimeout: TimerDeadline | null | undefined;
+  #earliestLinkTimeout: TimerDeadline | null | undefined;
 
   constructor(lane: number, deps: LinkSupervisorDeps) {
     this.#lane = lane;
     this.#deps = deps;
-    this.#gso = new GsoFallback(deps.datagrams);
-    this.#quality = new LinkQualityMonitor(lane > 0, {
+    this.#gsoFallback = new GsoFallback(deps.datagramPort);
+    this.#qualityMonitor = new LinkQualityMonitor(lane > 0, {
       onEvent: deps.onEvent,
       ping: (link, token, frameBytes) => {
-        link.meter.ping(token, frameBytes, deps.preciseMs());
+        link.rttProber.ping(token, frameBytes, deps.preciseMs());
         this.markDirty(link);
       },
     });
   }
 
   get hasPendingActions(): boolean {
-    return this.#dirty.size > 0;
+    return this.#linksWithActions.size > 0;
   }
 
   get(connId: number): Link | undefined {
@@ -106,13 +106,15 @@ export class LinkSupervisor {
     const { connId } = peering;
     try {
       const family = ipFamily(parseIp(peering.remoteIp));
-      if (!this.#deps.datagrams.families.includes(family)) {
+      if (!this.#deps.datagramPort.families.includes(family)) {
         throw new WeaveError('no-udp-socket', `the router has no UDP socket for IPv${family}`);
       }
       const traffic = this.#deps.counters.trafficOf(peering.remotePeer);
       const others = (peering.alternativeEndpoints ?? []).map((other) => SocketAddress.of(other));
-      const usable = others.filter((other) => this.#deps.datagrams.families.includes(other.family));
-      const deps = { traffic, others: usable, lane: this.#lane, ...this.#deps.ciphers };
+      const usable = others.filter((other) =>
+        this.#deps.datagramPort.families.includes(other.family),
+      );
+      const deps = { traffic, otherAddresses: usable, lane: this.#lane, ...this.#deps.ciphers };
       this.#links.set(connId, new Link(peering, deps));
     } catch (error) {
       const code = error instanceof WeaveError ? error.code : 'cipher-failed';
@@ -122,7 +124,7 @@ export class LinkSupervisor {
 
   confirm(connId: number, nowMs: number): void {
     const link = this.#links.get(connId);
-    if (link === undefined || link.active || link.path.state !== 'prepared') return;
+    if (link === undefined || link.isActive || link.lifecycle.state !== 'prepared') return;
     this.#deps.onLinksChange();
     this.#deps.routes.addLink(link);
     link.confirm(nowMs);
@@ -133,36 +135,36 @@ export class LinkSupervisor {
     const link = this.#links.get(connId);
     if (link === undefined) return;
     if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
-      link.meter.handleVerified(readU16(data, 0), this.#deps.preciseMs());
+      link.rttProber.handleMtuProbeAck(readU16(data, 0), this.#deps.preciseMs());
     }
-    link.path.handleControl(subTag, data, nowMs);
+    link.lifecycle.handleControl(subTag, data, nowMs);
     this.markDirty(link);
   }
 
   testPath(connId: number, nowMs: number): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
-    link.path.handleDoubt(nowMs);
+    link.lifecycle.probeNow(nowMs);
     this.markDirty(link);
   }
 
   noteTraffic(connId: number, traffic: LinkTraffic, nowMs: number): void {
     const link = this.#links.get(connId);
-    if (link !== undefined) this.#quality.noteTraffic(link, traffic, nowMs);
+    if (link !== undefined) this.#qualityMonitor.noteTraffic(link, traffic, nowMs);
   }
 
   handleTooBig(connId: number, pathMtuBytes: number, nowMs: number): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
-    link.path.handleTooBig(pathMtuBytes, nowMs);
+    link.lifecycle.handleTooBig(pathMtuBytes, nowMs);
     this.markDirty(link);
   }
 
   /** Queues a probe to a neighbour. Returns false if the peer has no active link. */
   ping(peer: PeerName, frameBytes: number, token: number): boolean {
-    const link = this.linksTo(peer).find(({ active }) => active);
+    const link = this.linksTo(peer).find(({ isActive }) => isActive);
     if (link === undefined) return false;
-    link.meter.ping(token, frameBytes, this.#deps.preciseMs());
+    link.rttProber.ping(token, frameBytes, this.#deps.preciseMs());
     this.markDirty(link);
     return true;
   }
@@ -172,49 +174,49 @@ export class LinkSupervisor {
   }
 
   pollGsoLossPeer(): PeerName | null {
-    return this.#gso.pollLossPeer();
+    return this.#gsoFallback.pollLossPeer();
   }
 
   disableUdpGso(peer: PeerName): void {
-    for (const link of this.linksTo(peer)) this.#gso.disable(link);
+    for (const link of this.linksTo(peer)) this.#gsoFallback.disable(link);
   }
 
   stop(connId: number): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
     this.#links.delete(connId);
-    this.#dirty.delete(link);
-    this.#quality.handleClosed(link);
-    this.#gso.handleClosed(link);
+    this.#linksWithActions.delete(link);
+    this.#qualityMonitor.handleClosed(link);
+    this.#gsoFallback.handleClosed(link);
     this.#detach(link);
     link.close();
-    this.#linkTimeout = undefined;
+    this.#earliestLinkTimeout = undefined;
   }
 
   /** Discards the traffic counters and link quality of a peer, unless it is still a neighbour. */
   forgetPeer(peer: PeerName): void {
     if (this.linksTo(peer).length > 0) return;
     this.#deps.counters.forgetPeer(peer);
-    this.#quality.forgetPeer(peer);
+    this.#qualityMonitor.forgetPeer(peer);
   }
 
   /** Records that a link has handled an event, so it may have new actions and timers. */
   markDirty(link: Link): void {
-    this.#dirty.add(link);
-    this.#linkTimeout = undefined;
+    this.#linksWithActions.add(link);
+    this.#earliestLinkTimeout = undefined;
   }
 
   /** Performs the queued actions of all dirty links. The caller must then flush the socket. */
   performActions(nowMs: number): void {
-    const links = [...this.#dirty];
-    this.#dirty.clear();
+    const links = [...this.#linksWithActions];
+    this.#linksWithActions.clear();
     for (const link of links) {
-      let action = link.path.pollAction();
+      let action = link.lifecycle.pollAction();
       while (action !== null) {
-        this.#perform(link, action, nowMs);
-        action = link.path.pollAction();
+        this.#performAction(link, action, nowMs);
+        action = link.lifecycle.pollAction();
       }
-      this.#drainMeter(link, nowMs);
+      this.#drainRttProber(link, nowMs);
     }
   }
 
@@ -228,7 +230,7 @@ export class LinkSupervisor {
       this.#deps.counters.framesMoved === this.#framesAtLastCheck
     )
       return;
-    this.#quality.wake(nowMs);
+    this.#qualityMonitor.ensureTimerRunning(nowMs);
     this.#silenceCheckTimer = {
       atMs: nowMs + PEER_LIVENESS_CHECK_INTERVAL_MS,
       reason: 'silence-check',
@@ -236,47 +238,47 @@ export class LinkSupervisor {
   }
 
   nextTimeout(): TimerDeadline | null {
-    if (this.#linkTimeout === undefined) {
+    if (this.#earliestLinkTimeout === undefined) {
       let next: TimerDeadline | null = null;
       for (const link of this.#links.values()) next = earliestTimeout(next, link.nextTimeout());
-      this.#linkTimeout = next;
+      this.#earliestLinkTimeout = next;
     }
-    const checks = earliestTimeout(this.#silenceCheckTimer, this.#quality.nextTimeout());
-    return earliestTimeout(this.#linkTimeout, checks);
+    const checks = earliestTimeout(this.#silenceCheckTimer, this.#qualityMonitor.nextTimeout());
+    return earliestTimeout(this.#earliestLinkTimeout, checks);
   }
 
   /** Runs the expired timers. `seesAllTraffic` is false while the kernel fast path is in use. */
   handleTimeout(nowMs: number, seesAllTraffic: boolean): void {
-    this.#linkTimeout = undefined;
+    this.#earliestLinkTimeout = undefined;
     if (this.#silenceCheckTimer !== null && nowMs >= this.#silenceCheckTimer.atMs)
       this.#checkForSilentPeers(nowMs);
-    this.#quality.handleTimeout(nowMs);
+    this.#qualityMonitor.handleTimeout(nowMs);
     const intervalMs = this.#probeIntervalMs;
     const links = [...this.#links.values()];
     // When one link is due for an RTT probe, also probe the links that will be due soon. Sending
     // probes together reduces the number of times that this thread wakes up.
-    const isProbing = links.some(({ meter }) => meter.isDue(nowMs));
+    const isProbing = links.some(({ rttProber }) => rttProber.isProbeDue(nowMs));
     const probesUntilMs = isProbing ? nowMs + intervalMs / 2 : nowMs;
     for (const link of links) {
-      const { meter } = link;
+      const { rttProber } = link;
       const isDue = (link.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY) <= nowMs;
-      if (!isDue && !meter.isDue(probesUntilMs)) continue;
-      if (link.active && link.sendKeys?.isExhausted === true)
+      if (!isDue && !rttProber.isProbeDue(probesUntilMs)) continue;
+      if (link.isActive && link.sendKeys?.isExhausted === true)
         this.#fail(link, 'key-worn-out', KEY_EXHAUSTED_REASON);
-      link.path.handleTimeout(nowMs);
+      link.lifecycle.handleTimeout(nowMs);
       // Idle links are probed less often. A link is idle if it has carried no frames since its last
       // probe. This thread cannot see traffic on the kernel fast path, so no link counts as idle
       // while the fast path is in use.
-      const isIdle = seesAllTraffic && meter.isDue(probesUntilMs) && !link.takeActivity();
+      const isIdle = seesAllTraffic && rttProber.isProbeDue(probesUntilMs) && !link.takeActivity();
       const waitMs = isIdle ? IDLE_PROBE_INTERVAL_MS : intervalMs;
-      meter.handleTimeout(nowMs, waitMs, this.#deps.preciseMs(), probesUntilMs);
+      rttProber.handleTimeout(nowMs, waitMs, this.#deps.preciseMs(), probesUntilMs);
       this.markDirty(link);
     }
   }
 
   status(): LinkStatus[] {
-    return [...this.#links.values()].flatMap(({ remotePeer, meter }) => {
-      const roundTrip = meter.status();
+    return [...this.#links.values()].flatMap(({ remotePeer, rttProber }) => {
+      const roundTrip = rttProber.status();
       return roundTrip === null ? [] : [{ peer: remotePeer, ...roundTrip }];
     });
   }
@@ -286,10 +288,10 @@ export class LinkSupervisor {
     this.scheduleSilenceCheck(nowMs);
     this.#framesAtLastCheck = this.#deps.counters.framesMoved;
     for (const link of this.#links.values()) {
-      link.path.watch(nowMs);
+      link.lifecycle.checkForSilence(nowMs);
       // A slow link may be idle only because it is avoided, so keep measuring its RTT.
-      if (link.isActive || this.#quality.isCostly(link)) {
-        link.meter.probeNoLaterThan(nowMs + this.#probeIntervalMs);
+      if (link.hasRecentTraffic || this.#qualityMonitor.isCostly(link)) {
+        link.rttProber.probeNoLaterThan(nowMs + this.#probeIntervalMs);
       }
       this.markDirty(link);
     }
@@ -300,32 +302,47 @@ export class LinkSupervisor {
     return Math.max(PROBE_INTERVAL_MS, sharedMs);
   }
 
-  #drainMeter(link: Link, nowMs: number): void {
-    const { meter } = link;
-    for (let frame = meter.pollFrame(); frame !== null; frame = meter.pollFrame()) {
-      const { frameBytes, mark, number, count } = frame;
-      if (link.active && link.path.way !== null) {
-        this.#deps.sealer.sendSpecial(link, true, frameBytes, mark, number, count);
+  #drainRttProber(link: Link, nowMs: number): void {
+    const { rttProber } = link;
+    for (let frame = rttProber.pollFrame(); frame !== null; frame = rttProber.pollFrame()) {
+      const { frameBytes, marker: mark, probeNumber, batchSize } = frame;
+      if (link.isActive && link.lifecycle.sendPath !== null) {
+        this.#deps.datagramBuilder.sendControlFrame(
+          link,
+          true,
+          frameBytes,
+          mark,
+          probeNumber,
+          batchSize,
+        );
       }
     }
-    this.#gso.checkForLoss(link);
-    for (let pong = meter.pollPong(); pong !== null; pong = meter.pollPong()) {
-      if (!this.#quality.handlePong(link, pong, nowMs)) this.#pongs.push(pong);
+    this.#gsoFallback.checkForLoss(link);
+    for (let pong = rttProber.pollPong(); pong !== null; pong = rttProber.pollPong()) {
+      if (!this.#qualityMonitor.handlePong(link, pong, nowMs)) this.#pongs.push(pong);
     }
-    const roundTripMs = meter.takeSample();
-    if (roundTripMs !== null) this.#quality.handleRoundTrip(link, roundTripMs, nowMs);
+    const roundTripMs = rttProber.takeRoundTripSampleMs();
+    if (roundTripMs !== null) this.#qualityMonitor.handleRoundTrip(link, roundTripMs, nowMs);
   }
 
-  #perform(link: Link, action: LinkAction, nowMs: number): void {
-    const { connId, path } = link;
+  #performAction(link: Link, action: LinkAction, nowMs: number): void {
+    const { connId, lifecycle } = link;
     switch (action.type) {
       case 'send-contact': {
         const { frameBytes, way } = action;
-        this.#deps.sealer.sendSpecial(link, true, frameBytes, path.uidHigh, path.uidLow, 1, way);
+        this.#deps.datagramBuilder.sendControlFrame(
+          link,
+          true,
+          frameBytes,
+          lifecycle.uidHigh,
+          lifecycle.uidLow,
+          1,
+          way,
+        );
         return;
       }
       case 'test-way':
-        link.meter.probe(this.#deps.preciseMs());
+        link.rttProber.probe(this.#deps.preciseMs());
         return;
       case 'test-fragments':
         this.#sendUdpProbe(link, false, action.frameBytes, FRAGMENTATION_PROBE_MARKER);
@@ -337,19 +354,19 @@ export class LinkSupervisor {
         this.#deps.onEvent({ type: 'control', connId, subTag: action.subTag, data: action.data });
         return;
       case 'established':
-        link.meter.start(nowMs);
-        this.#quality.handleEstablished(link, nowMs);
+        link.rttProber.start(nowMs);
+        this.#qualityMonitor.handleEstablished(link, nowMs);
         this.#deps.onEvent({ ...action, connId });
         return;
       case 'seen':
         this.#deps.onEvent({ ...action, connId });
         return;
       case 'held':
-        this.#quality.handleDown(link, nowMs);
+        this.#qualityMonitor.handleLinkDown(link, nowMs);
         this.#deps.onEvent({ type: 'held', connId, reason: action.reason });
         return;
       case 'attributes':
-        this.#gso.handleMtuChange(link);
+        this.#gsoFallback.handleMtuChange(link);
         this.#deps.log.debug('path MTU updated', {
           peer: formatPeerName(link.remotePeer),
           connId,
@@ -364,9 +381,9 @@ export class LinkSupervisor {
 
   /** Sends an MTU or fragmentation probe. It uses UDP even while frames travel over TCP. */
   #sendUdpProbe(link: Link, df: boolean, frameBytes: number, marker: number): void {
-    const { udpPath } = link.path;
+    const { udpPath } = link.lifecycle;
     if (udpPath !== null)
-      this.#deps.sealer.sendSpecial(link, df, frameBytes, marker, 0, 1, udpPath);
+      this.#deps.datagramBuilder.sendControlFrame(link, df, frameBytes, marker, 0, 1, udpPath);
   }
 
   #fail(link: Link, code: string, reason: string): void {
@@ -376,8 +393,8 @@ export class LinkSupervisor {
 
   #detach(link: Link): void {
     this.#deps.onLinksChange();
-    link.active = false;
-    this.#deps.sealer.discard(link);
+    link.isActive = false;
+    this.#deps.datagramBuilder.discard(link);
     this.#deps.routes.removeLink(link);
   }
 }

@@ -60,21 +60,21 @@ const GROUP_BIT = 2 ** 40;
 
 /** Receives every change to the MAC table. */
 export interface MacTableObserver {
-  placed(mac: number, peer: PeerName): void;
-  removed(mac: number): void;
+  onMacLearnt(mac: number, peer: PeerName): void;
+  onMacRemoved(mac: number): void;
   /**
    * Returns true if, since the last call, frames from this MAC address have been forwarded without
    * passing through the user-space data plane, for example by the kernel fast path.
    */
-  takeSeen?(mac: number): boolean;
+  takeSeenFlag?(mac: number): boolean;
 }
 
 /**
  * The MAC table methods that the pipeline uses. Lanes use the implementation in
  * shared-mac-table-reader.ts.
  */
-export type MacLookup = Pick<MacTable, 'changes' | 'lookup' | 'learnLocal' | 'learnRemote'> &
-  Partial<Pick<MacTable, 'moveHere' | 'takeSeen'>>;
+export type MacLookup = Pick<MacTable, 'changeCount' | 'lookup' | 'learnLocal' | 'learnRemote'> &
+  Partial<Pick<MacTable, 'moveToLocalPeer' | 'takeSeen'>>;
 
 interface MacEntry {
   readonly mac: number;
@@ -88,7 +88,7 @@ interface MacEntry {
    * The time at which the last frame from this address arrived from a remote peer. For
    * MAC_MOVE_HOLD_DOWN_MS after this time, the address is not relearnt as local.
    */
-  remoteFrameMs: number;
+  lastRemoteFrameMs: number;
   /** Number of moves since `movesSinceMs`. The count restarts after CONTEST_MS. */
   moves: number;
   movesSinceMs: number;
@@ -100,7 +100,7 @@ export class MacTable {
   readonly #maxMacsPerPeer: number;
   readonly #macs = new Map<number, MacEntry>();
   /** Each peer's entries in LRU order. Refreshing an entry moves it to the end. */
-  readonly #byPeer = new Map<PeerName, Map<number, MacEntry>>();
+  readonly #entriesByPeer = new Map<PeerName, Map<number, MacEntry>>();
   /**
    * The entries that were most recently learnt and looked up. They are cached because consecutive
    * frames usually have the same addresses.
@@ -108,22 +108,22 @@ export class MacTable {
   #lastLearnt: MacEntry | undefined;
   #lastLookup: MacEntry | undefined;
   /** The rate limit for learning new MAC addresses from each peer. */
-  readonly #newMacs = new Map<PeerName, TokenBucket>();
+  readonly #learnLimitByPeer = new Map<PeerName, TokenBucket>();
   #scanAtMs: number | null = null;
   /**
    * Cached result of `nextTimeout`. The method is called on every loop iteration, but its result
    * changes only once a minute.
    */
-  #scan: TimerDeadline | null = null;
-  #moves = 0;
+  #scanDeadline: TimerDeadline | null = null;
+  #moveCount = 0;
   /** MAC addresses that keep moving between two peers. Holds at most MAX_CONTESTED entries. */
-  readonly #contested = new Map<number, FlappingMac & { readonly atMs: number }>();
-  #changes = 0;
-  #notLearnt = 0;
+  readonly #flappingMacs = new Map<number, FlappingMac & { readonly atMs: number }>();
+  #changeCount = 0;
+  #notLearntCount = 0;
   /** Observers that mirror the table to the kernel fast path and to the lanes. */
   readonly #observers: MacTableObserver[] = [];
   /** Called when an address first appears on the local bridge or moves to it. */
-  onArrival: (mac: number, nowMs: number) => void = () => {};
+  onNewLocalMac: (mac: number, nowMs: number) => void = () => {};
 
   constructor(options: MacTableOptions) {
     this.#localPeer = options.localPeer;
@@ -134,7 +134,7 @@ export class MacTable {
   /** Adds an observer and replays the current entries to it. */
   addObserver(observer: MacTableObserver): void {
     this.#observers.push(observer);
-    for (const { mac, peer } of this.#macs.values()) observer.placed(mac, peer);
+    for (const { mac, peer } of this.#macs.values()) observer.onMacLearnt(mac, peer);
   }
 
   get size(): number {
@@ -142,27 +142,27 @@ export class MacTable {
   }
 
   /** Number of frames whose source address was not learnt because of the rate limit. */
-  get notLearnt(): number {
-    return this.#notLearnt;
+  get notLearntCount(): number {
+    return this.#notLearntCount;
   }
 
   /** Number of times that an address has moved between peers, including the local peer. */
-  get moves(): number {
-    return this.#moves;
+  get moveCount(): number {
+    return this.#moveCount;
   }
 
   /** Returns the addresses that have recently been flapping between two peers. */
-  contested(nowMs: number): readonly FlappingMac[] {
-    this.#expireContested(nowMs);
-    return [...this.#contested.values()].map(({ mac, peers }) => ({ mac, peers }));
+  flappingMacs(nowMs: number): readonly FlappingMac[] {
+    this.#expireFlappingMacs(nowMs);
+    return [...this.#flappingMacs.values()].map(({ mac, peers }) => ({ mac, peers }));
   }
 
   /**
    * A counter that increases whenever an address is added, moved or removed. Callers use it to
    * invalidate cached lookups.
    */
-  get changes(): number {
-    return this.#changes;
+  get changeCount(): number {
+    return this.#changeCount;
   }
 
   /**
@@ -174,13 +174,13 @@ export class MacTable {
     const entry = this.#entryFor(mac, this.#localPeer, nowMs);
     if (entry === undefined) return true;
     const isRemote = entry.peer !== this.#localPeer;
-    if (isRemote && nowMs - entry.remoteFrameMs < MAC_MOVE_HOLD_DOWN_MS) return false;
-    this.moveHere(mac, nowMs);
+    if (isRemote && nowMs - entry.lastRemoteFrameMs < MAC_MOVE_HOLD_DOWN_MS) return false;
+    this.moveToLocalPeer(mac, nowMs);
     return true;
   }
 
   /** Moves an address to the local peer, even if a remote peer has just used it. */
-  moveHere(mac: number, nowMs: number): void {
+  moveToLocalPeer(mac: number, nowMs: number): void {
     const entry = this.#entryFor(mac, this.#localPeer, nowMs);
     if (entry === undefined) return;
     if (entry.peer !== this.#localPeer) this.#move(entry, this.#localPeer, nowMs);
@@ -192,7 +192,7 @@ export class MacTable {
     const entry = this.#entryFor(mac, peer, nowMs);
     if (entry === undefined) return;
     if (entry.peer !== peer) this.#move(entry, peer, nowMs);
-    entry.remoteFrameMs = nowMs;
+    entry.lastRemoteFrameMs = nowMs;
     this.#refresh(entry, nowMs);
   }
 
@@ -220,8 +220,8 @@ export class MacTable {
 
   /** Removes all entries for a peer that left the topology. */
   forgetPeer(peer: PeerName): void {
-    this.#newMacs.delete(peer);
-    const entries = this.#byPeer.get(peer);
+    this.#learnLimitByPeer.delete(peer);
+    const entries = this.#entriesByPeer.get(peer);
     if (entries === undefined) return;
     for (const entry of [...entries.values()]) this.#remove(entry);
   }
@@ -229,13 +229,13 @@ export class MacTable {
   nextTimeout(): TimerDeadline | null {
     const atMs = this.#scanAtMs;
     if (atMs === null) return null;
-    if (this.#scan?.atMs !== atMs) this.#scan = { atMs, reason: 'mac-scan' };
-    return this.#scan;
+    if (this.#scanDeadline?.atMs !== atMs) this.#scanDeadline = { atMs, reason: 'mac-scan' };
+    return this.#scanDeadline;
   }
 
   handleTimeout(nowMs: number): void {
     if (this.#scanAtMs === null || nowMs < this.#scanAtMs) return;
-    for (const entries of [...this.#byPeer.values()]) {
+    for (const entries of [...this.#entriesByPeer.values()]) {
       for (const entry of [...entries.values()]) {
         if (nowMs - entry.seenMs <= MAX_AGE_MS) break;
         if (this.#takeSeen(entry.mac)) this.#refresh(entry, nowMs);
@@ -262,18 +262,18 @@ export class MacTable {
     let entry = this.#macs.get(mac);
     if (entry === undefined) {
       if (mac === 0 || (Math.floor(mac / GROUP_BIT) & 1) === 1) return undefined;
-      if (!this.#newMacsOf(peer, nowMs).tryTake(nowMs)) {
-        this.#notLearnt += 1;
+      if (!this.#learnLimitOf(peer, nowMs).tryTake(nowMs)) {
+        this.#notLearntCount += 1;
         return undefined;
       }
       this.#makeRoom(peer);
-      this.#changes += 1;
-      const remoteFrameMs = Number.NEGATIVE_INFINITY;
-      entry = { mac, peer, seenMs: nowMs, remoteFrameMs, moves: 0, movesSinceMs: nowMs };
+      this.#changeCount += 1;
+      const lastRemoteFrameMs = Number.NEGATIVE_INFINITY;
+      entry = { mac, peer, seenMs: nowMs, lastRemoteFrameMs, moves: 0, movesSinceMs: nowMs };
       this.#macs.set(mac, entry);
       this.#entriesOf(peer).set(mac, entry);
-      for (const observer of this.#observers) observer.placed(mac, peer);
-      if (peer === this.#localPeer) this.onArrival(mac, nowMs);
+      for (const observer of this.#observers) observer.onMacLearnt(mac, peer);
+      if (peer === this.#localPeer) this.onNewLocalMac(mac, nowMs);
       this.#scanAtMs ??= nowMs + SCAN_MS;
     }
     this.#lastLearnt = entry;
@@ -281,14 +281,14 @@ export class MacTable {
   }
 
   #takeSeen(mac: number): boolean {
-    return this.#observers.some((observer) => observer.takeSeen?.(mac) === true);
+    return this.#observers.some((observer) => observer.takeSeenFlag?.(mac) === true);
   }
 
-  #newMacsOf(peer: PeerName, nowMs: number): TokenBucket {
-    let bucket = this.#newMacs.get(peer);
+  #learnLimitOf(peer: PeerName, nowMs: number): TokenBucket {
+    let bucket = this.#learnLimitByPeer.get(peer);
     if (bucket === undefined) {
       bucket = new TokenBucket({ capacity: NEW_MAC_BURST, refillMs: NEW_MAC_REFILL_MS }, nowMs);
-      this.#newMacs.set(peer, bucket);
+      this.#learnLimitByPeer.set(peer, bucket);
     }
     return bucket;
   }
@@ -309,10 +309,10 @@ export class MacTable {
     entry.peer = peer;
     entry.seenMs = nowMs;
     this.#entriesOf(peer).set(entry.mac, entry);
-    this.#moves += 1;
-    this.#changes += 1;
-    for (const observer of this.#observers) observer.placed(entry.mac, peer);
-    if (peer === this.#localPeer) this.onArrival(entry.mac, nowMs);
+    this.#moveCount += 1;
+    this.#changeCount += 1;
+    for (const observer of this.#observers) observer.onMacLearnt(entry.mac, peer);
+    if (peer === this.#localPeer) this.onNewLocalMac(entry.mac, nowMs);
   }
 
   #noteMove(entry: MacEntry, to: PeerName, nowMs: number): void {
@@ -324,27 +324,27 @@ export class MacTable {
     const isVirtual = VIRTUAL_ROUTERS.includes(Math.floor(entry.mac / 256));
     if (entry.moves < CONTESTED_MOVES || isVirtual) return;
     const mac = entry.mac as Mac;
-    if (!this.#contested.has(mac)) this.#expireContested(nowMs);
-    if (this.#contested.size >= MAX_CONTESTED && !this.#contested.has(mac)) return;
+    if (!this.#flappingMacs.has(mac)) this.#expireFlappingMacs(nowMs);
+    if (this.#flappingMacs.size >= MAX_CONTESTED && !this.#flappingMacs.has(mac)) return;
     const [first, second] = [entry.peer, to].sort((a, b) => a - b) as [PeerName, PeerName];
-    this.#contested.set(mac, { mac, peers: [first, second], atMs: nowMs });
+    this.#flappingMacs.set(mac, { mac, peers: [first, second], atMs: nowMs });
   }
 
-  #expireContested(nowMs: number): void {
-    for (const [mac, { atMs }] of this.#contested) {
-      if (nowMs - atMs > CONTEST_MS) this.#contested.delete(mac);
+  #expireFlappingMacs(nowMs: number): void {
+    for (const [mac, { atMs }] of this.#flappingMacs) {
+      if (nowMs - atMs > CONTEST_MS) this.#flappingMacs.delete(mac);
     }
   }
 
   #makeRoom(peer: PeerName): void {
-    const peerEntries = this.#byPeer.get(peer);
+    const peerEntries = this.#entriesByPeer.get(peer);
     if (peerEntries !== undefined && peerEntries.size >= this.#maxMacsPerPeer) {
       this.#evictOldest(peerEntries);
       return;
     }
     if (this.#macs.size < this.#maxMacs) return;
     let largest: Map<number, MacEntry> | undefined;
-    for (const entries of this.#byPeer.values()) {
+    for (const entries of this.#entriesByPeer.values()) {
       if (largest === undefined || entries.size > largest.size) largest = entries;
     }
     if (largest !== undefined) this.#evictOldest(largest);
@@ -358,26 +358,26 @@ export class MacTable {
   }
 
   #entriesOf(peer: PeerName): Map<number, MacEntry> {
-    let entries = this.#byPeer.get(peer);
+    let entries = this.#entriesByPeer.get(peer);
     if (entries === undefined) {
       entries = new Map();
-      this.#byPeer.set(peer, entries);
+      this.#entriesByPeer.set(peer, entries);
     }
     return entries;
   }
 
   #remove(entry: MacEntry): void {
-    this.#changes += 1;
+    this.#changeCount += 1;
     this.#macs.delete(entry.mac);
     this.#detach(entry);
-    for (const observer of this.#observers) observer.removed(entry.mac);
+    for (const observer of this.#observers) observer.onMacRemoved(entry.mac);
     if (this.#lastLearnt === entry) this.#lastLearnt = undefined;
     if (this.#lastLookup === entry) this.#lastLookup = undefined;
   }
 
   #detach(entry: MacEntry): void {
-    const entries = this.#byPeer.get(entry.peer);
+    const entries = this.#entriesByPeer.get(entry.peer);
     entries?.delete(entry.mac);
-    if (entries?.size === 0) this.#byPeer.delete(entry.peer);
+    if (entries?.size === 0) this.#entriesByPeer.delete(entry.peer);
   }
 }

@@ -38,12 +38,12 @@ export interface RelayedPeerKeyState {
   /** The MTU of the relayed path, as reported by a relay. It is reset at the next rekey. */
   mtu: number;
   usedAtMs: number;
-  wantedAtMs: number;
+  keyRequestedAtMs: number;
   /**
    * Frames that are waiting for an encryption key, oldest first. Holds at most MAX_WAITING_EACH
    * frames.
    */
-  waiting: WaitingFrame[];
+  waitingFrames: WaitingFrame[];
 }
 
 interface WaitingFrame {
@@ -54,20 +54,20 @@ interface WaitingFrame {
 export interface RelayedPeerKeyStoreDeps extends AeadCiphers {
   readonly counters: DataPlaneCounters;
   /** Called to request a key for a peer, normally at most once per second. */
-  readonly onWanted: (peer: PeerName) => void;
+  readonly onKeyNeeded: (peer: PeerName) => void;
 }
 
 export class RelayedPeerKeyStore {
   /** Called when a peer's key becomes usable, so that the waiting frames can be sent. */
-  onReady: (peer: PeerName) => void = () => {};
+  onKeyReady: (peer: PeerName) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #deps: RelayedPeerKeyStoreDeps;
   /** The end-to-end encryption state for each peer. Holds at most MAX_PAIRS entries. */
-  readonly #pairs = new Map<PeerName, RelayedPeerKeyState>();
+  readonly #stateByPeer = new Map<PeerName, RelayedPeerKeyState>();
   /** Total number of frames waiting for a key. */
-  #waitingCount = 0;
+  #waitingFrameCount = 0;
   /** The time at which the oldest waiting frame expires. */
-  #dropAtMs = Number.POSITIVE_INFINITY;
+  #dropWaitingAtMs = Number.POSITIVE_INFINITY;
   readonly #unknownPeerLimit = new TokenBucket(UNKNOWN_PEER_LIMIT, 0);
   #expiryScanAtMs: number | null = null;
 
@@ -77,15 +77,15 @@ export class RelayedPeerKeyStore {
   }
 
   install(peer: PeerName, key: PairKey, nowMs: number): void {
-    const pair = this.#pairWith(peer, nowMs);
+    const pair = this.#findOrAddState(peer, nowMs);
     pair.keys.install(key, nowMs);
     pair.mtu = Number.POSITIVE_INFINITY;
-    if (key.isReady) this.onReady(peer);
+    if (key.isReady) this.onKeyReady(peer);
   }
 
   /** Lowers the MTU of the relayed path to a peer. Does nothing if the peer has no key state. */
-  setMtu(peer: PeerName, mtu: number): void {
-    const pair = this.#pairs.get(peer);
+  setRelayedPathMtu(peer: PeerName, mtu: number): void {
+    const pair = this.#stateByPeer.get(peer);
     if (pair !== undefined) pair.mtu = Math.min(pair.mtu, mtu);
   }
 
@@ -93,9 +93,9 @@ export class RelayedPeerKeyStore {
    * Returns the key state for encrypting a frame to a peer, or null if there is no usable key.
    * Requests a new key if one is due.
    */
-  toSeal(peer: PeerName, nowMs: number): RelayedPeerKeyState | null {
-    const pair = this.#pairWith(peer, nowMs);
-    if (pair.keys.isDue(nowMs)) this.#requestKey(peer, pair, nowMs);
+  findSealingState(peer: PeerName, nowMs: number): RelayedPeerKeyState | null {
+    const pair = this.#findOrAddState(peer, nowMs);
+    if (pair.keys.isRekeyDue(nowMs)) this.#requestKey(peer, pair, nowMs);
     return pair.keys.canSeal ? pair : null;
   }
 
@@ -103,31 +103,37 @@ export class RelayedPeerKeyStore {
    * Queues a copy of a frame until a key is available. Call this only if the peer has no usable
    * key.
    */
-  hold(peer: PeerName, { buffer, offset, bytes }: FrameBytes, nowMs: number): DropReason {
-    const { waiting } = this.#pairWith(peer, nowMs);
-    if (waiting.length >= MAX_WAITING_EACH || this.#waitingCount >= MAX_WAITING) {
+  queueUntilKeyed(
+    peer: PeerName,
+    { buffer, offset, bytes }: FrameBytes,
+    nowMs: number,
+  ): DropReason {
+    const { waitingFrames } = this.#findOrAddState(peer, nowMs);
+    if (waitingFrames.length >= MAX_WAITING_EACH || this.#waitingFrameCount >= MAX_WAITING) {
       return DropReason.noPairKey;
     }
     const untilMs = nowMs + WAIT_MS;
-    waiting.push({ bytes: buffer.slice(offset, offset + bytes), untilMs });
-    this.#waitingCount += 1;
-    this.#dropAtMs = Math.min(this.#dropAtMs, untilMs);
+    waitingFrames.push({ bytes: buffer.slice(offset, offset + bytes), untilMs });
+    this.#waitingFrameCount += 1;
+    this.#dropWaitingAtMs = Math.min(this.#dropWaitingAtMs, untilMs);
     return DropReason.none;
   }
 
   /** Returns the peers for which frames are waiting. */
   waitingPeers(): readonly PeerName[] {
-    if (this.#waitingCount === 0) return [];
-    return [...this.#pairs].filter(([, { waiting }]) => waiting.length > 0).map(([peer]) => peer);
+    if (this.#waitingFrameCount === 0) return [];
+    return [...this.#stateByPeer]
+      .filter(([, { waitingFrames }]) => waitingFrames.length > 0)
+      .map(([peer]) => peer);
   }
 
   /** Removes and returns the frames waiting for a peer's key, oldest first. */
-  takeWaiting(peer: PeerName): readonly Uint8Array[] {
-    const pair = this.#pairs.get(peer);
-    if (pair === undefined || pair.waiting.length === 0) return [];
-    const taken = pair.waiting;
-    pair.waiting = [];
-    this.#waitingCount -= taken.length;
+  takeWaitingFrames(peer: PeerName): readonly Uint8Array[] {
+    const pair = this.#stateByPeer.get(peer);
+    if (pair === undefined || pair.waitingFrames.length === 0) return [];
+    const taken = pair.waitingFrames;
+    pair.waitingFrames = [];
+    this.#waitingFrameCount -= taken.length;
     return taken.map(({ bytes }) => bytes);
   }
 
@@ -139,62 +145,63 @@ export class RelayedPeerKeyStore {
     bytes: number,
     nowMs: number,
   ): DropReason {
-    const pair = this.#pairs.get(peer);
+    const pair = this.#stateByPeer.get(peer);
     if (pair === undefined) {
-      if (this.#unknownPeerLimit.tryTake(nowMs)) this.#deps.onWanted(peer);
+      if (this.#unknownPeerLimit.tryTake(nowMs)) this.#deps.onKeyNeeded(peer);
       return DropReason.epochUnknown;
     }
     const couldSeal = pair.keys.canSeal;
     const reason = pair.keys.open(buffer, offset, bytes, nowMs);
     if (reason === DropReason.none) {
       pair.usedAtMs = nowMs;
-      if (!couldSeal && pair.keys.canSeal) this.onReady(peer);
+      if (!couldSeal && pair.keys.canSeal) this.onKeyReady(peer);
     }
-    if (reason === DropReason.epochUnknown || pair.keys.isDue(nowMs)) {
+    if (reason === DropReason.epochUnknown || pair.keys.isRekeyDue(nowMs)) {
       this.#requestKey(peer, pair, nowMs);
     }
     return reason;
   }
 
   forget(peer: PeerName): void {
-    this.#pairs.get(peer)?.keys.destroy();
-    this.#waitingCount -= this.#pairs.get(peer)?.waiting.length ?? 0;
-    this.#pairs.delete(peer);
+    this.#stateByPeer.get(peer)?.keys.destroy();
+    this.#waitingFrameCount -= this.#stateByPeer.get(peer)?.waitingFrames.length ?? 0;
+    this.#stateByPeer.delete(peer);
   }
 
   nextTimeout(): TimerDeadline | null {
-    if (this.#waitingCount > 0) return { atMs: this.#dropAtMs, reason: 'pair-key-wait' };
+    if (this.#waitingFrameCount > 0)
+      return { atMs: this.#dropWaitingAtMs, reason: 'pair-key-wait' };
     return this.#expiryScanAtMs === null
       ? null
       : { atMs: this.#expiryScanAtMs, reason: 'pair-key-expiry' };
   }
 
   handleTimeout(nowMs: number): void {
-    if (nowMs >= this.#dropAtMs) this.#dropLate(nowMs);
+    if (nowMs >= this.#dropWaitingAtMs) this.#dropExpiredFrames(nowMs);
     if (this.#expiryScanAtMs === null || nowMs < this.#expiryScanAtMs) return;
-    for (const [peer, { keys, usedAtMs }] of this.#pairs) {
+    for (const [peer, { keys, usedAtMs }] of this.#stateByPeer) {
       if (nowMs - usedAtMs >= SILENCE_MS) this.forget(peer);
       else keys.handleTimeout(nowMs);
     }
-    this.#expiryScanAtMs = this.#pairs.size === 0 ? null : nowMs + EXPIRY_SCAN_INTERVAL_MS;
+    this.#expiryScanAtMs = this.#stateByPeer.size === 0 ? null : nowMs + EXPIRY_SCAN_INTERVAL_MS;
   }
 
-  #pairWith(peer: PeerName, nowMs: number): RelayedPeerKeyState {
-    const known = this.#pairs.get(peer);
+  #findOrAddState(peer: PeerName, nowMs: number): RelayedPeerKeyState {
+    const known = this.#stateByPeer.get(peer);
     if (known !== undefined) {
       known.usedAtMs = nowMs;
       return known;
     }
-    if (this.#pairs.size >= MAX_PAIRS) this.#forgetOldest();
+    if (this.#stateByPeer.size >= MAX_PAIRS) this.#forgetOldest();
     const keys = new PairKeyring({ localPeer: this.#localPeer, remotePeer: peer }, this.#deps);
-    const times = { usedAtMs: nowMs, wantedAtMs: Number.NEGATIVE_INFINITY };
+    const times = { usedAtMs: nowMs, keyRequestedAtMs: Number.NEGATIVE_INFINITY };
     const pair: RelayedPeerKeyState = {
       keys,
       mtu: Number.POSITIVE_INFINITY,
       ...times,
-      waiting: [],
+      waitingFrames: [],
     };
-    this.#pairs.set(peer, pair);
+    this.#stateByPeer.set(peer, pair);
     this.#expiryScanAtMs ??= nowMs + EXPIRY_SCAN_INTERVAL_MS;
     return pair;
   }
@@ -202,7 +209,7 @@ export class RelayedPeerKeyStore {
   #forgetOldest(): void {
     let oldest: PeerName | null = null;
     let oldestMs = Number.POSITIVE_INFINITY;
-    for (const [peer, { usedAtMs }] of this.#pairs) {
+    for (const [peer, { usedAtMs }] of this.#stateByPeer) {
       if (usedAtMs >= oldestMs) continue;
       oldest = peer;
       oldestMs = usedAtMs;
@@ -211,20 +218,23 @@ export class RelayedPeerKeyStore {
   }
 
   #requestKey(peer: PeerName, pair: RelayedPeerKeyState, nowMs: number): void {
-    if (nowMs - pair.wantedAtMs < KEY_REQUEST_INTERVAL_MS) return;
-    pair.wantedAtMs = nowMs;
-    this.#deps.onWanted(peer);
+    if (nowMs - pair.keyRequestedAtMs < KEY_REQUEST_INTERVAL_MS) return;
+    pair.keyRequestedAtMs = nowMs;
+    this.#deps.onKeyNeeded(peer);
   }
 
-  #dropLate(nowMs: number): void {
-    this.#dropAtMs = Number.POSITIVE_INFINITY;
-    for (const { waiting } of this.#pairs.values()) {
-      while (waiting.length > 0 && (waiting[0] as WaitingFrame).untilMs <= nowMs) {
-        waiting.shift();
-        this.#waitingCount -= 1;
-        this.#deps.counters.drop(DropReason.noPairKey);
+  #dropExpiredFrames(nowMs: number): void {
+    this.#dropWaitingAtMs = Number.POSITIVE_INFINITY;
+    for (const { waitingFrames } of this.#stateByPeer.values()) {
+      while (waitingFrames.length > 0 && (waitingFrames[0] as WaitingFrame).untilMs <= nowMs) {
+        waitingFrames.shift();
+        this.#waitingFrameCount -= 1;
+        this.#deps.counters.countDrop(DropReason.noPairKey);
       }
-      this.#dropAtMs = Math.min(this.#dropAtMs, waiting[0]?.untilMs ?? Number.POSITIVE_INFINITY);
+      this.#dropWaitingAtMs = Math.min(
+        this.#dropWaitingAtMs,
+        waitingFrames[0]?.untilMs ?? Number.POSITIVE_INFINITY,
+      );
     }
   }
 }

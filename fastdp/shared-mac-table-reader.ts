@@ -7,7 +7,7 @@ import { TokenBucket } from '../core/token-bucket.js';
 import type { MacLookup } from './mac-table.js';
 
 /** Read-only access to the primary data plane's MAC table. */
-export type ReadonlyMacTable = Pick<MacLookup, 'changes' | 'lookup'>;
+export type ReadonlyMacTable = Pick<MacLookup, 'changeCount' | 'lookup'>;
 
 /** A source MAC address seen by a lane, and the peer that it came from. */
 export interface ObservedMac {
@@ -21,13 +21,13 @@ export interface ObservedMac {
   readonly isMove: boolean;
 }
 
-interface CacheEntry {
+interface CachedMacLookup {
   peer: number;
   /**
    * The value of the MAC table's change counter when this entry was cached. The entry is stale if
    * the counter has changed since then.
    */
-  changes: number;
+  tableChangeCount: number;
   reportedMs: number;
 }
 
@@ -47,19 +47,19 @@ const REPORTS = { capacity: 1024, refillMs: 5 };
 export class SharedMacTableReader implements MacLookup {
   readonly #localPeer: PeerName;
   readonly #table: ReadonlyMacTable;
-  readonly #onHeard: (heard: ObservedMac) => void;
-  readonly #reports = new TokenBucket(REPORTS, 0);
+  readonly #onMacObserved: (heard: ObservedMac) => void;
+  readonly #reportLimit = new TokenBucket(REPORTS, 0);
   /** Cached MAC table lookups, keyed by MAC address. Holds at most MAX_KNOWN entries. */
-  readonly #known = new Map<number, CacheEntry>();
+  readonly #lookupCache = new Map<number, CachedMacLookup>();
 
   constructor(localPeer: PeerName, table: ReadonlyMacTable, onHeard: (heard: ObservedMac) => void) {
     this.#localPeer = localPeer;
     this.#table = table;
-    this.#onHeard = onHeard;
+    this.#onMacObserved = onHeard;
   }
 
-  get changes(): number {
-    return this.#table.changes;
+  get changeCount(): number {
+    return this.#table.changeCount;
   }
 
   lookup(mac: number): number {
@@ -80,25 +80,31 @@ export class SharedMacTableReader implements MacLookup {
     this.#report(known, mac, peer, known.peer !== peer, nowMs);
   }
 
-  #find(mac: number): CacheEntry {
-    let known = this.#known.get(mac);
+  #find(mac: number): CachedMacLookup {
+    let known = this.#lookupCache.get(mac);
     if (known === undefined) {
-      if (this.#known.size >= MAX_KNOWN) this.#known.clear();
-      known = { peer: -1, changes: Number.NaN, reportedMs: Number.NEGATIVE_INFINITY };
-      this.#known.set(mac, known);
+      if (this.#lookupCache.size >= MAX_KNOWN) this.#lookupCache.clear();
+      known = { peer: -1, tableChangeCount: Number.NaN, reportedMs: Number.NEGATIVE_INFINITY };
+      this.#lookupCache.set(mac, known);
     }
-    const { changes } = this.#table;
-    if (known.changes !== changes) {
-      known.changes = changes;
+    const { changeCount } = this.#table;
+    if (known.tableChangeCount !== changeCount) {
+      known.tableChangeCount = changeCount;
       known.peer = this.#table.lookup(mac);
     }
     return known;
   }
 
-  #report(known: CacheEntry, mac: number, peer: PeerName, isMove: boolean, nowMs: number): void {
+  #report(
+    known: CachedMacLookup,
+    mac: number,
+    peer: PeerName,
+    isMove: boolean,
+    nowMs: number,
+  ): void {
     if (nowMs - known.reportedMs < (isMove ? MOVE_REPORT_MS : REFRESH_MS)) return;
-    if (!this.#reports.tryTake(nowMs)) return;
+    if (!this.#reportLimit.tryTake(nowMs)) return;
     known.reportedMs = nowMs;
-    this.#onHeard({ mac, peer, isMove });
+    this.#onMacObserved({ mac, peer, isMove });
   }
 }

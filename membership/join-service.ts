@@ -120,7 +120,7 @@ export class JoinService {
     this.#deps = deps;
     this.#log = new RateLimitedLog(deps.env);
     this.#file = new DurableFile(
-      { path: `${options.dbPrefix}${StateFileName.joinTokens}`, content: tokensSchema },
+      { path: `${options.dbPrefix}${StateFileName.joinTokens}`, schema: tokensSchema },
       deps.env,
     );
   }

@@ -106,8 +106,8 @@ export class MembersStore {
     this.#passwordFile = passwordFile;
     this.#env = env;
     const path = `${dbPrefix}${StateFileName.members}`;
-    this.#file = new DurableFile({ path, content: fileSchema }, env);
-    this.#stagingFile = new DurableFile({ path: `${path}.next`, content: fileSchema }, env);
+    this.#file = new DurableFile({ path, schema: fileSchema }, env);
+    this.#stagingFile = new DurableFile({ path: `${path}.next`, schema: fileSchema }, env);
     const save = (): Promise<void> => this.#saveInBackground();
     this.#saver = new DebouncedSaver('network members', { save, health: env.health });
   }

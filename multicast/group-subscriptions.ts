@@ -163,6 +163,6 @@ export function decodeMulticastSubscriptions(content: Uint8Array): GroupRecord {
     }
   };
   for (let left = reader.u16be(); left > 0; left--) read(4);
-  while (reader.remaining > 0) read(6);
+  while (reader.remainingBytes > 0) read(6);
   return { uid, needs: groups };
 }

@@ -154,8 +154,8 @@ export class LocalMulticastListenerTable {
           const query = {
             family,
             group: null,
-            to: message.mac,
-            responseMs: LAST_MEMBER_RESPONSE_MS,
+            destinationMac: message.mac,
+            maxResponseMs: LAST_MEMBER_RESPONSE_MS,
           };
           if (!this.#queueQuery(query, nowMs)) this.scheduleGeneralQuery(nowMs);
         }
@@ -238,7 +238,7 @@ export class LocalMulticastListenerTable {
     nowMs: number,
   ): void {
     if (search.queriesSent < LAST_MEMBER_QUERIES) {
-      const query = { group, to: null, responseMs: LAST_MEMBER_RESPONSE_MS };
+      const query = { group, destinationMac: null, maxResponseMs: LAST_MEMBER_RESPONSE_MS };
       const wasQueued = this.#queueQuery(
         { ...query, family: getMulticastGroupFamily(group) },
         nowMs,
@@ -265,9 +265,9 @@ export class LocalMulticastListenerTable {
       return;
     }
     const isFirst = this.#incompleteReason !== null;
-    const responseMs = isFirst ? STARTUP_RESPONSE_MS : MAX_RESPONSE_MS;
+    const maxResponseMs = isFirst ? STARTUP_RESPONSE_MS : MAX_RESPONSE_MS;
     for (const family of FAMILIES) {
-      this.#queries.push({ family, group: null, to: null, responseMs });
+      this.#queries.push({ family, group: null, destinationMac: null, maxResponseMs });
     }
     if (isFirst) this.#startupQueriesSent++;
     this.#queryAtMs = nowMs + (isFirst ? STARTUP_INTERVAL_MS : QUERY_INTERVAL_MS);

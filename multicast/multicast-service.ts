@@ -43,7 +43,7 @@ export class MulticastService {
     );
     this.#table.onAction = (action) => this.#perform(action);
     mesh.onPeersChanged(() => this.#table.handlePeersChanged());
-    dataPlane.onGroupMessage = (message) =>
+    dataPlane.onSnoopingEvent = (message) =>
       this.#run(() => this.#table.handleMessage(message, clock.nowMs()));
     this.#setTimer();
   }

@@ -45,7 +45,7 @@ export class DroppedPacketReader {
     this.#packets ??= this.#open();
     for (let count = 0; count < MAX_DATAGRAMS; count++) {
       try {
-        const packets = this.#packets?.take() ?? null;
+        const packets = this.#packets?.readPackets() ?? null;
         if (packets === null) return;
         if (packets === 'lost') this.#deps.onLost('packets');
         else for (const packet of packets) this.#deps.onPacket(packet);

@@ -234,7 +234,7 @@ function saveConfig(path: string, text: string): void {
   try {
     mkdirSync(dirname(path), { recursive: true });
     // If the path is a symlink, edit its target instead of replacing the link.
-    editFile(existsSync(path) ? realpathSync(path) : path, () => text, { create: true });
+    editFile(existsSync(path) ? realpathSync(path) : path, () => text, { createIfMissing: true });
   } catch (error) {
     writeToStandardError(`cannot write ${path}: ${errorText(error)}\n`, 'error');
     process.exitCode = 1;

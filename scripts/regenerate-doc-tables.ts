@@ -37,7 +37,7 @@ function optionRows(group: string): string[][] {
   if (options === undefined) throw new Error(`unknown option group "${group}"`);
   const rows = Object.entries(options).map(([name, spec]) => {
     const flag = `\`${name.length === 1 ? '-' : '--'}${name}\``;
-    const variable = spec.env === undefined ? '' : `, \`${spec.env}\``;
+    const variable = spec.envVariable === undefined ? '' : `, \`${spec.envVariable}\``;
     const fallback = spec.switch && spec.default === 'false' ? '' : spec.default;
     return [`${flag}${variable}`, fallback === '' ? '' : `\`${fallback}\``, spec.description];
   });

@@ -54,7 +54,7 @@ export interface FrameSamplingSocketOptions {
 export class FrameSamplingSocket {
   readonly #fd: number;
   readonly #sentOnly: boolean;
-  readonly #head = new NativeMemory(HEAD_BYTES);
+  readonly #sampleBuffer = new NativeMemory(HEAD_BYTES);
 
   /**
    * Opens a sampling socket that initially captures every IP frame.
@@ -79,7 +79,7 @@ export class FrameSamplingSocket {
    * @throws {SysError} `ENETDOWN` if the interface has gone down.
    */
   receive(take: (head: Uint8Array) => void): number {
-    const { address, bytes } = this.#head;
+    const { address, bytes } = this.#sampleBuffer;
     for (let count = 0; count < MAX_SAMPLES; count++) {
       const length = libc.read(this.#fd, address, HEAD_BYTES);
       if (length < 0 && errno() === Errno.EAGAIN) return count;

@@ -57,16 +57,16 @@ export interface IptablesLegacyFilterSummary {
   readonly dropsInput: boolean;
   readonly dropsForwarded: boolean;
   /** Input interfaces that appear in ACCEPT rules outside the INPUT chain. */
-  readonly acceptedFrom: ReadonlySet<string>;
+  readonly acceptedInputInterfaces: ReadonlySet<string>;
   /** Output interfaces for which a rule drops all packets. */
-  readonly droppedTo: ReadonlySet<string>;
+  readonly droppedOutputInterfaces: ReadonlySet<string>;
   /** Local UDP port ranges that ACCEPT rules allow. */
-  readonly openPorts: readonly AllowedUdpPortRange[];
+  readonly allowedUdpPorts: readonly AllowedUdpPortRange[];
 }
 
 interface AllowedUdpPortRange {
   /** The input interface, or an empty string for any interface. */
-  readonly from: string;
+  readonly inputInterface: string;
   readonly first: number;
   readonly last: number;
 }
@@ -120,7 +120,7 @@ function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilterS
   const isIn = (hook: number, entry: number): boolean =>
     entry - ENTRIES_AT >= info.getInt(ENTRY_POINT_AT + 4 * hook) &&
     entry - ENTRIES_AT <= info.getInt(UNDERFLOW_AT + 4 * hook);
-  const openPorts: AllowedUdpPortRange[] = [];
+  const allowedUdpPorts: AllowedUdpPortRange[] = [];
   const noteOpen = (entry: number): void => {
     const protocol = entries.getShort(entry + ENTRY.protocol);
     const matchBytes = entries.getShort(entry + ENTRY.targetOffset) - ENTRY.bytes;
@@ -138,10 +138,10 @@ function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilterS
     const [first, last] = isOfPorts
       ? [entries.getShort(match + MATCH.firstPort), entries.getShort(match + MATCH.lastPort)]
       : ALL_PORTS;
-    openPorts.push({ from: nameAt(entry + ENTRY.interfaceIn), first, last });
+    allowedUdpPorts.push({ inputInterface: nameAt(entry + ENTRY.interfaceIn), first, last });
   };
-  const acceptedFrom = new Set<string>();
-  const droppedTo = new Set<string>();
+  const acceptedInputInterfaces = new Set<string>();
+  const droppedOutputInterfaces = new Set<string>();
   let at = ENTRIES_AT;
   while (at + ENTRY.bytes <= entries.bytes.length) {
     const verdict = verdictAt(at);
@@ -150,10 +150,11 @@ function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilterS
     const isInput = !isIn(HOOKS.forward, at) && !isIn(HOOKS.output, at);
     const isInputNegated = (negationsOf(at) & NEGATED_INPUT_INTERFACE) !== 0;
     if (verdict === ACCEPT && !isIn(HOOKS.input, at) && !isInputNegated) {
-      acceptedFrom.add(nameAt(at + ENTRY.interfaceIn));
+      acceptedInputInterfaces.add(nameAt(at + ENTRY.interfaceIn));
     }
     if (verdict === ACCEPT && isInput) noteOpen(at);
-    if (verdict === DROP && isForAll(at)) droppedTo.add(nameAt(at + ENTRY.interfaceOut));
+    if (verdict === DROP && isForAll(at))
+      droppedOutputInterfaces.add(nameAt(at + ENTRY.interfaceOut));
     const next = entries.getShort(at + ENTRY.nextOffset);
     if (next === 0) break;
     at += next;
@@ -161,8 +162,8 @@ function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilterS
   return {
     dropsInput: drops(HOOKS.input),
     dropsForwarded: drops(HOOKS.forward),
-    acceptedFrom,
-    droppedTo,
-    openPorts,
+    acceptedInputInterfaces,
+    droppedOutputInterfaces,
+    allowedUdpPorts,
   };
 }

@@ -45,7 +45,7 @@ export class KernelLog {
    * Returns the next message without blocking, or null if none is available. Messages written by
    * user space are returned as empty strings.
    */
-  next(): string | null {
+  readNextMessage(): string | null {
     for (;;) {
       const bytes = libc.read(this.#fd, this.#record.address, RECORD_BYTES);
       if (bytes >= 0) {

@@ -19,9 +19,9 @@ export const mprotect = declareCFunction<
 const PROT_READ_WRITE = 3;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
 /**
- * The address range in which `NativeMemory.low` allocates buffers. The range ends below 2^31,
- * because V8 stores smaller integers without a heap allocation. The range starts above the usual
- * location of the C heap.
+ * The address range in which `NativeMemory.allocateBelow2GiB` allocates buffers. The range ends
+ * below 2^31, because V8 stores smaller integers without a heap allocation. The range starts above
+ * the usual location of the C heap.
  */
 const LOW_END = 0x7fff_0000;
 const LOW_START = 0x4000_0000;
@@ -105,7 +105,7 @@ export class NativeMemory {
    * Allocates memory at an address below 2^31 if possible. V8 can pass such addresses to native
    * calls without allocating.
    */
-  static low(byteLength: number): NativeMemory {
+  static allocateBelow2GiB(byteLength: number): NativeMemory {
     const buffer = mapLow(byteLength);
     return buffer === null ? new NativeMemory(byteLength) : new NativeMemory(byteLength, buffer);
   }
@@ -157,7 +157,7 @@ export class NativeMemory {
     view.setUint16(offset + 2, address.port);
     if (address.family === 4) {
       this.setShort(offset, AF_INET);
-      view.setInt32(offset + 4, address.w0);
+      view.setInt32(offset + 4, address.word0);
       return SOCKADDR_IN_BYTES;
     }
     this.setShort(offset, AF_INET6);
@@ -168,11 +168,11 @@ export class NativeMemory {
   }
 
   /** Writes the 16 bytes of an IPv6 address. */
-  setIpv6(offset: number, { w0, w1, w2, w3 }: SocketAddress): void {
-    this.view.setInt32(offset, w0);
-    this.view.setInt32(offset + 4, w1);
-    this.view.setInt32(offset + 8, w2);
-    this.view.setInt32(offset + 12, w3);
+  setIpv6(offset: number, { word0, word1, word2, word3 }: SocketAddress): void {
+    this.view.setInt32(offset, word0);
+    this.view.setInt32(offset + 4, word1);
+    this.view.setInt32(offset + 8, word2);
+    this.view.setInt32(offset + 12, word3);
   }
 
   getSocketAddress(offset: number): SocketAddress {
@@ -190,14 +190,14 @@ export class NativeMemory {
     const { view } = this;
     if (view.getUint16(offset + 2) !== address.port) return false;
     if (this.getShort(offset) !== AF_INET6) {
-      return address.family === 4 && view.getInt32(offset + 4) === address.w0;
+      return address.family === 4 && view.getInt32(offset + 4) === address.word0;
     }
     return (
       address.family === 6 &&
-      view.getInt32(offset + 20) === address.w3 &&
-      view.getInt32(offset + 16) === address.w2 &&
-      view.getInt32(offset + 12) === address.w1 &&
-      view.getInt32(offset + 8) === address.w0
+      view.getInt32(offset + 20) === address.word3 &&
+      view.getInt32(offset + 16) === address.word2 &&
+      view.getInt32(offset + 12) === address.word1 &&
+      view.getInt32(offset + 8) === address.word0
     );
   }
 }
@@ -205,27 +205,27 @@ export class NativeMemory {
 /** Caches the native addresses and DataViews of frequently reused buffers. */
 export class BufferAddressCache {
   readonly #addresses = new WeakMap<Uint8Array, number>();
-  #last: Uint8Array | null = null;
+  #lastBuffer: Uint8Array | null = null;
   #lastAddress = 0;
-  #viewed: Uint8Array | null = null;
+  #lastViewedBuffer: Uint8Array | null = null;
   #view: DataView = new DataView(new ArrayBuffer(0));
 
   viewOf(bytes: Uint8Array): DataView {
-    if (bytes !== this.#viewed) {
+    if (bytes !== this.#lastViewedBuffer) {
       this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-      this.#viewed = bytes;
+      this.#lastViewedBuffer = bytes;
     }
     return this.#view;
   }
 
-  of(bytes: Uint8Array): number {
-    if (bytes === this.#last) return this.#lastAddress;
+  addressOf(bytes: Uint8Array): number {
+    if (bytes === this.#lastBuffer) return this.#lastAddress;
     let address = this.#addresses.get(bytes);
     if (address === undefined) {
       address = getNativeAddress(bytes);
       this.#addresses.set(bytes, address);
     }
-    this.#last = bytes;
+    this.#lastBuffer = bytes;
     this.#lastAddress = address;
     return address;
   }

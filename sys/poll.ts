@@ -12,16 +12,16 @@ const ENTRY_BYTES = 8;
  */
 export class PollSet {
   readonly #memory: NativeMemory;
-  readonly #count: number;
+  readonly #slotCount: number;
 
   constructor(fds: readonly number[]) {
-    this.#count = fds.length;
+    this.#slotCount = fds.length;
     this.#memory = new NativeMemory(fds.length * ENTRY_BYTES);
-    for (let slot = 0; slot < fds.length; slot++) this.watch(slot, fds[slot] as number);
+    for (let slot = 0; slot < fds.length; slot++) this.setSlot(slot, fds[slot] as number);
   }
 
   /** Sets the descriptor and events of a slot. A descriptor of −1 disables the slot. */
-  watch(slot: number, fd: number, events: number = POLLIN): void {
+  setSlot(slot: number, fd: number, events: number = POLLIN): void {
     this.#memory.setInt(slot * ENTRY_BYTES, fd);
     this.#memory.setShort(slot * ENTRY_BYTES + 4, events);
     this.#memory.setShort(slot * ENTRY_BYTES + 6, 0);
@@ -32,17 +32,17 @@ export class PollSet {
    * @param timeoutMs The timeout in whole milliseconds, or −1 to wait indefinitely.
    */
   wait(timeoutMs: number): number {
-    const ready = libc.poll(this.#memory.address, this.#count, timeoutMs);
+    const ready = libc.poll(this.#memory.address, this.#slotCount, timeoutMs);
     if (ready >= 0) return ready;
     if (errno() !== Errno.EINTR) checkSyscall(ready, 'poll');
-    for (let slot = 0; slot < this.#count; slot++) {
+    for (let slot = 0; slot < this.#slotCount; slot++) {
       this.#memory.setShort(slot * ENTRY_BYTES + 6, 0);
     }
     return 0;
   }
 
   /** Returns the events (`revents`) that the last wait reported for a slot. */
-  ready(slot: number): number {
+  readyEvents(slot: number): number {
     return this.#memory.getShort(slot * ENTRY_BYTES + 6);
   }
 }

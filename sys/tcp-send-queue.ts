@@ -34,7 +34,7 @@ export interface TcpAckState {
   /** Number of retransmission timeouts since the last acknowledgement. */
   readonly unackedRetransmissions: number;
   /** Time since the last acknowledgement was received. */
-  readonly silentMs: number;
+  readonly sinceLastAckMs: number;
 }
 
 /** Returns a connection's retransmission state, or zeros if TCP_INFO is unavailable. */
@@ -45,6 +45,6 @@ export function readTcpAckState(fd: number): TcpAckState {
   libc.getsockopt(fd, IPPROTO_TCP, TCP_INFO, address, address + INFO_BYTES);
   return {
     unackedRetransmissions: memory.bytes[RETRANSMITS_AT] as number,
-    silentMs: memory.getInt(LAST_ACK_AT),
+    sinceLastAckMs: memory.getInt(LAST_ACK_AT),
   };
 }

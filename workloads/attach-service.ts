@@ -16,7 +16,7 @@ import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';
 import {
   findWritableHostRoot,
-  type ResolverConfig,
+  type ResolvConfSettings,
   writeNetnsResolvConf,
 } from '../core/io/netns-resolv-conf.js';
 import { singleFlight } from '../core/io/single-flight.js';
@@ -239,7 +239,7 @@ export class AttachService implements AttachOperations {
     const known = new Set(machines.map((machine) => machine.mac));
     const workloads = (await this.listWorkloads()).filter((workload) => !known.has(workload.mac));
     const hasContainers = workloads.some(({ container }) => container?.name != null);
-    const allSidecars = hasContainers ? await this.#deps.hostDeps.engines.sidecars() : [];
+    const allSidecars = hasContainers ? await this.#deps.hostDeps.engines.listSidecars() : [];
     return [
       hostAttachment,
       ...workloads.map(({ target, container, mac, cidrs }) => {
@@ -262,7 +262,7 @@ export class AttachService implements AttachOperations {
         isContainerId,
       );
     const names = workloads.some((workload) => idOf(workload) !== undefined)
-      ? await hostDeps.engines.names()
+      ? await hostDeps.engines.listNames()
       : new Map<string, string>();
     return workloads.map((workload) => {
       const id = idOf(workload);
@@ -324,7 +324,7 @@ export class AttachService implements AttachOperations {
       .map(({ cidr, masquerade, open }) => ({ cidr, masquerade, open }));
   }
 
-  #setResolver(name: string, resolver: ResolverConfig | null): string | null {
+  #setResolver(name: string, resolver: ResolvConfSettings | null): string | null {
     return writeNetnsResolvConf(name, resolver, this.#config.hostRoot || findWritableHostRoot());
   }
 }

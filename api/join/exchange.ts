@@ -340,13 +340,13 @@ function startNoise(
   { hostKey }: JoinIdentity,
   id: Uint8Array,
   secret: Uint8Array,
-  initiator: boolean,
+  isInitiator: boolean,
   random: Random,
 ): NoiseHandshake {
   return new NoiseHandshake(NOISE_XX_PATTERN, {
-    initiator,
+    isInitiator,
     prologue: concatBytes(JOIN_GREETING, Uint8Array.of(VERSION), id),
-    localStatic: hostKey.agreement,
+    localStatic: hostKey.agreementKeyPair,
     psks: [deriveKey(secret, KeyDerivationLabel.join)],
     random,
   });

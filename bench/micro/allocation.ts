@@ -56,10 +56,10 @@ class Pair {
   constructor(cipher: DataCipher) {
     this.#frame.set(makeFrame());
     const make = (index: 0 | 1): DataPlane => {
-      const datagrams = this.#ports[index];
+      const datagramPort = this.#ports[index];
       const tap = this.#taps[index];
       const localPeer = index === 0 ? BENCH_LOCAL_PEER : BENCH_REMOTE_PEER;
-      const plane = new DataPlane({ localPeer }, { datagrams, tap, secretbox, aead });
+      const plane = new DataPlane({ localPeer }, { datagramPort, tap, secretbox, aesGcm: aead });
       plane.setForwarding({
         peers: new Set([BENCH_LOCAL_PEER, BENCH_REMOTE_PEER]),
         unicast: new Map([

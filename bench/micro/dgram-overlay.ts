@@ -24,7 +24,7 @@ const MAX_SLEEP_MS = 1_000;
 
 class DgramPort implements DatagramPort {
   readonly families: readonly Family[] = [4];
-  readonly arena = new Uint8Array(ARENA_BYTES);
+  readonly sendBuffer = new Uint8Array(ARENA_BYTES);
   onSendFailure: (failure: SendFailure) => void = () => {};
   readonly #socket: Socket;
 
@@ -43,7 +43,7 @@ class DgramPort implements DatagramPort {
    */
   commit(bytes: number, segmentBytes: number, { remote }: UnderlayPath): void {
     for (let at = 0; at < bytes; at += segmentBytes) {
-      const copy = this.arena.slice(at, Math.min(bytes, at + segmentBytes));
+      const copy = this.sendBuffer.slice(at, Math.min(bytes, at + segmentBytes));
       this.#socket.send(copy, remote.port, remote.ip, () => {});
     }
   }
@@ -60,13 +60,13 @@ export class DgramOverlay implements OverlayTransport {
 
   constructor(
     options: { readonly localPeer: PeerName; readonly host: string; readonly port: number },
-    deps: { readonly secretbox: Secretbox; readonly aead: AeadFactory },
+    deps: { readonly secretbox: Secretbox; readonly aesGcm: AeadFactory },
   ) {
     const { localPeer, host, port } = options;
-    const datagrams = new DgramPort(this.#socket);
+    const datagramPort = new DgramPort(this.#socket);
     this.#plane = new DataPlane(
       { localPeer },
-      { datagrams, tap: new DiscardingTapPort(), ...deps },
+      { datagramPort, tap: new DiscardingTapPort(), ...deps },
     );
     this.#socket.on('error', () => {});
     this.#socket.on('message', (message, { address, port }) => {

@@ -62,17 +62,17 @@ export function createDispatchBenchmarks(): BenchmarkStage[] {
   const other = makeDataPathFixture('none', false).link;
   const fromOther = makeDatagram(other);
   const relay = (): void => {
-    passing.begin(fromOther);
+    passing.beginDatagram(fromOther);
     for (let i = 0; i < PACKETS; i++)
       passing.handleRecord(onwards, ENCAPSULATION_HEADER_BYTES, frame.length);
-    onward.sealer.sealAll();
-    onward.datagrams.flush();
+    onward.datagramBuilder.sealAll();
+    onward.datagramPort.flush();
   };
   const arriving = makeDataPathFixture('none', false);
   const ending = createDispatcher(arriving, BENCH_REMOTE_PEER);
   const fromHere = makeDatagram(arriving.link);
   const deliver = (): void => {
-    ending.begin(fromHere);
+    ending.beginDatagram(fromHere);
     for (let i = 0; i < PACKETS; i++)
       ending.handleRecord(inwards, ENCAPSULATION_HEADER_BYTES, frame.length);
   };
@@ -80,7 +80,8 @@ export function createDispatchBenchmarks(): BenchmarkStage[] {
   if (arriving.tap.frames !== PACKETS)
     throw new Error('benchmark frames were not delivered to the bridge');
   relay();
-  if (onward.datagrams.committed !== PACKETS) throw new Error('benchmark frames were not relayed');
+  if (onward.datagramPort.committed !== PACKETS)
+    throw new Error('benchmark frames were not relayed');
   return [
     { name: 'relay a frame to a neighbour', packets: PACKETS, run: relay },
     { name: 'deliver to the local bridge', packets: PACKETS, run: deliver },

@@ -10,18 +10,18 @@ import type { BenchmarkStage } from './timing.js';
 const PACKETS = 64;
 
 export function createForwardingBenchmarks(): BenchmarkStage[] {
-  const { forwarding, sealer, datagrams } = makeDataPathFixture('none');
+  const { forwarder, datagramBuilder, datagramPort } = makeDataPathFixture('none');
   const bytes = makeFrame();
   const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
   const target = new SendTarget();
   target.source = BENCH_LOCAL_PEER;
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {
-      if (forwarding.forward(target, frame, 0) !== 0)
+      if (forwarder.forward(target, frame, 0) !== 0)
         throw new Error('the benchmark frame was dropped');
     }
-    sealer.sealAll();
-    datagrams.flush();
+    datagramBuilder.sealAll();
+    datagramPort.flush();
   };
   return [{ name: 'forward a frame', packets: PACKETS, run }];
 }

@@ -68,8 +68,8 @@ export function createOffloadBenchmarks(): BenchmarkStage[] {
   let joined = 0;
   const sink: CoalescedFrameSink = {
     writeSingle: () => true,
-    writeJoined: (_buffer, { pieceCount }) => {
-      joined += pieceCount;
+    writeCoalesced: (_buffer, { segmentCount }) => {
+      joined += segmentCount;
       return true;
     },
   };

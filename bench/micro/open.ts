@@ -32,15 +32,18 @@ function openStage(cipher: DataCipher): BenchmarkStage {
   // Encrypt a new set of datagrams before each timed iteration, because replay protection would
   // reject datagrams that have been received before.
   const prepare = (): void => {
-    const { sealer, datagrams } = sender;
+    const { datagramBuilder, datagramPort } = sender;
     for (let i = 0; i < PACKETS; i++) {
-      sealer.append(route, true, frame);
-      sealer.sealAll();
-      const { lastOffset, lastBytes } = datagrams;
-      received.set(datagrams.arena.subarray(lastOffset, lastOffset + lastBytes), i * SLOT_BYTES);
+      datagramBuilder.append(route, true, frame);
+      datagramBuilder.sealAll();
+      const { lastOffset, lastBytes } = datagramPort;
+      received.set(
+        datagramPort.sendBuffer.subarray(lastOffset, lastOffset + lastBytes),
+        i * SLOT_BYTES,
+      );
       sizes[i] = lastBytes;
     }
-    datagrams.flush();
+    datagramPort.flush();
   };
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {

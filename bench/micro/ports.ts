@@ -17,7 +17,7 @@ const FRAME_BYTES = 1376 + 14;
  */
 export class DiscardingDatagramPort implements DatagramPort {
   readonly families: readonly Family[] = [4];
-  readonly arena = new Uint8Array(ARENA_BYTES);
+  readonly sendBuffer = new Uint8Array(ARENA_BYTES);
   onSendFailure: (failure: SendFailure) => void = () => {};
   committed = 0;
   lastOffset = 0;
@@ -70,7 +70,7 @@ export class InMemoryDatagramPort implements DatagramPort {
    */
   readonly #memory: Uint8Array;
   readonly families: readonly Family[] = [4];
-  readonly arena: Uint8Array;
+  readonly sendBuffer: Uint8Array;
   readonly scratch: Uint8Array;
   /**
    * The buffer that holds frames for simulated reads from the TAP device. It shares a memory block
@@ -100,7 +100,7 @@ export class InMemoryDatagramPort implements DatagramPort {
       return memory.subarray(at - bytes, at);
     };
     this.#memory = memory;
-    this.arena = take(ARENA_BYTES);
+    this.sendBuffer = take(ARENA_BYTES);
     this.scratch = take(DATAGRAM_BUILDER_POOL_BYTES);
     this.capture = take(FRAME_BYTES);
     this.#inbox = take(INBOX_BYTES);
@@ -108,7 +108,7 @@ export class InMemoryDatagramPort implements DatagramPort {
 
   /** Creates two fake sockets that are connected to each other. */
   static pair(): readonly [InMemoryDatagramPort, InMemoryDatagramPort] {
-    const { bytes } = NativeMemory.low(2 * PORT_BYTES);
+    const { bytes } = NativeMemory.allocateBelow2GiB(2 * PORT_BYTES);
     const a = new InMemoryDatagramPort(bytes, 0);
     const b = new InMemoryDatagramPort(bytes, PORT_BYTES);
     a.#other = b;
@@ -145,7 +145,7 @@ export class InMemoryDatagramPort implements DatagramPort {
     for (let i = 0; i < count && other !== null; i++) {
       const bytes = this.#bytes[i] as number;
       if (bytes + OUTER_HEADER_BYTES > PATH_MTU_BYTES) this.#reportTooBig();
-      else other.#enqueue(this.arena, this.#offsets[i] as number, bytes);
+      else other.#enqueue(this.sendBuffer, this.#offsets[i] as number, bytes);
     }
   }
 

@@ -11,9 +11,9 @@ import { ForwardingLoopDetector } from '../../fastdp/forwarding-loop-detector.js
 import { ForwardingTable } from '../../fastdp/forwarding-table.js';
 import { Link } from '../../fastdp/link/link.js';
 import { MacTable } from '../../fastdp/mac-table.js';
-import { DirectedArp } from '../../fastdp/outbound/arp-unicast-converter.js';
+import { ArpUnicastConverter } from '../../fastdp/outbound/arp-unicast-converter.js';
 import { OutboundDatagramBuilder } from '../../fastdp/outbound/datagram-builder.js';
-import { FrameSealer } from '../../fastdp/outbound/end-to-end-frame-sealer.js';
+import { EndToEndFrameSealer } from '../../fastdp/outbound/end-to-end-frame-sealer.js';
 import { FrameForwarder } from '../../fastdp/outbound/frame-forwarder.js';
 import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-link-selector.js';
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
@@ -64,29 +64,32 @@ export function makeBenchConnectionParams(
 export interface DataPathFixture {
   readonly link: Link;
   readonly counters: DataPlaneCounters;
-  readonly datagrams: DiscardingDatagramPort;
+  readonly datagramPort: DiscardingDatagramPort;
   readonly tap: DiscardingTapPort;
-  readonly sealer: OutboundDatagramBuilder;
+  readonly datagramBuilder: OutboundDatagramBuilder;
   readonly routes: ForwardingTable;
   readonly macs: MacTable;
-  readonly forwarding: FrameForwarder;
-  readonly active: ActivePeerTracker;
-  readonly arp: DirectedArp;
-  readonly groups: MulticastLinkSelector;
-  readonly loops: ForwardingLoopDetector;
-  readonly pairs: RelayedPeerKeyStore;
+  readonly forwarder: FrameForwarder;
+  readonly activePeers: ActivePeerTracker;
+  readonly arpConverter: ArpUnicastConverter;
+  readonly multicastSelector: MulticastLinkSelector;
+  readonly loopDetector: ForwardingLoopDetector;
+  readonly pairKeys: RelayedPeerKeyStore;
 }
 
 /** Creates one end of an established link whose path MTU is already known. */
 export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPathFixture {
   const counters = new DataPlaneCounters();
-  const datagrams = new DiscardingDatagramPort();
+  const datagramPort = new DiscardingDatagramPort();
   const peering = makeBenchConnectionParams(cipher, outbound);
   const { localPeer, remotePeer } = peering;
-  const link = new Link(peering, { traffic: counters.trafficOf(remotePeer), aead });
+  const link = new Link(peering, { traffic: counters.trafficOf(remotePeer), aesGcm: aead });
   link.confirm(0);
   settleMtu(link);
-  const sealer = new OutboundDatagramBuilder({ localPeer }, { datagrams, secretbox, counters });
+  const datagramBuilder = new OutboundDatagramBuilder(
+    { localPeer },
+    { datagramPort, secretbox, counters },
+  );
   const routes = new ForwardingTable(localPeer);
   routes.addLink(link);
   routes.setTables({
@@ -97,28 +100,48 @@ export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPa
   const macs = new MacTable({ localPeer });
   macs.learnLocal(LOCAL_MAC, 0);
   macs.learnRemote(REMOTE_MAC, remotePeer, 0);
-  const active = new ActivePeerTracker(() => {});
-  const pairs = new RelayedPeerKeyStore({ localPeer }, { aead, counters, onWanted: () => {} });
-  const frameSealer = new FrameSealer({ pairs, sealer, counters });
-  const arp = new DirectedArp();
-  const groups = new MulticastLinkSelector({ localPeer }, { routes, active });
-  const deps = { routes, macs, sealer, counters, active, arp, frameSealer, groups };
-  const forwarding = new FrameForwarder({ localPeer }, deps);
-  const loops = new ForwardingLoopDetector();
-  return { link, datagrams, tap: new DiscardingTapPort(), forwarding, loops, pairs, ...deps };
+  const activePeers = new ActivePeerTracker(() => {});
+  const pairKeys = new RelayedPeerKeyStore(
+    { localPeer },
+    { aesGcm: aead, counters, onKeyNeeded: () => {} },
+  );
+  const frameSealer = new EndToEndFrameSealer({ pairKeys, datagramBuilder, counters });
+  const arpConverter = new ArpUnicastConverter();
+  const multicastSelector = new MulticastLinkSelector({ localPeer }, { routes, activePeers });
+  const deps = {
+    routes,
+    macs,
+    datagramBuilder,
+    counters,
+    activePeers,
+    arpConverter,
+    frameSealer,
+    multicastSelector,
+  };
+  const forwarder = new FrameForwarder({ localPeer }, deps);
+  const loopDetector = new ForwardingLoopDetector();
+  return {
+    link,
+    datagramPort,
+    tap: new DiscardingTapPort(),
+    forwarder,
+    loopDetector,
+    pairKeys,
+    ...deps,
+  };
 }
 
 /**
  * Completes path MTU discovery by simulating the replies of a neighbour on a 1500-byte underlay.
  */
 function settleMtu(link: Link): void {
-  const { path } = link;
-  path.handleControl(ACK, new Uint8Array(0), 0);
-  path.handleTooBig(UNDERLAY_MTU, 0);
-  const { mtu } = path;
-  path.handleControl(MTU_VERIFIED, new Uint8Array([mtu >>> 8, mtu & 255]), 0);
-  if (!path.mtuKnown) throw new Error('path MTU discovery did not finish');
-  while (path.pollAction() !== null);
+  const { lifecycle } = link;
+  lifecycle.handleControl(ACK, new Uint8Array(0), 0);
+  lifecycle.handleTooBig(UNDERLAY_MTU, 0);
+  const { mtu } = lifecycle;
+  lifecycle.handleControl(MTU_VERIFIED, new Uint8Array([mtu >>> 8, mtu & 255]), 0);
+  if (!lifecycle.isMtuKnown) throw new Error('path MTU discovery did not finish');
+  while (lifecycle.pollAction() !== null);
 }
 
 /**

@@ -13,15 +13,15 @@ import type { BenchmarkStage } from './timing.js';
 const PACKETS = 64;
 
 function sealStage(cipher: DataCipher, frameBytes: number): BenchmarkStage {
-  const { link, sealer, datagrams } = makeDataPathFixture(cipher);
+  const { link, datagramBuilder, datagramPort } = makeDataPathFixture(cipher);
   const frame = { buffer: makeFrame(frameBytes), offset: 0, bytes: frameBytes };
   const route = { link, source: BENCH_LOCAL_PEER, destination: BENCH_REMOTE_PEER };
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {
-      sealer.append(route, true, frame);
+      datagramBuilder.append(route, true, frame);
     }
-    sealer.sealAll();
-    datagrams.flush();
+    datagramBuilder.sealAll();
+    datagramPort.flush();
   };
   return { name: `seal ${cipher}, ${frameBytes} bytes`, packets: PACKETS, run };
 }

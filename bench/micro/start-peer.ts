@@ -14,7 +14,7 @@ import { systemRandom } from '../../sys/random.js';
 import { DgramOverlay } from './dgram-overlay.js';
 
 const PORT = 6783;
-const ciphers = { secretbox: await loadSecretbox(), aead: loadAesGcmBackend() };
+const ciphers = { secretbox: await loadSecretbox(), aesGcm: loadAesGcmBackend() };
 
 export interface BenchmarkPeerOptions {
   /** The peer's short ID, which is also part of its nickname. */

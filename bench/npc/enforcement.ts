@@ -9,7 +9,7 @@
 import { writeFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseProgramOptions } from '../../core/io/program-options.js';
-import { NetfilterSocket, waitReadable } from '../../sys/netlink/netlink-event-socket.js';
+import { NetlinkEventSocket, waitReadable } from '../../sys/netlink/netlink-event-socket.js';
 import { parseNetlinkMessages } from '../../sys/netlink/netlink-message.js';
 import { withNetns } from '../../sys/netns.js';
 import { Lab } from '../../test/support/lab/lab.js';
@@ -117,10 +117,12 @@ function changingPolicy(count: number): RawKubernetesObject {
 }
 
 class Commits {
-  readonly #socket: NetfilterSocket;
+  readonly #socket: NetlinkEventSocket;
 
   constructor(netns: string) {
-    this.#socket = withNetns(`/run/netns/${netns}`, () => NetfilterSocket.open([NFTABLES_GROUP]));
+    this.#socket = withNetns(`/run/netns/${netns}`, () =>
+      NetlinkEventSocket.open([NFTABLES_GROUP]),
+    );
   }
 
   forget(): void {

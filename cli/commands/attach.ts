@@ -96,8 +96,8 @@ export const attach = defineCommand({
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
     if (error !== undefined) context.note(`Note: ${error}`);
     const own = rewrites ? addresses.map(addressFromCidr) : [];
-    hosts?.change((text) =>
-      addHostsFileEntries(text, { names: hosts.names, addresses: own, others }),
+    hosts?.editContent((text) =>
+      addHostsFileEntries(text, { hostnames: hosts.hostnames, addresses: own, extraLines: others }),
     );
   },
 });
@@ -139,7 +139,9 @@ async function cleanHosts(
   try {
     const hosts = await host.containerHosts(target, env['DOCKER_HOST']);
     const addresses = cidrs.map(addressFromCidr);
-    hosts?.change((text) => removeHostsFileEntries(text, { names: hosts.names, addresses }));
+    hosts?.editContent((text) =>
+      removeHostsFileEntries(text, { hostnames: hosts.hostnames, addresses }),
+    );
   } catch (error) {
     note(
       `Warning: failed to remove the addresses from /etc/hosts in ${target}: ${errorText(error)}`,

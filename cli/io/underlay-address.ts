@@ -66,10 +66,12 @@ export function chooseUnderlayAddress(
       return ip === null || isLocal(device) ? [] : [{ ip, device }];
     }),
   );
-  const ipv6 = parseStableIpv6Addresses(tables.if_inet6).filter(({ device }) => !isLocal(device));
+  const ipv6 = parseStableIpv6Addresses(tables.if_inet6).filter(
+    ({ interfaceName: device }) => !isLocal(device),
+  );
   const chosen =
     ipv4.find(({ device }) => device === defaultDevice) ??
-    ipv6.find(({ device }) => device === defaultDevice6) ??
+    ipv6.find(({ interfaceName: device }) => device === defaultDevice6) ??
     ipv4.find(({ ip }) => !isLinkLocal({ address: ip })) ??
     ipv6[0] ??
     ipv4[0];

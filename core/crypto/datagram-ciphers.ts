@@ -11,7 +11,7 @@ export const MAX_BATCH_DATAGRAMS = 64;
 
 export interface Secretbox {
   /** Name of the crypto library in use, shown in the status report. */
-  readonly library: string;
+  readonly libraryName: string;
   /**
    * Encrypts the plaintext at `offset + 16` in place, and writes the 16-byte authentication tag in
    * front of it, at `offset`.
@@ -99,7 +99,7 @@ export interface AeadOpener {
  */
 export interface AeadFactory {
   /** Name of the crypto library in use, shown in the status report. */
-  readonly library: string;
+  readonly libraryName: string;
   /** Creates a sealer whose nonce counter starts at 0. */
   makeSealer(key: Uint8Array, salt: Uint8Array, context: Uint8Array): AeadSealer;
   makeOpener(key: Uint8Array, salt: Uint8Array, context: Uint8Array): AeadOpener;
@@ -107,7 +107,7 @@ export interface AeadFactory {
 
 export interface AeadCiphers {
   /** The AES-256-GCM implementation. */
-  readonly aead: AeadFactory;
+  readonly aesGcm: AeadFactory;
   /** The AEGIS-256 implementation, if it is available on this host. */
   readonly aegis?: AeadFactory | null;
 }

@@ -25,7 +25,7 @@ import { X25519KeyPair } from './x25519-key-pair.js';
 export interface NoisePattern {
   readonly name: string;
   /** Whether both sides know each other's static public keys before the handshake starts. */
-  readonly knowsKeys: boolean;
+  readonly hasPreknownStaticKeys: boolean;
   /**
    * The steps of each handshake message, written as space-separated Noise tokens. The tokens `e`
    * and `s` send the ephemeral and the static public key. The tokens `e1` and `ekem1` send the
@@ -37,12 +37,12 @@ export interface NoisePattern {
 
 export const NOISE_XX_PATTERN: NoisePattern = {
   name: 'XXhfs+psk0_25519+MLKEM768',
-  knowsKeys: false,
+  hasPreknownStaticKeys: false,
   messages: ['psk e e1', 'e ee ekem1 s es', 's se'],
 };
 export const NOISE_KK_PATTERN: NoisePattern = {
   name: 'KKhfs_25519+MLKEM768',
-  knowsKeys: true,
+  hasPreknownStaticKeys: true,
   messages: ['e es e1 ss', 'e ee ekem1 se'],
 };
 
@@ -75,7 +75,7 @@ export const NOISE_XX_FIRST_MESSAGE_BYTES =
   KEY_BYTES + KEM_PUBLIC_KEY_BYTES + 2 * TAG.authTagLength;
 
 export interface NoiseOptions {
-  readonly initiator: boolean;
+  readonly isInitiator: boolean;
   /**
    * The Noise prologue. It is never sent, but the handshake fails unless both sides use the same
    * bytes.
@@ -95,9 +95,9 @@ export interface NoiseOptions {
  * never modifies their contents. A shallow copy is therefore enough to restore the state after an
  * invalid message.
  */
-interface State {
+interface HandshakeState {
   /** The chaining key, from which all other keys are derived. */
-  chain: Uint8Array;
+  chainingKey: Uint8Array;
   /** The hash of the handshake transcript so far. */
   hash: Uint8Array;
   /** The current encryption key, or null if no key has been derived yet. */
@@ -106,21 +106,21 @@ interface State {
    * The number of handshake fields encrypted or decrypted with the current key. This count is used
    * as the next nonce.
    */
-  sealed: number;
+  nonce: number;
   /** The index of the next handshake message in the Noise pattern. */
-  turn: number;
-  psks: number;
-  own?: X25519KeyPair;
-  theirs?: Uint8Array;
-  ownKem?: KemKeyPair;
-  theirKem?: Uint8Array;
-  theirStatic?: Uint8Array | undefined;
+  messageIndex: number;
+  psksUsed: number;
+  localEphemeral?: X25519KeyPair;
+  remoteEphemeral?: Uint8Array;
+  localKem?: KemKeyPair;
+  remoteKemKey?: Uint8Array;
+  remoteStatic?: Uint8Array | undefined;
 }
 
 /** Encrypts or decrypts the transport messages of one direction. */
 export class MessageCipher {
   readonly #key: Uint8Array;
-  #count = 0;
+  #nonce = 0;
 
   constructor(key: Uint8Array) {
     this.#key = key;
@@ -128,7 +128,7 @@ export class MessageCipher {
 
   /** Encrypts a message. The result is 16 bytes longer. */
   seal(message: Uint8Array): Uint8Array {
-    return seal(this.#key, this.#count++, message, EMPTY);
+    return seal(this.#key, this.#nonce++, message, EMPTY);
   }
 
   /**
@@ -136,7 +136,7 @@ export class MessageCipher {
    * discarded.
    */
   open(sealed: Uint8Array): Uint8Array | null {
-    return open(this.#key, this.#count++, sealed, EMPTY);
+    return open(this.#key, this.#nonce++, sealed, EMPTY);
   }
 
   dispose(): void {
@@ -147,17 +147,17 @@ export class MessageCipher {
 export class NoiseHandshake {
   readonly #pattern: NoisePattern;
   readonly #options: NoiseOptions;
-  #state: State;
+  #state: HandshakeState;
   /**
    * The fields of the outgoing handshake message so far. It is null while an incoming message is
    * being read.
    */
-  #written: Uint8Array[] | null = null;
+  #outgoingFields: Uint8Array[] | null = null;
   /** The unread remainder of the incoming message. */
-  #unread: Uint8Array = EMPTY;
+  #unreadBytes: Uint8Array = EMPTY;
 
   constructor(pattern: NoisePattern, options: NoiseOptions) {
-    const { initiator, prologue, localStatic: own, remoteStatic: theirs } = options;
+    const { isInitiator, prologue, localStatic, remoteStatic } = options;
     this.#pattern = pattern;
     this.#options = options;
     const name = encodeUtf8(`Noise_${pattern.name}_${SUITE}`);
@@ -165,16 +165,16 @@ export class NoiseHandshake {
     const hash = isShort
       ? concatBytes(name, new Uint8Array(HASH_BYTES - name.length))
       : sha256(name);
-    this.#state = { chain: hash, hash, key: null, sealed: 0, turn: 0, psks: 0 };
-    this.#state.theirStatic = theirs;
+    this.#state = { chainingKey: hash, hash, key: null, nonce: 0, messageIndex: 0, psksUsed: 0 };
+    this.#state.remoteStatic = remoteStatic;
     this.#mixHash(prologue);
-    if (!pattern.knowsKeys) return;
-    const keys = [own?.publicKey, theirs] as Uint8Array[];
-    for (const key of initiator ? keys : keys.reverse()) this.#mixHash(key);
+    if (!pattern.hasPreknownStaticKeys) return;
+    const keys = [localStatic?.publicKey, remoteStatic] as Uint8Array[];
+    for (const key of isInitiator ? keys : keys.reverse()) this.#mixHash(key);
   }
 
   get isComplete(): boolean {
-    return this.#state.turn === this.#pattern.messages.length;
+    return this.#state.messageIndex === this.#pattern.messages.length;
   }
 
   /**
@@ -182,7 +182,7 @@ export class NoiseHandshake {
    * available only after the handshake message that carries it has been read.
    */
   get remoteStaticKey(): Uint8Array {
-    return this.#state.theirStatic as Uint8Array;
+    return this.#state.remoteStatic as Uint8Array;
   }
 
   /** The 32-byte handshake hash, which uniquely identifies this handshake. It is not secret. */
@@ -191,9 +191,9 @@ export class NoiseHandshake {
   }
 
   write(payload: Uint8Array = EMPTY): Uint8Array {
-    this.#written = [];
+    this.#outgoingFields = [];
     this.#processMessage(payload);
-    return concatBytes(...this.#written);
+    return concatBytes(...this.#outgoingFields);
   }
 
   /**
@@ -203,8 +203,8 @@ export class NoiseHandshake {
    */
   read(message: Uint8Array): Uint8Array {
     const before = { ...this.#state };
-    this.#written = null;
-    this.#unread = message;
+    this.#outgoingFields = null;
+    this.#unreadBytes = message;
     try {
       return this.#processMessage(EMPTY);
     } catch (error) {
@@ -215,9 +215,9 @@ export class NoiseHandshake {
 
   /** Derives the transport ciphers for outgoing and incoming messages. */
   split(): { readonly sealer: MessageCipher; readonly opener: MessageCipher } {
-    const [first, second] = this.#expand(EMPTY, 2) as [Uint8Array, Uint8Array];
-    const [outgoing, theirs] = this.#options.initiator ? [first, second] : [second, first];
-    return { sealer: new MessageCipher(outgoing), opener: new MessageCipher(theirs) };
+    const [first, second] = this.#deriveKeys(EMPTY, 2) as [Uint8Array, Uint8Array];
+    const [outgoing, incoming] = this.#options.isInitiator ? [first, second] : [second, first];
+    return { sealer: new MessageCipher(outgoing), opener: new MessageCipher(incoming) };
   }
 
   /**
@@ -225,52 +225,52 @@ export class NoiseHandshake {
    * same key.
    */
   export(purpose: KeyDerivationLabel): Uint8Array {
-    return this.#expand(encodeUtf8(purpose), 1)[0] as Uint8Array;
+    return this.#deriveKeys(encodeUtf8(purpose), 1)[0] as Uint8Array;
   }
 
   /** Wipes the handshake's secrets. Keys that were already exported remain valid. */
   dispose(): void {
-    const { chain, key, own, ownKem } = this.#state;
-    own?.dispose();
-    for (const secret of [chain, key, ownKem?.secretKey]) if (secret) wipeBytes(secret);
+    const { chainingKey, key, localEphemeral, localKem } = this.#state;
+    localEphemeral?.dispose();
+    for (const secret of [chainingKey, key, localKem?.secretKey]) if (secret) wipeBytes(secret);
   }
 
   /** Writes or reads the next handshake message and returns its payload. */
   #processMessage(payload: Uint8Array): Uint8Array {
-    const tokens = this.#pattern.messages[this.#state.turn];
+    const tokens = this.#pattern.messages[this.#state.messageIndex];
     if (tokens === undefined)
       throw new DecodeError('handshake-complete', 'the handshake is already complete');
-    for (const token of tokens.split(' ')) this.#step(token);
-    this.#state.turn++;
-    return this.#processField(payload, this.#unread.length - this.#overhead);
+    for (const token of tokens.split(' ')) this.#processToken(token);
+    this.#state.messageIndex++;
+    return this.#processField(payload, this.#unreadBytes.length - this.#overheadBytes);
   }
 
-  #step(token: string): void {
+  #processToken(token: string): void {
     const state = this.#state;
-    const { localStatic: own, random } = this.#options;
-    const writes = this.#written !== null;
+    const { localStatic, random } = this.#options;
+    const writes = this.#outgoingFields !== null;
     if (token === 'e') {
-      if (writes) state.own = new X25519KeyPair(random.bytes(KEY_BYTES));
-      const key = this.#processRawField(state.own?.publicKey, KEY_BYTES);
-      if (!writes) state.theirs = key;
+      if (writes) state.localEphemeral = new X25519KeyPair(random.bytes(KEY_BYTES));
+      const key = this.#processRawField(state.localEphemeral?.publicKey, KEY_BYTES);
+      if (!writes) state.remoteEphemeral = key;
       if (this.#options.psks !== undefined) this.#mixKey(key.slice());
     } else if (token === 's') {
-      const key = this.#processField(own?.publicKey, KEY_BYTES);
-      if (!writes) state.theirStatic = key;
+      const key = this.#processField(localStatic?.publicKey, KEY_BYTES);
+      if (!writes) state.remoteStatic = key;
     } else if (token === 'e1') {
-      if (writes) state.ownKem = generateKemKeyPair(random);
-      const key = this.#processField(state.ownKem?.publicKey, KEM_PUBLIC_KEY_BYTES);
-      if (!writes) state.theirKem = key;
+      if (writes) state.localKem = generateKemKeyPair(random);
+      const key = this.#processField(state.localKem?.publicKey, KEM_PUBLIC_KEY_BYTES);
+      if (!writes) state.remoteKemKey = key;
     } else if (token === 'ekem1') {
-      const made = writes ? kemEncapsulate(state.theirKem as Uint8Array, random) : null;
+      const made = writes ? kemEncapsulate(state.remoteKemKey as Uint8Array, random) : null;
       const ciphertext = this.#processField(made?.ciphertext, KEM_CIPHERTEXT_BYTES);
       this.#mixKey(
-        made?.secret ?? kemDecapsulate(ciphertext, (state.ownKem as KemKeyPair).secretKey),
+        made?.secret ?? kemDecapsulate(ciphertext, (state.localKem as KemKeyPair).secretKey),
       );
     } else if (token === 'psk') {
-      this.#mixPsk(this.#options.psks?.[state.psks++] as Uint8Array);
+      this.#mixPsk(this.#options.psks?.[state.psksUsed++] as Uint8Array);
     } else {
-      this.#mixKey(this.#agree(token));
+      this.#mixKey(this.#diffieHellman(token));
     }
   }
 
@@ -279,12 +279,14 @@ export class NoiseHandshake {
    * the initiator's key and the second selects the responder's key (`e` is ephemeral, `s` is
    * static).
    */
-  #agree([initiators, responders]: string): Uint8Array {
-    const { localStatic: ownStatic, initiator } = this.#options;
-    const { own, theirs, theirStatic } = this.#state;
-    const [localKind, remoteKind] = initiator ? [initiators, responders] : [responders, initiators];
-    const localKey = (localKind === 'e' ? own : ownStatic) as X25519KeyPair;
-    return localKey.agreeWith((remoteKind === 'e' ? theirs : theirStatic) as Uint8Array);
+  #diffieHellman([initiators, responders]: string): Uint8Array {
+    const { localStatic, isInitiator } = this.#options;
+    const { localEphemeral, remoteEphemeral, remoteStatic } = this.#state;
+    const [localKind, remoteKind] = isInitiator
+      ? [initiators, responders]
+      : [responders, initiators];
+    const localKey = (localKind === 'e' ? localEphemeral : localStatic) as X25519KeyPair;
+    return localKey.agreeWith((remoteKind === 'e' ? remoteEphemeral : remoteStatic) as Uint8Array);
   }
 
   /**
@@ -295,37 +297,42 @@ export class NoiseHandshake {
   #processField(outgoing: Uint8Array | undefined, bytes: number): Uint8Array {
     const { key, hash } = this.#state;
     if (key === null) return this.#processRawField(outgoing, bytes);
-    const number = this.#state.sealed++;
-    if (this.#written !== null) {
+    const number = this.#state.nonce++;
+    if (this.#outgoingFields !== null) {
       const plain = outgoing as Uint8Array;
       this.#processRawField(seal(key, number, plain, hash), 0);
       return plain;
     }
-    const plain = open(key, number, this.#processRawField(undefined, bytes + this.#overhead), hash);
+    const plain = open(
+      key,
+      number,
+      this.#processRawField(undefined, bytes + this.#overheadBytes),
+      hash,
+    );
     if (plain === null)
       throw new DecodeError('handshake-forged', 'handshake message failed authentication');
     return plain;
   }
 
   #processRawField(outgoing: Uint8Array | undefined, bytes: number): Uint8Array {
-    const part = this.#written === null ? this.#take(bytes) : (outgoing as Uint8Array);
-    this.#written?.push(part);
+    const part = this.#outgoingFields === null ? this.#takeBytes(bytes) : (outgoing as Uint8Array);
+    this.#outgoingFields?.push(part);
     this.#mixHash(part);
     return part;
   }
 
-  get #overhead(): number {
+  get #overheadBytes(): number {
     return this.#state.key === null ? 0 : TAG.authTagLength;
   }
 
-  #take(bytes: number): Uint8Array {
-    if (bytes < 0 || this.#unread.length < bytes) {
+  #takeBytes(bytes: number): Uint8Array {
+    if (bytes < 0 || this.#unreadBytes.length < bytes) {
       throw new DecodeError('handshake-short', 'handshake message is too short');
     }
     // Copy the bytes with the Uint8Array constructor. Calling `slice` would not make a copy if the
     // message is a Node.js Buffer.
-    const taken = new Uint8Array(this.#unread.subarray(0, bytes));
-    this.#unread = this.#unread.subarray(bytes);
+    const taken = new Uint8Array(this.#unreadBytes.subarray(0, bytes));
+    this.#unreadBytes = this.#unreadBytes.subarray(bytes);
     return taken;
   }
 
@@ -335,23 +342,27 @@ export class NoiseHandshake {
 
   /** Mixes a secret into the chaining key, and then wipes the secret. */
   #mixKey(secret: Uint8Array): void {
-    const [chain, key] = this.#expand(secret, 2) as [Uint8Array, Uint8Array];
+    const [chainingKey, key] = this.#deriveKeys(secret, 2) as [Uint8Array, Uint8Array];
     wipeBytes(secret);
-    Object.assign(this.#state, { chain, key, sealed: 0 });
+    Object.assign(this.#state, { chainingKey, key, nonce: 0 });
   }
 
   #mixPsk(psk: Uint8Array): void {
-    const [chain, hash, key] = this.#expand(psk, 3) as [Uint8Array, Uint8Array, Uint8Array];
+    const [chainingKey, hash, key] = this.#deriveKeys(psk, 3) as [
+      Uint8Array,
+      Uint8Array,
+      Uint8Array,
+    ];
     this.#mixHash(hash);
-    Object.assign(this.#state, { chain, key, sealed: 0 });
+    Object.assign(this.#state, { chainingKey, key, nonce: 0 });
   }
 
   /**
    * Derives `count` keys with HKDF-SHA256 (RFC 5869), using the chaining key as salt and empty
    * info.
    */
-  #expand(input: Uint8Array, count: number): Uint8Array[] {
-    const key = hmac(this.#state.chain, input);
+  #deriveKeys(input: Uint8Array, count: number): Uint8Array[] {
+    const key = hmac(this.#state.chainingKey, input);
     const outputs: Uint8Array[] = [];
     for (let i = 1; i <= count; i++) {
       outputs.push(hmac(key, outputs.at(-1) ?? EMPTY, Uint8Array.of(i)));

@@ -14,12 +14,12 @@ const DISABLED_PREFIX = '# instead of: ';
 /** A handle to a container's /etc/hosts file. */
 export interface ContainerHostsFile {
   /** The container's own host names, longest first. */
-  readonly names: readonly string[];
+  readonly hostnames: readonly string[];
   /**
    * Replaces the file's content with the result of `edit`.
    * @throws {HostsFileError} If the file cannot be updated.
    */
-  change(edit: (text: string) => string): void;
+  editContent(edit: (text: string) => string): void;
 }
 
 /** Thrown when a container's /etc/hosts cannot be updated. */
@@ -31,11 +31,11 @@ export class HostsFileError extends WeaveError {
 
 export interface HostsFileChange {
   /** The container's own host names, longest first. */
-  readonly names: readonly string[];
-  /** The addresses to which `names` should resolve. */
+  readonly hostnames: readonly string[];
+  /** The addresses to which `hostnames` should resolve. */
   readonly addresses: readonly string[];
   /** Additional lines for other host names. */
-  readonly others: readonly string[];
+  readonly extraLines: readonly string[];
 }
 
 /**
@@ -43,38 +43,41 @@ export interface HostsFileChange {
  */
 export function addHostsFileEntries(
   text: string,
-  { names, addresses, others }: HostsFileChange,
+  { hostnames, addresses, extraLines }: HostsFileChange,
 ): string {
-  const { foreign, own, disabled } = split(text);
-  const conflicts = (line: string): boolean => addresses.length > 0 && definesName(line, names);
-  const added = [...addresses.map((address) => `${address}\t${names.join(' ')}`), ...others];
+  const { thirdPartyLines, managedLines: own, commentedOutLines } = split(text);
+  const conflicts = (line: string): boolean => addresses.length > 0 && definesName(line, hostnames);
+  const added = [
+    ...addresses.map((address) => `${address}\t${hostnames.join(' ')}`),
+    ...extraLines,
+  ];
   return join({
-    foreign: foreign.filter((line) => !conflicts(line)),
-    own: [...new Set([...own, ...added])],
-    disabled: [...disabled, ...foreign.filter(conflicts)],
+    thirdPartyLines: thirdPartyLines.filter((line) => !conflicts(line)),
+    managedLines: [...new Set([...own, ...added])],
+    commentedOutLines: [...commentedOutLines, ...thirdPartyLines.filter(conflicts)],
   });
 }
 
 /** Returns the file content with the entries for the given addresses removed. */
 export function removeHostsFileEntries(
   text: string,
-  { names, addresses }: Pick<HostsFileChange, 'names' | 'addresses'>,
+  { hostnames, addresses }: Pick<HostsFileChange, 'hostnames' | 'addresses'>,
 ): string {
-  const { foreign, own, disabled } = split(text);
+  const { thirdPartyLines, managedLines: own, commentedOutLines } = split(text);
   const remaining = own.filter((line) => !addresses.includes(line.split('\t')[0] ?? ''));
-  const isNamed = remaining.some((line) => definesName(line, names));
+  const isNamed = remaining.some((line) => definesName(line, hostnames));
   return join({
-    foreign: isNamed ? foreign : [...foreign, ...disabled],
-    own: remaining,
-    disabled: isNamed ? disabled : [],
+    thirdPartyLines: isNamed ? thirdPartyLines : [...thirdPartyLines, ...commentedOutLines],
+    managedLines: remaining,
+    commentedOutLines: isNamed ? commentedOutLines : [],
   });
 }
 
 interface HostsSections {
-  readonly foreign: readonly string[];
-  readonly own: readonly string[];
+  readonly thirdPartyLines: readonly string[];
+  readonly managedLines: readonly string[];
   /** The entries that the container engine wrote and that Weave Net has commented out. */
-  readonly disabled: readonly string[];
+  readonly commentedOutLines: readonly string[];
 }
 
 function split(text: string): HostsSections {
@@ -82,22 +85,23 @@ function split(text: string): HostsSections {
   if (lines.at(-1) === '') lines.pop();
   const begin = lines.indexOf(BEGIN);
   const end = lines.indexOf(END);
-  if (begin < 0 || end < begin) return { foreign: lines, own: [], disabled: [] };
+  if (begin < 0 || end < begin)
+    return { thirdPartyLines: lines, managedLines: [], commentedOutLines: [] };
   const managedLines = lines.slice(begin + 1, end);
   return {
-    foreign: [...lines.slice(0, begin), ...lines.slice(end + 1)],
-    own: managedLines.filter((line) => !line.startsWith(DISABLED_PREFIX)),
-    disabled: managedLines.flatMap((line) =>
+    thirdPartyLines: [...lines.slice(0, begin), ...lines.slice(end + 1)],
+    managedLines: managedLines.filter((line) => !line.startsWith(DISABLED_PREFIX)),
+    commentedOutLines: managedLines.flatMap((line) =>
       line.startsWith(DISABLED_PREFIX) ? line.slice(DISABLED_PREFIX.length) : [],
     ),
   };
 }
 
-function join({ foreign, own, disabled }: HostsSections): string {
-  const commentedOut = disabled.map((line) => `${DISABLED_PREFIX}${line}`);
+function join({ thirdPartyLines, managedLines: own, commentedOutLines }: HostsSections): string {
+  const commentedOut = commentedOutLines.map((line) => `${DISABLED_PREFIX}${line}`);
   const managedLines =
     own.length + commentedOut.length === 0 ? [] : [BEGIN, ...own, ...commentedOut, END];
-  return `${[...foreign, ...managedLines].join('\n')}\n`;
+  return `${[...thirdPartyLines, ...managedLines].join('\n')}\n`;
 }
 
 /**
@@ -105,8 +109,8 @@ function join({ foreign, own, disabled }: HostsSections): string {
  * loopback addresses, so that those lines are never commented out. Programs in the container may
  * rely on them.
  */
-function definesName(line: string, names: readonly string[]): boolean {
+function definesName(line: string, hostnames: readonly string[]): boolean {
   const [address = '', ...words] = line.replace(/#.*/, '').trim().split(/\s+/);
   if (address.startsWith('127.') || address === '::1') return false;
-  return words.some((word) => names.includes(word));
+  return words.some((word) => hostnames.includes(word));
 }

@@ -113,7 +113,7 @@ export class GobMessageDecoder {
       const value = createZeroValueStruct(node);
       readGobStruct(reader, fields.length, (number) => {
         const field = fields[number] as (typeof fields)[number];
-        if (field.read === null) this.#types.skip(field.typeId, reader);
+        if (field.read === null) this.#types.skipValue(field.typeId, reader);
         else value[field.name] = field.read(reader);
       });
       return value;
@@ -129,7 +129,7 @@ export class GobMessageDecoder {
       return (reader) => {
         const list: (readonly [unknown, unknown])[] = [];
         for (
-          let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
+          let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
           left > 0;
           left--
         ) {
@@ -142,7 +142,7 @@ export class GobMessageDecoder {
     return (reader) => {
       const map = new Map<unknown, unknown>();
       for (
-        let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
+        let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
         left > 0;
         left--
       ) {
@@ -164,7 +164,7 @@ export class GobMessageDecoder {
     }
     const readElement = this.#readerFor(node.element, (type as { element: number }).element);
     return (reader) => {
-      const count = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
+      const count = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
       if (node.kind === 'array' && count !== node.length) {
         throw new DecodeError(
           'gob-count',
@@ -182,7 +182,7 @@ export class GobMessageDecoder {
  * Decodes a complete stream, such as a gossip payload. The decoder cannot be used after an error.
  */
 export class GobDecoder {
-  readonly #messages = new GobMessageDecoder();
+  readonly #messageDecoder = new GobMessageDecoder();
   readonly #bytes: Uint8Array;
   #offset = 0;
 
@@ -194,7 +194,7 @@ export class GobDecoder {
   }
 
   /** Whether all messages have been read. */
-  get atEnd(): boolean {
+  get isAtEnd(): boolean {
     return this.#offset >= this.#bytes.length;
   }
 
@@ -204,8 +204,8 @@ export class GobDecoder {
    *   malformed.
    */
   next<T>(schema: Schema<T>): T {
-    while (!this.atEnd) {
-      const value = this.#messages.decode(this.#nextMessage(), schema);
+    while (!this.isAtEnd) {
+      const value = this.#messageDecoder.decode(this.#nextMessage(), schema);
       if (value !== undefined) return value;
     }
     throw new DecodeError('gob-end', 'unexpected end of gob stream');
@@ -228,7 +228,7 @@ function scalar(id: number, expected: number, read: Read): Read {
 
 function uintReader(node: IntegerNode): Read {
   const { max } = node;
-  if (node.big) return (reader) => checkRange(reader.uintBig(), node);
+  if (node.isBigInt) return (reader) => checkRange(reader.uintBig(), node);
   const limit = Number(max);
   return (reader) => {
     const value = reader.uint();
@@ -240,7 +240,7 @@ function uintReader(node: IntegerNode): Read {
 function intReader(node: IntegerNode): Read {
   return (reader) => {
     const value = checkRange(reader.int(), node);
-    return node.big ? value : Number(value);
+    return node.isBigInt ? value : Number(value);
   };
 }
 

@@ -20,9 +20,9 @@ type DefinedNode = Exclude<SchemaNode, { kind: 'optional' } | IntegerNode | { ki
 type ScalarKind = 'bool' | 'float' | 'string' | 'bytes';
 
 /** The encoded type definitions that start a stream, and the encoder state after writing them. */
-interface Prologue {
-  readonly ids: ReadonlyMap<SchemaNode, number>;
-  readonly defined: ReadonlySet<SchemaNode>;
+interface TypeDefinitionPrologue {
+  readonly typeIds: ReadonlyMap<SchemaNode, number>;
+  readonly definedTypes: ReadonlySet<SchemaNode>;
   readonly nextId: number;
   readonly definitions: Uint8Array;
 }
@@ -31,7 +31,7 @@ interface Prologue {
  * A cache of the encoded type definitions for each schema. Most messages start a new gob stream, so
  * the same definitions are needed repeatedly.
  */
-const prologues = new WeakMap<SchemaNode, Prologue>();
+const prologues = new WeakMap<SchemaNode, TypeDefinitionPrologue>();
 
 /**
  * Encodes values to a gob stream. A number outside its schema's range is a programming error and
@@ -42,22 +42,22 @@ export class GobEncoder {
    * Type IDs assigned so far. The size of the map is limited by the number of schemas in the
    * program.
    */
-  #ids = new Map<SchemaNode, number>();
-  #defined = new Set<SchemaNode>();
+  #typeIds = new Map<SchemaNode, number>();
+  #definedTypes = new Set<SchemaNode>();
   #nextId = FIRST_USER_TYPE_ID;
   #hasBegun = false;
   #out = new ByteWriter();
 
   /** Appends one value to the stream. */
   encode<T>(schema: Schema<T>, value: T): this {
-    if (!this.#hasBegun) this.#begin(schema.node);
+    if (!this.#hasBegun) this.#writePrologue(schema.node);
     const id = this.#idOf(schema.node);
-    this.#define(schema.node);
+    this.#defineType(schema.node);
     const body = new ByteWriter();
     writeSmallInt(body, id);
     if (schema.node.kind !== 'struct') body.u8(0);
     writeValue(body, schema.node, value);
-    this.#message(body);
+    this.#writeMessage(body);
     return this;
   }
 
@@ -76,24 +76,29 @@ export class GobEncoder {
    * are cached per schema. This must run while the output is still empty, because any earlier
    * output would end up in the cache.
    */
-  #begin(node: SchemaNode): void {
+  #writePrologue(node: SchemaNode): void {
     this.#hasBegun = true;
     let prologue = prologues.get(node);
     if (prologue === undefined) {
       this.#idOf(node);
-      this.#define(node);
+      this.#defineType(node);
       const definitions = this.#out.finish();
-      prologue = { ids: this.#ids, defined: this.#defined, nextId: this.#nextId, definitions };
+      prologue = {
+        typeIds: this.#typeIds,
+        definedTypes: this.#definedTypes,
+        nextId: this.#nextId,
+        definitions,
+      };
       prologues.set(node, prologue);
       this.#out = new ByteWriter();
     }
-    this.#ids = new Map(prologue.ids);
-    this.#defined = new Set(prologue.defined);
+    this.#typeIds = new Map(prologue.typeIds);
+    this.#definedTypes = new Set(prologue.definedTypes);
     this.#nextId = prologue.nextId;
     this.#out.bytes(prologue.definitions);
   }
 
-  #message(body: ByteWriter): void {
+  #writeMessage(body: ByteWriter): void {
     writeUint(this.#out, body.length);
     this.#out.bytes(body.finish());
   }
@@ -106,7 +111,7 @@ export class GobEncoder {
   #idOf(node: SchemaNode): number {
     if (node.kind === 'optional') return this.#idOf(node.inner);
     if (!isDefined(node)) return BUILTIN_TYPE_IDS[node.kind];
-    const known = this.#ids.get(node);
+    const known = this.#typeIds.get(node);
     if (known !== undefined) return known;
     if (node.kind === 'struct') {
       const id = this.#takeId(node);
@@ -119,7 +124,7 @@ export class GobEncoder {
 
   #takeId(node: SchemaNode): number {
     const id = this.#nextId++;
-    this.#ids.set(node, id);
+    this.#typeIds.set(node, id);
     return id;
   }
 
@@ -127,19 +132,19 @@ export class GobEncoder {
    * Writes the definitions of a type and its component types, outermost first, skipping any already
    * written.
    */
-  #define(node: SchemaNode): void {
+  #defineType(node: SchemaNode): void {
     if (node.kind === 'optional') {
-      this.#define(node.inner);
+      this.#defineType(node.inner);
       return;
     }
-    if (!isDefined(node) || this.#defined.has(node)) return;
-    this.#defined.add(node);
+    if (!isDefined(node) || this.#definedTypes.has(node)) return;
+    this.#definedTypes.add(node);
     const id = this.#idOf(node);
     const body = new ByteWriter();
     writeSmallInt(body, -id);
     this.#writeDefinition(body, node, id);
-    this.#message(body);
-    for (const child of parts(node)) this.#define(child);
+    this.#writeMessage(body);
+    for (const child of parts(node)) this.#defineType(child);
   }
 
   /**

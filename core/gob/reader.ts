@@ -78,29 +78,29 @@ export function writeFloat(writer: ByteWriter, value: number): void {
 /** Reads gob primitives from a single message, with bounds checks. */
 export class GobReader {
   readonly #bytes: Uint8Array;
-  #at = 0;
+  #offset = 0;
   /**
    * The high and low 32 bits of the last integer read. Using two numbers avoids allocating a
    * bigint.
    */
-  #high = 0;
-  #low = 0;
+  #lastUintHigh = 0;
+  #lastUintLow = 0;
   /**
    * Total number of list and map elements in the message so far. The `count` method uses it to
    * enforce the limit per message.
    */
-  #elements = 0;
+  #elementCount = 0;
 
   constructor(message: Uint8Array) {
     this.#bytes = message;
   }
 
   get offset(): number {
-    return this.#at;
+    return this.#offset;
   }
 
-  get remaining(): number {
-    return this.#bytes.length - this.#at;
+  get remainingBytes(): number {
+    return this.#bytes.length - this.#offset;
   }
 
   /**
@@ -109,19 +109,19 @@ export class GobReader {
    */
   uint(): number {
     this.#readUint();
-    if (this.#high >= 2 ** 21) throw createIntegerRangeError();
-    return this.#high * TWO_32 + this.#low;
+    if (this.#lastUintHigh >= 2 ** 21) throw createIntegerRangeError();
+    return this.#lastUintHigh * TWO_32 + this.#lastUintLow;
   }
 
   uintBig(): bigint {
     this.#readUint();
-    return (BigInt(this.#high) << 32n) | BigInt(this.#low);
+    return (BigInt(this.#lastUintHigh) << 32n) | BigInt(this.#lastUintLow);
   }
 
   /** Reads a boolean. Any non-zero integer is true. */
   bool(): boolean {
     this.#readUint();
-    return this.#high !== 0 || this.#low !== 0;
+    return this.#lastUintHigh !== 0 || this.#lastUintLow !== 0;
   }
 
   int(): bigint {
@@ -144,15 +144,15 @@ export class GobReader {
   /** Reads a length-prefixed byte string and returns it as a view of the message. */
   bytes(): Uint8Array {
     const length = this.uint();
-    if (length > this.remaining) {
+    if (length > this.remainingBytes) {
       throw new DecodeError(
         'truncated',
-        `truncated gob message: expected a value of ${length} bytes, but only ${this.remaining} remain`,
+        `truncated gob message: expected a value of ${length} bytes, but only ${this.remainingBytes} remain`,
       );
     }
-    const start = this.#at;
-    this.#at += length;
-    return this.#bytes.subarray(start, this.#at);
+    const start = this.#offset;
+    this.#offset += length;
+    return this.#bytes.subarray(start, this.#offset);
   }
 
   /**
@@ -164,15 +164,15 @@ export class GobReader {
    * @param maxElements Maximum number of elements in this list or map.
    * @throws {DecodeError} `gob-count` if a limit is exceeded.
    */
-  count(limit: number, maxElements = limit): number {
+  elementCount(limit: number, maxElements = limit): number {
     const count = this.uint();
-    this.#elements += count;
+    this.#elementCount += count;
     const plausible = FREE_ELEMENTS + this.#bytes.length / BYTES_PER_ELEMENT;
-    const isTooLong = count > this.remaining || count > maxElements;
-    if (isTooLong || this.#elements > Math.min(limit, plausible)) {
+    const isTooLong = count > this.remainingBytes || count > maxElements;
+    if (isTooLong || this.#elementCount > Math.min(limit, plausible)) {
       throw new DecodeError(
         'gob-count',
-        `gob list or map has too many elements: ${count} declared, with ${this.remaining} bytes left in the message`,
+        `gob list or map has too many elements: ${count} declared, with ${this.remainingBytes} bytes left in the message`,
       );
     }
     return count;
@@ -180,23 +180,23 @@ export class GobReader {
 
   #readUint(): void {
     const first = this.#byte();
-    this.#high = 0;
-    this.#low = first;
+    this.#lastUintHigh = 0;
+    this.#lastUintLow = first;
     if (first < 128) return;
     const count = 256 - first;
     if (count > 8) throw createIntegerRangeError();
-    this.#low = 0;
+    this.#lastUintLow = 0;
     for (let i = 0; i < count; i++) {
-      this.#high = ((this.#high << 8) | (this.#low >>> 24)) >>> 0;
-      this.#low = ((this.#low << 8) | this.#byte()) >>> 0;
+      this.#lastUintHigh = ((this.#lastUintHigh << 8) | (this.#lastUintLow >>> 24)) >>> 0;
+      this.#lastUintLow = ((this.#lastUintLow << 8) | this.#byte()) >>> 0;
     }
   }
 
   #byte(): number {
-    const byte = this.#bytes[this.#at];
+    const byte = this.#bytes[this.#offset];
     if (byte === undefined)
       throw new DecodeError('truncated', 'gob message ends in the middle of a value');
-    this.#at++;
+    this.#offset++;
     return byte;
   }
 }

@@ -11,7 +11,7 @@ export interface IntegerNode {
   readonly min: bigint;
   readonly max: bigint;
   /** Whether values are represented as bigints rather than numbers. */
-  readonly big: boolean;
+  readonly isBigInt: boolean;
 }
 
 interface ScalarNode {
@@ -75,9 +75,9 @@ function integer<T extends number | bigint>(
   kind: 'uint' | 'int',
   min: bigint,
   max: bigint,
-  big: boolean,
+  isBigInt: boolean,
 ): Schema<T> {
-  return { node: { kind, min, max, big } };
+  return { node: { kind, min, max, isBigInt } };
 }
 
 export const bool: Schema<boolean> = { node: { kind: 'bool' } };
@@ -185,7 +185,7 @@ function zeroValue(node: SchemaNode): unknown {
       return NO_BYTES;
     case 'uint':
     case 'int':
-      return node.big ? 0n : 0;
+      return node.isBigInt ? 0n : 0;
     case 'slice':
       return [];
     case 'array':

@@ -13,7 +13,7 @@ import { WireTypeRegistry } from './wire-types.js';
  */
 const MAX_REPEATED_BYTES = 16 * 1024;
 
-interface Message {
+interface GobMessage {
   /** The encoded message, including its length prefix. */
   readonly bytes: Uint8Array;
   readonly content: Uint8Array;
@@ -74,7 +74,7 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
     const type = types.get(typeId);
     const fields = type?.kind === 'struct' ? type.fields : [];
     const headStart = reader.offset;
-    for (let field = -1; reader.remaining > 0; ) {
+    for (let field = -1; reader.remainingBytes > 0; ) {
       const delta = reader.uint();
       if (delta === 0) break;
       field += delta;
@@ -82,18 +82,18 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
       if (fieldType === undefined) throw new DecodeError('gob-field-number', `field ${field}`);
       const list = types.get(fieldType);
       if (list?.kind !== 'slice') {
-        types.skip(fieldType, reader);
+        types.skipValue(fieldType, reader);
         continue;
       }
       // `head` holds the encoded struct up to the start of the list. These bytes are copied into
       // every part.
       const head = content.subarray(headStart, reader.offset);
       checkRepeatedBytes(head.length);
-      for (let left = reader.count(content.length); left > 0; ) {
+      for (let left = reader.elementCount(content.length); left > 0; ) {
         const start = reader.offset;
         let count = 0;
         for (; left > 0 && reader.offset - start < partBytes; left--, count++) {
-          types.skip(list.element, reader);
+          types.skipValue(list.element, reader);
         }
         const writer = new ByteWriter();
         writeSmallInt(writer, typeId);
@@ -109,7 +109,7 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
   }
 }
 
-function* messagesOf(stream: Uint8Array): Generator<Message> {
+function* messagesOf(stream: Uint8Array): Generator<GobMessage> {
   let definitionBytes = 0;
   for (let at = 0; at < stream.length; ) {
     const reader = new GobReader(stream.subarray(at));

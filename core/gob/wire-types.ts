@@ -45,7 +45,7 @@ export function readGobStruct(
   onField: (field: number) => void,
 ): void {
   let field = -1;
-  while (reader.remaining > 0) {
+  while (reader.remainingBytes > 0) {
     const delta = reader.uint();
     if (delta === 0) return;
     field += delta;
@@ -66,7 +66,7 @@ export class WireTypeRegistry {
    * The IDs of types that have passed `requireDefined`. This cache avoids checking a large type
    * again for every field that uses it. The set holds at most MAX_TYPES entries.
    */
-  readonly #complete = new Set<number>();
+  readonly #fullyDefinedIds = new Set<number>();
 
   /** Returns a type definition, or undefined if the ID is built in or unknown. */
   get(id: number): WireType | undefined {
@@ -85,7 +85,7 @@ export class WireTypeRegistry {
       throw new DecodeError('gob-definition', `gob stream defines more than ${MAX_TYPES} types`);
     }
     const type = readWireType(reader);
-    if (reader.remaining > 0) {
+    if (reader.remainingBytes > 0) {
       throw new DecodeError(
         'gob-definition',
         'unexpected trailing bytes after a gob type definition',
@@ -102,7 +102,7 @@ export class WireTypeRegistry {
     const seen = new Set<number>();
     const open = [id];
     for (let next = open.pop(); next !== undefined; next = open.pop()) {
-      if (seen.has(next) || isBuiltin(next) || this.#complete.has(next)) continue;
+      if (seen.has(next) || isBuiltin(next) || this.#fullyDefinedIds.has(next)) continue;
       seen.add(next);
       const type = this.#types.get(next);
       if (type === undefined) {
@@ -112,11 +112,11 @@ export class WireTypeRegistry {
       else if (type.kind === 'map') open.push(type.key, type.value);
       else if (type.kind !== 'opaque') open.push(type.element);
     }
-    for (const complete of seen) this.#complete.add(complete);
+    for (const complete of seen) this.#fullyDefinedIds.add(complete);
   }
 
   /** Skips a value of a type that `requireDefined` has accepted. */
-  skip(id: number, reader: GobReader, depth = 0): void {
+  skipValue(id: number, reader: GobReader, depth = 0): void {
     // Types can be recursive, so the depth must be limited explicitly.
     if (depth > MAX_SKIP_DEPTH)
       throw new DecodeError('gob-depth', 'gob value is nested too deeply');
@@ -128,21 +128,21 @@ export class WireTypeRegistry {
     switch (type.kind) {
       case 'struct':
         readGobStruct(reader, type.fields.length, (field) => {
-          this.skip((type.fields[field] as WireField).typeId, reader, depth + 1);
+          this.skipValue((type.fields[field] as WireField).typeId, reader, depth + 1);
         });
         break;
       case 'opaque':
         reader.bytes();
         break;
       case 'map':
-        for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--) {
-          this.skip(type.key, reader, depth + 1);
-          this.skip(type.value, reader, depth + 1);
+        for (let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--) {
+          this.skipValue(type.key, reader, depth + 1);
+          this.skipValue(type.value, reader, depth + 1);
         }
         break;
       default:
-        for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--) {
-          this.skip(type.element, reader, depth + 1);
+        for (let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--) {
+          this.skipValue(type.element, reader, depth + 1);
         }
     }
   }
@@ -236,7 +236,7 @@ function readStructType(reader: GobReader): WireType {
       skipCommon(reader);
       return;
     }
-    for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--)
+    for (let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--)
       fields.push(readField(reader));
   });
   return { kind: 'struct', fields };

@@ -29,20 +29,20 @@ export interface DebouncedSaverDeps {
 }
 
 export class DebouncedSaver {
-  readonly #what: string;
+  readonly #description: string;
   readonly #deps: DebouncedSaverDeps;
   /** Whether the state has changed since the last write started. */
-  #isChanged = false;
+  #isDirty = false;
   /** Timer for the next write. */
-  #timer: NodeJS.Timeout | null = null;
+  #saveTimer: NodeJS.Timeout | null = null;
   #retryTimer: NodeJS.Timeout | null = null;
-  #writing: Promise<void> | null = null;
-  #fault: string | null = null;
+  #writeInProgress: Promise<void> | null = null;
+  #saveError: string | null = null;
   /**
    * Callers waiting for the next write to finish. The size of the list is limited by the number of
    * concurrent API requests.
    */
-  readonly #waiting: ((fault: string | null) => void)[] = [];
+  readonly #waiters: ((fault: string | null) => void)[] = [];
   #lastSaveMs = 0;
   #isEnded = false;
 
@@ -51,26 +51,26 @@ export class DebouncedSaver {
    * @param what A plural noun that describes the state in warnings, such as `names`.
    */
   constructor(what: string, deps: DebouncedSaverDeps) {
-    this.#what = what;
+    this.#description = what;
     this.#deps = deps;
   }
 
   /** The error from the last write, or null if it succeeded. */
   get saveError(): string | null {
-    return this.#fault;
+    return this.#saveError;
   }
 
   /**
    * Writes all changes made so far without the usual delay. Concurrent callers share one write.
    * Returns null if the write succeeded, or otherwise its error message.
    */
-  async saved(): Promise<string | null> {
-    if (!this.#isChanged) {
-      await this.#writing;
-      return this.#fault;
+  async saveNow(): Promise<string | null> {
+    if (!this.#isDirty) {
+      await this.#writeInProgress;
+      return this.#saveError;
     }
     return await new Promise((resolve) => {
-      this.#waiting.push(resolve);
+      this.#waiters.push(resolve);
       this.#write();
     });
   }
@@ -78,9 +78,9 @@ export class DebouncedSaver {
   /** Marks the state as changed and schedules a write. */
   markChanged(): void {
     if (this.#isEnded) return;
-    this.#isChanged = true;
+    this.#isDirty = true;
     // If a write is already in progress, the next write is scheduled when it finishes.
-    if (this.#writing === null) this.#schedule();
+    if (this.#writeInProgress === null) this.#schedule();
   }
 
   /**
@@ -88,9 +88,9 @@ export class DebouncedSaver {
    * retried later.
    */
   async flush(): Promise<void> {
-    await this.#writing;
-    if (this.#isChanged || this.#fault !== null) this.#write();
-    await this.#writing;
+    await this.#writeInProgress;
+    if (this.#isDirty || this.#saveError !== null) this.#write();
+    await this.#writeInProgress;
   }
 
   /**
@@ -98,10 +98,10 @@ export class DebouncedSaver {
    */
   async end(): Promise<void> {
     this.#isEnded = true;
-    this.#isChanged = false;
+    this.#isDirty = false;
     this.#stopTimers();
-    await this.#writing;
-    this.#resolveWaiters(this.#waiting.splice(0));
+    await this.#writeInProgress;
+    this.#resolveWaiters(this.#waiters.splice(0));
   }
 
   /** Allows saving again after `end`. */
@@ -111,17 +111,17 @@ export class DebouncedSaver {
 
   #schedule(): void {
     const delayMs = Math.max(MIN_SAVE_DELAY_MS, SAVE_DELAY_FACTOR * this.#lastSaveMs);
-    this.#timer ??= setTimeout(() => this.#write(), Math.min(delayMs, MAX_SAVE_DELAY_MS));
+    this.#saveTimer ??= setTimeout(() => this.#write(), Math.min(delayMs, MAX_SAVE_DELAY_MS));
   }
 
   #write(): void {
-    if (!this.#isEnded) this.#writing ??= this.#save();
+    if (!this.#isEnded) this.#writeInProgress ??= this.#save();
   }
 
   async #save(): Promise<void> {
     this.#stopTimers();
-    this.#isChanged = false;
-    const waiting = this.#waiting.splice(0);
+    this.#isDirty = false;
+    const waiting = this.#waiters.splice(0);
     const startedMs = performance.now();
     try {
       await this.#deps.save();
@@ -131,28 +131,29 @@ export class DebouncedSaver {
       if (!this.#isEnded) this.#retryTimer = setTimeout(() => this.#write(), RETRY_MS).unref();
     }
     this.#lastSaveMs = performance.now() - startedMs;
-    this.#writing = null;
+    this.#writeInProgress = null;
     this.#resolveWaiters(waiting);
-    if (this.#waiting.length > 0) this.#write();
-    else if (this.#isChanged) this.#schedule();
+    if (this.#waiters.length > 0) this.#write();
+    else if (this.#isDirty) this.#schedule();
   }
 
   #recordResult(fault: string | null): void {
-    const text = `${this.#what} cannot be saved and will be lost on restart: ${fault}`;
+    const text = `${this.#description} cannot be saved and will be lost on restart: ${fault}`;
     this.#deps.health.set(
-      this.#what,
-      fault === null ? null : createWarning('save-failed', `storage/${this.#what}`, text),
+      this.#description,
+      fault === null ? null : createWarning('save-failed', `storage/${this.#description}`, text),
     );
-    this.#fault = fault;
+    this.#saveError = fault;
   }
 
   #stopTimers(): void {
-    for (const timer of [this.#timer, this.#retryTimer]) if (timer !== null) clearTimeout(timer);
-    this.#timer = null;
+    for (const timer of [this.#saveTimer, this.#retryTimer])
+      if (timer !== null) clearTimeout(timer);
+    this.#saveTimer = null;
     this.#retryTimer = null;
   }
 
   #resolveWaiters(waiting: readonly ((fault: string | null) => void)[]): void {
-    for (const resolve of waiting) resolve(this.#fault);
+    for (const resolve of waiting) resolve(this.#saveError);
   }
 }

@@ -34,7 +34,7 @@ export function checkStateVersion(path: string, version: number): void {
 
 export interface DurableFileOptions<T> {
   readonly path: string;
-  readonly content: z.ZodType<T>;
+  readonly schema: z.ZodType<T>;
 }
 
 const fileSchema = z.object({
@@ -99,7 +99,7 @@ export class DurableFile<T> {
     try {
       replaceFileSync(this.path, this.#format(content));
     } catch (error) {
-      throw this.#unwritable(error);
+      throw this.#createWriteError(error);
     }
   }
 
@@ -111,7 +111,7 @@ export class DurableFile<T> {
     try {
       await replaceFile(this.path, this.#format(content));
     } catch (error) {
-      throw this.#unwritable(error);
+      throw this.#createWriteError(error);
     }
   }
 
@@ -128,7 +128,7 @@ export class DurableFile<T> {
     return `{"schema":${STATE_VERSION},"sha256":"${checksum(state)}",\n${STATE_KEY}${state}}\n`;
   }
 
-  #unwritable(error: unknown): WeaveError {
+  #createWriteError(error: unknown): WeaveError {
     return new WeaveError('state-unwritable', `${this.path}: ${errorText(error)}`);
   }
 
@@ -140,7 +140,7 @@ export class DurableFile<T> {
     const state = text.slice(text.indexOf(STATE_KEY) + STATE_KEY.length, text.lastIndexOf('}'));
     if (checksum(state) !== file.sha256)
       throw new Error('the checksum in the state file does not match its contents');
-    return this.#options.content.parse(file.state);
+    return this.#options.schema.parse(file.state);
   }
 
   #quarantine(why: string): void {

@@ -29,7 +29,7 @@ export function readRegularFileOrNull(path: string, maxBytes = MAX_BYTES): strin
 
 export interface EditFileOptions {
   /** Whether to create a world-readable file if none exists. */
-  readonly create?: boolean;
+  readonly createIfMissing?: boolean;
   /**
    * The encoding used to read and write the file. Use `latin1` to preserve existing bytes that are
    * not valid UTF-8. In that case, any added text must be ASCII.
@@ -45,10 +45,10 @@ export interface EditFileOptions {
 export function editFile(
   path: string,
   edit: (text: string) => string,
-  { create = false, encoding = 'utf8' }: EditFileOptions = {},
+  { createIfMissing = false, encoding = 'utf8' }: EditFileOptions = {},
 ): void {
   const flags = constants.O_RDWR | constants.O_NOFOLLOW | constants.O_NONBLOCK;
-  const file = openSync(path, create ? flags | constants.O_CREAT : flags);
+  const file = openSync(path, createIfMissing ? flags | constants.O_CREAT : flags);
   try {
     const { size, mode } = fstatSync(file);
     if ((mode & constants.S_IFMT) !== constants.S_IFREG) {
@@ -59,7 +59,7 @@ export function editFile(
     const before = oldBytes.toString(encoding);
     const after = edit(before);
     if (after === before) return;
-    if (create && size === 0) fchmodSync(file, 0o644);
+    if (createIfMissing && size === 0) fchmodSync(file, 0o644);
     try {
       overwrite(file, Buffer.from(after, encoding));
     } catch (error) {

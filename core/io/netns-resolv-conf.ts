@@ -18,9 +18,9 @@ import { basename, dirname, join, resolve } from 'node:path';
 import { readRegularFileOrNull } from './edit-file.js';
 
 /** The DNS server address and search domain for a namespace. */
-export interface ResolverConfig {
-  readonly address: string;
-  readonly search: string;
+export interface ResolvConfSettings {
+  readonly nameserver: string;
+  readonly searchDomain: string;
 }
 
 const NETNS_DIRECTORIES = ['/run/netns', '/var/run/netns'];
@@ -85,7 +85,7 @@ export function resolveHostPath(root: string, path: string): string {
  */
 export function writeNetnsResolvConf(
   target: string,
-  resolver: ResolverConfig | null,
+  resolver: ResolvConfSettings | null,
   root = '',
 ): string | null {
   const name = netnsName(target, root);
@@ -99,8 +99,8 @@ export function writeNetnsResolvConf(
       const made = mkdirSync(dirname(file), { recursive: true });
       if (made !== undefined)
         for (const directory of [made, dirname(file)]) chmodSync(directory, 0o755);
-      const { address, search } = resolver;
-      const text = `nameserver ${address}\nsearch ${search.replace(/\.$/, '')}\n${MARKER}\n`;
+      const { nameserver, searchDomain } = resolver;
+      const text = `nameserver ${nameserver}\nsearch ${searchDomain.replace(/\.$/, '')}\n${MARKER}\n`;
       writeFileSync(file, text);
       chmodSync(file, 0o644);
     }

@@ -10,7 +10,7 @@ let timer: NodeJS.Timeout | null = null;
 
 /** A periodic task, like `setInterval`, that does not keep the process alive. */
 export class PeriodicTask {
-  readonly #everyTicks: number;
+  readonly #intervalTicks: number;
   readonly #work: () => void;
   #ticksLeft: number;
 
@@ -19,8 +19,8 @@ export class PeriodicTask {
    * up to 500 ms early.
    */
   constructor(intervalMs: number, work: () => void) {
-    this.#everyTicks = Math.ceil(intervalMs / TICK_MS);
-    this.#ticksLeft = this.#everyTicks;
+    this.#intervalTicks = Math.ceil(intervalMs / TICK_MS);
+    this.#ticksLeft = this.#intervalTicks;
     this.#work = work;
     tasks.add(this);
     timer ??= setInterval(tick, TICK_MS).unref();
@@ -36,7 +36,7 @@ export class PeriodicTask {
   tick(): void {
     this.#ticksLeft -= 1;
     if (this.#ticksLeft > 0) return;
-    this.#ticksLeft = this.#everyTicks;
+    this.#ticksLeft = this.#intervalTicks;
     this.#work();
   }
 }

@@ -78,7 +78,7 @@ function optionSections(isListed: IsListed, name: (option: string, spec: OptionS
       const listed = Object.entries(specs).filter(([option]) => isListed(option));
       const items = listed.map(([option, spec]) => {
         const fallback = spec.switch || spec.default === '' ? '' : ` Default: ${spec.default}.`;
-        const variable = spec.env === undefined ? '' : ` Variable: ${spec.env}.`;
+        const variable = spec.envVariable === undefined ? '' : ` Variable: ${spec.envVariable}.`;
         return item(name(option, spec), sentence(spec.description) + fallback + variable);
       });
       return items.length === 0 ? '' : `.SS ${title}\n${items.join('')}`;

@@ -62,8 +62,8 @@ function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddr
       .filter(({ address, isGlobal }) => isGlobal && !known.has(address));
     if (others.length === 0) return [];
     const links = new Map(netlink.links().map((link) => [link.index, link]));
-    return others.flatMap(({ device, address, prefixLength }) => {
-      const link = links.get(device);
+    return others.flatMap(({ interfaceIndex, address, prefixLength }) => {
+      const link = links.get(interfaceIndex);
       if (link?.isUp !== true) return [];
       return [
         {

@@ -12,7 +12,10 @@ import { DropReason } from '../drop-reason.js';
 import type { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
-import { type DirectedArp, MAX_ARP_FRAME_BYTES } from '../outbound/arp-unicast-converter.js';
+import {
+  type ArpUnicastConverter,
+  MAX_ARP_FRAME_BYTES,
+} from '../outbound/arp-unicast-converter.js';
 import type { FrameForwarder } from '../outbound/frame-forwarder.js';
 import type { MulticastLinkSelector } from '../outbound/multicast-link-selector.js';
 import { writeU48 } from '../packet/datagram-layout.js';
@@ -22,12 +25,12 @@ import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.j
 export interface BridgeWriteDeps {
   readonly macs: MacLookup;
   readonly tap: TapPort;
-  readonly forwarding: FrameForwarder;
+  readonly forwarder: FrameForwarder;
   readonly counters: DataPlaneCounters;
-  readonly active: ActivePeerTracker;
-  readonly arp: DirectedArp | null;
-  readonly groups: MulticastLinkSelector;
-  readonly loops: ForwardingLoopDetector;
+  readonly activePeers: ActivePeerTracker;
+  readonly arpConverter: ArpUnicastConverter | null;
+  readonly multicastSelector: MulticastLinkSelector;
+  readonly loopDetector: ForwardingLoopDetector;
 }
 
 /** Placeholder connection ID for frames that did not arrive on a link. */
@@ -47,41 +50,41 @@ export function deliverInboundFrame(
   nowMs: number,
   isPrivate = false,
 ): boolean {
-  const { macs, forwarding } = deps;
+  const { macs, forwarder } = deps;
   // Learn the source MAC address before writing to the bridge. If the bridge sends the frame back,
   // the outbound pipeline can then recognise it as remote and drop it.
   macs.learnRemote(frame.sourceMac, source, nowMs);
-  if (frame.bytes <= MAX_ARP_FRAME_BYTES) deps.arp?.noteRemote(frame);
-  const isLocalDestination = forwarding.isLocalDestination(frame.destinationMac);
-  if (frame.mayBePartial && !isLocalDestination) {
+  if (frame.bytes <= MAX_ARP_FRAME_BYTES) deps.arpConverter?.learnFromRemoteFrame(frame);
+  const isLocalDestination = forwarder.isLocalDestination(frame.destinationMac);
+  if (frame.mayHavePartialChecksum && !isLocalDestination) {
     // Complete the offloaded checksum before queueing the frame for the TAP device. If the frame is
     // then forwarded to a Weave Net 2 peer, the forwarding code will not need to modify the queued
     // buffer.
-    forwarding.completeChecksum(frame);
+    forwarder.completeChecksum(frame);
   }
   const connId = from?.connId ?? NO_CONNECTION_ID;
-  if (!isLocalDestination && deps.loops.isLooping(frame, source, connId, nowMs)) {
-    deps.counters.drop(DropReason.looping);
+  if (!isLocalDestination && deps.loopDetector.isLooping(frame, source, connId, nowMs)) {
+    deps.counters.countDrop(DropReason.looping);
     return false;
   }
   if (isLocalDestination || !isMulticastOrBroadcastMac(frame.destinationMac as Mac)) {
-    writeToBridge(deps, frame.buffer, frame.offset, frame.bytes, frame.mayBePartial);
+    writeToBridge(deps, frame.buffer, frame.offset, frame.bytes, frame.mayHavePartialChecksum);
   } else writeToGroup(deps, frame);
   if (isLocalDestination) {
-    deps.active.note(source, nowMs);
+    deps.activePeers.noteTraffic(source, nowMs);
     return true;
   }
-  if (!isPrivate) forwarding.broadcast(frame, source, from, nowMs);
+  if (!isPrivate) forwarder.broadcast(frame, source, from, nowMs);
   return false;
 }
 
 /** Writes a multicast frame to the bridge, with special handling for IGMP and MLD. */
 function writeToGroup(deps: BridgeWriteDeps, frame: Frame): void {
-  const { buffer, offset, bytes, mayBePartial } = frame;
+  const { buffer, offset, bytes, mayHavePartialChecksum } = frame;
   const kind = classifyMulticastFrame(frame);
-  if (kind === MulticastFrameKind.report && !deps.groups.deliversReports) return;
+  if (kind === MulticastFrameKind.report && !deps.multicastSelector.deliversIgmpReports) return;
   if (kind !== MulticastFrameKind.router) {
-    writeToBridge(deps, buffer, offset, bytes, mayBePartial);
+    writeToBridge(deps, buffer, offset, bytes, mayHavePartialChecksum);
     return;
   }
   // Hide the query from the bridge's multicast snooping by changing its destination MAC address to
@@ -89,7 +92,7 @@ function writeToGroup(deps: BridgeWriteDeps, frame: Frame): void {
   // forged group-specific IGMP query could make the bridge remove listeners from the group.
   const copy = buffer.slice(offset, offset + bytes);
   writeU48(copy, 0, BROADCAST_MAC);
-  writeToBridge(deps, copy, 0, bytes, mayBePartial);
+  writeToBridge(deps, copy, 0, bytes, mayHavePartialChecksum);
 }
 
 /** Writes a frame to the TAP device and counts it, without learning its source address. */
@@ -98,8 +101,8 @@ export function writeToBridge(
   buffer: Uint8Array,
   offset: number,
   frameBytes: number,
-  mayBePartial: boolean,
+  mayHavePartialChecksum: boolean,
 ): void {
-  if (tap.write(buffer, offset, frameBytes, mayBePartial)) counters.framesInjected += 1;
-  else counters.drop(DropReason.tapRefused);
+  if (tap.write(buffer, offset, frameBytes, mayHavePartialChecksum)) counters.framesInjected += 1;
+  else counters.countDrop(DropReason.tapRefused);
 }

@@ -51,7 +51,7 @@ export interface FrameDispatcherOptions {
 
 export interface FrameDispatcherDeps extends BridgeWriteDeps {
   readonly routes: ForwardingTable;
-  readonly pairs: RelayedPeerKeyStore;
+  readonly pairKeys: RelayedPeerKeyStore;
   /** High-resolution clock for RTT measurements, in milliseconds. */
   readonly preciseMs: () => number;
 }
@@ -67,12 +67,12 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
    * Detects forwarding loops among relayed frames. Broadcasts have a separate detector. Otherwise
    * an ARP request that is sent as unicast and then retried as a broadcast could look like a loop.
    */
-  readonly #relayed = new ForwardingLoopDetector();
+  readonly #relayLoopDetector = new ForwardingLoopDetector();
   /**
    * Whether the current datagram was passed to its link's state machine. If so, the caller must
    * check the link for queued actions.
    */
-  #linkTouched = false;
+  #linkMayHaveActions = false;
 
   constructor(options: FrameDispatcherOptions, deps: FrameDispatcherDeps) {
     this.#options = options;
@@ -83,32 +83,32 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
    * Prepares to dispatch the frames of a new datagram. Call this before `handleRecord`, with
    * `datagram.link` already set.
    */
-  begin(datagram: ReceivedDatagram): void {
+  beginDatagram(datagram: ReceivedDatagram): void {
     this.#datagram = datagram;
-    this.#linkTouched = false;
+    this.#linkMayHaveActions = false;
   }
 
-  get linkTouched(): boolean {
-    return this.#linkTouched;
+  get linkMayHaveActions(): boolean {
+    return this.#linkMayHaveActions;
   }
 
   /** Call this before peers or addresses change. */
   invalidateFlowCache(): void {
-    this.#flowCache.end();
+    this.#flowCache.invalidate();
   }
 
   handleRecord(buffer: Uint8Array, offset: number, frameBytes: number): void {
     const { counters, macs } = this.#deps;
     const cache = this.#flowCache;
-    if (cache.continues(buffer, offset, frameBytes, this.#datagram, macs.changes)) {
+    if (cache.matches(buffer, offset, frameBytes, this.#datagram, macs.changeCount)) {
       const link = this.#datagram.link as Link;
       link.traffic.framesReceived += 1;
       link.traffic.bytesReceived += frameBytes;
-      writeToBridge(this.#deps, buffer, offset, frameBytes, link.partialChecksums);
+      writeToBridge(this.#deps, buffer, offset, frameBytes, link.allowsPartialChecksums);
       return;
     }
-    cache.end();
-    counters.drop(this.#handle(buffer, offset, frameBytes));
+    cache.invalidate();
+    counters.countDrop(this.#dispatchFrame(buffer, offset, frameBytes));
   }
 
   /** Delivers a locally generated ICMP error as if it had been received from `source`. */
@@ -126,7 +126,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     } else {
       // Sending this ICMP error cannot trigger a second "packet too big" error. The ICMP packet is
       // either a small IPv4 packet without the DF bit, or an IPv6 packet of at most 1,280 bytes.
-      this.#deps.forwarding.unicast(frame, source, destination, null);
+      this.#deps.forwarder.unicast(frame, source, destination, null);
     }
   }
 
@@ -144,9 +144,9 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     const { localPeer } = this.#options;
     if (source === localPeer) return DropReason.sourceIsSelf;
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
-    if (frame.special) return DropReason.specialMisdirected;
+    if (frame.isControlFrame) return DropReason.specialMisdirected;
     // Frames from the kernel may have partial checksums.
-    frame.mayBePartial = true;
+    frame.mayHavePartialChecksum = true;
     if (destination !== localPeer) return this.#relay(frame, source, destination, null, nowMs);
     if (isSealedFrame(buffer, offset, frameBytes)) return this.#openFrame(source, null, nowMs);
     if (isRelayed && this.#needsSeal(source)) return this.#refuseUnsealed(source, null, nowMs);
@@ -154,7 +154,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     return DropReason.none;
   }
 
-  #handle(buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
+  #dispatchFrame(buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
     const source = readFrameSourcePeer(buffer, offset);
     const destination = readFrameDestinationPeer(buffer, offset);
@@ -162,8 +162,8 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     const link = datagram.link as Link;
     const { localPeer, strictSource, isLane } = this.#options;
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
-    frame.mayBePartial = link.partialChecksums;
-    if (frame.special) {
+    frame.mayHavePartialChecksum = link.allowsPartialChecksums;
+    if (frame.isControlFrame) {
       if (source !== link.remotePeer || destination !== localPeer) {
         return DropReason.specialMisdirected;
       }
@@ -171,20 +171,21 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
         return this.#handleHeartbeat(link, buffer, offset, frameBytes);
     }
     const { from } = datagram;
-    const remote = from === TCP_SOURCE ? from : link.path.udpPath?.remote;
-    if (strictSource && !link.encrypted && remote?.hasSameIp(from) !== true) {
+    const remote = from === TCP_SOURCE ? from : link.lifecycle.udpPath?.remote;
+    if (strictSource && !link.isEncrypted && remote?.hasSameIp(from) !== true) {
       return DropReason.foreignSource;
     }
     if (from.port !== remote?.port) {
-      link.path.handleOtherPort(from, datagram.nowMs);
-      this.#linkTouched = true;
+      link.lifecycle.handleUnexpectedPort(from, datagram.nowMs);
+      this.#linkMayHaveActions = true;
     }
-    if (frame.special) {
+    if (frame.isControlFrame) {
       if (isResendRequest(frame)) return this.#handleResendRequest(source, datagram.nowMs);
       return this.#handleProbe(link, buffer, offset, frameBytes);
     }
     const { routes } = this.#deps;
-    if (!routes.isKnown(source) || !routes.isKnown(destination)) return DropReason.unknownPeer;
+    if (!routes.isKnownPeer(source) || !routes.isKnownPeer(destination))
+      return DropReason.unknownPeer;
     if (source === localPeer) return DropReason.sourceIsSelf;
     if (isLane === true) {
       const isDirect = source === link.remotePeer && destination === localPeer;
@@ -203,7 +204,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     }
     const deps = this.#deps;
     if (deliverInboundFrame(deps, frame, source, link, nowMs)) {
-      this.#flowCache.begin(buffer, offset, datagram, deps.macs.changes);
+      this.#flowCache.store(buffer, offset, datagram, deps.macs.changeCount);
     }
     return DropReason.none;
   }
@@ -227,21 +228,21 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
    * so the flood continues, and this host requests an authenticated copy if it may need one.
    */
   #refuseUnsealed(source: PeerName, from: Link | null, nowMs: number): DropReason {
-    const { macs, forwarding } = this.#deps;
+    const { macs, forwarder } = this.#deps;
     const frame = this.#frame;
     const owner = macs.lookup(frame.destinationMac);
     const isLocal = owner === this.#options.localPeer;
-    if (this.#relayed.isLooping(frame, source, from?.connId ?? NO_CONNECTION_ID, nowMs)) {
+    if (this.#relayLoopDetector.isLooping(frame, source, from?.connId ?? NO_CONNECTION_ID, nowMs)) {
       return DropReason.looping;
     }
-    if (!isLocal) forwarding.broadcast(frame, source, from, nowMs);
+    if (!isLocal) forwarder.broadcast(frame, source, from, nowMs);
     if (!isLocal && owner !== -1) return DropReason.none;
-    forwarding.requestResend(frame, source, nowMs);
+    forwarder.requestResend(frame, source, nowMs);
     return DropReason.unsealed;
   }
 
   #handleResendRequest(source: PeerName, nowMs: number): DropReason {
-    this.#deps.forwarding.handleResendRequest(this.#frame, source, nowMs);
+    this.#deps.forwarder.handleResendRequest(this.#frame, source, nowMs);
     return DropReason.none;
   }
 
@@ -250,20 +251,20 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
    * over VXLAN.
    */
   #openFrame(source: PeerName, from: Link | null, nowMs: number): DropReason {
-    const { pairs } = this.#deps;
+    const { pairKeys } = this.#deps;
     const { buffer, offset, bytes } = this.#frame;
-    const reason = pairs.open(source, buffer, offset, bytes, nowMs);
+    const reason = pairKeys.open(source, buffer, offset, bytes, nowMs);
     const frameBytes = bytes - SEALED_FRAME_OVERHEAD_BYTES;
     // A peer sends an empty encrypted frame to confirm that it has the key. There is nothing to
     // deliver in that case.
     if (reason !== DropReason.none || frameBytes === 0) return reason;
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
     const frame = parseFrame(this.#frame, buffer, offset + SEALED_FRAME_HEADER_BYTES, frameBytes);
-    if (frame.special) {
+    if (frame.isControlFrame) {
       if (isResendRequest(frame)) return this.#handleResendRequest(source, nowMs);
       return DropReason.specialMisdirected;
     }
-    frame.mayBePartial = true;
+    frame.mayHavePartialChecksum = true;
     deliverInboundFrame(this.#deps, frame, source, from, nowMs, true);
     return DropReason.none;
   }
@@ -279,48 +280,54 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     from: Link | null,
     nowMs: number,
   ): DropReason {
-    const { counters, forwarding } = this.#deps;
-    if (this.#relayed.isLooping(frame, source, from?.connId ?? NO_CONNECTION_ID, nowMs)) {
+    const { counters, forwarder } = this.#deps;
+    if (this.#relayLoopDetector.isLooping(frame, source, from?.connId ?? NO_CONNECTION_ID, nowMs)) {
       return DropReason.looping;
     }
     if (from !== null) counters.framesRelayed += 1;
     // `unicast` updates the drop counters itself, so return `none` to avoid counting a drop twice.
-    forwarding.unicast(frame, source, destination, from);
+    forwarder.unicast(frame, source, destination, from);
     return DropReason.none;
   }
 
   #handleHeartbeat(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
-    this.#linkTouched = true;
+    this.#linkMayHaveActions = true;
     const { from, nowMs } = this.#datagram;
     if (from === TCP_SOURCE) return DropReason.specialMisdirected;
     const uidHigh = readU32(buffer, offset + 14);
     const uidLow = readU32(buffer, offset + 18);
-    const isAccepted = link.path.handleContact(frameBytes, uidHigh, uidLow, from, nowMs);
+    const isAccepted = link.lifecycle.handleReachabilityFrame(
+      frameBytes,
+      uidHigh,
+      uidLow,
+      from,
+      nowMs,
+    );
     return isAccepted ? DropReason.none : DropReason.heartbeatMismatch;
   }
 
   #handleProbe(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
-    this.#linkTouched = true;
-    const { path, meter } = link;
+    this.#linkMayHaveActions = true;
+    const { lifecycle, rttProber } = link;
     const { nowMs } = this.#datagram;
-    const taken = meter.handleFrame(buffer, offset, frameBytes, this.#deps.preciseMs());
+    const taken = rttProber.handleFrame(buffer, offset, frameBytes, this.#deps.preciseMs());
     if (taken === 'taken') return DropReason.none;
     if (taken === 'flood') return DropReason.testFlood;
     if (
-      link.partialChecksums &&
+      link.allowsPartialChecksums &&
       readU32(buffer, offset + ETHERNET_HEADER_BYTES) === FRAGMENTATION_PROBE_MARKER
     ) {
-      return path.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
+      return lifecycle.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
     }
     if (frameBytes !== FRAGMENTATION_TEST_FRAME_BYTES) {
       const mtu = frameBytes - ETHERNET_HEADER_BYTES;
-      return path.handleMtuTest(mtu, nowMs) ? DropReason.none : DropReason.testFlood;
+      return lifecycle.handleMtuProbe(mtu, nowMs) ? DropReason.none : DropReason.testFlood;
     }
     // A valid fragmentation probe contains only zeros. Ignore a corrupted probe: do not acknowledge
     // it, and do not fail the connection.
     for (let i = offset; i < offset + frameBytes; i++) {
       if (buffer[i] !== 0) return DropReason.none;
     }
-    return path.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
+    return lifecycle.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
   }
 }

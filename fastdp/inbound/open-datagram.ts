@@ -25,15 +25,18 @@ export function openDatagram(
   datagram: ReceivedDatagram,
   secretbox: Secretbox,
 ): DropReason {
-  const { buffer, offset, bytes, opened } = datagram;
+  const { buffer, offset, bytes, batchDecryptResult } = datagram;
   if (bytes < link.overheadBytes) return DropReason.datagramTooShort;
-  if (link.receiveKeys !== null) return link.receiveKeys.open(buffer, offset, bytes, opened);
-  return link.boxKeys === null ? DropReason.none : openBox(link, link.boxKeys, datagram, secretbox);
+  if (link.receiveKeys !== null)
+    return link.receiveKeys.open(buffer, offset, bytes, batchDecryptResult);
+  return link.secretboxKeys === null
+    ? DropReason.none
+    : openBox(link, link.secretboxKeys, datagram, secretbox);
 }
 
 function openBox(
   link: Link,
-  { newest, previous }: SecretboxKeys,
+  { newestKey, previousKey }: SecretboxKeys,
   { buffer, offset, bytes }: ReceivedDatagram,
   secretbox: Secretbox,
 ): DropReason {
@@ -45,12 +48,12 @@ function openBox(
   writeU32(nonce, NONCE_SEQUENCE_OFFSET + 4, low);
   const at = offset + NACL_SECRETBOX_OFFSET;
   const isGenuine =
-    secretbox.open(buffer, at, boxBytes, nonce, newest) ||
-    (previous !== null && secretbox.open(buffer, at, boxBytes, nonce, previous));
+    secretbox.open(buffer, at, boxBytes, nonce, newestKey) ||
+    (previousKey !== null && secretbox.open(buffer, at, boxBytes, nonce, previousKey));
   if (!isGenuine) return DropReason.forged;
   // Datagrams sent with and without the DF (don't fragment) bit have separate replay windows. Read
   // the flag from the top bit of the sequence number, because a middlebox may have cleared the bit
   // in the IP header.
-  const window = high >>> 31 === 1 ? link.replayDf : link.replayNonDf;
+  const window = high >>> 31 === 1 ? link.dfReplayWindow : link.nonDfReplayWindow;
   return window.accept(high & 0x7fff_ffff, low) ? DropReason.none : DropReason.replayed;
 }

@@ -37,22 +37,24 @@ export class InboundPipeline {
     const { routes, dispatcher, secretbox, counters } = this.#deps;
     const link = findSenderLink(routes, datagram);
     if (link === null || link === undefined) {
-      counters.drop(link === null ? DropReason.datagramTooShort : DropReason.unknownSender);
+      counters.countDrop(link === null ? DropReason.datagramTooShort : DropReason.unknownSender);
       return null;
     }
     const reason = openDatagram(link, datagram, secretbox);
     if (reason !== DropReason.none) {
-      counters.drop(reason);
+      counters.countDrop(reason);
       return null;
     }
-    if (link.encrypted) counters.datagramsOpened += 1;
+    if (link.isEncrypted) counters.datagramsOpened += 1;
     // This counter shows that the UDP path is alive, so it must not include TCP.
     if (datagram.from !== TCP_SOURCE) link.traffic.datagramsReceived += 1;
     datagram.link = link;
-    dispatcher.begin(datagram);
+    dispatcher.beginDatagram(datagram);
     const recordBytes = datagram.bytes - link.overheadBytes;
     const recordsAt = datagram.offset + link.headerBytes;
-    counters.drop(forEachEncapsulatedFrame(datagram.buffer, recordsAt, recordBytes, dispatcher));
-    return dispatcher.linkTouched ? link : null;
+    counters.countDrop(
+      forEachEncapsulatedFrame(datagram.buffer, recordsAt, recordBytes, dispatcher),
+    );
+    return dispatcher.linkMayHaveActions ? link : null;
   }
 }

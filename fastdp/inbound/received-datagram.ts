@@ -20,7 +20,7 @@ export class ReceivedDatagram {
    * The result of decrypting this datagram as part of a UDP GRO batch. The value `notTried` means
    * that the datagram still has to be decrypted.
    */
-  opened: DecryptResult = DecryptResult.notTried;
+  batchDecryptResult: DecryptResult = DecryptResult.notTried;
   /** Link to the datagram's sender. Set once the datagram has been accepted. */
   link: Link | null = null;
 }

@@ -34,7 +34,7 @@ export class BusyPoller {
   hits = 0;
   readonly #deps: BusyPollerDeps;
   #isSpinning = false;
-  #misses = 0;
+  #consecutiveMisses = 0;
 
   constructor(deps: BusyPollerDeps) {
     this.#deps = deps;
@@ -56,7 +56,7 @@ export class BusyPoller {
     const beganMs = preciseMs();
     if (poll(timeoutMs) === 0 || preciseMs() - beganMs >= BUSY_POLL_MS) return;
     this.#isSpinning = true;
-    this.#misses = 0;
+    this.#consecutiveMisses = 0;
   }
 
   /** Polls for up to BUSY_POLL_MS. Returns false if no input arrived. */
@@ -65,14 +65,14 @@ export class BusyPoller {
     const endMs = preciseMs() + BUSY_POLL_MS;
     do {
       if (poll(0) > 0) {
-        this.#misses = 0;
+        this.#consecutiveMisses = 0;
         this.hits++;
         return true;
       }
       yieldCpu();
     } while (preciseMs() < endMs);
-    this.#misses++;
-    if (this.#misses >= MAX_MISSES) this.#isSpinning = false;
+    this.#consecutiveMisses++;
+    if (this.#consecutiveMisses >= MAX_MISSES) this.#isSpinning = false;
     return false;
   }
 }

@@ -74,24 +74,24 @@ export interface DataPlaneLoopDeps extends AeadCiphers {
    * The UDP sockets. Each supported address family has two: one socket sets the DF (don't fragment)
    * bit and the other does not.
    */
-  readonly udp: readonly UdpSocketPair[];
+  readonly udpSockets: readonly UdpSocketPair[];
   readonly offloads: OffloadStateTracker;
-  readonly wake: EventFd;
+  readonly wakeEventFd: EventFd;
   readonly secretbox: Secretbox;
   readonly nowMs: () => number;
   readonly nextCommand: () => DataPlaneCommand | undefined;
   readonly report: (report: DataPlaneThreadMessage) => void;
   /** Called once per iteration to show that the loop is alive. */
-  readonly beat: (nowMs: number) => void;
+  readonly markAlive: (nowMs: number) => void;
   readonly log: Logger;
 }
 
 /** The receive socket for one address family. */
-interface Receiver {
+interface UdpSocketReceiver {
   readonly pollSlot: number;
   readonly batch: ReceiveBatch;
   /** Whether more datagrams may be waiting in the socket. */
-  isBusy: boolean;
+  mayHaveMoreDatagrams: boolean;
 }
 
 export class DataPlaneLoop {
@@ -99,25 +99,25 @@ export class DataPlaneLoop {
   readonly #localPeer: PeerName;
   readonly #tap: TapDevice;
   readonly #udp: UdpPort;
-  readonly #receivers: readonly Receiver[];
+  readonly #receivers: readonly UdpSocketReceiver[];
   readonly #dataPlane: DataPlane;
   readonly #poll: PollSet;
   /** The busy poller, or null if busy polling is disabled. */
-  readonly #busyWait: BusyPoller | null;
-  readonly #logTokens: TokenBucket;
+  readonly #busyPoller: BusyPoller | null;
+  readonly #logRateLimit: TokenBucket;
   #nowMs: number;
-  #closed = false;
+  #isClosed = false;
   /**
    * Whether the TAP device may have more frames to read. If so, the next iteration must not sleep.
    */
-  #tapBusy = false;
+  #tapMayHaveFrames = false;
   #hasPendingCommands = false;
   /**
    * The loop stops reading from the TAP device for this iteration when the data plane's
    * `broadcastCopies` counter reaches this value.
    */
-  #copiesLimit = 0;
-  #rounds = 0;
+  #broadcastCopiesLimit = 0;
+  #iterations = 0;
   /**
    * The total number of frames processed when the loop last waited for input. It is used to detect
    * whether there has been traffic since then.
@@ -125,8 +125,8 @@ export class DataPlaneLoop {
   #framesMoved = 0;
   #datagramsReceived = 0;
   #receiveFailures = 0;
-  #errors = 0;
-  #failuresInARow = 0;
+  #errorCount = 0;
+  #consecutiveErrors = 0;
 
   readonly #onFrame = (buffer: Uint8Array, offset: number, frameBytes: number): boolean => {
     const reason = this.#dataPlane.handleFrame(buffer, offset, frameBytes, this.#nowMs);
@@ -139,7 +139,7 @@ export class DataPlaneLoop {
     this.#dataPlane.handleGsoFrame(frame, this.#nowMs);
 
   readonly #isCopyLimitReached = (): boolean =>
-    this.#dataPlane.broadcastCopies >= this.#copiesLimit;
+    this.#dataPlane.broadcastCopies >= this.#broadcastCopiesLimit;
 
   readonly #onDatagram = (
     buffer: Uint8Array,
@@ -167,33 +167,33 @@ export class DataPlaneLoop {
     this.#deps = deps;
     this.#localPeer = options.localPeer;
     this.#nowMs = deps.nowMs();
-    this.#logTokens = new TokenBucket({ capacity: 10, refillMs: 1000 }, this.#nowMs);
+    this.#logRateLimit = new TokenBucket({ capacity: 10, refillMs: 1000 }, this.#nowMs);
     const { offloads } = deps;
-    const { localPeer, disabled = [], steering, lane = 0 } = options;
+    const { localPeer, disabledFeatures = [], steering, lane = 0 } = options;
     const shared = steering && new SharedMacTable(localPeer, steering);
-    const onHeard = (heard: ObservedMac): void => deps.report({ type: 'heard', heard });
+    const onMacObserved = (heard: ObservedMac): void => deps.report({ type: 'heard', heard });
     const tapOptions = {
       name: options.tapName,
       persist: options.persistTap ?? false,
       offloads,
       isMultiQueue: steering !== undefined,
-      ...(steering && lane > 0 && { steeringFd: steering.programFd }),
+      ...(steering && lane > 0 && { steeringProgramFd: steering.programFd }),
     };
-    this.#udp = new UdpPort(deps.udp, offloads.enabled('udp-segment'));
+    this.#udp = new UdpPort(deps.udpSockets, offloads.isEnabled('udp-segment'));
     const onEvent = (event: DataPlaneDeviceEvent): void => deps.report({ type: 'device', event });
     this.#tap = new TapDevice(tapOptions, onEvent, this.#udp.captureMemory);
     // The sockets are read one at a time, so they can share a receive buffer.
     const { receiveMemory } = this.#udp;
-    this.#receivers = deps.udp.map(({ plainFd }, index) => ({
+    this.#receivers = deps.udpSockets.map(({ plainFd }, index) => ({
       pollSlot: UDP_SLOT + index,
       batch: new ReceiveBatch(plainFd, MESSAGES_PER_RECEIVE_CALL, receiveMemory),
-      isBusy: false,
+      mayHaveMoreDatagrams: false,
     }));
     this.#tap.setStableBuffer(receiveMemory.bytes);
-    const sockets = deps.udp.map(({ plainFd }) => plainFd);
-    this.#poll = new PollSet([this.#tap.fd, deps.wake.fd, ...sockets]);
+    const sockets = deps.udpSockets.map(({ plainFd }) => plainFd);
+    this.#poll = new PollSet([this.#tap.fd, deps.wakeEventFd.fd, ...sockets]);
     const poll = this.#poll;
-    this.#busyWait = disabled.includes('busy-poll')
+    this.#busyPoller = disabledFeatures.includes('busy-poll')
       ? null
       : new BusyPoller({
           poll: (timeoutMs) => poll.wait(timeoutMs),
@@ -201,42 +201,44 @@ export class DataPlaneLoop {
           preciseMs: () => performance.now(),
         });
     this.#dataPlane = new DataPlane(
-      { ...options, floodsArp: disabled.includes('directed-arp') },
+      { ...options, floodsArp: disabledFeatures.includes('directed-arp') },
       {
-        datagrams: this.#udp,
+        datagramPort: this.#udp,
         tap: this.#tap,
         secretbox: deps.secretbox,
-        aead: deps.aead,
+        aesGcm: deps.aesGcm,
         aegis: deps.aegis ?? null,
         ...(shared &&
-          lane > 0 && { laneMacs: new SharedMacTableReader(localPeer, shared, onHeard) }),
+          lane > 0 && {
+            sharedMacTable: new SharedMacTableReader(localPeer, shared, onMacObserved),
+          }),
         log: deps.log,
         preciseMs: () => performance.now(),
       },
     );
-    if (shared && lane === 0) this.#dataPlane.shareMacs(shared);
+    if (shared && lane === 0) this.#dataPlane.addMacObserver(shared);
   }
 
   get tapName(): string {
     return this.#tap.name;
   }
 
-  get closed(): boolean {
-    return this.#closed;
+  get isClosed(): boolean {
+    return this.#isClosed;
   }
 
   /** Runs the loop until it receives the `close` command. */
   run(): void {
-    while (!this.#closed) this.step(MAX_WAIT_MS);
+    while (!this.#isClosed) this.step(MAX_WAIT_MS);
   }
 
   /** Runs one loop iteration, waiting at most `maxWaitMs` for work. Never throws. */
   step(maxWaitMs: number): void {
-    this.#rounds++;
+    this.#iterations++;
     try {
       this.#wait(maxWaitMs);
       this.#runIteration();
-      this.#failuresInARow = 0;
+      this.#consecutiveErrors = 0;
     } catch (error) {
       this.#handleLoopError(error);
     }
@@ -244,15 +246,17 @@ export class DataPlaneLoop {
 
   /** Closes the TAP device and the sockets. The loop must not be used afterwards. */
   close(): void {
-    this.#closed = true;
+    this.#isClosed = true;
     this.#tap.close();
-    for (const pair of this.#deps.udp) pair.close();
+    for (const pair of this.#deps.udpSockets) pair.close();
   }
 
   #wait(maxWaitMs: number): void {
     const now = this.#deps.nowMs();
     const hasMore =
-      this.#tapBusy || this.#hasPendingCommands || this.#receivers.some(({ isBusy }) => isBusy);
+      this.#tapMayHaveFrames ||
+      this.#hasPendingCommands ||
+      this.#receivers.some(({ mayHaveMoreDatagrams }) => mayHaveMoreDatagrams);
     let waitMs = hasMore ? 0 : maxWaitMs;
     if (waitMs > 0) {
       const timeout = this.#dataPlane.nextTimeout();
@@ -261,29 +265,30 @@ export class DataPlaneLoop {
       const reopenAtMs = this.#tap.reopenAtMs;
       if (reopenAtMs !== null) waitMs = Math.min(waitMs, Math.ceil(reopenAtMs - now));
     }
-    this.#poll.watch(TAP_SLOT, this.#tap.fd);
+    this.#poll.setSlot(TAP_SLOT, this.#tap.fd);
     const { framesMoved } = this.#dataPlane;
     const hasTraffic = framesMoved !== this.#framesMoved;
     this.#framesMoved = framesMoved;
-    if (waitMs > 0 && this.#busyWait !== null) this.#busyWait.wait(waitMs, hasTraffic);
+    if (waitMs > 0 && this.#busyPoller !== null) this.#busyPoller.wait(waitMs, hasTraffic);
     else this.#poll.wait(Math.max(0, waitMs));
     this.#nowMs = this.#deps.nowMs();
-    this.#deps.beat(this.#nowMs);
+    this.#deps.markAlive(this.#nowMs);
   }
 
   #runIteration(): void {
-    if (this.#hasPendingCommands || this.#poll.ready(WAKE_SLOT) !== 0) this.#runCommands();
-    if (this.#closed) return;
-    if (this.#tapBusy || this.#poll.ready(TAP_SLOT) !== 0) {
+    if (this.#hasPendingCommands || this.#poll.readyEvents(WAKE_SLOT) !== 0) this.#runCommands();
+    if (this.#isClosed) return;
+    if (this.#tapMayHaveFrames || this.#poll.readyEvents(TAP_SLOT) !== 0) {
       this.#captureFrames();
       this.#dataPlane.flush(this.#nowMs);
     }
     for (const receiver of this.#receivers) {
-      if (!receiver.isBusy && this.#poll.ready(receiver.pollSlot) === 0) continue;
+      if (!receiver.mayHaveMoreDatagrams && this.#poll.readyEvents(receiver.pollSlot) === 0)
+        continue;
       this.#receiveDatagrams(receiver);
       this.#dataPlane.flush(this.#nowMs);
     }
-    this.#tap.reopen(this.#nowMs);
+    this.#tap.reopenIfDue(this.#nowMs);
     const timeout = this.#dataPlane.nextTimeout();
     if (timeout !== null && timeout.atMs <= this.#nowMs) {
       this.#dataPlane.handleTimeout(this.#nowMs);
@@ -292,8 +297,8 @@ export class DataPlaneLoop {
   }
 
   #captureFrames(): void {
-    this.#copiesLimit = this.#dataPlane.broadcastCopies + COPY_BURST;
-    this.#tapBusy = this.#tap.drain(
+    this.#broadcastCopiesLimit = this.#dataPlane.broadcastCopies + COPY_BURST;
+    this.#tapMayHaveFrames = this.#tap.readFrames(
       FRAME_BURST,
       this.#onFrame,
       this.#onGsoFrame,
@@ -302,10 +307,10 @@ export class DataPlaneLoop {
     );
   }
 
-  #receiveDatagrams(receiver: Receiver): void {
+  #receiveDatagrams(receiver: UdpSocketReceiver): void {
     // Mark the socket as busy first. If processing a datagram throws, the next iteration then reads
     // the remaining datagrams without sleeping.
-    receiver.isBusy = true;
+    receiver.mayHaveMoreDatagrams = true;
     let received: number;
     try {
       received = receiver.batch.receive(this.#onDatagram, this.#onGroBatch);
@@ -313,7 +318,7 @@ export class DataPlaneLoop {
       // Flush now, because queued frames point into the buffer that the next receive overwrites.
       this.#tap.flush();
     }
-    receiver.isBusy = received === MESSAGES_PER_RECEIVE_CALL;
+    receiver.mayHaveMoreDatagrams = received === MESSAGES_PER_RECEIVE_CALL;
     if (received >= 0) return;
     this.#receiveFailures++;
     this.#warn('failed to receive UDP datagrams', errnoName(-received));
@@ -341,8 +346,8 @@ export class DataPlaneLoop {
       const { token: requestId, roundTripMs } = pong;
       this.#deps.report({ type: 'pong', requestId, roundTripMs });
     }
-    let message = this.#dataPlane.pollGroupMessage();
-    for (; message !== null; message = this.#dataPlane.pollGroupMessage()) {
+    let message = this.#dataPlane.pollSnoopingEvent();
+    for (; message !== null; message = this.#dataPlane.pollSnoopingEvent()) {
       this.#deps.report({ type: 'group-message', message });
     }
     const peer = this.#dataPlane.pollGsoLossPeer();
@@ -350,7 +355,7 @@ export class DataPlaneLoop {
   }
 
   #runCommands(): void {
-    this.#deps.wake.clear();
+    this.#deps.wakeEventFd.clear();
     this.#hasPendingCommands = true;
     for (let i = 0; i < COMMAND_BURST; i++) {
       const command = this.#deps.nextCommand();
@@ -417,16 +422,16 @@ export class DataPlaneLoop {
         dataPlane.forgetPeer(command.peer);
         return;
       case 'use-kernel':
-        this.#useKernel(command.addressesFd);
+        this.#mirrorMacsToKernel(command.addressesFd);
         return;
       case 'leave-kernel':
         this.#tap.onPuntedFrame = null;
         return;
       case 'heard':
-        dataPlane.learnFromLane(command.heard, this.#nowMs);
+        dataPlane.learnMacFromLane(command.heard, this.#nowMs);
         return;
       case 'reopen-tap':
-        this.#reopenQueue();
+        this.#reopenTapQueue();
         return;
       case 'send-singly':
         this.#disableUdpGso(command.peer, command.reason);
@@ -435,10 +440,10 @@ export class DataPlaneLoop {
         dataPlane.sendMulticastQuery(command.question);
         return;
       case 'groups':
-        dataPlane.setGroups(command.host, command.macs);
+        dataPlane.setMulticastSubscriptions(command.host, command.macs);
         return;
       case 'hear-reports':
-        dataPlane.setReportDelivery(command.isWanted);
+        dataPlane.setIgmpReportDelivery(command.isWanted);
         return;
       case 'status': {
         const { requestId } = command;
@@ -461,9 +466,9 @@ export class DataPlaneLoop {
    * Reopens this thread's TAP queue. On failure, reports that the loop has ended, because the
    * thread cannot deliver frames without a queue.
    */
-  #reopenQueue(): void {
+  #reopenTapQueue(): void {
     try {
-      this.#tap.openAgain();
+      this.#tap.reopenNow();
     } catch (error) {
       this.#deps.report({
         type: 'device',
@@ -475,19 +480,19 @@ export class DataPlaneLoop {
   #disableUdpGso(peer: PeerName | null, reason: string): void {
     const { offloads } = this.#deps;
     if (peer === null) {
-      offloads.fail('udp-segment', reason);
+      offloads.markFailed('udp-segment', reason);
       this.#udp.disableUdpGso();
       return;
     }
-    offloads.confirm('udp-segment', `disabled for peer ${formatPeerName(peer)}: ${reason}`);
+    offloads.setStatusText('udp-segment', `disabled for peer ${formatPeerName(peer)}: ${reason}`);
     this.#dataPlane.disableUdpGso(peer);
   }
 
-  #useKernel(addressesFd: number): void {
+  #mirrorMacsToKernel(addressesFd: number): void {
     this.#tap.onPuntedFrame = (vni, buffer, offset, frameBytes) =>
-      this.#dataPlane.handleFromKernel(vni, buffer, offset, frameBytes, this.#nowMs);
+      this.#dataPlane.handlePuntedFrame(vni, buffer, offset, frameBytes, this.#nowMs);
     const table = BpfMacAddressMap.fromFd(addressesFd);
-    this.#dataPlane.useKernel(new BpfMacTableMirror(this.#localPeer, table, this.#nowMs));
+    this.#dataPlane.mirrorMacsToKernel(new BpfMacTableMirror(this.#localPeer, table, this.#nowMs));
   }
 
   #status(): SleeveStatus {
@@ -497,29 +502,29 @@ export class DataPlaneLoop {
       tapName: this.#tap.name,
       offloads: this.#deps.offloads.status(),
       io: {
-        rounds: this.#rounds,
-        busyWaits: this.#busyWait?.hits ?? 0,
+        rounds: this.#iterations,
+        busyWaits: this.#busyPoller?.hits ?? 0,
         tapReads: this.#tap.reads,
         tapWrites: this.#tap.writes,
         tapWriteFailures: this.#tap.writeFailures,
-        tapMalformed: this.#tap.malformed,
+        tapMalformed: this.#tap.malformedFrames,
         tapReopens: this.#tap.reopens,
-        datagramsSent: this.#udp.count('datagrams'),
-        messagesSent: this.#udp.count('messages'),
-        sendFailures: this.#udp.count('failures'),
-        groupRefusals: this.#udp.count('groupRefusals'),
+        datagramsSent: this.#udp.sumCounter('datagrams'),
+        messagesSent: this.#udp.sumCounter('messages'),
+        sendFailures: this.#udp.sumCounter('failures'),
+        groupRefusals: this.#udp.sumCounter('groupRefusals'),
         datagramsReceived: this.#datagramsReceived,
         receiveFailures: this.#receiveFailures,
-        loopErrors: this.#errors,
+        loopErrors: this.#errorCount,
       },
     };
   }
 
   #handleLoopError(error: unknown): void {
-    this.#errors++;
-    this.#failuresInARow++;
+    this.#errorCount++;
+    this.#consecutiveErrors++;
     this.#warn('data plane loop iteration failed', errorCode(error), errorText(error));
-    if (this.#failuresInARow >= FAILURES_BEFORE_PAUSE) {
+    if (this.#consecutiveErrors >= FAILURES_BEFORE_PAUSE) {
       // Sleep briefly so that repeated failures do not use a whole CPU. Blocking is safe because
       // this thread does not use the Node.js event loop.
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, FAILURE_PAUSE_MS);
@@ -527,7 +532,7 @@ export class DataPlaneLoop {
   }
 
   #warn(text: string, code: string, detail = ''): void {
-    if (!this.#logTokens.tryTake(this.#deps.nowMs())) return;
-    this.#deps.log.error(text, { code, detail, count: this.#errors });
+    if (!this.#logRateLimit.tryTake(this.#deps.nowMs())) return;
+    this.#deps.log.error(text, { code, detail, count: this.#errorCount });
   }
 }

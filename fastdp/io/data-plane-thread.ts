@@ -22,7 +22,7 @@ import { ThreadStartBarrier } from './thread-start-barrier.js';
 
 export interface DataPlaneThreadDeps {
   /** The eventfd that wakes the data plane thread. The caller retains ownership. */
-  readonly wake: EventFd;
+  readonly wakeEventFd: EventFd;
   readonly onReport: (report: DataPlaneThreadMessage) => void;
   /**
    * Called when the thread has exited and all of its reports have been delivered. `text` is the
@@ -33,29 +33,29 @@ export interface DataPlaneThreadDeps {
 
 export class DataPlaneThread {
   /** Startup barrier. The thread starts immediately, but waits here before opening its devices. */
-  readonly gate = new ThreadStartBarrier();
+  readonly startBarrier = new ThreadStartBarrier();
   readonly exited: Promise<void>;
   readonly #deps: DataPlaneThreadDeps;
   readonly #worker: Worker;
-  readonly #port: MessagePort;
-  readonly #liveness = new LoopLivenessTimestamp();
-  readonly #tcpInbound = new TcpBacklog();
-  readonly #tcpOutbound = new TcpBacklog();
+  readonly #messagePort: MessagePort;
+  readonly #loopTimestamp = new LoopLivenessTimestamp();
+  readonly #inboundTcpBacklog = new TcpBacklog();
+  readonly #outboundTcpBacklog = new TcpBacklog();
   #hasEnded = false;
   #errorText: string | null = null;
 
   constructor(options: DataPlaneThreadOptions, deps: DataPlaneThreadDeps) {
     this.#deps = deps;
     const { port1, port2 } = new MessageChannel();
-    this.#port = port1;
+    this.#messagePort = port1;
     const start: DataPlaneWorkerData = {
       options,
-      port: port2,
-      wakeFd: deps.wake.fd,
-      liveness: this.#liveness.buffer,
-      gate: this.gate.buffer,
-      tcpInbound: this.#tcpInbound.buffer,
-      tcpOutbound: this.#tcpOutbound.buffer,
+      messagePort: port2,
+      wakeFd: deps.wakeEventFd.fd,
+      loopTimestamp: this.#loopTimestamp.buffer,
+      startBarrier: this.startBarrier.buffer,
+      inboundTcpBacklog: this.#inboundTcpBacklog.buffer,
+      outboundTcpBacklog: this.#outboundTcpBacklog.buffer,
     };
     this.#worker = new Worker(new URL('./data-plane.worker.js', import.meta.url), {
       name: 'data-plane',
@@ -66,7 +66,7 @@ export class DataPlaneThread {
     });
     port1.on('message', (report: DataPlaneThreadMessage) => {
       if (report.type === 'event' && report.event.type === 'datagram')
-        this.#tcpOutbound.remove(report.event.datagram);
+        this.#outboundTcpBacklog.remove(report.event.datagram);
       deps.onReport(report);
     });
     this.#worker.on('error', (error) => {
@@ -84,22 +84,22 @@ export class DataPlaneThread {
    * Returns the time since the loop started its last iteration. This is under a second unless the
    * loop has hung.
    */
-  ageMs(): number {
-    return this.#liveness.ageMs();
+  loopAgeMs(): number {
+    return this.#loopTimestamp.ageMs();
   }
 
   /** The number of datagrams to or from TCP sessions that were dropped between the threads. */
   get tcpBacklogDrops(): number {
-    return this.#tcpInbound.drops + this.#tcpOutbound.drops;
+    return this.#inboundTcpBacklog.drops + this.#outboundTcpBacklog.drops;
   }
 
   /** Sends a command to the thread. Does nothing if the thread has exited. */
   send(command: DataPlaneCommand): void {
     if (this.#hasEnded) return;
-    if (command.type === 'datagram' && !this.#tcpInbound.tryAdd(command.datagram)) return;
-    this.#port.postMessage(command);
+    if (command.type === 'datagram' && !this.#inboundTcpBacklog.tryAdd(command.datagram)) return;
+    this.#messagePort.postMessage(command);
     // Signal after posting, so that the worker finds the command when it wakes.
-    this.#deps.wake.signal();
+    this.#deps.wakeEventFd.signal();
   }
 
   /** Forcibly terminates the thread. */
@@ -109,13 +109,13 @@ export class DataPlaneThread {
 
   #handleExit(): void {
     // Drain any reports sent just before the exit, such as the reason for a failed start.
-    let last = receiveMessageOnPort(this.#port);
+    let last = receiveMessageOnPort(this.#messagePort);
     while (last !== undefined) {
       this.#deps.onReport(last.message as DataPlaneThreadMessage);
-      last = receiveMessageOnPort(this.#port);
+      last = receiveMessageOnPort(this.#messagePort);
     }
     this.#hasEnded = true;
-    this.#port.close();
+    this.#messagePort.close();
     this.#deps.onExit(this.#errorText);
   }
 }

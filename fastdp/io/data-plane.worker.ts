@@ -30,17 +30,17 @@ import { ThreadStartBarrier } from './thread-start-barrier.js';
 /** Startup data passed from the main thread. */
 export interface DataPlaneWorkerData {
   readonly options: DataPlaneThreadOptions;
-  readonly port: MessagePort;
+  readonly messagePort: MessagePort;
   readonly wakeFd: number;
   /** The shared memory of the `TcpBacklog` for each direction. */
-  readonly tcpInbound: SharedArrayBuffer;
-  readonly tcpOutbound: SharedArrayBuffer;
-  readonly liveness: SharedArrayBuffer;
+  readonly inboundTcpBacklog: SharedArrayBuffer;
+  readonly outboundTcpBacklog: SharedArrayBuffer;
+  readonly loopTimestamp: SharedArrayBuffer;
   /**
    * Shared memory for the startup barrier. The thread waits on it before opening the TAP device and
    * sockets.
    */
-  readonly gate: SharedArrayBuffer;
+  readonly startBarrier: SharedArrayBuffer;
 }
 
 /**
@@ -57,17 +57,17 @@ const TIME_SLICE_NS = 100_000;
 const DATA_NICE = -10;
 
 const start = workerData as DataPlaneWorkerData;
-const tcpInbound = new TcpBacklog(start.tcpInbound);
-const tcpOutbound = new TcpBacklog(start.tcpOutbound);
+const tcpInbound = new TcpBacklog(start.inboundTcpBacklog);
+const tcpOutbound = new TcpBacklog(start.outboundTcpBacklog);
 
 function report(message: DataPlaneThreadMessage): void {
   const event = message.type === 'event' ? message.event : null;
   if (event?.type !== 'datagram' || tcpOutbound.tryAdd(event.datagram))
-    start.port.postMessage(message);
+    start.messagePort.postMessage(message);
 }
 
 function nextCommand(): DataPlaneCommand | undefined {
-  const command = receiveMessageOnPort(start.port)?.message as DataPlaneCommand | undefined;
+  const command = receiveMessageOnPort(start.messagePort)?.message as DataPlaneCommand | undefined;
   if (command?.type === 'datagram') tcpInbound.remove(command.datagram);
   return command;
 }
@@ -78,7 +78,7 @@ const log = createForwardingLogger((level, text, fields) =>
 
 function testOffloads(offloads: OffloadStateTracker): () => void {
   if (start.options.offloadsTested === true) {
-    for (const { name } of offloads.status()) offloads.pass(name);
+    for (const { name } of offloads.status()) offloads.markPassed(name);
     return () => {};
   }
   const end = runOffloadSelfTest(offloads);
@@ -97,14 +97,14 @@ async function open(): Promise<DataPlaneLoop> {
   const { options } = start;
   const ciphers = {
     secretbox: await loadSecretbox(),
-    aead: loadAesGcmBackend(),
+    aesGcm: loadAesGcmBackend(),
     aegis: loadAndTestAegisBackend(),
   };
   if (options.netnsPath !== undefined) enterNetns(options.netnsPath);
-  const offloads = new OffloadStateTracker(options.disabled);
+  const offloads = new OffloadStateTracker(options.disabledFeatures);
   const endTest = testOffloads(offloads);
   try {
-    if (!new ThreadStartBarrier(start.gate).pass()) {
+    if (!new ThreadStartBarrier(start.startBarrier).waitUntilOpen()) {
       throw new WeaveError(
         'start-cancelled',
         'data plane startup was cancelled because host setup failed',
@@ -121,17 +121,17 @@ async function open(): Promise<DataPlaneLoop> {
  * @throws {WeaveError} `udp-port-in-use`, or a SysError.
  */
 function openSockets(options: DataPlaneThreadOptions, gro: boolean): UdpSocketPair[] {
-  const { addresses = Object.values(ANY_ADDRESS), socketBufferBytes: bufferBytes } = options;
+  const { bindAddresses = Object.values(ANY_ADDRESS), socketBufferBytes: bufferBytes } = options;
   const buffers = bufferBytes === undefined ? {} : { bufferBytes };
   const pairs: UdpSocketPair[] = [];
   try {
-    for (const address of addresses) {
-      const port = pairs[0]?.port ?? options.port;
+    for (const address of bindAddresses) {
+      const port = pairs[0]?.port ?? options.udpPort;
       try {
         pairs.push(UdpSocketPair.open({ port, address, gro, ...buffers }));
       } catch (error) {
         // Tolerate a kernel without this address family, such as one booted with ipv6.disable=1.
-        if (errorCode(error) !== 'EAFNOSUPPORT' || addresses.length === 1) throw error;
+        if (errorCode(error) !== 'EAFNOSUPPORT' || bindAddresses.length === 1) throw error;
         log.info('IPv6 is not available on this host; connecting to peers over IPv4 only');
       }
     }
@@ -143,39 +143,39 @@ function openSockets(options: DataPlaneThreadOptions, gro: boolean): UdpSocketPa
 }
 
 function openLoop(
-  ciphers: Pick<DataPlaneLoopDeps, 'secretbox' | 'aead' | 'aegis'>,
+  ciphers: Pick<DataPlaneLoopDeps, 'secretbox' | 'aesGcm' | 'aegis'>,
   offloads: OffloadStateTracker,
 ): DataPlaneLoop {
-  const udp = openSockets(start.options, offloads.enabled('udp-gro'));
-  const liveness = new LoopLivenessTimestamp(start.liveness);
+  const udpSockets = openSockets(start.options, offloads.isEnabled('udp-gro'));
+  const liveness = new LoopLivenessTimestamp(start.loopTimestamp);
   try {
     const loop = new DataPlaneLoop(start.options, {
       ...ciphers,
-      udp,
+      udpSockets,
       offloads,
-      wake: new EventFd(start.wakeFd),
+      wakeEventFd: new EventFd(start.wakeFd),
       // Use whole milliseconds, because V8 allocates fractional numbers on the heap when they are
       // passed between functions.
       nowMs: () => Math.floor(performance.now()),
       nextCommand,
       report,
-      beat: (nowMs) => liveness.beat(nowMs),
+      markAlive: (nowMs) => liveness.markAlive(nowMs),
       log,
     });
-    liveness.beat(performance.now());
+    liveness.markAlive(performance.now());
     const { tapName } = loop;
-    const libraries = [ciphers.secretbox, ciphers.aead, ciphers.aegis];
-    const cryptoLibrary = libraries.flatMap((made) => made?.library ?? []).join(', ');
+    const libraries = [ciphers.secretbox, ciphers.aesGcm, ciphers.aegis];
+    const cryptoLibrary = libraries.flatMap((made) => made?.libraryName ?? []).join(', ');
     report({
       type: 'ready',
       tapName,
-      port: udp[0]?.port ?? 0,
+      port: udpSockets[0]?.port ?? 0,
       cryptoLibrary,
       offloads: offloads.status(),
     });
     return loop;
   } catch (error) {
-    for (const pair of udp) pair.close();
+    for (const pair of udpSockets) pair.close();
     throw error;
   }
 }
@@ -192,7 +192,7 @@ async function run(): Promise<void> {
   }
   // The message port is the last handle that keeps this worker thread alive, so closing it ends the
   // thread.
-  start.port.close();
+  start.messagePort.close();
 }
 
 void run();

@@ -5,23 +5,23 @@
  */
 export class LoopLivenessTimestamp {
   readonly buffer: SharedArrayBuffer;
-  readonly #lastMs: Float64Array;
-  readonly #shiftMs = monotonicMs() - performance.now();
+  readonly #lastAliveMs: Float64Array;
+  readonly #clockOffsetMs = monotonicMs() - performance.now();
 
   /** Creates a timestamp, or attaches to another thread's timestamp if given its buffer. */
   constructor(buffer = new SharedArrayBuffer(8)) {
     this.buffer = buffer;
-    this.#lastMs = new Float64Array(buffer);
+    this.#lastAliveMs = new Float64Array(buffer);
   }
 
   /** Records that the loop is alive. `nowMs` is the calling thread's performance.now(). */
-  beat(nowMs: number): void {
-    this.#lastMs[0] = nowMs + this.#shiftMs;
+  markAlive(nowMs: number): void {
+    this.#lastAliveMs[0] = nowMs + this.#clockOffsetMs;
   }
 
-  /** Returns the milliseconds since the last `beat`, or Infinity if there has been none. */
+  /** Returns the milliseconds since the last `markAlive`, or Infinity if there has been none. */
   ageMs(): number {
-    const last = this.#lastMs[0] as number;
+    const last = this.#lastAliveMs[0] as number;
     if (last === 0) return Number.POSITIVE_INFINITY;
     return Math.max(0, monotonicMs() - last);
   }

@@ -34,12 +34,12 @@ type TestPacketSender = (sent: readonly TestPacket[]) => readonly TestPacket[];
 
 export interface UdpOffloadSelfTestIo {
   /** Sends with UDP GSO to a socket without GRO, so the kernel segments the batch. */
-  readonly cut: TestPacketSender;
+  readonly sendWithoutGro: TestPacketSender;
   /**
    * Sends datagrams to a socket that has UDP GRO enabled. If `grouped` is true, they are sent as
    * one UDP GSO batch.
    */
-  readonly joined: (sent: readonly TestPacket[], grouped: boolean) => readonly TestPacket[];
+  readonly sendWithGro: (sent: readonly TestPacket[], grouped: boolean) => readonly TestPacket[];
 }
 
 /**
@@ -51,12 +51,12 @@ export interface TapOffloadSelfTestIo {
    * Sends to a device without offloads, so the kernel segments the frame and completes the
    * checksums.
    */
-  readonly toPlain: TestPacketSender;
+  readonly sendToPlainTap: TestPacketSender;
   /**
    * Sends to a device with offloads, so the data plane segments the frame and completes the
    * checksums.
    */
-  readonly toCutting: TestPacketSender;
+  readonly sendToOffloadingTap: TestPacketSender;
 }
 
 export function verifyUdpOffloads(
@@ -64,18 +64,18 @@ export function verifyUdpOffloads(
   exchanges: UdpOffloadSelfTestIo,
 ): void {
   const sent = makeDatagrams();
-  if (offloads.enabled('udp-segment')) {
-    const mismatch = findPacketMismatch(sent, exchanges.cut(sent));
-    if (mismatch === null) offloads.pass('udp-segment');
-    else offloads.fail('udp-segment', `self-test failed: ${mismatch}`);
+  if (offloads.isEnabled('udp-segment')) {
+    const mismatch = findPacketMismatch(sent, exchanges.sendWithoutGro(sent));
+    if (mismatch === null) offloads.markPassed('udp-segment');
+    else offloads.markFailed('udp-segment', `self-test failed: ${mismatch}`);
   }
-  if (offloads.enabled('udp-gro')) {
+  if (offloads.isEnabled('udp-gro')) {
     const mismatch = findPacketMismatch(
       sent,
-      exchanges.joined(sent, offloads.enabled('udp-segment')),
+      exchanges.sendWithGro(sent, offloads.isEnabled('udp-segment')),
     );
-    if (mismatch === null) offloads.pass('udp-gro');
-    else offloads.fail('udp-gro', `self-test failed: ${mismatch}`);
+    if (mismatch === null) offloads.markPassed('udp-gro');
+    else offloads.markFailed('udp-gro', `self-test failed: ${mismatch}`);
   }
 }
 
@@ -83,37 +83,46 @@ export function verifyTapOffloads(
   offloads: OffloadStateTracker,
   exchanges: TapOffloadSelfTestIo,
 ): void {
-  if (!offloads.enabled('tap-checksum')) return;
+  if (!offloads.isEnabled('tap-checksum')) return;
   let isSegmentationTested = true;
   for (const isIpv6 of [false, true]) {
     const family = isIpv6 ? 'IPv6' : 'IPv4';
     const open = [makeTestFrame(isIpv6, UDP, 1, true)];
-    const mismatch = findPacketMismatch([makeTestFrame(isIpv6, UDP, 1)], exchanges.toPlain(open));
+    const mismatch = findPacketMismatch(
+      [makeTestFrame(isIpv6, UDP, 1)],
+      exchanges.sendToPlainTap(open),
+    );
     if (mismatch !== null)
-      offloads.fail('tap-checksum', `self-test failed over ${family}: ${mismatch}`);
-    if (!offloads.enabled('tap-checksum')) return;
+      offloads.markFailed('tap-checksum', `self-test failed over ${family}: ${mismatch}`);
+    if (!offloads.isEnabled('tap-checksum')) return;
     const datagrams = makeTestSegments(isIpv6, UDP);
     const udpMismatch =
-      findPacketMismatch(datagrams, exchanges.toPlain(datagrams)) ??
-      findPacketMismatch(datagrams, exchanges.toCutting(datagrams));
+      findPacketMismatch(datagrams, exchanges.sendToPlainTap(datagrams)) ??
+      findPacketMismatch(datagrams, exchanges.sendToOffloadingTap(datagrams));
     if (udpMismatch !== null)
-      offloads.fail('tap-udp', `self-test failed over ${family}: ${udpMismatch}`);
+      offloads.markFailed('tap-udp', `self-test failed over ${family}: ${udpMismatch}`);
     const segments = makeTestSegments(isIpv6, TCP);
-    const coalescingMismatch = findPacketMismatch(segments, exchanges.toPlain(segments));
+    const coalescingMismatch = findPacketMismatch(segments, exchanges.sendToPlainTap(segments));
     if (coalescingMismatch !== null) {
-      offloads.fail('tap-join', `self-test failed over ${family}: ${coalescingMismatch}`);
+      offloads.markFailed('tap-join', `self-test failed over ${family}: ${coalescingMismatch}`);
       // Segmentation cannot be tested if coalescing is broken, because there are no valid GSO
       // frames to read.
       isSegmentationTested = false;
       continue;
     }
-    if (!offloads.enabled('tap-segmentation')) continue;
-    const segmentationMismatch = findPacketMismatch(segments, exchanges.toCutting(segments));
+    if (!offloads.isEnabled('tap-segmentation')) continue;
+    const segmentationMismatch = findPacketMismatch(
+      segments,
+      exchanges.sendToOffloadingTap(segments),
+    );
     if (segmentationMismatch !== null)
-      offloads.fail('tap-segmentation', `self-test failed over ${family}: ${segmentationMismatch}`);
+      offloads.markFailed(
+        'tap-segmentation',
+        `self-test failed over ${family}: ${segmentationMismatch}`,
+      );
   }
-  for (const name of ['tap-checksum', 'tap-join', 'tap-udp'] as const) offloads.pass(name);
-  if (isSegmentationTested) offloads.pass('tap-segmentation');
+  for (const name of ['tap-checksum', 'tap-join', 'tap-udp'] as const) offloads.markPassed(name);
+  if (isSegmentationTested) offloads.markPassed('tap-segmentation');
 }
 
 /**
@@ -160,8 +169,8 @@ function pattern(seed: number, bytes: number): TestPacket {
 function makeSegment(transport: TransportProtocol, index: number): TestPacket {
   const isLast = index === SEGMENTS - 1;
   const payload = pattern(index, isLast ? LAST_SEGMENT_BYTES : SEGMENT_BYTES);
-  const segment = new Uint8Array(transport.headerBytes + payload.length);
-  segment.set(payload, transport.headerBytes);
+  const segment = new Uint8Array(transport.minHeaderBytes + payload.length);
+  segment.set(payload, transport.minHeaderBytes);
   writeU16(segment, 0, 4001);
   writeU16(segment, 2, 4002);
   if (transport === UDP) {
@@ -216,6 +225,6 @@ export function makeTestFrame(
   const addresses = isIpv6 ? checksumAdd(0, frame, ip + 8, 32) : checksumAdd(0, frame, ip + 12, 8);
   const pseudo = addresses + transport.protocol + segment.length;
   const sum = isPartial ? foldChecksum(pseudo) : checksumAdd(pseudo, frame, at, segment.length);
-  writeU16(frame, at + transport.checksumField, isPartial ? sum : checksumFinish(sum));
+  writeU16(frame, at + transport.checksumFieldOffset, isPartial ? sum : checksumFinish(sum));
   return frame;
 }

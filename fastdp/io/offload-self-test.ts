@@ -53,7 +53,7 @@ export function runOffloadSelfTest(offloads: OffloadStateTracker): () => void {
   } catch (error) {
     // The test could not run, for example because this process may not create a network namespace.
     // Keep the offloads enabled and mark them as untested.
-    for (const { name } of offloads.status()) offloads.confirm(name, untested(error));
+    for (const { name } of offloads.status()) offloads.setStatusText(name, untested(error));
   }
   return () => {
     for (const device of devices) device.close();
@@ -65,13 +65,13 @@ export function runOffloadSelfTest(offloads: OffloadStateTracker): () => void {
  */
 function guard(
   test: () => void,
-  names: readonly Parameters<OffloadStateTracker['confirm']>[0][],
+  names: readonly Parameters<OffloadStateTracker['setStatusText']>[0][],
   offloads: OffloadStateTracker,
 ): void {
   try {
     test();
   } catch (error) {
-    for (const name of names) offloads.confirm(name, untested(error));
+    for (const name of names) offloads.setStatusText(name, untested(error));
   }
 }
 
@@ -93,8 +93,8 @@ function testUdp(offloads: OffloadStateTracker): void {
   withNetlink((netlink) => netlink.setUp(netlink.link('lo').index));
   for (const address of LOOPBACKS.filter(isUsable)) {
     verifyUdpOffloads(offloads, {
-      cut: (sent) => exchangeDatagrams(address, sent, true, false),
-      joined: (sent, grouped) => exchangeDatagrams(address, sent, grouped, true),
+      sendWithoutGro: (sent) => exchangeDatagrams(address, sent, true, false),
+      sendWithGro: (sent, grouped) => exchangeDatagrams(address, sent, grouped, true),
     });
   }
 }
@@ -151,7 +151,7 @@ function exchangeDatagrams(
 }
 
 function testTap(offloads: OffloadStateTracker, devices: TapDevice[]): void {
-  if (!offloads.enabled('tap-checksum')) return;
+  if (!offloads.isEnabled('tap-checksum')) return;
   const ports: string[] = [];
   const open = (name: string, deviceOffloads: OffloadStateTracker): TapDevice => {
     const device = new TapDevice({ name, persist: false, offloads: deviceOffloads }, () => {});
@@ -181,8 +181,8 @@ function testTap(offloads: OffloadStateTracker, devices: TapDevice[]): void {
     return readFrames(reader);
   };
   verifyTapOffloads(offloads, {
-    toPlain: (sent) => exchange(sent, plain),
-    toCutting: (sent) => exchange(sent, segmenting),
+    sendToPlainTap: (sent) => exchange(sent, plain),
+    sendToOffloadingTap: (sent) => exchange(sent, segmenting),
   });
 }
 
@@ -208,7 +208,7 @@ function writeFrames(device: TapDevice, sent: readonly TestPacket[]): void {
 function readFrames(device: TapDevice): TestPacket[] {
   const frames: TestPacket[] = [];
   const open = new PartialChecksum();
-  device.drain(
+  device.readFrames(
     MAX_FRAMES,
     (buffer, offset, bytes) => {
       const isTestFrame = TEST_MAC.every((byte, i) => buffer[offset + 6 + i] === byte);

@@ -70,22 +70,23 @@ export class OffloadStateTracker {
     for (const name of OFFLOAD_NAMES) {
       this.#states.set(name, { name, enabled: true, reason: 'not tested', failed: false });
     }
-    for (const name of OFFLOAD_NAMES) if (disabled.includes(name)) this.withdraw(name, '--disable');
+    for (const name of OFFLOAD_NAMES)
+      if (disabled.includes(name)) this.markUnavailable(name, '--disable');
   }
 
-  enabled(name: OffloadName): boolean {
+  isEnabled(name: OffloadName): boolean {
     return this.#states.get(name)?.enabled === true;
   }
 
   /** Updates the status text of an enabled offload. Does nothing if the offload is disabled. */
-  confirm(name: OffloadName, reason: string): void {
-    if (!this.enabled(name)) return;
+  setStatusText(name: OffloadName, reason: string): void {
+    if (!this.isEnabled(name)) return;
     this.#states.set(name, { name, enabled: true, reason, failed: false });
   }
 
   /** Records that an offload passed the self-test. Does nothing if the offload is disabled. */
-  pass(name: OffloadName): void {
-    if (!this.enabled(name)) return;
+  markPassed(name: OffloadName): void {
+    if (!this.isEnabled(name)) return;
     this.#states.set(name, {
       name,
       enabled: true,
@@ -96,13 +97,13 @@ export class OffloadStateTracker {
   }
 
   /** Disables an offload because it failed. Only the first reason is kept. */
-  fail(name: OffloadName, reason: string): void {
-    this.#turnOff(name, reason, true);
+  markFailed(name: OffloadName, reason: string): void {
+    this.#disable(name, reason, true);
   }
 
   /** Disables an offload that the user turned off or that the kernel does not support. */
-  withdraw(name: OffloadName, reason: string): void {
-    this.#turnOff(name, reason, false);
+  markUnavailable(name: OffloadName, reason: string): void {
+    this.#disable(name, reason, false);
   }
 
   /** Returns the state of each offload, in the order of OFFLOAD_NAMES. */
@@ -110,10 +111,10 @@ export class OffloadStateTracker {
     return [...this.#states.values()];
   }
 
-  #turnOff(name: OffloadName, reason: string, failed: boolean): void {
-    if (!this.enabled(name)) return;
+  #disable(name: OffloadName, reason: string, failed: boolean): void {
+    if (!this.isEnabled(name)) return;
     this.#states.set(name, { name, enabled: false, reason, failed });
     if (name !== 'tap-checksum') return;
-    for (const other of NEED_CHECKSUM) this.#turnOff(other, `needs ${name}: ${reason}`, failed);
+    for (const other of NEED_CHECKSUM) this.#disable(other, `needs ${name}: ${reason}`, failed);
   }
 }

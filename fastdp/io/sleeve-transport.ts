@@ -59,9 +59,9 @@ export class SleeveTransport implements OverlayTransport {
   /** Called when the state of the TAP device or the thread changes. See DataPlaneDeviceEvent. */
   onDeviceEvent: (event: DataPlaneDeviceEvent) => void = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
-  onGroupMessage: (message: MulticastSnoopingEvent) => void = () => {};
+  onSnoopingEvent: (message: MulticastSnoopingEvent) => void = () => {};
   /** Called when a lane sees a source MAC address that the primary thread should learn. */
-  onHeard: (heard: ObservedMac) => void = () => {};
+  onMacObserved: (heard: ObservedMac) => void = () => {};
   /** The lanes. The primary data plane includes them in its status, liveness check and shutdown. */
   lanes: readonly SleeveTransport[] = [];
   /**
@@ -71,13 +71,13 @@ export class SleeveTransport implements OverlayTransport {
   #lastStatus: SleeveStatus | null = null;
   readonly #log: Logger;
   readonly #thread: DataPlaneThread;
-  readonly #wake = EventFd.create();
+  readonly #wakeEventFd = EventFd.create();
   /** Status requests that are waiting for a reply. Holds at most MAX_STATUS_REQUESTS entries. */
   readonly #statusRequests = new Map<number, StatusRequest>();
   /** Callbacks for pings that are waiting for a reply, keyed by request ID. */
-  readonly #pings = new Map<number, (result: number | 'lost' | 'no-neighbour') => void>();
+  readonly #pendingPings = new Map<number, (result: number | 'lost' | 'no-neighbour') => void>();
   #nextRequestId = 1;
-  #ready: ReadyReport | null = null;
+  #readyReport: ReadyReport | null = null;
   #state: 'starting' | 'running' | 'closing' | 'ended' = 'starting';
   /**
    * The neighbour whose link was most recently found to be losing UDP GSO batches. It is null if no
@@ -101,10 +101,10 @@ export class SleeveTransport implements OverlayTransport {
     this.#started = new Promise((resolve, reject) => {
       this.#settleStart = { resolve, reject };
     });
-    // The thread may fail before `loaded` or `open` awaits this promise.
+    // The thread may fail before `waitUntilLoaded` or `open` awaits this promise.
     this.#started.catch(() => {});
     this.#thread = new DataPlaneThread(options, {
-      wake: this.#wake,
+      wakeEventFd: this.#wakeEventFd,
       onReport: (report) => this.#handleReport(report),
       onExit: (text) => this.#handleExit(text),
     });
@@ -124,8 +124,8 @@ export class SleeveTransport implements OverlayTransport {
    * Waits until the thread has loaded its code and finished its self-tests.
    * @throws {WeaveError} If the thread exits first.
    */
-  async loaded(): Promise<void> {
-    while (!this.#thread.gate.arrived) {
+  async waitUntilLoaded(): Promise<void> {
+    while (!this.#thread.startBarrier.hasWorkerArrived) {
       if (this.#state !== 'starting') return await this.#started;
       await delay(LOADED_POLL_MS);
     }
@@ -137,7 +137,7 @@ export class SleeveTransport implements OverlayTransport {
    *   example if /dev/net/tun is missing. Nothing is left open on failure.
    */
   async open(): Promise<void> {
-    if (this.#state === 'starting') this.#thread.gate.open();
+    if (this.#state === 'starting') this.#thread.startBarrier.open();
     try {
       await this.#started;
     } catch (error) {
@@ -156,27 +156,27 @@ export class SleeveTransport implements OverlayTransport {
 
   /** Name of the TAP device. */
   get tapName(): string {
-    return this.#ready?.tapName ?? '';
+    return this.#readyReport?.tapName ?? '';
   }
 
   /** The bound UDP port. */
   get port(): number {
-    return this.#ready?.port ?? 0;
+    return this.#readyReport?.port ?? 0;
   }
 
   /** Whether every offload is enabled and passed the self-test. */
-  get hasPassedTest(): boolean {
-    const tested = this.#ready?.offloads ?? [];
+  get hasPassedSelfTest(): boolean {
+    const tested = this.#readyReport?.offloads ?? [];
     return tested.length > 0 && tested.every(({ passed }) => passed);
   }
 
   get failedOffloads(): readonly OffloadName[] {
-    return (this.#ready?.offloads ?? []).flatMap(({ name, failed }) => (failed ? name : []));
+    return (this.#readyReport?.offloads ?? []).flatMap(({ name, failed }) => (failed ? name : []));
   }
 
   /** Names of the crypto libraries in use, such as `libsodium.so.23`. */
   get cryptoLibrary(): string {
-    return this.#ready?.cryptoLibrary ?? '';
+    return this.#readyReport?.cryptoLibrary ?? '';
   }
 
   prepare(peering: OverlayConnectionParams): void {
@@ -264,7 +264,7 @@ export class SleeveTransport implements OverlayTransport {
    * Enables the kernel fast path. If the fast path cannot forward a frame, it passes the frame to
    * the user-space data plane.
    */
-  useKernel(addressesFd: number): void {
+  mirrorMacsToKernel(addressesFd: number): void {
     this.#send({ type: 'use-kernel', addressesFd });
   }
 
@@ -273,11 +273,11 @@ export class SleeveTransport implements OverlayTransport {
    * TAP device to the bridge. Otherwise a workload could forge frames that appear to come from the
    * fast path's eBPF program.
    */
-  leaveKernel(): void {
+  stopMirroringMacs(): void {
     this.#send({ type: 'leave-kernel' });
   }
 
-  learnFromLane(heard: ObservedMac): void {
+  learnMacFromLane(heard: ObservedMac): void {
     this.#send({ type: 'heard', heard });
   }
 
@@ -292,15 +292,15 @@ export class SleeveTransport implements OverlayTransport {
    */
   async status(): Promise<SleeveStatus> {
     const laneStatuses = this.lanes.map(async (lane) => {
-      lane.#lastStatus = await lane.#ownStatus().catch(() => lane.#lastStatus);
+      lane.#lastStatus = await lane.#threadStatus().catch(() => lane.#lastStatus);
       return lane.#lastStatus ?? [];
     });
-    const [own, others] = await Promise.all([this.#ownStatus(), Promise.all(laneStatuses)]);
+    const [own, others] = await Promise.all([this.#threadStatus(), Promise.all(laneStatuses)]);
     return others.flat().reduce(sumStatus, own);
   }
 
-  #ownStatus(): Promise<SleeveStatus> {
-    if (this.#state !== 'running') return Promise.reject(this.#endedError());
+  #threadStatus(): Promise<SleeveStatus> {
+    if (this.#state !== 'running') return Promise.reject(this.#createExitError());
     if (this.#statusRequests.size >= MAX_STATUS_REQUESTS) return Promise.reject(stuckError());
     const requestId = this.#nextRequestId++;
     return new Promise((resolve, reject) => {
@@ -321,11 +321,11 @@ export class SleeveTransport implements OverlayTransport {
    * @throws {WeaveError} `data-plane-ended`
    */
   ping(peer: PeerName, frameBytes: number): Promise<number | 'lost' | 'no-neighbour'> {
-    if (this.#state !== 'running') return Promise.reject(this.#endedError());
+    if (this.#state !== 'running') return Promise.reject(this.#createExitError());
     const requestId = this.#nextRequestId++;
     return new Promise((resolve) => {
-      const timer = setTimeout(() => this.#takePong(requestId, 'lost'), PROBE_REPLY_TIMEOUT_MS);
-      this.#pings.set(requestId, (result) => {
+      const timer = setTimeout(() => this.#resolvePing(requestId, 'lost'), PROBE_REPLY_TIMEOUT_MS);
+      this.#pendingPings.set(requestId, (result) => {
         clearTimeout(timer);
         resolve(result);
       });
@@ -333,9 +333,9 @@ export class SleeveTransport implements OverlayTransport {
     });
   }
 
-  #takePong(requestId: number, result: number | 'lost' | 'no-neighbour'): void {
-    const resolve = this.#pings.get(requestId);
-    this.#pings.delete(requestId);
+  #resolvePing(requestId: number, result: number | 'lost' | 'no-neighbour'): void {
+    const resolve = this.#pendingPings.get(requestId);
+    this.#pendingPings.delete(requestId);
     resolve?.(result);
   }
 
@@ -346,7 +346,7 @@ export class SleeveTransport implements OverlayTransport {
   loopAgeMs(): number {
     if (this.#state !== 'running') return Number.POSITIVE_INFINITY;
     const running = [this, ...this.lanes].filter((plane) => plane.#state === 'running');
-    return Math.max(...running.map((plane) => plane.#thread.ageMs()));
+    return Math.max(...running.map((plane) => plane.#thread.loopAgeMs()));
   }
 
   /** Stops all data plane threads, and resolves once the TAP device and sockets are closed. */
@@ -362,7 +362,7 @@ export class SleeveTransport implements OverlayTransport {
   #closeThread(): void {
     this.#state = 'closing';
     const thread = this.#thread;
-    thread.gate.cancel();
+    thread.startBarrier.cancel();
     thread.send({ type: 'close' });
     const timer = setTimeout(() => void thread.terminate(), CLOSE_TIMEOUT_MS);
     void thread.exited.then(() => clearTimeout(timer));
@@ -376,7 +376,7 @@ export class SleeveTransport implements OverlayTransport {
     if (this.#isFrozen) return;
     switch (report.type) {
       case 'ready':
-        this.#ready = report;
+        this.#readyReport = report;
         if (this.#state !== 'starting') return;
         this.#state = 'running';
         this.#settleStart?.resolve();
@@ -394,22 +394,22 @@ export class SleeveTransport implements OverlayTransport {
         this.onDeviceEvent(report.event);
         return;
       case 'heard':
-        this.onHeard(report.heard);
+        this.onMacObserved(report.heard);
         return;
       case 'group-message':
-        if (this.#state === 'running') this.onGroupMessage(report.message);
+        if (this.#state === 'running') this.onSnoopingEvent(report.message);
         return;
       case 'groups-lost':
         this.#handleGsoLoss(report.peer);
         return;
       case 'status':
-        this.#takeRequest(report.requestId)?.resolve({
+        this.#takeStatusRequest(report.requestId)?.resolve({
           ...report.status,
           drops: { ...report.status.drops, 'tcp-backlog': this.#thread.tcpBacklogDrops },
         });
         return;
       case 'pong':
-        this.#takePong(report.requestId, report.roundTripMs ?? 'no-neighbour');
+        this.#resolvePing(report.requestId, report.roundTripMs ?? 'no-neighbour');
         return;
       case 'log':
         this.#log[report.level](report.text, report.fields);
@@ -433,7 +433,7 @@ export class SleeveTransport implements OverlayTransport {
     this.#send({ type: 'send-singly', peer: this.#isGsoDisabled ? null : peer, reason });
   }
 
-  #takeRequest(requestId: number): StatusRequest | undefined {
+  #takeStatusRequest(requestId: number): StatusRequest | undefined {
     const request = this.#statusRequests.get(requestId);
     this.#statusRequests.delete(requestId);
     clearTimeout(request?.timer);
@@ -442,21 +442,21 @@ export class SleeveTransport implements OverlayTransport {
 
   /** Handles the thread's exit. `text` is the error message, or null on a clean exit. */
   #handleExit(text: string | null): void {
-    this.#wake.close();
+    this.#wakeEventFd.close();
     const before = this.#state;
     if (before === 'ended') return;
     this.#state = 'ended';
     this.#exitReason = text ?? this.#exitReason;
     this.#settleStart?.reject(new WeaveError('data-plane-ended', this.#exitReason));
     for (const requestId of [...this.#statusRequests.keys()]) {
-      this.#takeRequest(requestId)?.reject(this.#endedError());
+      this.#takeStatusRequest(requestId)?.reject(this.#createExitError());
     }
     if (before !== 'running' || this.#isFrozen) return;
     this.#exitReason = text ?? 'the data plane thread exited unexpectedly';
     this.onDeviceEvent({ type: 'loop-ended', text: this.#exitReason });
   }
 
-  #endedError(): WeaveError {
+  #createExitError(): WeaveError {
     return new WeaveError('data-plane-ended', `the data plane is not running: ${this.#exitReason}`);
   }
 }

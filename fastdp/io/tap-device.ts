@@ -40,7 +40,7 @@ const IOVEC_BYTES = 16;
 /** Maximum iovecs per write: one for the headers and one per coalesced segment. */
 const MAX_PIECES = 1 + MAX_COALESCED_SEGMENTS;
 
-export interface TapDeviceOptions extends Pick<TapOptions, 'isMultiQueue' | 'steeringFd'> {
+export interface TapDeviceOptions extends Pick<TapOptions, 'isMultiQueue' | 'steeringProgramFd'> {
   readonly name: string;
   readonly persist: boolean;
   /** The offloads to use. The device disables `tap-udp` if the kernel does not support it. */
@@ -54,7 +54,7 @@ export class TapDevice implements TapPort {
   writeFailures = 0;
   reopens = 0;
   /** Number of frames dropped because of an inconsistent vnet header. */
-  malformed = 0;
+  malformedFrames = 0;
   readonly #options: TapDeviceOptions;
   readonly #onEvent: (event: DataPlaneDeviceEvent) => void;
   readonly #memory: NativeMemory;
@@ -63,23 +63,23 @@ export class TapDevice implements TapPort {
    * path is not in use.
    */
   onPuntedFrame: PuntedFrameSink | null = null;
-  readonly #splitter = new GsoFrameSegmenter();
+  readonly #segmenter = new GsoFrameSegmenter();
   readonly #coalescer: SegmentCoalescer;
-  readonly #addresses = new BufferAddressCache();
-  readonly #noHeader = new NativeMemory(VNET_HEADER_BYTES);
+  readonly #bufferAddresses = new BufferAddressCache();
+  readonly #emptyVnetHeader = new NativeMemory(VNET_HEADER_BYTES);
   /** The vnet header for a single frame with a partial checksum. */
   readonly #partialChecksumHeader = new NativeMemory(VNET_HEADER_BYTES);
   /** The iovec array for the next write. */
-  readonly #pieces = new NativeMemory(MAX_PIECES * IOVEC_BYTES);
+  readonly #iovecs = new NativeMemory(MAX_PIECES * IOVEC_BYTES);
   readonly #partialChecksum = new PartialChecksum();
   /** Size of the vnet header, or 0 if checksum offload is disabled. */
-  readonly #vnetBytes: number;
-  readonly #coalesces: boolean;
+  readonly #vnetHeaderBytes: number;
+  readonly #isCoalescingEnabled: boolean;
   #tap: Tap | null;
   #isDown = false;
   /** The time at which to try recreating the device. Valid only while the device is missing. */
   #reopenAtMs = 0;
-  #lostCode = '';
+  #lossErrorCode = '';
 
   /**
    * Opens the TAP device.
@@ -94,18 +94,18 @@ export class TapDevice implements TapPort {
     this.#memory = memory;
     this.#options = options;
     this.#onEvent = onEvent;
-    this.#vnetBytes = options.offloads.enabled('tap-checksum') ? VNET_HEADER_BYTES : 0;
-    this.#coalesces = options.offloads.enabled('tap-join');
+    this.#vnetHeaderBytes = options.offloads.isEnabled('tap-checksum') ? VNET_HEADER_BYTES : 0;
+    this.#isCoalescingEnabled = options.offloads.isEnabled('tap-join');
     this.#partialChecksumHeader.bytes[VnetHeaderOffset.flags] = VNET_FLAG_NEEDS_CHECKSUM;
     this.#tap = openTap(options);
     if (!this.#tap.supportsUdpGso)
-      options.offloads.withdraw('tap-udp', 'requires Linux 6.2 or later');
+      options.offloads.markUnavailable('tap-udp', 'requires Linux 6.2 or later');
     const sink: CoalescedFrameSink = {
       writeSingle: (buffer, offset, frameBytes, mayBePartial) =>
         this.#writeSingle(buffer, offset, frameBytes, mayBePartial),
-      writeJoined: (buffer, frame) => this.#writeJoined(buffer, frame),
+      writeCoalesced: (buffer, frame) => this.#writeCoalesced(buffer, frame),
     };
-    this.#coalescer = new SegmentCoalescer(sink, options.offloads.enabled('tap-udp'));
+    this.#coalescer = new SegmentCoalescer(sink, options.offloads.isEnabled('tap-udp'));
   }
 
   /** The interface name assigned by the kernel. */
@@ -118,7 +118,7 @@ export class TapDevice implements TapPort {
     return this.#tap?.fd ?? -1;
   }
 
-  /** The time at which `reopen` should be called, or null while the device exists. */
+  /** The time at which `reopenIfDue` should be called, or null while the device exists. */
   get reopenAtMs(): number | null {
     return this.#tap === null ? this.#reopenAtMs : null;
   }
@@ -136,7 +136,7 @@ export class TapDevice implements TapPort {
    * segments of a GSO frame are processed, even if that exceeds the limit.
    * @param shouldStop Called before each read. Reading stops if it returns true.
    */
-  drain(
+  readFrames(
     limit: number,
     onFrame: FrameSink,
     onGsoFrame: GsoFrameSink,
@@ -147,18 +147,18 @@ export class TapDevice implements TapPort {
       if (this.#tap === null) return false;
       // If the device has no vnet header, leave that part of the buffer zeroed. An all-zero header
       // describes an ordinary frame.
-      const skipped = VNET_HEADER_BYTES - this.#vnetBytes;
+      const skipped = VNET_HEADER_BYTES - this.#vnetHeaderBytes;
       const read = this.#tap.read(this.#memory.address + skipped, CAPTURE_BUFFER_BYTES - skipped);
       const bytes = read > 0 ? read + skipped : read;
       if (bytes <= 0) {
-        if (bytes !== -Errno.EAGAIN && bytes !== -Errno.EINTR) this.#fail(-bytes, nowMs);
+        if (bytes !== -Errno.EAGAIN && bytes !== -Errno.EINTR) this.#handleReadError(-bytes, nowMs);
         return false;
       }
       this.reads++;
       const { bytes: buffer, view } = this.#memory;
       const frames =
-        this.#splitPunted(bytes) ?? this.#splitter.split(buffer, view, bytes, onFrame, onGsoFrame);
-      if (frames < 0) this.malformed++;
+        this.#splitPunted(bytes) ?? this.#segmenter.split(buffer, view, bytes, onFrame, onGsoFrame);
+      if (frames < 0) this.malformedFrames++;
       count += Math.max(1, frames);
     }
     return true;
@@ -170,7 +170,8 @@ export class TapDevice implements TapPort {
    */
   write(buffer: Uint8Array, offset: number, frameBytes: number, mayBePartial: boolean): boolean {
     if (this.#tap === null || offset < 0 || offset + frameBytes > buffer.length) return false;
-    if (!this.#coalesces) return this.#writeSingle(buffer, offset, frameBytes, mayBePartial);
+    if (!this.#isCoalescingEnabled)
+      return this.#writeSingle(buffer, offset, frameBytes, mayBePartial);
     return this.#coalescer.write(buffer, offset, frameBytes, mayBePartial);
   }
 
@@ -180,26 +181,26 @@ export class TapDevice implements TapPort {
   }
 
   /** Tries to recreate a deleted device if the retry time has passed. */
-  reopen(nowMs: number): void {
+  reopenIfDue(nowMs: number): void {
     if (this.#tap !== null || nowMs < this.#reopenAtMs) return;
     try {
-      this.openAgain();
+      this.reopenNow();
     } catch (error) {
       this.#handleDeviceLost(errorCode(error), nowMs);
     }
   }
 
   /**
-   * Closes and reopens the device immediately. Unlike `reopen`, it does not wait for a read error
-   * to show that the device was deleted.
+   * Closes and reopens the device immediately. Unlike `reopenIfDue`, it does not wait for a read
+   * error to show that the device was deleted.
    * @throws {WeaveError} If the device cannot be opened.
    */
-  openAgain(): void {
+  reopenNow(): void {
     this.close();
     this.#tap = openTap(this.#options);
     this.reopens++;
     this.#isDown = false;
-    this.#lostCode = '';
+    this.#lossErrorCode = '';
     this.#onEvent({ type: 'tap-opened', name: this.#tap.name });
   }
 
@@ -220,14 +221,19 @@ export class TapDevice implements TapPort {
     const { bytes: buffer, view } = this.#memory;
     const vni = stripPuntHeader(buffer, view, bytes);
     if (vni < 0) return null;
-    return this.#splitter.split(buffer, view, bytes - PUNT_HEADER_BYTES, (from, offset, length) => {
-      sink(vni, from, offset, length);
-      return true;
-    });
+    return this.#segmenter.split(
+      buffer,
+      view,
+      bytes - PUNT_HEADER_BYTES,
+      (from, offset, length) => {
+        sink(vni, from, offset, length);
+        return true;
+      },
+    );
   }
 
   /** Handles a permanent read error, which means that the interface was deleted. */
-  #fail(errorNumber: number, nowMs: number): void {
+  #handleReadError(errorNumber: number, nowMs: number): void {
     this.#tap?.close();
     this.#tap = null;
     this.#handleDeviceLost(errnoName(errorNumber), nowMs);
@@ -237,10 +243,10 @@ export class TapDevice implements TapPort {
   #handleDeviceLost(code: string, nowMs: number): void {
     // Only the primary thread reopens the device on a timer. Lanes wait for a command, because the
     // kernel numbers the TAP queues in the order in which they are opened.
-    const isLane = this.#options.steeringFd !== undefined;
+    const isLane = this.#options.steeringProgramFd !== undefined;
     this.#reopenAtMs = isLane ? Number.POSITIVE_INFINITY : nowMs + REOPEN_MS;
-    if (code === this.#lostCode) return;
-    this.#lostCode = code;
+    if (code === this.#lossErrorCode) return;
+    this.#lossErrorCode = code;
     this.#onEvent({ type: 'tap-lost', code });
   }
 
@@ -250,15 +256,15 @@ export class TapDevice implements TapPort {
     frameBytes: number,
     mayBePartial: boolean,
   ): boolean {
-    let header = this.#noHeader;
+    let header = this.#emptyVnetHeader;
     if (mayBePartial) {
-      if (this.#vnetBytes === 0) this.#partialChecksum.complete(buffer, offset, frameBytes);
-      else if (this.#partialChecksum.find(buffer, offset, frameBytes))
+      if (this.#vnetHeaderBytes === 0) this.#partialChecksum.complete(buffer, offset, frameBytes);
+      else if (this.#partialChecksum.detect(buffer, offset, frameBytes))
         header = this.#describePartialChecksum();
     }
-    this.#setPiece(0, header.address, this.#vnetBytes);
-    this.#setPiece(1, this.#addresses.of(buffer) + offset, frameBytes);
-    return this.#writePieces(2);
+    this.#setIovec(0, header.address, this.#vnetHeaderBytes);
+    this.#setIovec(1, this.#bufferAddresses.addressOf(buffer) + offset, frameBytes);
+    return this.#writeIovecs(2);
   }
 
   /**
@@ -267,29 +273,29 @@ export class TapDevice implements TapPort {
    */
   #describePartialChecksum(): NativeMemory {
     const header = this.#partialChecksumHeader;
-    header.setShort(VnetHeaderOffset.checksumStart, this.#partialChecksum.transport);
-    header.setShort(VnetHeaderOffset.checksumOffset, this.#partialChecksum.field);
+    header.setShort(VnetHeaderOffset.checksumStart, this.#partialChecksum.transportOffset);
+    header.setShort(VnetHeaderOffset.checksumOffset, this.#partialChecksum.checksumFieldOffset);
     return header;
   }
 
-  #writeJoined(buffer: Uint8Array, frame: CoalescedFrame): boolean {
-    const base = this.#addresses.of(buffer);
-    this.#setPiece(0, this.#addresses.of(frame.header), frame.headerBytes);
-    for (let i = 0; i < frame.pieceCount; i++) {
-      const address = base + (frame.pieceOffsets[i] as number);
-      this.#setPiece(1 + i, address, frame.pieceBytes[i] as number);
+  #writeCoalesced(buffer: Uint8Array, frame: CoalescedFrame): boolean {
+    const base = this.#bufferAddresses.addressOf(buffer);
+    this.#setIovec(0, this.#bufferAddresses.addressOf(frame.header), frame.headerBytes);
+    for (let i = 0; i < frame.segmentCount; i++) {
+      const address = base + (frame.payloadOffsets[i] as number);
+      this.#setIovec(1 + i, address, frame.payloadBytes[i] as number);
     }
-    return this.#writePieces(1 + frame.pieceCount);
+    return this.#writeIovecs(1 + frame.segmentCount);
   }
 
-  #setPiece(index: number, address: number, bytes: number): void {
-    this.#pieces.setWord(index * IOVEC_BYTES, address);
-    this.#pieces.setWord(index * IOVEC_BYTES + 8, bytes);
+  #setIovec(index: number, address: number, bytes: number): void {
+    this.#iovecs.setWord(index * IOVEC_BYTES, address);
+    this.#iovecs.setWord(index * IOVEC_BYTES + 8, bytes);
   }
 
   /** Writes the first `count` iovecs as one frame. Returns false if the kernel rejected it. */
-  #writePieces(count: number): boolean {
-    const written = this.#tap?.writev(this.#pieces.address, count) ?? -Errno.EBADFD;
+  #writeIovecs(count: number): boolean {
+    const written = this.#tap?.writev(this.#iovecs.address, count) ?? -Errno.EBADFD;
     if (written >= 0) {
       this.writes++;
       if (this.#isDown) this.#setDown(false);
@@ -312,8 +318,8 @@ export class TapDevice implements TapPort {
 function openTap({ offloads, ...device }: TapDeviceOptions): Tap {
   return Tap.open({
     ...device,
-    offloads: offloads.enabled('tap-checksum'),
-    segmentation: offloads.enabled('tap-segmentation'),
-    largeUdp: offloads.enabled('tap-udp'),
+    hasOffloads: offloads.isEnabled('tap-checksum'),
+    allowsTcpGso: offloads.isEnabled('tap-segmentation'),
+    allowsUdpGso: offloads.isEnabled('tap-udp'),
   });
 }

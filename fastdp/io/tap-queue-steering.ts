@@ -40,12 +40,12 @@ const IP = -56;
  * the process.
  */
 export interface QueueSteeringHandles {
-  readonly whereFd: number;
+  readonly macMapFd: number;
   readonly programFd: number;
   /**
    * A shared Int32 that is incremented on every change to the eBPF map of MAC addresses (`where`).
    */
-  readonly changes: SharedArrayBuffer;
+  readonly macMapChangeCount: SharedArrayBuffer;
 }
 
 /** Owns the steering program and its maps. Used on the main thread. */
@@ -53,37 +53,37 @@ export class TapQueueSteering {
   readonly handles: QueueSteeringHandles;
   readonly program: BpfProgram;
   readonly #macMap = BpfMap.create('weave_where', SHAPE);
-  readonly #queues = BpfMap.create('weave_queues', SHAPE);
+  readonly #queueMap = BpfMap.create('weave_queues', SHAPE);
   /** The indexes of the lanes that can reach a peer, by peer name. */
-  readonly #lanes = new Map<PeerName, readonly number[]>();
+  readonly #lanesByPeer = new Map<PeerName, readonly number[]>();
 
   /**
    * Creates the maps and loads the program.
    * @throws {WeaveError} If eBPF is unavailable.
    */
   constructor() {
-    const code = steeringProgram(this.#macMap.fd, this.#queues.fd);
+    const code = steeringProgram(this.#macMap.fd, this.#queueMap.fd);
     this.program = BpfProgram.load('weave_steer', code, 'socket-filter');
-    const changes = new SharedArrayBuffer(4);
-    this.handles = { whereFd: this.#macMap.fd, programFd: this.program.fd, changes };
+    const macMapChangeCount = new SharedArrayBuffer(4);
+    this.handles = { macMapFd: this.#macMap.fd, programFd: this.program.fd, macMapChangeCount };
   }
 
   /**
    * Sets whether a lane may carry traffic to a peer. Flows to the peer are distributed by hash
    * across the primary thread and the lanes that can reach the peer.
    */
-  setLane(peer: PeerName, lane: number, isUsable: boolean): void {
-    const others = (this.#lanes.get(peer) ?? []).filter((other) => other !== lane);
+  setLaneUsable(peer: PeerName, lane: number, isUsable: boolean): void {
+    const others = (this.#lanesByPeer.get(peer) ?? []).filter((other) => other !== lane);
     // Sort the thread numbers so that both peers assign a flow to the same thread.
     const lanes = isUsable ? [...others, lane].sort() : others;
     if (lanes.length === 0) {
-      this.#lanes.delete(peer);
-      this.#queues.delete(entryOf(peer));
+      this.#lanesByPeer.delete(peer);
+      this.#queueMap.delete(entryOf(peer));
       return;
     }
-    this.#lanes.set(peer, lanes);
+    this.#lanesByPeer.set(peer, lanes);
     const queues = lanes.reduce((all, each) => (all | each) << 4, 0);
-    this.#queues.set(
+    this.#queueMap.set(
       entryOf(peer),
       new Uint8Array(Uint32Array.of(lanes.length + 1, queues).buffer),
     );
@@ -91,7 +91,7 @@ export class TapQueueSteering {
 
   /** Closes the program and its maps. Call this after the data plane threads have exited. */
   close(): void {
-    for (const part of [this.program, this.#macMap, this.#queues]) part.close();
+    for (const part of [this.program, this.#macMap, this.#queueMap]) part.close();
   }
 }
 
@@ -102,16 +102,16 @@ export class TapQueueSteering {
 export class SharedMacTable implements MacTableObserver, ReadonlyMacTable {
   readonly #localPeer: PeerName;
   readonly #map: BpfMap;
-  readonly #changes: Int32Array;
+  readonly #changeCount: Int32Array;
 
-  constructor(localPeer: PeerName, { whereFd, changes }: QueueSteeringHandles) {
+  constructor(localPeer: PeerName, { macMapFd, macMapChangeCount }: QueueSteeringHandles) {
     this.#localPeer = localPeer;
-    this.#map = BpfMap.adopt(whereFd, 'weave_where', SHAPE);
-    this.#changes = new Int32Array(changes);
+    this.#map = BpfMap.adopt(macMapFd, 'weave_where', SHAPE);
+    this.#changeCount = new Int32Array(macMapChangeCount);
   }
 
-  get changes(): number {
-    return Atomics.load(this.#changes, 0);
+  get changeCount(): number {
+    return Atomics.load(this.#changeCount, 0);
   }
 
   lookup(mac: number): number {
@@ -119,7 +119,7 @@ export class SharedMacTable implements MacTableObserver, ReadonlyMacTable {
     return value === null ? -1 : readU48(value, 0);
   }
 
-  placed(mac: number, peer: PeerName): void {
+  onMacLearnt(mac: number, peer: PeerName): void {
     const value = entryOf(peer);
     value[IS_HERE_AT] = peer === this.#localPeer ? 1 : 0;
     try {
@@ -129,12 +129,12 @@ export class SharedMacTable implements MacTableObserver, ReadonlyMacTable {
       // 0.
       this.#map.delete(entryOf(mac));
     }
-    Atomics.add(this.#changes, 0, 1);
+    Atomics.add(this.#changeCount, 0, 1);
   }
 
-  removed(mac: number): void {
+  onMacRemoved(mac: number): void {
     this.#map.delete(entryOf(mac));
-    Atomics.add(this.#changes, 0, 1);
+    Atomics.add(this.#changeCount, 0, 1);
   }
 }
 

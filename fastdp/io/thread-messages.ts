@@ -27,11 +27,11 @@ import type { QueueSteeringHandles } from './tap-queue-steering.js';
 export interface DataPlaneThreadOptions {
   readonly localPeer: PeerName;
   /** The UDP port to bind. It has the same number as the TCP port for peer connections. */
-  readonly port: number;
+  readonly udpPort: number;
   /**
    * Addresses to bind, at most one per family. Defaults to the IPv4 and IPv6 wildcard addresses.
    */
-  readonly addresses?: readonly Ip[];
+  readonly bindAddresses?: readonly Ip[];
   /** Name of the TAP device. */
   readonly tapName: string;
   /** Whether the TAP device persists after the process exits. */
@@ -45,7 +45,7 @@ export interface DataPlaneThreadOptions {
   /** Size of each socket's send and receive buffers. */
   readonly socketBufferBytes?: number;
   /** Offloads and other optimisations that the user turned off with `--disable`. */
-  readonly disabled?: readonly DataPathFeature[];
+  readonly disabledFeatures?: readonly DataPathFeature[];
   /** Whether the offloads already passed the self-test on the running kernel. Defaults to false. */
   readonly offloadsTested?: boolean;
   /**
@@ -108,8 +108,8 @@ export type DataPlaneCommand =
   /** Disables UDP GSO for one peer, or for all peers if `peer` is null. */
   | { readonly type: 'send-singly'; readonly peer: PeerName | null; readonly reason: string }
   /**
-   * The next three commands control multicast. They invoke `sendMulticastQuery`, `setGroups` and
-   * `setReportDelivery` on the data plane.
+   * The next three commands control multicast. They invoke `sendMulticastQuery`,
+   * `setMulticastSubscriptions` and `setIgmpReportDelivery` on the data plane.
    */
   | { readonly type: 'ask-groups'; readonly question: MulticastMembershipQuery }
   | { readonly type: 'groups'; readonly host: PeerName; readonly macs: readonly Mac[] | null }

@@ -22,16 +22,16 @@ export class ThreadStartBarrier {
   }
 
   open(): void {
-    this.#set(OPEN);
+    this.#setState(OPEN);
   }
 
-  /** Cancels startup. The waiting thread wakes up, and its `pass` call returns false. */
+  /** Cancels startup. The waiting thread wakes up, and its `waitUntilOpen` call returns false. */
   cancel(): void {
-    this.#set(CANCELLED);
+    this.#setState(CANCELLED);
   }
 
-  /** Whether the worker thread has reached the barrier by calling `pass`. */
-  get arrived(): boolean {
+  /** Whether the worker thread has reached the barrier by calling `waitUntilOpen`. */
+  get hasWorkerArrived(): boolean {
     return Atomics.load(this.#state, ARRIVED) !== 0;
   }
 
@@ -39,13 +39,13 @@ export class ThreadStartBarrier {
    * Blocks until another thread calls `open` or `cancel`. Returns true after `open` and false after
    * `cancel`. Do not call this on the main thread.
    */
-  pass(): boolean {
+  waitUntilOpen(): boolean {
     Atomics.store(this.#state, ARRIVED, 1);
     Atomics.wait(this.#state, STATE, SHUT);
     return Atomics.load(this.#state, STATE) === OPEN;
   }
 
-  #set(state: number): void {
+  #setState(state: number): void {
     Atomics.store(this.#state, STATE, state);
     Atomics.notify(this.#state, STATE);
   }

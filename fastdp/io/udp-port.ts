@@ -25,17 +25,17 @@ const RECEIVE_BYTES = MESSAGES_PER_RECEIVE_CALL * RECEIVE_SLOT_BYTES;
 const BATCH_MESSAGES = 64;
 
 /**
- * The two send queues of one address family. `df` is for datagrams with the DF (don't fragment)
- * bit, and `plain` is for all other datagrams.
+ * The two send queues of one address family. `dontFragment` is for datagrams with the DF (don't
+ * fragment) bit, and `mayFragment` is for all other datagrams.
  */
-interface Batches {
-  readonly df: SendBatch;
-  readonly plain: SendBatch;
+interface SendBatchPair {
+  readonly dontFragment: SendBatch;
+  readonly mayFragment: SendBatch;
 }
 
 export class UdpPort implements DatagramPort {
   readonly families: readonly Family[];
-  readonly arena: Uint8Array;
+  readonly sendBuffer: Uint8Array;
   readonly scratch: Uint8Array;
   onSendFailure: (failure: SendFailure) => void = () => {};
   /**
@@ -48,12 +48,12 @@ export class UdpPort implements DatagramPort {
    * cheaper.
    */
   readonly receiveMemory: NativeMemory;
-  readonly #memory = NativeMemory.low(
+  readonly #memory = NativeMemory.allocateBelow2GiB(
     ARENA_BYTES + CAPTURE_BUFFER_BYTES + DATAGRAM_BUILDER_POOL_BYTES + RECEIVE_BYTES,
   );
-  readonly #ipv4: Batches | null;
-  readonly #ipv6: Batches | null;
-  readonly #all: readonly SendBatch[];
+  readonly #ipv4Batches: SendBatchPair | null;
+  readonly #ipv6Batches: SendBatchPair | null;
+  readonly #allBatches: readonly SendBatch[];
   readonly #handleFailure = (connId: number, errno: number, path: UnderlayPath): void => {
     const pathMtuBytes = errno === Errno.EMSGSIZE ? this.#pathMtu(path) : 0;
     this.onSendFailure({ connId, errno, pathMtuBytes });
@@ -61,9 +61,9 @@ export class UdpPort implements DatagramPort {
   /**
    * Offset of the first unused byte in the send buffer. All data before it is queued for sending.
    */
-  #next = 0;
+  #nextFreeOffset = 0;
   /** Whether any send batch is full. */
-  #isFull = false;
+  #isAnyBatchFull = false;
   /**
    * The destination of the most recent path MTU lookup, whose result is in `#cachedMtu`. The result
    * is cached until the next flush, because EMSGSIZE errors for one destination come in bursts.
@@ -73,7 +73,7 @@ export class UdpPort implements DatagramPort {
 
   /** Creates the port from one socket pair per address family. `grouping` enables UDP GSO. */
   constructor(pairs: readonly UdpSocketPair[], grouping = true) {
-    this.arena = new NativeMemory(ARENA_BYTES, this.#memory).bytes;
+    this.sendBuffer = new NativeMemory(ARENA_BYTES, this.#memory).bytes;
     let at = ARENA_BYTES;
     const take = (bytes: number): NativeMemory => {
       const part = new NativeMemory(bytes, this.#memory, at);
@@ -84,61 +84,64 @@ export class UdpPort implements DatagramPort {
     this.scratch = take(DATAGRAM_BUILDER_POOL_BYTES).bytes;
     this.receiveMemory = take(RECEIVE_BYTES);
     this.families = pairs.map(({ family }) => family);
-    const batches = (family: Family): Batches | null => {
+    const batches = (family: Family): SendBatchPair | null => {
       const pair = pairs.find((each) => each.family === family);
       if (pair === undefined) return null;
-      const [df, plain] = [pair.dfFd, pair.plainFd].map(
+      const [dontFragment, mayFragment] = [pair.dfFd, pair.plainFd].map(
         (fd) => new SendBatch(fd, BATCH_MESSAGES, grouping),
       ) as [SendBatch, SendBatch];
-      return { df, plain };
+      return { dontFragment, mayFragment };
     };
-    this.#ipv4 = batches(4);
-    this.#ipv6 = batches(6);
-    this.#all = [this.#ipv4, this.#ipv6].flatMap((both) =>
-      both === null ? [] : [both.df, both.plain],
+    this.#ipv4Batches = batches(4);
+    this.#ipv6Batches = batches(6);
+    this.#allBatches = [this.#ipv4Batches, this.#ipv6Batches].flatMap((both) =>
+      both === null ? [] : [both.dontFragment, both.mayFragment],
     );
   }
 
   /** Returns a send counter, summed over all sockets. */
-  count(counter: keyof SendCounters): number {
-    return this.#all.reduce((sum, { counters }) => sum + counters[counter], 0);
+  sumCounter(counter: keyof SendCounters): number {
+    return this.#allBatches.reduce((sum, { counters }) => sum + counters[counter], 0);
   }
 
   /** Disables UDP GSO for all connections. */
   disableUdpGso(): void {
-    for (const batch of this.#all) batch.disableGso();
+    for (const batch of this.#allBatches) batch.disableGso();
   }
 
   setGsoDisabled(connId: number, isDisabled: boolean): void {
-    for (const batch of this.#all) batch.setGsoDisabled(connId, isDisabled);
+    for (const batch of this.#allBatches) batch.setGsoDisabled(connId, isDisabled);
   }
 
   reserve(bytes: number): number {
-    if (this.#next + bytes > ARENA_BYTES || this.#isFull) this.flush();
-    return this.#next;
+    if (this.#nextFreeOffset + bytes > ARENA_BYTES || this.#isAnyBatchFull) this.flush();
+    return this.#nextFreeOffset;
   }
 
   commit(
     bytes: number,
     segmentBytes: number,
     path: UnderlayPath,
-    df: boolean,
+    dontFragment: boolean,
     connId: number,
   ): void {
-    const batches = (path.remote.family === 4 ? this.#ipv4 : this.#ipv6) as Batches;
-    const batch = df ? batches.df : batches.plain;
-    batch.add(this.#memory.address + this.#next, bytes, segmentBytes, path, connId);
-    this.#isFull ||= batch.full;
+    const batches = (
+      path.remote.family === 4 ? this.#ipv4Batches : this.#ipv6Batches
+    ) as SendBatchPair;
+    const batch = dontFragment ? batches.dontFragment : batches.mayFragment;
+    batch.add(this.#memory.address + this.#nextFreeOffset, bytes, segmentBytes, path, connId);
+    this.#isAnyBatchFull ||= batch.isFull;
     // Leave no gap, so that consecutive datagrams of equal size can form one UDP GSO batch.
-    this.#next += bytes;
+    this.#nextFreeOffset += bytes;
   }
 
   flush(): void {
-    if (this.#next === 0) return;
+    if (this.#nextFreeOffset === 0) return;
     this.#cachedMtuPath = null;
-    for (const batch of this.#all) if (batch.count > 0) batch.flush(this.#handleFailure);
-    this.#isFull = false;
-    this.#next = 0;
+    for (const batch of this.#allBatches)
+      if (batch.messageCount > 0) batch.flush(this.#handleFailure);
+    this.#isAnyBatchFull = false;
+    this.#nextFreeOffset = 0;
   }
 
   /** Returns the kernel's path MTU for a destination, or 0 if it is unavailable. */

@@ -29,11 +29,11 @@ export class FastPathLivenessMonitor {
   #state: 'answered' | 'asking' | 'doubted' | 'dead' = 'answered';
   #untilMs = 0;
   /** Whether frames have been sent since the last reply. */
-  #awaitingReply = false;
+  #isAwaitingReply = false;
   /**
    * Start and end times of the latest burst of outgoing traffic, as seen by polling the counters.
    */
-  #streamMs = { from: 0, to: Number.NEGATIVE_INFINITY };
+  #sendBurstMs = { from: 0, to: Number.NEGATIVE_INFINITY };
 
   /** Whether the peer should be probed. */
   get isProbing(): boolean {
@@ -41,7 +41,7 @@ export class FastPathLivenessMonitor {
   }
 
   get isDead(): boolean {
-    return this.#state === 'dead' && this.#awaitingReply;
+    return this.#state === 'dead' && this.#isAwaitingReply;
   }
 
   /** The deadline for a reply, or null if no reply is expected. */
@@ -51,24 +51,24 @@ export class FastPathLivenessMonitor {
 
   /** Updates the state. Call this after each poll of the kernel's traffic counters. */
   handleFrames(hasSent: boolean, hasReceived: boolean, nowMs: number): void {
-    const { from, to } = this.#streamMs;
+    const { from, to } = this.#sendBurstMs;
     const hasEnded =
       !hasSent && to - from >= STREAM_MS && nowMs - to >= COUNTER_POLL_INTERVAL_MS / 2;
-    if (hasSent) this.#streamMs = { from: nowMs - to > STREAM_MS ? nowMs : from, to: nowMs };
-    else if (hasEnded) this.#streamMs = { from: to, to };
+    if (hasSent) this.#sendBurstMs = { from: nowMs - to > STREAM_MS ? nowMs : from, to: nowMs };
+    else if (hasEnded) this.#sendBurstMs = { from: to, to };
     if (hasReceived) {
-      this.handleAnswer();
+      this.handleReply();
       return;
     }
-    this.#awaitingReply ||= hasSent;
+    this.#isAwaitingReply ||= hasSent;
     if (this.#state !== 'answered' || !(hasSent || hasEnded)) return;
     this.#state = 'asking';
     this.#untilMs = nowMs + DOUBT_MS + this.roundTripMs;
   }
 
-  handleAnswer(): void {
+  handleReply(): void {
     this.#state = 'answered';
-    this.#awaitingReply = false;
+    this.#isAwaitingReply = false;
   }
 
   /**

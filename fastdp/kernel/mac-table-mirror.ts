@@ -16,7 +16,7 @@ export interface BpfMacMapOperations {
   setAddress(mac: number, shortId: number): boolean;
   deleteAddress(mac: number): void;
   /** Returns true if the kernel has received frames from the address since the last call. */
-  takeSeen(mac: number): boolean;
+  takeSeenFlag(mac: number): boolean;
   addresses(): number[];
 }
 
@@ -25,22 +25,22 @@ const SCAN_MS = 60_000;
 
 export class BpfMacTableMirror {
   readonly #localPeer: PeerName;
-  readonly #table: BpfMacMapOperations;
+  readonly #bpfMap: BpfMacMapOperations;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   /** The remote MAC addresses in the data plane's MAC table, each with the peer that hosts it. */
-  readonly #known = new Map<number, PeerName>();
+  readonly #peerByMac = new Map<number, PeerName>();
   /**
    * MAC addresses that are still in the eBPF map but no longer in the data plane's MAC table. The
    * value is the time at which traffic from the address was last seen.
    */
-  readonly #orphaned = new Map<number, number>();
+  readonly #orphanedMacs = new Map<number, number>();
   #scanAtMs: number | null = null;
 
   constructor(localPeer: PeerName, table: BpfMacMapOperations, nowMs: number) {
     this.#localPeer = localPeer;
-    this.#table = table;
-    for (const mac of table.addresses()) this.#orphaned.set(mac, nowMs);
-    if (this.#orphaned.size > 0) this.#scanAtMs = nowMs + SCAN_MS;
+    this.#bpfMap = table;
+    for (const mac of table.addresses()) this.#orphanedMacs.set(mac, nowMs);
+    if (this.#orphanedMacs.size > 0) this.#scanAtMs = nowMs + SCAN_MS;
   }
 
   setShortIds(shortIds: ReadonlyMap<PeerName, number>): void {
@@ -50,41 +50,41 @@ export class BpfMacTableMirror {
     for (const [peer, shortId] of shortIds) if (before.get(peer) !== shortId) changed.add(peer);
     for (const peer of before.keys()) if (!shortIds.has(peer)) changed.add(peer);
     if (changed.size === 0) return;
-    for (const [mac, peer] of this.#known) if (changed.has(peer)) this.#writeEntry(mac, peer);
+    for (const [mac, peer] of this.#peerByMac) if (changed.has(peer)) this.#writeEntry(mac, peer);
   }
 
   /** Records that a MAC address is now hosted by `peer`. */
-  placed(mac: number, peer: PeerName): void {
-    this.#orphaned.delete(mac);
+  onMacLearnt(mac: number, peer: PeerName): void {
+    this.#orphanedMacs.delete(mac);
     if (peer === this.#localPeer) {
-      this.#known.delete(mac);
-      this.#table.deleteAddress(mac);
+      this.#peerByMac.delete(mac);
+      this.#bpfMap.deleteAddress(mac);
       return;
     }
     // The entry of an address that has moved is wrong, even if it cannot be replaced yet.
-    if (this.#known.has(mac) && !this.#shortIds.has(peer)) this.#table.deleteAddress(mac);
-    this.#known.set(mac, peer);
+    if (this.#peerByMac.has(mac) && !this.#shortIds.has(peer)) this.#bpfMap.deleteAddress(mac);
+    this.#peerByMac.set(mac, peer);
     this.#writeEntry(mac, peer);
   }
 
   /** Removes an address that has left the data plane's MAC table. */
-  removed(mac: number): void {
-    if (this.#known.delete(mac)) this.#table.deleteAddress(mac);
+  onMacRemoved(mac: number): void {
+    if (this.#peerByMac.delete(mac)) this.#bpfMap.deleteAddress(mac);
   }
 
   /** Starts ageing out the addresses of a peer that left the topology. */
-  peerForgotten(peer: PeerName, nowMs: number): void {
-    for (const [mac, owner] of this.#known) {
+  onPeerForgotten(peer: PeerName, nowMs: number): void {
+    for (const [mac, owner] of this.#peerByMac) {
       if (owner !== peer) continue;
-      this.#known.delete(mac);
-      this.#orphaned.set(mac, nowMs);
+      this.#peerByMac.delete(mac);
+      this.#orphanedMacs.set(mac, nowMs);
     }
-    if (this.#orphaned.size > 0) this.#scanAtMs ??= nowMs + SCAN_MS;
+    if (this.#orphanedMacs.size > 0) this.#scanAtMs ??= nowMs + SCAN_MS;
   }
 
   /** Returns true if the kernel has received frames from the address since the last call. */
-  takeSeen(mac: number): boolean {
-    return this.#known.has(mac) && this.#table.takeSeen(mac);
+  takeSeenFlag(mac: number): boolean {
+    return this.#peerByMac.has(mac) && this.#bpfMap.takeSeenFlag(mac);
   }
 
   nextTimeout(): TimerDeadline | null {
@@ -93,20 +93,20 @@ export class BpfMacTableMirror {
 
   handleTimeout(nowMs: number): void {
     if (this.#scanAtMs === null || nowMs < this.#scanAtMs) return;
-    for (const [mac, silentSinceMs] of this.#orphaned) {
-      if (this.#table.takeSeen(mac)) this.#orphaned.set(mac, nowMs);
+    for (const [mac, silentSinceMs] of this.#orphanedMacs) {
+      if (this.#bpfMap.takeSeenFlag(mac)) this.#orphanedMacs.set(mac, nowMs);
       else if (nowMs - silentSinceMs >= MAX_SILENCE_MS) {
-        this.#orphaned.delete(mac);
-        this.#table.deleteAddress(mac);
+        this.#orphanedMacs.delete(mac);
+        this.#bpfMap.deleteAddress(mac);
       }
     }
-    this.#scanAtMs = this.#orphaned.size > 0 ? nowMs + SCAN_MS : null;
+    this.#scanAtMs = this.#orphanedMacs.size > 0 ? nowMs + SCAN_MS : null;
   }
 
   #writeEntry(mac: number, peer: PeerName): void {
     const shortId = this.#shortIds.get(peer);
     // If the peer's short ID is unknown, keep the existing map entry. The peer's router may only be
     // restarting.
-    if (shortId !== undefined) this.#table.setAddress(mac, shortId);
+    if (shortId !== undefined) this.#bpfMap.setAddress(mac, shortId);
   }
 }

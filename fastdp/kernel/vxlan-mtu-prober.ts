@@ -19,50 +19,53 @@ const SHORTER_FRAMES = [1376 + 14, 1280 + 14];
 const RETRY_FULL_BACKOFF = { firstMs: 1000, maxMs: 5 * 60_000 };
 
 export class VxlanMtuProber {
-  #fullBytes: number;
-  #ackedBytes = 0;
+  #maxFrameBytes: number;
+  #ackedFrameBytes = 0;
   /** Size of the smallest heartbeat sent, or 0 if none has been sent. */
   #shortestSentBytes = 0;
-  #retryFullAtMs: number | null = null;
-  #retryFullMs = RETRY_FULL_BACKOFF.firstMs;
+  #retryMaxSizeAtMs: number | null = null;
+  #retryBackoffMs = RETRY_FULL_BACKOFF.firstMs;
 
   constructor(fullBytes: number) {
-    this.#fullBytes = fullBytes;
+    this.#maxFrameBytes = fullBytes;
   }
 
   /** Largest frame that fits the underlay MTU, including the Ethernet header. */
-  get fullBytes(): number {
-    return this.#fullBytes;
+  get maxFrameBytes(): number {
+    return this.#maxFrameBytes;
   }
 
   /** Largest frame size that the peer has acknowledged, or 0 if it has acknowledged none. */
-  get ackedBytes(): number {
-    return this.#ackedBytes;
+  get ackedFrameBytes(): number {
+    return this.#ackedFrameBytes;
   }
 
   /** The time at which to try the full size again, or null if no retry is scheduled. */
-  get retryFullAtMs(): number | null {
-    return this.#retryFullAtMs;
+  get retryMaxSizeAtMs(): number | null {
+    return this.#retryMaxSizeAtMs;
   }
 
   /**
    * Changes the full size. Returns true if that size replaces the acknowledged size, because it is
    * smaller or because `needsAck` is false.
    */
-  setFullBytes(frameBytes: number, needsAck: boolean): boolean {
-    this.#fullBytes = frameBytes;
-    if (needsAck && this.#ackedBytes <= frameBytes) return false;
-    this.#ackedBytes = frameBytes;
+  setMaxFrameBytes(frameBytes: number, needsAck: boolean): boolean {
+    this.#maxFrameBytes = frameBytes;
+    if (needsAck && this.#ackedFrameBytes <= frameBytes) return false;
+    this.#ackedFrameBytes = frameBytes;
     return true;
   }
 
   /** Returns the size of the next heartbeat, after `attempts` unacknowledged heartbeats. */
   chooseHeartbeatBytes(attempts: number): number {
-    const sizes = [this.#fullBytes, ...SHORTER_FRAMES.filter((bytes) => bytes < this.#fullBytes)];
+    const sizes = [
+      this.#maxFrameBytes,
+      ...SHORTER_FRAMES.filter((bytes) => bytes < this.#maxFrameBytes),
+    ];
     const step = Math.floor(attempts / TRIES_PER_SIZE) % sizes.length;
     // Once the peer has acknowledged a frame size, send all heartbeats at that size, so that each
     // heartbeat verifies the path MTU.
-    const frameBytes = this.#ackedBytes > 0 ? this.#ackedBytes : (sizes[step] as number);
+    const frameBytes = this.#ackedFrameBytes > 0 ? this.#ackedFrameBytes : (sizes[step] as number);
     this.#shortestSentBytes = Math.min(this.#shortestSentBytes || frameBytes, frameBytes);
     return frameBytes;
   }
@@ -73,35 +76,35 @@ export class VxlanMtuProber {
     // size that was sent.
     const reportedBytes =
       data.length >= 2 ? ((data[0] as number) << 8) | (data[1] as number) : null;
-    const bytes = Math.min(reportedBytes ?? this.#shortestSentBytes, this.#fullBytes);
-    if (bytes <= this.#ackedBytes) return false;
-    this.#ackedBytes = bytes;
+    const bytes = Math.min(reportedBytes ?? this.#shortestSentBytes, this.#maxFrameBytes);
+    if (bytes <= this.#ackedFrameBytes) return false;
+    this.#ackedFrameBytes = bytes;
     return true;
   }
 
   /** Schedules a retry of the full size, if only a smaller size has been acknowledged. */
   scheduleRetry(atMs: number): void {
-    this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? atMs : null;
+    this.#retryMaxSizeAtMs = this.#ackedFrameBytes < this.#maxFrameBytes ? atMs : null;
   }
 
   /** Restarts the retries at their shortest interval. */
   resetBackoff(nowMs: number): void {
-    this.#retryFullMs = RETRY_FULL_BACKOFF.firstMs;
-    this.scheduleRetry(nowMs + this.#retryFullMs);
+    this.#retryBackoffMs = RETRY_FULL_BACKOFF.firstMs;
+    this.scheduleRetry(nowMs + this.#retryBackoffMs);
   }
 
   /** Returns true, and schedules the next retry, if a full-size heartbeat must be sent now. */
   takeRetry(nowMs: number): boolean {
-    if (this.#retryFullAtMs === null || nowMs < this.#retryFullAtMs) return false;
-    this.#retryFullMs = nextBackoffMs(RETRY_FULL_BACKOFF, this.#retryFullMs);
-    this.#retryFullAtMs = nowMs + this.#retryFullMs;
+    if (this.#retryMaxSizeAtMs === null || nowMs < this.#retryMaxSizeAtMs) return false;
+    this.#retryBackoffMs = nextBackoffMs(RETRY_FULL_BACKOFF, this.#retryBackoffMs);
+    this.#retryMaxSizeAtMs = nowMs + this.#retryBackoffMs;
     return true;
   }
 
   /** Discards the acknowledged size. */
   restart(): void {
-    this.#ackedBytes = 0;
+    this.#ackedFrameBytes = 0;
     this.#shortestSentBytes = 0;
-    this.#retryFullAtMs = null;
+    this.#retryMaxSizeAtMs = null;
   }
 }

@@ -70,7 +70,7 @@ export interface VxlanPeerRoute {
    * Whether the eBPF program passes TCP SYN packets to user space for MSS clamping. This is needed
    * when the workload MTU exceeds the path MTU.
    */
-  readonly clamps?: boolean;
+  readonly needsMssClamping?: boolean;
 }
 
 /**
@@ -87,7 +87,7 @@ export interface RecordedHeartbeats {
   readonly count: number;
   readonly remoteIp: Ip;
   /** Bytes 22 to 29 of the most recent heartbeat, which contain its length and version marker. */
-  readonly rest: Uint8Array;
+  readonly lengthAndVersion: Uint8Array;
 }
 
 /** Cumulative number of frames and bytes that the kernel has exchanged with a peer. */
@@ -102,8 +102,8 @@ export interface FrameCounts {
 export interface FastPathMapOperations {
   setRoute(shortId: number, route: VxlanPeerRoute): void;
   deleteRoute(shortId: number): void;
-  allow(pair: VxlanSender, shortId: number): void;
-  refuse(pair: VxlanSender): void;
+  allowSender(pair: VxlanSender, shortId: number): void;
+  removeSender(pair: VxlanSender): void;
   expectHeartbeats(uid: bigint): void;
   ignoreHeartbeats(uid: bigint): void;
   heartbeats(uid: bigint): RecordedHeartbeats | null;
@@ -113,13 +113,13 @@ export interface FastPathMapOperations {
 export interface VxlanTunnelManagerOptions {
   readonly localPeer: PeerName;
   /** The TCP port for peer connections. VXLAN uses UDP port `port + 1`. */
-  readonly port: number;
+  readonly meshPort: number;
   /** MTU of workload interfaces. */
   readonly workloadMtu: number;
 }
 
 export interface VxlanTunnelManagerDeps {
-  readonly tables: FastPathMapOperations;
+  readonly maps: FastPathMapOperations;
   readonly sendHeartbeat: (
     way: VxlanSender & { readonly localIp: Ip },
     uid: bigint,
@@ -129,11 +129,11 @@ export interface VxlanTunnelManagerDeps {
   readonly underlayMtu: (remoteIp: Ip, localIp: Ip) => number;
 }
 
-interface Path {
+interface VxlanPath {
   readonly connId: number;
   readonly peer: PeerName;
-  readonly uid: bigint;
-  readonly lifecycle: VxlanTunnelStateMachine;
+  readonly connectionUid: bigint;
+  readonly stateMachine: VxlanTunnelStateMachine;
   /**
    * Local address of the TCP connection, used as the tunnel source. With multipath routing the
    * kernel could otherwise choose a different source per flow, and the neighbour would drop those
@@ -143,61 +143,61 @@ interface Path {
   /** Size of the VXLAN encapsulation headers. */
   readonly overheadBytes: number;
   /** Whether frames may be sent only to the remote address of the TCP connection. */
-  readonly isPinned: boolean;
+  readonly isRemoteIpPinned: boolean;
   /** The number of heartbeats that had been received when the eBPF maps were last polled. */
-  heartbeats: number;
-  frames: FrameCounts | null;
+  heartbeatCount: number;
+  frameCounts: FrameCounts | null;
   confirmedMs: number | null;
   /**
    * The IP address from which this host accepts the neighbour's VXLAN frames, or null if it does
    * not accept them yet. `relays` is true if the neighbour may also relay frames from other peers.
    */
-  admitted: { readonly remoteIp: Ip; readonly relays: boolean } | null;
+  allowedSender: { readonly remoteIp: Ip; readonly relays: boolean } | null;
   /** The route for outgoing frames, or null if the path is not in use. */
-  used: Omit<VxlanPeerRoute, 'vni'> | null;
+  activeRoute: Omit<VxlanPeerRoute, 'vni'> | null;
   /**
    * Whether the most recent event for this path was `established`. This prevents duplicate events.
    */
-  reportedInUse: boolean;
+  isReportedInUse: boolean;
 }
 
 /** A path that remains in use after its connection has closed. */
-interface Lingering extends Omit<VxlanPeerRoute, 'vni'> {
+interface LingeringPath extends Omit<VxlanPeerRoute, 'vni'> {
   /** The remote peer, or null if the path was inherited from the previous router. */
   readonly peer: PeerName | null;
   readonly localShortId: number;
   readonly sinceMs: number;
   /** The traffic counters at the last poll. */
-  frames?: FrameCounts;
+  frameCounts?: FrameCounts;
   /** The time of the first unanswered frame that could have taken another route. */
   unansweredSinceMs?: number | null;
 }
 
 /** The VXLAN route and allowed senders that the eBPF maps hold for one peer. */
-interface Entry {
+interface PeerMapEntries {
   readonly route: VxlanPeerRoute | null;
-  readonly pairs: readonly VxlanSender[];
+  readonly allowedSenders: readonly VxlanSender[];
 }
 
-const NO_ENTRY: Entry = { route: null, pairs: [] };
+const NO_ENTRY: PeerMapEntries = { route: null, allowedSenders: [] };
 
 export class VxlanTunnelManager {
   readonly #options: VxlanTunnelManagerOptions;
   readonly #deps: VxlanTunnelManagerDeps;
   /** The VXLAN path of each unencrypted connection, keyed by connection ID. */
-  readonly #paths = new Map<number, Path>();
+  readonly #paths = new Map<number, VxlanPath>();
   /** VXLAN paths that are still in use after their connection closed, keyed by short peer ID. */
-  readonly #lingering = new Map<number, Lingering>();
-  readonly #entries = new Map<number, Entry>();
+  readonly #lingeringPaths = new Map<number, LingeringPath>();
+  readonly #mapEntries = new Map<number, PeerMapEntries>();
   /**
    * VXLAN senders whose path has been removed. Their frames are still accepted for a grace period
    * of RETIRE_MS.
    */
-  #retired: { readonly pair: VxlanSender; readonly untilMs: number }[] = [];
+  #retiredSenders: { readonly pair: VxlanSender; readonly untilMs: number }[] = [];
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
-  #unicast: ReadonlyMap<PeerName, PeerName> = new Map();
+  #nextHops: ReadonlyMap<PeerName, PeerName> = new Map();
   /** Peers that get no kernel route, so that user space can send their frames through a relay. */
-  #avoided: ReadonlySet<PeerName> = new Set();
+  #avoidedPeers: ReadonlySet<PeerName> = new Set();
   /**
    * Events waiting to be returned by `pollEvent`. The caller empties the queue after every method
    * call.
@@ -205,7 +205,7 @@ export class VxlanTunnelManager {
   readonly #events: OverlayEvent[] = [];
   #pollAtMs: number | null = null;
   /** The reason the fast path was permanently disabled, or null while it is available. */
-  #abandoned: string | null = null;
+  #abandonReason: string | null = null;
 
   constructor(options: VxlanTunnelManagerOptions, deps: VxlanTunnelManagerDeps) {
     this.#options = options;
@@ -217,20 +217,20 @@ export class VxlanTunnelManager {
    * maps. Any allowed sender without a matching route is removed. Call this before any other
    * method.
    */
-  inherit(
+  inheritRoutes(
     routes: ReadonlyMap<number, VxlanPeerRoute>,
-    pairs: readonly VxlanSender[],
+    allowedSenders: readonly VxlanSender[],
     nowMs: number,
   ): void {
-    for (const pair of pairs) {
+    for (const pair of allowedSenders) {
       const route = routes.get(getSourcePeerIdFromVni(pair.vni));
       const isWanted = route !== undefined && isSamePair(pair, returnSender(route));
-      if (!isWanted) this.#deps.tables.refuse(pair);
+      if (!isWanted) this.#deps.maps.removeSender(pair);
     }
     for (const [shortId, { remoteIp, localIp, vni, maxFrameBytes }] of routes) {
       const localShortId = getSourcePeerIdFromVni(vni);
       const path = { peer: null, localShortId, remoteIp, localIp, maxFrameBytes, sinceMs: nowMs };
-      this.#lingering.set(shortId, path);
+      this.#lingeringPaths.set(shortId, path);
     }
     this.#syncMaps(nowMs);
   }
@@ -250,7 +250,7 @@ export class VxlanTunnelManager {
         const samePeer = this.#isPeer(remotePeer, path, shortId);
         return samePeer || path.remoteIp === peering.remoteIp;
       }, nowMs);
-      this.#refuseRetired(({ remoteIp }) => remoteIp === peering.remoteIp);
+      this.#removeRetiredSenders(({ remoteIp }) => remoteIp === peering.remoteIp);
       this.#events.push({ type: 'failed', connId, ...refusal });
       return;
     }
@@ -261,17 +261,17 @@ export class VxlanTunnelManager {
     this.#paths.set(connId, {
       connId,
       peer: remotePeer,
-      uid: connectionUid,
-      isPinned: peering.isPinned === true,
-      lifecycle: new VxlanTunnelStateMachine({ remoteIp, maxFrameBytes }),
+      connectionUid,
+      isRemoteIpPinned: peering.isPinned === true,
+      stateMachine: new VxlanTunnelStateMachine({ remoteIp, maxFrameBytes }),
       localIp,
       overheadBytes,
-      heartbeats: 0,
-      frames: null,
+      heartbeatCount: 0,
+      frameCounts: null,
       confirmedMs: null,
-      admitted: null,
-      used: null,
-      reportedInUse: false,
+      allowedSender: null,
+      activeRoute: null,
+      isReportedInUse: false,
     });
   }
 
@@ -282,7 +282,7 @@ export class VxlanTunnelManager {
     const path = this.#paths.get(connId);
     if (path === undefined || path.confirmedMs !== null) return;
     path.confirmedMs = nowMs;
-    this.#deps.tables.expectHeartbeats(path.uid);
+    this.#deps.maps.expectHeartbeats(path.connectionUid);
     this.#startHeartbeats(path, nowMs);
   }
 
@@ -293,8 +293,8 @@ export class VxlanTunnelManager {
     // Check the eBPF map for new heartbeats before handling the message. Establishing the path
     // requires both a heartbeat and an acknowledgement, and the heartbeat may already have arrived.
     this.#pollPath(path, nowMs);
-    path.lifecycle.handleControl(subTag, data, nowMs);
-    this.#drain(path, nowMs);
+    path.stateMachine.handleControl(subTag, data, nowMs);
+    this.#performActions(path, nowMs);
   }
 
   /**
@@ -312,8 +312,8 @@ export class VxlanTunnelManager {
   setPathMtu(connId: number, pathMtu: number, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
-    path.lifecycle.setMaxFrameBytes(longestFrame(pathMtu, path.overheadBytes), nowMs);
-    this.#drain(path, nowMs);
+    path.stateMachine.setMaxFrameBytes(longestFrame(pathMtu, path.overheadBytes), nowMs);
+    this.#performActions(path, nowMs);
   }
 
   /**
@@ -324,55 +324,55 @@ export class VxlanTunnelManager {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
     this.#paths.delete(connId);
-    if (path.confirmedMs !== null) this.#deps.tables.ignoreHeartbeats(path.uid);
-    const { peer, used } = path;
+    if (path.confirmedMs !== null) this.#deps.maps.ignoreHeartbeats(path.connectionUid);
+    const { peer, activeRoute } = path;
     const shortId = this.#shortIds.get(peer);
     const localShortId = this.#shortIds.get(this.#options.localPeer);
     const isLast = [...this.#paths.values()].every((other) => other.peer !== peer);
     const isKnown = shortId !== undefined && localShortId !== undefined;
-    const mayLinger = !path.isPinned && !isFinal;
-    if (used !== null && isLast && isKnown && mayLinger && !this.#avoided.has(peer)) {
-      this.#lingering.set(shortId, { peer, localShortId, ...used, sinceMs: nowMs });
+    const mayLinger = !path.isRemoteIpPinned && !isFinal;
+    if (activeRoute !== null && isLast && isKnown && mayLinger && !this.#avoidedPeers.has(peer)) {
+      this.#lingeringPaths.set(shortId, { peer, localShortId, ...activeRoute, sinceMs: nowMs });
     }
     this.#syncMaps(nowMs);
     if (mayLinger) return;
     this.#endLingering((earlier, id) => this.#isPeer(peer, earlier, id), nowMs);
-    this.#refuseRetired(({ remoteIp }) => remoteIp === path.lifecycle.remoteIp);
+    this.#removeRetiredSenders(({ remoteIp }) => remoteIp === path.stateMachine.remoteIp);
   }
 
   setForwarding({ shortIds, unicast, avoided }: ForwardingTables, nowMs: number): void {
-    this.#avoided = avoided ?? new Set();
+    this.#avoidedPeers = avoided ?? new Set();
     this.#shortIds = shortIds ?? new Map();
-    const before = this.#unicast;
-    this.#unicast = unicast;
+    const before = this.#nextHops;
+    this.#nextHops = unicast;
     for (const path of this.#paths.values()) {
-      const { peer, lifecycle } = path;
+      const { peer, stateMachine } = path;
       this.#startHeartbeats(path, nowMs);
-      if (this.#avoided.has(peer)) continue;
+      if (this.#avoidedPeers.has(peer)) continue;
       if (before.get(peer) !== peer || (unicast.get(peer) ?? peer) === peer) continue;
-      lifecycle.giveUp('the user-space (sleeve) link to the peer is also down', nowMs);
-      this.#drain(path, nowMs);
+      stateMachine.giveUp('the user-space (sleeve) link to the peer is also down', nowMs);
+      this.#performActions(path, nowMs);
     }
     this.#syncMaps(nowMs);
     // A lingering path is polled more often once it has an alternative.
-    if (this.#lingering.size > 0) this.#pollAtMs = nowMs;
+    if (this.#lingeringPaths.size > 0) this.#pollAtMs = nowMs;
   }
 
   /** Marks all VXLAN paths as failed, and permanently disables the kernel fast path. */
   abandon(reason: string): void {
-    this.#abandoned = reason;
+    this.#abandonReason = reason;
     for (const connId of this.#paths.keys()) {
       this.#events.push({ type: 'failed', connId, code: 'kernel-path-lost', reason });
     }
     this.#paths.clear();
-    this.#lingering.clear();
+    this.#lingeringPaths.clear();
     this.#pollAtMs = null;
   }
 
   nextTimeout(): TimerDeadline | null {
     let next: TimerDeadline | null = null;
-    for (const { lifecycle } of this.#paths.values()) {
-      next = earliestTimeout(next, lifecycle.nextTimeout());
+    for (const { stateMachine } of this.#paths.values()) {
+      next = earliestTimeout(next, stateMachine.nextTimeout());
     }
     if (this.#pollAtMs === null) return next;
     return earliestTimeout(next, { atMs: this.#pollAtMs, reason: 'kernel-poll' });
@@ -381,11 +381,11 @@ export class VxlanTunnelManager {
   handleTimeout(nowMs: number): void {
     for (const path of [...this.#paths.values()]) {
       this.#pollPath(path, nowMs);
-      const timeout = path.lifecycle.nextTimeout();
-      if (timeout !== null && timeout.atMs <= nowMs) path.lifecycle.handleTimeout(nowMs);
-      this.#drain(path, nowMs);
+      const timeout = path.stateMachine.nextTimeout();
+      if (timeout !== null && timeout.atMs <= nowMs) path.stateMachine.handleTimeout(nowMs);
+      this.#performActions(path, nowMs);
     }
-    for (const [shortId, path] of this.#lingering) this.#pollLingering(path, shortId, nowMs);
+    for (const [shortId, path] of this.#lingeringPaths) this.#pollLingering(path, shortId, nowMs);
     this.#endLingering((path, shortId) => this.#isReplaced(path, shortId, nowMs), nowMs);
     this.#schedulePoll(nowMs);
   }
@@ -395,7 +395,7 @@ export class VxlanTunnelManager {
   }
 
   /** Returns the short IDs of the neighbours that may use the fast path. */
-  neighbours(): Map<PeerName, number> {
+  neighbourShortIds(): Map<PeerName, number> {
     const found = new Map<PeerName, number>();
     for (const { peer, confirmedMs } of this.#paths.values()) {
       const shortId = this.#shortIds.get(peer);
@@ -406,14 +406,15 @@ export class VxlanTunnelManager {
 
   #findRefusalReason(peering: OverlayConnectionParams): { code: string; reason: string } | null {
     const { cipher, remoteIp, remotePort } = peering;
-    if (this.#abandoned !== null) return { code: 'kernel-path-lost', reason: this.#abandoned };
+    if (this.#abandonReason !== null)
+      return { code: 'kernel-path-lost', reason: this.#abandonReason };
     if (cipher !== 'none') return { code: 'encrypted', reason: 'the connection is encrypted' };
     const ip = parseIpOrNull(remoteIp);
     if (ip === null || (isIpv6(ip) && isLinkLocal({ address: ip }))) {
       // A link-local address needs an outgoing interface, and `bpf_tunnel_key` cannot specify one.
       return { code: 'address-link-local', reason: `${remoteIp} is a link-local address` };
     }
-    if (remotePort !== null && remotePort !== this.#options.port) {
+    if (remotePort !== null && remotePort !== this.#options.meshPort) {
       return {
         code: 'port-differs',
         reason: `both peers must use the same port for VXLAN to work, but the remote peer uses port ${remotePort}`,
@@ -426,38 +427,42 @@ export class VxlanTunnelManager {
    * Starts sending heartbeats on a path. Does nothing until the connection is confirmed and the
    * short IDs of both peers are known, because the VNI is built from those IDs.
    */
-  #startHeartbeats(path: Path, nowMs: number): void {
-    if (path.confirmedMs === null || this.#pairTo(path) === null) return;
-    path.lifecycle.confirm(nowMs);
+  #startHeartbeats(path: VxlanPath, nowMs: number): void {
+    if (path.confirmedMs === null || this.#allowedSenderOf(path) === null) return;
+    path.stateMachine.confirm(nowMs);
     this.#pollAtMs ??= nowMs + FAST_POLL_MS;
   }
 
-  #pollPath(path: Path, nowMs: number): void {
-    if (path.lifecycle.state === 'prepared') return;
-    const { tables } = this.#deps;
+  #pollPath(path: VxlanPath, nowMs: number): void {
+    if (path.stateMachine.state === 'prepared') return;
+    const { maps } = this.#deps;
     const shortId = this.#shortIds.get(path.peer);
-    const before = path.frames;
-    const now = shortId === undefined ? null : tables.traffic(shortId);
-    path.frames = now;
+    const before = path.frameCounts;
+    const now = shortId === undefined ? null : maps.traffic(shortId);
+    path.frameCounts = now;
     if (before !== null && now !== null) {
       const hasSent = now.framesSent !== before.framesSent;
-      path.lifecycle.handleFrames(hasSent, now.framesReceived !== before.framesReceived, nowMs);
+      path.stateMachine.handleFrames(hasSent, now.framesReceived !== before.framesReceived, nowMs);
       const traffic = subtractTraffic(now, before);
       if (traffic !== null) this.#events.push({ type: 'traffic', connId: path.connId, traffic });
     }
-    const noted = tables.heartbeats(path.uid);
-    if (noted === null || noted.count === path.heartbeats) return;
-    path.heartbeats = noted.count;
-    if (path.isPinned && noted.remoteIp !== path.lifecycle.remoteIp) return;
-    const { frameBytes, isV3: isOurs } = parseHeartbeatFields(noted.rest);
-    path.lifecycle.handleHeartbeat(noted.remoteIp, frameBytes, isOurs, nowMs);
+    const noted = maps.heartbeats(path.connectionUid);
+    if (noted === null || noted.count === path.heartbeatCount) return;
+    path.heartbeatCount = noted.count;
+    if (path.isRemoteIpPinned && noted.remoteIp !== path.stateMachine.remoteIp) return;
+    const { frameBytes, isV3: isOurs } = parseHeartbeatFields(noted.lengthAndVersion);
+    path.stateMachine.handleHeartbeat(noted.remoteIp, frameBytes, isOurs, nowMs);
   }
 
-  #drain(path: Path, nowMs: number): void {
+  #performActions(path: VxlanPath, nowMs: number): void {
     let hasChanged = false;
-    const { lifecycle } = path;
-    for (let action = lifecycle.pollAction(); action !== null; action = lifecycle.pollAction()) {
-      hasChanged = this.#perform(path, action) || hasChanged;
+    const { stateMachine } = path;
+    for (
+      let action = stateMachine.pollAction();
+      action !== null;
+      action = stateMachine.pollAction()
+    ) {
+      hasChanged = this.#performAction(path, action) || hasChanged;
     }
     if (hasChanged) this.#syncMaps(nowMs);
   }
@@ -466,65 +471,65 @@ export class VxlanTunnelManager {
    * Performs an action requested by the path's state machine. Returns true if the eBPF maps may
    * need updating.
    */
-  #perform(path: Path, action: VxlanTunnelAction): boolean {
+  #performAction(path: VxlanPath, action: VxlanTunnelAction): boolean {
     const { connId } = path;
     switch (action.type) {
       case 'send-heartbeat': {
-        const to = this.#pairTo(path);
-        const { localIp, uid } = path;
+        const to = this.#allowedSenderOf(path);
+        const { localIp, connectionUid: uid } = path;
         if (to !== null) this.#deps.sendHeartbeat({ ...to, localIp }, uid, action.frameBytes);
         return false;
       }
-      case 'doubt':
+      case 'report-suspect':
         this.#events.push({ type: 'path-in-doubt', connId });
         return false;
       case 'control':
         this.#events.push({ type: 'control', connId, subTag: action.subTag, data: action.data });
         return false;
       case 'admit':
-        path.admitted = { remoteIp: action.remoteIp, relays: action.relays };
+        path.allowedSender = { remoteIp: action.remoteIp, relays: action.relays };
         return true;
       case 'use': {
         const { remoteIp, maxFrameBytes } = action;
-        path.used = { remoteIp, localIp: path.localIp, maxFrameBytes };
+        path.activeRoute = { remoteIp, localIp: path.localIp, maxFrameBytes };
         const attributes = { mtu: maxFrameBytes - ETHERNET_HEADER_BYTES };
         this.#events.push({ type: 'attributes', connId, attributes });
         return true;
       }
       case 'leave':
-        path.used = null;
+        path.activeRoute = null;
         this.#events.push({ type: 'held', connId, reason: action.reason });
-        path.reportedInUse = false;
+        path.isReportedInUse = false;
         return true;
     }
   }
 
   /** Returns the address and VNI for sending to the neighbour, or null if a short ID is unknown. */
-  #pairTo({ peer, lifecycle }: Path): VxlanSender | null {
+  #allowedSenderOf({ peer, stateMachine }: VxlanPath): VxlanSender | null {
     const shortId = this.#shortIds.get(peer);
     const localShortId = this.#shortIds.get(this.#options.localPeer);
     if (shortId === undefined || localShortId === undefined) return null;
-    return { remoteIp: lifecycle.remoteIp, vni: makeVni(localShortId, shortId) };
+    return { remoteIp: stateMachine.remoteIp, vni: makeVni(localShortId, shortId) };
   }
 
   /** Synchronises the eBPF maps with the current paths, lingering paths and short IDs. */
   #syncMaps(nowMs: number): void {
-    const wanted = new Map<number, Entry>();
-    for (const [shortId, path] of this.#lingering) {
+    const wanted = new Map<number, PeerMapEntries>();
+    for (const [shortId, path] of this.#lingeringPaths) {
       const { localShortId, remoteIp, localIp, maxFrameBytes } = path;
       wanted.set(shortId, {
         route: { remoteIp, localIp, vni: makeVni(localShortId, shortId), maxFrameBytes },
-        pairs: [{ remoteIp, vni: makeVni(shortId, localShortId) }],
+        allowedSenders: [{ remoteIp, vni: makeVni(shortId, localShortId) }],
       });
     }
     const localShortId = this.#shortIds.get(this.#options.localPeer);
     for (const path of this.#paths.values()) {
       const shortId = this.#shortIds.get(path.peer);
       const isKnown = shortId !== undefined && localShortId !== undefined;
-      if (isKnown) this.#addWanted(wanted, path, shortId, localShortId);
-      this.#reportState(path, isKnown && path.used !== null);
+      if (isKnown) this.#addDesiredEntries(wanted, path, shortId, localShortId);
+      this.#reportState(path, isKnown && path.activeRoute !== null);
     }
-    for (const shortId of new Set([...this.#entries.keys(), ...wanted.keys()])) {
+    for (const shortId of new Set([...this.#mapEntries.keys(), ...wanted.keys()])) {
       this.#syncEntry(shortId, wanted.get(shortId) ?? NO_ENTRY, nowMs);
     }
   }
@@ -534,23 +539,32 @@ export class VxlanTunnelManager {
    * eBPF maps. A route from an earlier connection to the same peer is kept until the new path is in
    * use.
    */
-  #addWanted(wanted: Map<number, Entry>, path: Path, shortId: number, localShortId: number): void {
-    const { admitted, used } = path;
+  #addDesiredEntries(
+    wanted: Map<number, PeerMapEntries>,
+    path: VxlanPath,
+    shortId: number,
+    localShortId: number,
+  ): void {
+    const { allowedSender, activeRoute } = path;
     const before = wanted.get(shortId) ?? NO_ENTRY;
-    const route = used === null ? before.route : { ...used, vni: makeVni(localShortId, shortId) };
-    let { pairs } = before;
-    if (admitted !== null) {
-      const { remoteIp, relays } = admitted;
-      pairs = [{ remoteIp, vni: makeVni(shortId, localShortId) }];
-      if (relays) pairs = [...pairs, { remoteIp, vni: ANY_VNI }];
+    const route =
+      activeRoute === null ? before.route : { ...activeRoute, vni: makeVni(localShortId, shortId) };
+    let { allowedSenders } = before;
+    if (allowedSender !== null) {
+      const { remoteIp, relays } = allowedSender;
+      allowedSenders = [{ remoteIp, vni: makeVni(shortId, localShortId) }];
+      if (relays) allowedSenders = [...allowedSenders, { remoteIp, vni: ANY_VNI }];
     }
-    wanted.set(shortId, { route: this.#avoided.has(path.peer) ? null : route, pairs });
-    if (used !== null) this.#lingering.delete(shortId);
+    wanted.set(shortId, {
+      route: this.#avoidedPeers.has(path.peer) ? null : route,
+      allowedSenders,
+    });
+    if (activeRoute !== null) this.#lingeringPaths.delete(shortId);
   }
 
-  #reportState(path: Path, isInUse: boolean): void {
-    if (path.reportedInUse === isInUse) return;
-    path.reportedInUse = isInUse;
+  #reportState(path: VxlanPath, isInUse: boolean): void {
+    if (path.isReportedInUse === isInUse) return;
+    path.isReportedInUse = isInUse;
     const { connId } = path;
     if (isInUse) this.#events.push({ type: 'established', connId });
     else
@@ -561,56 +575,59 @@ export class VxlanTunnelManager {
       });
   }
 
-  #syncEntry(shortId: number, entry: Entry, nowMs: number): void {
-    const { tables } = this.#deps;
-    const before = this.#entries.get(shortId) ?? NO_ENTRY;
+  #syncEntry(shortId: number, entry: PeerMapEntries, nowMs: number): void {
+    const { maps } = this.#deps;
+    const before = this.#mapEntries.get(shortId) ?? NO_ENTRY;
     // Allow the sender before adding the route, so that its replies are accepted.
-    for (const pair of entry.pairs) {
-      if (before.pairs.some((other) => isSamePair(pair, other))) continue;
-      tables.allow(pair, shortId);
-      this.#retired = this.#retired.filter((old) => !isSamePair(old.pair, pair));
+    for (const pair of entry.allowedSenders) {
+      if (before.allowedSenders.some((other) => isSamePair(pair, other))) continue;
+      maps.allowSender(pair, shortId);
+      this.#retiredSenders = this.#retiredSenders.filter((old) => !isSamePair(old.pair, pair));
     }
     const { route } = entry;
     if (route === null) {
-      if (before.route !== null) tables.deleteRoute(shortId);
+      if (before.route !== null) maps.deleteRoute(shortId);
     } else if (before.route === null || !isSameRoute(route, before.route)) {
-      const clamps = route.maxFrameBytes < this.#options.workloadMtu + ETHERNET_HEADER_BYTES;
-      tables.setRoute(shortId, { ...route, clamps });
+      const needsMssClamping =
+        route.maxFrameBytes < this.#options.workloadMtu + ETHERNET_HEADER_BYTES;
+      maps.setRoute(shortId, { ...route, needsMssClamping });
     }
-    const gone = before.pairs.filter((pair) => !entry.pairs.some((o) => isSamePair(pair, o)));
-    for (const pair of gone) this.#retired.push({ pair, untilMs: nowMs + RETIRE_MS });
-    if (entry === NO_ENTRY) this.#entries.delete(shortId);
-    else this.#entries.set(shortId, entry);
+    const gone = before.allowedSenders.filter(
+      (pair) => !entry.allowedSenders.some((o) => isSamePair(pair, o)),
+    );
+    for (const pair of gone) this.#retiredSenders.push({ pair, untilMs: nowMs + RETIRE_MS });
+    if (entry === NO_ENTRY) this.#mapEntries.delete(shortId);
+    else this.#mapEntries.set(shortId, entry);
   }
 
-  #endLingering(isOver: (path: Lingering, shortId: number) => boolean, nowMs: number): void {
-    const ended = [...this.#lingering].filter(([shortId, path]) => isOver(path, shortId));
-    for (const [shortId] of ended) this.#lingering.delete(shortId);
+  #endLingering(isOver: (path: LingeringPath, shortId: number) => boolean, nowMs: number): void {
+    const ended = [...this.#lingeringPaths].filter(([shortId, path]) => isOver(path, shortId));
+    for (const [shortId] of ended) this.#lingeringPaths.delete(shortId);
     if (ended.length > 0) this.#syncMaps(nowMs);
-    this.#refuseRetired((_, untilMs) => untilMs <= nowMs);
+    this.#removeRetiredSenders((_, untilMs) => untilMs <= nowMs);
   }
 
-  #refuseRetired(isOver: (pair: VxlanSender, untilMs: number) => boolean): void {
-    const over = this.#retired.filter(({ pair, untilMs }) => isOver(pair, untilMs));
+  #removeRetiredSenders(isOver: (pair: VxlanSender, untilMs: number) => boolean): void {
+    const over = this.#retiredSenders.filter(({ pair, untilMs }) => isOver(pair, untilMs));
     if (over.length === 0) return;
-    this.#retired = this.#retired.filter((old) => !over.includes(old));
+    this.#retiredSenders = this.#retiredSenders.filter((old) => !over.includes(old));
     // Two peers at one address share the sender with ANY_VNI, so the other peer may still need it.
-    const allowed = [...this.#entries.values()].flatMap(({ pairs }) => pairs);
+    const allowed = [...this.#mapEntries.values()].flatMap(({ allowedSenders }) => allowedSenders);
     for (const { pair } of over) {
-      if (!allowed.some((other) => isSamePair(pair, other))) this.#deps.tables.refuse(pair);
+      if (!allowed.some((other) => isSamePair(pair, other))) this.#deps.maps.removeSender(pair);
     }
   }
 
-  #pollLingering(path: Lingering, shortId: number, nowMs: number): void {
-    const now = this.#deps.tables.traffic(shortId);
-    const before = path.frames ?? now;
-    path.frames = now;
+  #pollLingering(path: LingeringPath, shortId: number, nowMs: number): void {
+    const now = this.#deps.maps.traffic(shortId);
+    const before = path.frameCounts ?? now;
+    path.frameCounts = now;
     if (now.framesReceived !== before.framesReceived || !this.#hasRoute(path, shortId)) {
       path.unansweredSinceMs = null;
     } else if (now.framesSent !== before.framesSent) path.unansweredSinceMs ??= nowMs;
   }
 
-  #isReplaced(path: Lingering, shortId: number, nowMs: number): boolean {
+  #isReplaced(path: LingeringPath, shortId: number, nowMs: number): boolean {
     if (nowMs - (path.unansweredSinceMs ?? nowMs) >= UNANSWERED_MS) return true;
     const ageMs = nowMs - path.sinceMs;
     if (ageMs < VXLAN_ROUTE_REPLACEMENT_DELAY_MS) return false;
@@ -623,24 +640,24 @@ export class VxlanTunnelManager {
   }
 
   /** Returns whether user space has a direct or relayed route to the peer of a lingering path. */
-  #hasRoute(path: Lingering, shortId: number): boolean {
-    if (path.peer !== null) return this.#unicast.has(path.peer);
-    return [...this.#unicast.keys()].some((peer) => this.#isPeer(peer, path, shortId));
+  #hasRoute(path: LingeringPath, shortId: number): boolean {
+    if (path.peer !== null) return this.#nextHops.has(path.peer);
+    return [...this.#nextHops.keys()].some((peer) => this.#isPeer(peer, path, shortId));
   }
 
-  #isPeer(peer: PeerName, path: Lingering, shortId: number): boolean {
+  #isPeer(peer: PeerName, path: LingeringPath, shortId: number): boolean {
     return path.peer === null ? this.#shortIds.get(peer) === shortId : path.peer === peer;
   }
 
   #schedulePoll(nowMs: number): void {
-    let inMs = this.#lingering.size + this.#retired.length > 0 ? LINGER_CHECK_MS : null;
-    if ([...this.#lingering].some(([shortId, path]) => this.#hasRoute(path, shortId))) {
+    let inMs = this.#lingeringPaths.size + this.#retiredSenders.length > 0 ? LINGER_CHECK_MS : null;
+    if ([...this.#lingeringPaths].some(([shortId, path]) => this.#hasRoute(path, shortId))) {
       inMs = COUNTER_POLL_INTERVAL_MS;
     }
-    for (const { lifecycle, confirmedMs } of this.#paths.values()) {
-      if (lifecycle.state === 'prepared') continue;
+    for (const { stateMachine, confirmedMs } of this.#paths.values()) {
+      if (stateMachine.state === 'prepared') continue;
       const isNew =
-        lifecycle.state === 'probing' &&
+        stateMachine.state === 'probing' &&
         nowMs - (confirmedMs ?? 0) < VXLAN_ROUTE_REPLACEMENT_DELAY_MS;
       inMs = Math.min(
         inMs ?? COUNTER_POLL_INTERVAL_MS,

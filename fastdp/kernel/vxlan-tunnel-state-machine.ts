@@ -74,7 +74,7 @@ export type VxlanTunnelAction =
   /**
    * Requests a reachability and path MTU check on the user-space (sleeve) link to the same peer.
    */
-  | { readonly type: 'doubt' }
+  | { readonly type: 'report-suspect' }
   /** Accepts frames from this address, including relayed frames if `relays` is true. */
   | { readonly type: 'admit'; readonly remoteIp: Ip; readonly relays: boolean }
   /** Starts sending frames of up to `maxFrameBytes` to this address. */
@@ -90,7 +90,7 @@ export interface VxlanTunnelStateMachineOptions {
 }
 
 /** The state of the heartbeats from the peer, with the timers that can run in each state. */
-type InboundState =
+type InboundHeartbeatState =
   | {
       readonly name: 'missing';
       /** The time at which the path is taken out of use unless a heartbeat arrives first. */
@@ -108,16 +108,16 @@ type InboundState =
     };
 
 export class VxlanTunnelStateMachine {
-  readonly #mtu: VxlanMtuProber;
-  readonly #replyMonitor = new FastPathLivenessMonitor();
+  readonly #mtuProber: VxlanMtuProber;
+  readonly #livenessMonitor = new FastPathLivenessMonitor();
   #state: VxlanTunnelState = 'prepared';
-  #inbound: InboundState = { name: 'missing', leaveAtMs: null };
+  #inboundHeartbeats: InboundHeartbeatState = { name: 'missing', leaveAtMs: null };
   #remoteIp: Ip;
   #isV3Peer = false;
   /** The time of the next outgoing heartbeat. This timer runs in both `probing` and `in-use`. */
   #heartbeatAtMs: number | null = null;
   /** Number of heartbeats sent in the `probing` state since probing last restarted. */
-  #attempts = 0;
+  #heartbeatAttempts = 0;
   #lastHeartbeatSentMs = Number.NEGATIVE_INFINITY;
   #lastProbeMs = Number.NEGATIVE_INFINITY;
   #echoSentMs = 0;
@@ -130,7 +130,7 @@ export class VxlanTunnelStateMachine {
 
   constructor({ remoteIp, maxFrameBytes }: VxlanTunnelStateMachineOptions) {
     this.#remoteIp = remoteIp;
-    this.#mtu = new VxlanMtuProber(maxFrameBytes);
+    this.#mtuProber = new VxlanMtuProber(maxFrameBytes);
   }
 
   get state(): VxlanTunnelState {
@@ -149,16 +149,16 @@ export class VxlanTunnelStateMachine {
 
   /** Updates the maximum frame size after a path MTU change. */
   setMaxFrameBytes(frameBytes: number, nowMs: number): void {
-    if (frameBytes === this.#mtu.fullBytes) return;
+    if (frameBytes === this.#mtuProber.maxFrameBytes) return;
     // Weave Net 2 acknowledges only the first heartbeat, so it will never confirm a new frame size.
     // For such a peer, use the new size without confirmation.
     const needsAck = this.#isV3Peer || this.#state !== 'in-use';
-    if (this.#mtu.setFullBytes(frameBytes, needsAck)) {
+    if (this.#mtuProber.setMaxFrameBytes(frameBytes, needsAck)) {
       // Send a heartbeat now, because the previous heartbeat was probably too large to arrive.
       this.#heartbeatAtMs = nowMs;
-      this.#tryUse(nowMs);
+      this.#tryUsePath(nowMs);
     } else if (this.#state === 'in-use') {
-      this.#mtu.scheduleRetry(nowMs);
+      this.#mtuProber.scheduleRetry(nowMs);
     }
   }
 
@@ -169,9 +169,9 @@ export class VxlanTunnelStateMachine {
   handleFrames(hasSent: boolean, hasReceived: boolean, nowMs: number): void {
     this.#isSending = hasSent;
     if (this.#state !== 'in-use' || !this.#isV3Peer) return;
-    const isFirst = !this.#replyMonitor.isProbing;
-    this.#replyMonitor.handleFrames(hasSent, hasReceived, nowMs);
-    if (this.#leaveIfDead(nowMs)) return;
+    const isFirst = !this.#livenessMonitor.isProbing;
+    this.#livenessMonitor.handleFrames(hasSent, hasReceived, nowMs);
+    if (this.#stopUsingIfDead(nowMs)) return;
     // Send either a full-size heartbeat or a short liveness probe, but not both. The peer's eBPF
     // program records only the latest heartbeat, so the second would overwrite the first. A
     // full-size heartbeat also serves as a probe.
@@ -179,7 +179,7 @@ export class VxlanTunnelStateMachine {
       this.#heartbeatAtMs = nowMs;
       this.#lastProbeMs = nowMs;
     } else if (
-      this.#replyMonitor.isProbing &&
+      this.#livenessMonitor.isProbing &&
       nowMs >= this.#lastProbeMs + COUNTER_POLL_INTERVAL_MS / 2
     ) {
       this.#lastProbeMs = nowMs;
@@ -193,7 +193,7 @@ export class VxlanTunnelStateMachine {
    * sets the deadline for receiving it. Call this when traffic arrives from the peer.
    */
   #checkHeartbeatOverdue(nowMs: number): void {
-    const inbound = this.#inbound;
+    const inbound = this.#inboundHeartbeats;
     if (inbound.name === 'missing' || nowMs < inbound.lastReceivedMs + DUE_MS) return;
     inbound.requestAtMs ??= nowMs + OVERDUE_RETRY_MS;
     inbound.silentAtMs ??= nowMs + V3_SILENT_MS - DUE_MS;
@@ -204,7 +204,7 @@ export class VxlanTunnelStateMachine {
     if (this.#state === 'prepared') return;
     this.#isV3Peer = isV3Peer;
     if (isV3Peer && this.#handleLivenessProbe(frameBytes, nowMs)) return;
-    const previous = this.#inbound;
+    const previous = this.#inboundHeartbeats;
     const hasMoved = remoteIp !== this.#remoteIp;
     if (previous.name === 'missing' || hasMoved) {
       // Accept relayed VXLAN frames only from Weave Net 2 peers. Weave Net 3 peers relay frames in
@@ -213,7 +213,7 @@ export class VxlanTunnelStateMachine {
     }
     this.#remoteIp = remoteIp;
     if (previous.name === 'missing') {
-      if (this.#attempts > TRIES_BEFORE_BACKOFF) this.#startOver(nowMs);
+      if (this.#heartbeatAttempts > TRIES_BEFORE_BACKOFF) this.#restartProbing(nowMs);
       // Send a heartbeat in return, because the peer may be waiting for it.
       this.#heartbeatAtMs ??= nowMs;
     }
@@ -223,14 +223,14 @@ export class VxlanTunnelStateMachine {
     }
     // Store the size even if it has decreased. Only a heartbeat that is larger than the stored size
     // is acknowledged, so keeping the old size would prevent the peer from raising its MTU again.
-    this.#inbound = {
+    this.#inboundHeartbeats = {
       name: 'arriving',
       lastReceivedMs: nowMs,
       lastBytes: frameBytes,
       requestAtMs: null,
       silentAtMs: isV3Peer ? null : nowMs + LEGACY_SILENT_MS,
     };
-    if (hasMoved || this.#state === 'probing') this.#tryUse(nowMs);
+    if (hasMoved || this.#state === 'probing') this.#tryUsePath(nowMs);
   }
 
   /**
@@ -240,8 +240,8 @@ export class VxlanTunnelStateMachine {
   giveUp(reason: string, nowMs: number): void {
     if (this.#state !== 'in-use' || !this.#isV3Peer) return;
     this.#reportSilence();
-    this.#startOver(nowMs);
-    this.#leave(reason);
+    this.#restartProbing(nowMs);
+    this.#stopUsingPath(reason);
   }
 
   /** Handles a control message from the peer. The payload is untrusted. */
@@ -249,60 +249,60 @@ export class VxlanTunnelStateMachine {
     if (this.#state === 'prepared') return;
     switch (subTag) {
       case FastPathControlMessageType.heard:
-        if (this.#mtu.handleAck(data)) this.#tryUse(nowMs);
+        if (this.#mtuProber.handleAck(data)) this.#tryUsePath(nowMs);
         return;
       case FastPathControlMessageType.silent:
-        this.#startOver(nowMs);
+        this.#restartProbing(nowMs);
         this.#forgetHeartbeats();
         this.#sendControl(FastPathControlMessageType.alive);
-        this.#leave('the peer is not receiving heartbeats from this host');
+        this.#stopUsingPath('the peer is not receiving heartbeats from this host');
         return;
       case FastPathControlMessageType.overdue:
         this.#heartbeatAtMs = nowMs;
-        this.#actions.push({ type: 'doubt' });
+        this.#actions.push({ type: 'report-suspect' });
         return;
       case FastPathControlMessageType.unanswered:
         // Recheck the path, but do not send a heartbeat. The peer's eBPF map keeps only the latest
         // heartbeat, so a new one could overwrite the probe reply that the peer is waiting for.
-        this.#actions.push({ type: 'doubt' });
+        this.#actions.push({ type: 'report-suspect' });
         return;
       case FastPathControlMessageType.alive:
         // A peer that sends `alive` has discarded the heartbeats that it had received, and needs a
         // new one. If TCP delayed the message, this host may already consider the path working
         // again, and would not otherwise send a heartbeat while the path is idle.
-        if (this.#inbound.name === 'arriving') this.#heartbeatAtMs ??= nowMs;
-        else this.#inbound.leaveAtMs = nowMs + ALIVE_GRACE_MS;
+        if (this.#inboundHeartbeats.name === 'arriving') this.#heartbeatAtMs ??= nowMs;
+        else this.#inboundHeartbeats.leaveAtMs = nowMs + ALIVE_GRACE_MS;
         return;
       case FastPathControlMessageType.echo:
         this.#sendControl(FastPathControlMessageType.echoed);
         return;
       case FastPathControlMessageType.echoed:
-        this.#replyMonitor.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
+        this.#livenessMonitor.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
     }
   }
 
   nextTimeout(): TimerDeadline | null {
     if (this.#state === 'prepared') return null;
     let next = timeoutAt(this.#heartbeatAtMs, 'kernel-heartbeat');
-    next = earliestTimeout(next, timeoutAt(this.#mtu.retryFullAtMs, 'kernel-path-retry'));
-    next = earliestTimeout(next, nextInboundTimeout(this.#inbound));
-    const { deadlineMs } = this.#replyMonitor;
+    next = earliestTimeout(next, timeoutAt(this.#mtuProber.retryMaxSizeAtMs, 'kernel-path-retry'));
+    next = earliestTimeout(next, nextInboundTimeout(this.#inboundHeartbeats));
+    const { deadlineMs } = this.#livenessMonitor;
     return earliestTimeout(next, timeoutAt(deadlineMs, 'kernel-frames-unanswered'));
   }
 
   /** Runs the expired timers. Pass all received heartbeats to `handleHeartbeat` first. */
   handleTimeout(nowMs: number): void {
     if (this.#state === 'prepared') return;
-    if (this.#replyMonitor.handleTimeout(nowMs)) {
-      this.#actions.push({ type: 'doubt' });
+    if (this.#livenessMonitor.handleTimeout(nowMs)) {
+      this.#actions.push({ type: 'report-suspect' });
       // Ask the peer to recheck the path MTU. Its replies may be lost because the MTU towards this
       // host has dropped, and only the peer can test that direction.
       this.#sendControl(FastPathControlMessageType.unanswered);
     }
-    this.#leaveIfDead(nowMs);
+    this.#stopUsingIfDead(nowMs);
     this.#handleInboundTimeout(nowMs);
-    if (this.#mtu.takeRetry(nowMs)) {
-      this.#actions.push({ type: 'send-heartbeat', frameBytes: this.#mtu.fullBytes });
+    if (this.#mtuProber.takeRetry(nowMs)) {
+      this.#actions.push({ type: 'send-heartbeat', frameBytes: this.#mtuProber.maxFrameBytes });
     }
     if (this.#heartbeatAtMs !== null && nowMs >= this.#heartbeatAtMs) this.#sendHeartbeat(nowMs);
   }
@@ -312,22 +312,22 @@ export class VxlanTunnelStateMachine {
   }
 
   #handleInboundTimeout(nowMs: number): void {
-    const inbound = this.#inbound;
+    const inbound = this.#inboundHeartbeats;
     if (inbound.name === 'missing') {
       if (nowMs < (inbound.leaveAtMs ?? Infinity)) return;
       inbound.leaveAtMs = null;
-      this.#leaveSilent(nowMs);
+      this.#stopUsingSilentPath(nowMs);
     } else if (nowMs >= (inbound.silentAtMs ?? Infinity)) {
       this.#reportSilence();
-      if (!this.#isV3Peer) this.#leaveSilent(nowMs);
+      if (!this.#isV3Peer) this.#stopUsingSilentPath(nowMs);
     } else if (nowMs >= (inbound.requestAtMs ?? Infinity)) {
       inbound.requestAtMs = nowMs + OVERDUE_RETRY_MS;
       this.#sendControl(FastPathControlMessageType.overdue);
     }
   }
 
-  #leaveIfDead(nowMs: number): boolean {
-    const { isDead } = this.#replyMonitor;
+  #stopUsingIfDead(nowMs: number): boolean {
+    const { isDead } = this.#livenessMonitor;
     if (isDead) this.giveUp('no reply from the peer', nowMs);
     return isDead;
   }
@@ -341,7 +341,7 @@ export class VxlanTunnelStateMachine {
    */
   #handleLivenessProbe(frameBytes: number, nowMs: number): boolean {
     if (frameBytes === LIVENESS_PROBE_FRAME_BYTES.question) this.#checkHeartbeatOverdue(nowMs);
-    if (frameBytes === LIVENESS_PROBE_FRAME_BYTES.answer) this.#replyMonitor.handleAnswer();
+    if (frameBytes === LIVENESS_PROBE_FRAME_BYTES.answer) this.#livenessMonitor.handleReply();
     else if (this.#state === 'in-use' && !this.#isSending) {
       this.#sendLivenessProbe(LIVENESS_PROBE_FRAME_BYTES.answer, COPIES);
     }
@@ -362,58 +362,59 @@ export class VxlanTunnelStateMachine {
   }
 
   #forgetHeartbeats(): void {
-    if (this.#inbound.name === 'arriving') this.#inbound = { name: 'missing', leaveAtMs: null };
+    if (this.#inboundHeartbeats.name === 'arriving')
+      this.#inboundHeartbeats = { name: 'missing', leaveAtMs: null };
   }
 
   /** Restarts probing with full-size heartbeats. */
-  #startOver(nowMs: number): void {
-    this.#mtu.restart();
-    this.#attempts = 0;
+  #restartProbing(nowMs: number): void {
+    this.#mtuProber.restart();
+    this.#heartbeatAttempts = 0;
     this.#heartbeatAtMs = nowMs;
   }
 
   #sendHeartbeat(nowMs: number): void {
-    const frameBytes = this.#mtu.chooseHeartbeatBytes(this.#attempts);
+    const frameBytes = this.#mtuProber.chooseHeartbeatBytes(this.#heartbeatAttempts);
     this.#actions.push({ type: 'send-heartbeat', frameBytes });
     this.#lastHeartbeatSentMs = nowMs;
     if (this.#state !== 'in-use') {
-      const probeMs = this.#attempts < TRIES_BEFORE_BACKOFF ? PROBE_MS : BACKOFF_MS;
-      this.#heartbeatAtMs = nowMs + (FIRST_WAITS_MS[this.#attempts] ?? probeMs);
-      this.#attempts += 1;
+      const probeMs = this.#heartbeatAttempts < TRIES_BEFORE_BACKOFF ? PROBE_MS : BACKOFF_MS;
+      this.#heartbeatAtMs = nowMs + (FIRST_WAITS_MS[this.#heartbeatAttempts] ?? probeMs);
+      this.#heartbeatAttempts += 1;
     } else if (this.#isV3Peer) this.#heartbeatAtMs = null;
     else {
       this.#heartbeatAtMs = nowMs + LEGACY_HEARTBEAT_MS;
-      this.#actions.push({ type: 'doubt' });
+      this.#actions.push({ type: 'report-suspect' });
     }
   }
 
   /** Starts using the path if it works, or updates the address and size of a path in use. */
-  #tryUse(nowMs: number): void {
-    if (this.#mtu.ackedBytes === 0) return;
-    if (this.#state === 'probing' && this.#inbound.name === 'missing') return;
+  #tryUsePath(nowMs: number): void {
+    if (this.#mtuProber.ackedFrameBytes === 0) return;
+    if (this.#state === 'probing' && this.#inboundHeartbeats.name === 'missing') return;
     this.#state = 'in-use';
-    this.#mtu.resetBackoff(nowMs);
+    this.#mtuProber.resetBackoff(nowMs);
     this.#echoSentMs = nowMs;
     if (this.#isV3Peer) this.#sendControl(FastPathControlMessageType.echo);
     const { remoteIp } = this;
-    this.#actions.push({ type: 'use', remoteIp, maxFrameBytes: this.#mtu.ackedBytes });
+    this.#actions.push({ type: 'use', remoteIp, maxFrameBytes: this.#mtuProber.ackedFrameBytes });
   }
 
-  #leaveSilent(nowMs: number): void {
+  #stopUsingSilentPath(nowMs: number): void {
     this.#heartbeatAtMs ??= nowMs;
     const seconds = (this.#isV3Peer ? V3_SILENT_MS : LEGACY_SILENT_MS) / 1000;
-    this.#leave(`no heartbeat for ${seconds} s`);
+    this.#stopUsingPath(`no heartbeat for ${seconds} s`);
   }
 
-  #leave(reason: string): void {
-    this.#replyMonitor.handleAnswer();
+  #stopUsingPath(reason: string): void {
+    this.#livenessMonitor.handleReply();
     if (this.#state !== 'in-use') return;
     this.#state = 'probing';
     this.#actions.push({ type: 'leave', reason });
   }
 }
 
-function nextInboundTimeout(inbound: InboundState): TimerDeadline | null {
+function nextInboundTimeout(inbound: InboundHeartbeatState): TimerDeadline | null {
   if (inbound.name === 'missing') return timeoutAt(inbound.leaveAtMs, 'kernel-path-left');
   return earliestTimeout(
     timeoutAt(inbound.requestAtMs, 'kernel-heartbeat-overdue'),

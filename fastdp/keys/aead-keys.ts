@@ -45,34 +45,34 @@ export class SendKeys {
   #current: SendEpoch;
   /** The next send key, which the peer may not have installed yet. */
   #next: SendEpoch | null = null;
-  #datagrams = 0;
-  #bytes = 0;
+  #datagramsSealed = 0;
+  #bytesSealed = 0;
 
   /** Installs the first send key and wipes the key material in `first`. */
   constructor(first: EpochKeys, aead: AeadFactory) {
     this.#aead = aead;
-    this.#current = this.#make(first);
+    this.#current = this.#createEpoch(first);
   }
 
   /** Whether the key has reached its usage limit, which happens only if the peer does not rekey. */
   get isExhausted(): boolean {
-    return this.#datagrams >= MAX_DATAGRAMS || this.#bytes >= MAX_BYTES;
+    return this.#datagramsSealed >= MAX_DATAGRAMS || this.#bytesSealed >= MAX_BYTES;
   }
 
   /** Installs the next send key without using it yet, and wipes the key material in `keys`. */
   add(keys: EpochKeys): void {
     this.#next?.sealer.destroy();
-    this.#next = this.#make(keys);
+    this.#next = this.#createEpoch(keys);
   }
 
   /** Switches to the most recently added key. */
-  use(): void {
+  useNewestKey(): void {
     if (this.#next === null) return;
     this.#current.sealer.destroy();
     this.#current = this.#next;
     this.#next = null;
-    this.#datagrams = 0;
-    this.#bytes = 0;
+    this.#datagramsSealed = 0;
+    this.#bytesSealed = 0;
   }
 
   /**
@@ -81,8 +81,8 @@ export class SendKeys {
    * @param plaintextBytes At most 65,475.
    */
   seal(buffer: Uint8Array, offset: number, plaintextBytes: number): void {
-    this.#datagrams += 1;
-    this.#bytes += plaintextBytes;
+    this.#datagramsSealed += 1;
+    this.#bytesSealed += plaintextBytes;
     const { epoch, sealer } = this.#current;
     writeU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET, epoch);
     sealer.seal(buffer, offset + AEAD_NONCE_COUNTER_OFFSET, plaintextBytes);
@@ -92,7 +92,7 @@ export class SendKeys {
    * Encrypts a batch of up to MAX_BATCH_DATAGRAMS datagrams in place. The datagrams start `stride`
    * bytes apart. Only the last datagram may be shorter than the others.
    */
-  sealGroup(
+  sealBatch(
     buffer: Uint8Array,
     offset: number,
     count: number,
@@ -100,8 +100,8 @@ export class SendKeys {
     plaintextBytes: number,
     lastPlaintextBytes: number,
   ): void {
-    this.#datagrams += count;
-    this.#bytes += count * plaintextBytes;
+    this.#datagramsSealed += count;
+    this.#bytesSealed += count * plaintextBytes;
     const { epoch, sealer } = this.#current;
     for (let i = 0; i < count; i++)
       writeU16(buffer, offset + i * stride + AEAD_KEY_EPOCH_OFFSET, epoch);
@@ -116,10 +116,10 @@ export class SendKeys {
     this.#next = null;
   }
 
-  #make({ epoch, key, salt, context }: EpochKeys): SendEpoch {
-    const sealer = this.#aead.makeSealer(key, salt, context);
+  #createEpoch({ epoch, key, nonceSalt, associatedData }: EpochKeys): SendEpoch {
+    const sealer = this.#aead.makeSealer(key, nonceSalt, associatedData);
     wipeBytes(key);
-    wipeBytes(salt);
+    wipeBytes(nonceSalt);
     return { epoch: epoch & 0xffff, sealer };
   }
 }
@@ -163,12 +163,12 @@ export class ReceiveKeys {
   /** Installs the first receive key and wipes the key material in `first`. */
   constructor(first: EpochKeys, aead: AeadFactory) {
     this.#aead = aead;
-    this.#newest = this.#make(first);
+    this.#newest = this.#createEpoch(first);
   }
 
   /** Adds a receive key and wipes the key material in `keys`. The previous key remains valid. */
   add(keys: EpochKeys): void {
-    const newest = this.#make(keys);
+    const newest = this.#createEpoch(keys);
     this.#previous?.opener.destroy();
     this.#previous = this.#newest;
     this.#newest = newest;
@@ -186,7 +186,7 @@ export class ReceiveKeys {
     bytes: number,
     opened: DecryptResult = DecryptResult.notTried,
   ): DropReason {
-    const epoch = this.#find(buffer, offset);
+    const epoch = this.#findEpoch(buffer, offset);
     if (epoch === null) return DropReason.epochUnknown;
     // The sender stops using a key long before its 64-bit nonce counter exceeds 32 bits. A datagram
     // with any of the upper 32 bits set is therefore forged.
@@ -202,7 +202,7 @@ export class ReceiveKeys {
           )
         : opened === DecryptResult.genuine;
     if (!isGenuine) return DropReason.forged;
-    epoch.window.note(counter);
+    epoch.window.markSeen(counter);
     return DropReason.none;
   }
 
@@ -214,14 +214,14 @@ export class ReceiveKeys {
    * @param results Receives one result per datagram. Must hold at least MAX_BATCH_DATAGRAMS
    *   entries.
    */
-  openGroup(
+  openBatch(
     buffer: Uint8Array,
     offset: number,
     bytes: number,
     stride: number,
     results: Uint8Array,
   ): void {
-    const epoch = this.#find(buffer, offset);
+    const epoch = this.#findEpoch(buffer, offset);
     if (epoch === null) return;
     const end = offset + bytes;
     let count = 0;
@@ -249,16 +249,16 @@ export class ReceiveKeys {
     this.#previous = null;
   }
 
-  #find(buffer: Uint8Array, offset: number): ReceiveEpoch | null {
+  #findEpoch(buffer: Uint8Array, offset: number): ReceiveEpoch | null {
     const epoch = readU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET);
     if (epoch === this.#newest.epoch) return this.#newest;
     return epoch === this.#previous?.epoch ? this.#previous : null;
   }
 
-  #make({ epoch, key, salt, context }: EpochKeys): ReceiveEpoch {
-    const opener = this.#aead.makeOpener(key, salt, context);
+  #createEpoch({ epoch, key, nonceSalt, associatedData }: EpochKeys): ReceiveEpoch {
+    const opener = this.#aead.makeOpener(key, nonceSalt, associatedData);
     wipeBytes(key);
-    wipeBytes(salt);
+    wipeBytes(nonceSalt);
     return { epoch: epoch & 0xffff, opener, window: new ReplayWindow() };
   }
 }

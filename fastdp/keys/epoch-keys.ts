@@ -31,7 +31,7 @@ const CONTEXT_END = [0x57, 0x4e, 1];
  * Returns the implementation of an AEAD cipher. Throws if the cipher's library is not available.
  */
 export function getAeadFactory(ciphers: AeadCiphers, cipher: DataCipher): AeadFactory {
-  const factory = cipher === 'aegis-256' ? ciphers.aegis : ciphers.aead;
+  const factory = cipher === 'aegis-256' ? ciphers.aegis : ciphers.aesGcm;
   if (factory == null)
     throw new Error(`no library for the ${cipher} cipher is available on this host`);
   return factory;
@@ -47,17 +47,17 @@ export interface KeyDerivationContext {
   readonly receiver: PeerName;
 }
 
-/** Key material for one key generation (epoch). The caller must wipe `key` and `salt` after use. */
+/** Key material for one epoch. The caller must wipe `key` and `nonceSalt` after use. */
 export interface EpochKeys {
   readonly epoch: number;
   readonly key: Uint8Array;
   /** The first four bytes of every nonce. */
-  readonly salt: Uint8Array;
+  readonly nonceSalt: Uint8Array;
   /**
    * The AEAD's additional authenticated data. It consists of the sender's 6-byte peer name, the
    * 16-bit big-endian epoch number, the ASCII letters "WN" and the version byte 1.
    */
-  readonly context: Uint8Array;
+  readonly associatedData: Uint8Array;
 }
 
 /**
@@ -70,12 +70,16 @@ export function deriveEpochKeys(
   sessionKey: Uint8Array,
 ): EpochKeys {
   const uid = new ByteWriter(8).u64be(connectionUid).finish();
-  const context = new Uint8Array(AEAD_ASSOCIATED_DATA_BYTES);
-  writeU48(context, 0, sender);
-  writeU16(context, 6, epoch & 0xffff);
-  context.set(CONTEXT_END, 8);
+  const associatedData = new Uint8Array(AEAD_ASSOCIATED_DATA_BYTES);
+  writeU48(associatedData, 0, sender);
+  writeU16(associatedData, 6, epoch & 0xffff);
+  associatedData.set(CONTEXT_END, 8);
   const label = `weave-net data ${cipher} 1 key${lane === 0 ? '' : ` of lane ${lane}`}`;
-  return { epoch, context, ...deriveKeyAndNonceSalt(sessionKey, uid, label, sender, receiver) };
+  return {
+    epoch,
+    associatedData,
+    ...deriveKeyAndNonceSalt(sessionKey, uid, label, sender, receiver),
+  };
 }
 
 /**
@@ -88,8 +92,8 @@ export function deriveKeyAndNonceSalt(
   label: string,
   sender: PeerName,
   receiver: PeerName,
-): { readonly key: Uint8Array; readonly salt: Uint8Array } {
+): { readonly key: Uint8Array; readonly nonceSalt: Uint8Array } {
   const info = new ByteWriter(48).bytes(encodeUtf8(label)).u48be(sender).u48be(receiver).finish();
   const bytes = new Uint8Array(hkdfSync('sha256', secret, hkdfSalt, info, KEY_BYTES + SALT_BYTES));
-  return { key: bytes.subarray(0, KEY_BYTES), salt: bytes.subarray(KEY_BYTES) };
+  return { key: bytes.subarray(0, KEY_BYTES), nonceSalt: bytes.subarray(KEY_BYTES) };
 }

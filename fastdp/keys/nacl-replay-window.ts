@@ -19,12 +19,12 @@ const WORDS_PER_PAGE = (1 << PAGE_BITS) / 32;
 type Pages = (Uint32Array | undefined)[];
 
 export class NaclReplayWindow {
-  #current = 0;
-  #used: Pages = new Array(PAGES_PER_WINDOW).fill(undefined);
+  #windowIndex = 0;
+  #currentBitmap: Pages = new Array(PAGES_PER_WINDOW).fill(undefined);
   /** Bitmap of the previous window, or null until the window first advances. */
-  #previous: Pages | null = null;
+  #previousBitmap: Pages | null = null;
   /** Zeroed bitmap pages that are available for reuse. */
-  readonly #spare: Uint32Array[] = [];
+  readonly #sparePages: Uint32Array[] = [];
 
   /**
    * Records the sequence number of an authenticated datagram. Returns false if it is a duplicate or
@@ -34,18 +34,18 @@ export class NaclReplayWindow {
    */
   accept(high31: number, low32: number): boolean {
     const window = high31 * 4096 + (low32 >>> WINDOW_BITS);
-    const ahead = window - this.#current;
-    let pages = this.#used;
+    const ahead = window - this.#windowIndex;
+    let pages = this.#currentBitmap;
     if (ahead < 0) {
-      if (ahead < -1 || this.#previous === null) return false;
-      pages = this.#previous;
+      if (ahead < -1 || this.#previousBitmap === null) return false;
+      pages = this.#previousBitmap;
     } else if (ahead > 0) {
       pages = this.#advance(window, ahead === 1);
     }
     const page = (low32 >>> PAGE_BITS) & (PAGES_PER_WINDOW - 1);
     let words = pages[page];
     if (words === undefined) {
-      words = this.#spare.pop() ?? new Uint32Array(WORDS_PER_PAGE);
+      words = this.#sparePages.pop() ?? new Uint32Array(WORDS_PER_PAGE);
       pages[page] = words;
     }
     const word = (low32 >>> 5) & (WORDS_PER_PAGE - 1);
@@ -61,12 +61,12 @@ export class NaclReplayWindow {
    * bitmap. The old window's contents are kept only if the two windows are adjacent.
    */
   #advance(window: number, adjacent: boolean): Pages {
-    const fresh = this.#previous ?? new Array(PAGES_PER_WINDOW).fill(undefined);
+    const fresh = this.#previousBitmap ?? new Array(PAGES_PER_WINDOW).fill(undefined);
     this.#recycle(fresh);
-    this.#previous = this.#used;
-    if (!adjacent) this.#recycle(this.#previous);
-    this.#used = fresh;
-    this.#current = window;
+    this.#previousBitmap = this.#currentBitmap;
+    if (!adjacent) this.#recycle(this.#previousBitmap);
+    this.#currentBitmap = fresh;
+    this.#windowIndex = window;
     return fresh;
   }
 
@@ -75,7 +75,7 @@ export class NaclReplayWindow {
       const words = pages[i];
       if (words === undefined) continue;
       words.fill(0);
-      this.#spare.push(words);
+      this.#sparePages.push(words);
       pages[i] = undefined;
     }
   }

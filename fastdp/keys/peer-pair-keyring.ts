@@ -86,8 +86,8 @@ export class PairKeyring {
   #next: PairEpoch | null = null;
   /** Keys that were replaced as `next` before any frame confirmed them, oldest first. */
   #superseded: readonly PairEpoch[] = [];
-  #sealing: PairEpoch | null = null;
-  #renewAtMs = 0;
+  #sendEpoch: PairEpoch | null = null;
+  #rekeyAtMs = 0;
 
   constructor(options: PairKeyringOptions, ciphers: AeadCiphers) {
     this.#options = options;
@@ -95,14 +95,14 @@ export class PairKeyring {
   }
 
   get canSeal(): boolean {
-    return this.#sealing !== null && this.#sealing.framesSealed < MAX_FRAMES;
+    return this.#sendEpoch !== null && this.#sendEpoch.framesSealed < MAX_FRAMES;
   }
 
   /** Returns true if there is no send key or a rekey is due. */
-  isDue(nowMs: number): boolean {
-    const sealing = this.#sealing;
+  isRekeyDue(nowMs: number): boolean {
+    const sealing = this.#sendEpoch;
     return (
-      sealing === null || nowMs >= this.#renewAtMs || sealing.framesSealed >= REKEY_AFTER_FRAMES
+      sealing === null || nowMs >= this.#rekeyAtMs || sealing.framesSealed >= REKEY_AFTER_FRAMES
     );
   }
 
@@ -113,14 +113,14 @@ export class PairKeyring {
       // The key from the previous key exchange has not been confirmed yet. Rotate to that key if
       // this host has already sent frames with it, or if this host started the new exchange.
       // Otherwise set the key aside, because an attacker may have replayed its request.
-      if (isReady || last === this.#sealing) this.#advance(last, nowMs);
+      if (isReady || last === this.#sendEpoch) this.#advanceToEpoch(last, nowMs);
       else this.#superseded = [...this.#superseded, last];
-      for (const old of this.#superseded.slice(0, -MAX_SUPERSEDED_KEYS)) this.#drop(old);
+      for (const old of this.#superseded.slice(0, -MAX_SUPERSEDED_KEYS)) this.#destroyEpoch(old);
     }
     // An existing key with the same epoch number is left over from before the peer restarted, so
     // discard it.
     for (const old of [this.#current, this.#previous, ...this.#superseded]) {
-      if (old?.epoch === epoch) this.#drop(old);
+      if (old?.epoch === epoch) this.#destroyEpoch(old);
     }
     const label = `weave-net pair ${cipher} 1 `;
     const aead = getAeadFactory(this.#ciphers, cipher);
@@ -128,14 +128,15 @@ export class PairKeyring {
     const opener = deriveKeyAndNonceSalt(key, NO_SALT, label, remotePeer, localPeer);
     this.#next = {
       epoch,
-      sealer: aead.makeSealer(sealer.key, sealer.salt, CONTEXT),
-      opener: aead.makeOpener(opener.key, opener.salt, CONTEXT),
+      sealer: aead.makeSealer(sealer.key, sealer.nonceSalt, CONTEXT),
+      opener: aead.makeOpener(opener.key, opener.nonceSalt, CONTEXT),
       window: new ReplayWindow(),
       framesSealed: 0,
     };
-    for (const bytes of [sealer.key, sealer.salt, opener.key, opener.salt]) wipeBytes(bytes);
-    if (isReady) this.#sealing = this.#next;
-    this.#renewAtMs =
+    for (const bytes of [sealer.key, sealer.nonceSalt, opener.key, opener.nonceSalt])
+      wipeBytes(bytes);
+    if (isReady) this.#sendEpoch = this.#next;
+    this.#rekeyAtMs =
       nowMs + END_TO_END_REKEY_INTERVAL_MS + (localPeer < remotePeer ? 0 : REKEY_GRACE_MS);
   }
 
@@ -145,7 +146,7 @@ export class PairKeyring {
    *   later.
    */
   seal(buffer: Uint8Array, offset: number, frameBytes: number): void {
-    const sealing = this.#sealing as PairEpoch;
+    const sealing = this.#sendEpoch as PairEpoch;
     sealing.framesSealed += 1;
     sealing.sealer.seal(buffer, offset + SEALED_FRAME_COUNTER_OFFSET, frameBytes);
     writeSealedFrameHeader(buffer, offset, sealing.epoch);
@@ -156,7 +157,7 @@ export class PairKeyring {
    * `forged`. The key state is updated only on success.
    */
   open(buffer: Uint8Array, offset: number, bytes: number, nowMs: number): DropReason {
-    const epoch = this.#find(buffer[offset + SEALED_FRAME_KEY_EPOCH_OFFSET] as number, nowMs);
+    const epoch = this.#findEpoch(buffer[offset + SEALED_FRAME_KEY_EPOCH_OFFSET] as number, nowMs);
     if (epoch === null) return DropReason.epochUnknown;
     const counter = readSealedFrameCounter(buffer, offset);
     if (counter === -1) return DropReason.forged;
@@ -172,24 +173,25 @@ export class PairKeyring {
     ) {
       return DropReason.forged;
     }
-    epoch.window.note(counter);
-    if (epoch !== this.#current && epoch !== this.#previous) this.#confirm(epoch, nowMs);
+    epoch.window.markSeen(counter);
+    if (epoch !== this.#current && epoch !== this.#previous) this.#confirmEpoch(epoch, nowMs);
     return DropReason.none;
   }
 
   /** Discards the previous key once it has expired. */
   handleTimeout(nowMs: number): void {
-    if (this.#previous !== null && nowMs >= this.#previousUntilMs) this.#drop(this.#previous);
+    if (this.#previous !== null && nowMs >= this.#previousUntilMs)
+      this.#destroyEpoch(this.#previous);
   }
 
   /** Wipes all keys. */
   destroy(): void {
     for (const epoch of [this.#previous, this.#current, this.#next, ...this.#superseded]) {
-      if (epoch !== null) this.#drop(epoch);
+      if (epoch !== null) this.#destroyEpoch(epoch);
     }
   }
 
-  #find(field: number, nowMs: number): PairEpoch | null {
+  #findEpoch(field: number, nowMs: number): PairEpoch | null {
     if (field === this.#current?.epoch) return this.#current;
     if (field === this.#next?.epoch) return this.#next;
     const previous = this.#previous;
@@ -199,32 +201,32 @@ export class PairKeyring {
   }
 
   /** Rotates to a key that the peer has started to use, and discards older unconfirmed keys. */
-  #confirm(epoch: PairEpoch, nowMs: number): void {
+  #confirmEpoch(epoch: PairEpoch, nowMs: number): void {
     for (const old of this.#superseded) {
       if (old === epoch) break;
-      this.#drop(old);
+      this.#destroyEpoch(old);
     }
     this.#superseded = this.#superseded.filter((other) => other !== epoch);
-    this.#advance(epoch, nowMs);
+    this.#advanceToEpoch(epoch, nowMs);
   }
 
-  #advance(epoch: PairEpoch, nowMs: number): void {
-    if (this.#previous !== null) this.#drop(this.#previous);
+  #advanceToEpoch(epoch: PairEpoch, nowMs: number): void {
+    if (this.#previous !== null) this.#destroyEpoch(this.#previous);
     this.#previous = this.#current;
     this.#previousUntilMs = nowMs + PREVIOUS_KEY_MS;
     this.#current = epoch;
     if (epoch === this.#next) this.#next = null;
     // Never go back to an older key after starting to encrypt with `next`.
-    if (this.#next === null || this.#sealing !== this.#next) this.#sealing = epoch;
+    if (this.#next === null || this.#sendEpoch !== this.#next) this.#sendEpoch = epoch;
   }
 
-  #drop(epoch: PairEpoch): void {
+  #destroyEpoch(epoch: PairEpoch): void {
     epoch.sealer.destroy();
     epoch.opener.destroy();
     this.#superseded = this.#superseded.filter((other) => other !== epoch);
     if (epoch === this.#previous) this.#previous = null;
     if (epoch === this.#current) this.#current = null;
     if (epoch === this.#next) this.#next = null;
-    if (epoch === this.#sealing) this.#sealing = this.#current;
+    if (epoch === this.#sendEpoch) this.#sendEpoch = this.#current;
   }
 }

@@ -15,30 +15,30 @@ export const REPLAY_WINDOW_SIZE = BITS - 32;
 /** A replay filter for unsigned 32-bit counters. */
 export class ReplayWindow {
   /** The 16 KiB bitmap, allocated on first use so that an unused key costs no memory. */
-  #words: Uint32Array | null = null;
+  #bitmap: Uint32Array | null = null;
   /** The highest recorded counter plus one. */
-  #next = 0;
+  #nextCounter = 0;
 
   /** Returns false if the counter has already been seen or is older than the window. */
   isFresh(number: number): boolean {
-    if (number >= this.#next) return true;
-    if (this.#next - number > REPLAY_WINDOW_SIZE) return false;
-    const words = this.#words as Uint32Array;
+    if (number >= this.#nextCounter) return true;
+    if (this.#nextCounter - number > REPLAY_WINDOW_SIZE) return false;
+    const words = this.#bitmap as Uint32Array;
     const word = words[(number >>> 5) & WORD_MASK] as number;
     return (word & (1 << (number & 31))) === 0;
   }
 
   /** Records the counter of an authenticated datagram. `isFresh` must have returned true for it. */
-  note(number: number): void {
-    this.#words ??= new Uint32Array(WORDS);
-    const words = this.#words;
-    if (number >= this.#next) {
+  markSeen(number: number): void {
+    this.#bitmap ??= new Uint32Array(WORDS);
+    const words = this.#bitmap;
+    if (number >= this.#nextCounter) {
       // Clear the words that the window advances over, because the circular bitmap still holds old
       // bits there.
-      const top = this.#next === 0 ? -1 : (this.#next - 1) >>> 5;
+      const top = this.#nextCounter === 0 ? -1 : (this.#nextCounter - 1) >>> 5;
       const last = number >>> 5;
       for (let i = Math.max(top + 1, last - WORD_MASK); i <= last; i++) words[i & WORD_MASK] = 0;
-      this.#next = number + 1;
+      this.#nextCounter = number + 1;
     }
     const at = (number >>> 5) & WORD_MASK;
     words[at] = (words[at] as number) | (1 << (number & 31));

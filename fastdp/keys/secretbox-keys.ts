@@ -6,34 +6,34 @@ import { wipeBytes } from '../../core/bytes.js';
 
 export class SecretboxKeys {
   /** The current send key. */
-  sealing: Uint8Array;
+  sendKey: Uint8Array;
   /** The receive keys. The peer may be using either the newest or the previous key. */
-  newest: Uint8Array;
-  previous: Uint8Array | null = null;
+  newestKey: Uint8Array;
+  previousKey: Uint8Array | null = null;
 
   /** Installs a copy of the first key. */
   constructor(first: Uint8Array) {
-    this.newest = first.slice();
-    this.sealing = this.newest;
+    this.newestKey = first.slice();
+    this.sendKey = this.newestKey;
   }
 
   /**
    * Installs a copy of a new key. The key is accepted for decryption immediately, but is not used
-   * for encryption until `use` is called.
+   * for encryption until `useNewestKey` is called.
    */
   add(key: Uint8Array): void {
-    if (this.previous !== null) wipeBytes(this.previous);
-    this.previous = this.newest;
-    this.newest = key.slice();
+    if (this.previousKey !== null) wipeBytes(this.previousKey);
+    this.previousKey = this.newestKey;
+    this.newestKey = key.slice();
   }
 
   /** Switches sending to the most recently added key. */
-  use(): void {
-    this.sealing = this.newest;
+  useNewestKey(): void {
+    this.sendKey = this.newestKey;
   }
 
   wipe(): void {
-    wipeBytes(this.newest);
-    if (this.previous !== null) wipeBytes(this.previous);
+    wipeBytes(this.newestKey);
+    if (this.previousKey !== null) wipeBytes(this.previousKey);
   }
 }

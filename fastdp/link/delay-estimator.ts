@@ -47,13 +47,18 @@ const quantile = (values: number[], fraction: number): number =>
 
 export class DelayEstimator {
   #delayMs = GOOD_LINK_COST_MS;
-  #idleMs: number | null = null;
-  readonly #recent: number[] = [];
+  #idleRoundTripMs: number | null = null;
+  readonly #recentSamplesMs: number[] = [];
   /**
    * A possible change in delay that has not been confirmed yet: a run of consecutive RTT samples
    * that are all well above, or all well below, the current estimate.
    */
-  #change: { isRise: boolean; sinceMs: number; samples: number; lowestMs: number } | null = null;
+  #unconfirmedChange: {
+    isRise: boolean;
+    sinceMs: number;
+    samples: number;
+    lowestMs: number;
+  } | null = null;
 
   /** The estimated RTT, excluding queueing delay. It is never less than GOOD_LINK_COST_MS. */
   get delayMs(): number {
@@ -64,16 +69,16 @@ export class DelayEstimator {
    * Whether the link's delay appears to have changed, and more samples are needed to confirm it.
    */
   get isChanging(): boolean {
-    return this.#change !== null;
+    return this.#unconfirmedChange !== null;
   }
 
   /** Returns true if most of the recent probes have waited in a queue for more than `marginMs`. */
   isQueueing(marginMs: number): boolean {
-    const recent = this.#recent;
+    const recent = this.#recentSamplesMs;
     const differences = recent.slice(1).map((ms, i) => Math.abs(ms - (recent[i] as number)));
     const jitterMs = quantile(differences, JITTER_QUANTILE);
     const medianMs = quantile(recent.slice(-QUEUE_SAMPLES), 0.5);
-    const queueMs = medianMs - (this.#idleMs ?? Infinity) * QUEUE_RATIO;
+    const queueMs = medianMs - (this.#idleRoundTripMs ?? Infinity) * QUEUE_RATIO;
     return queueMs > Math.max(marginMs, JITTER_RATIO * jitterMs);
   }
 
@@ -81,29 +86,29 @@ export class DelayEstimator {
    * Adds an RTT sample. A sample taken under load may include queueing delay, so it can lower the
    * estimate of the idle link's RTT but never raise it.
    */
-  add(roundTripMs: number, isLoaded: boolean, nowMs: number): void {
-    if (this.#recent.push(roundTripMs) > JITTER_SAMPLES) this.#recent.shift();
-    const idleMs = Math.min(this.#idleMs ?? Infinity, roundTripMs);
-    this.#idleMs = isLoaded ? idleMs : idleMs + (roundTripMs - idleMs) * IDLE_GAIN;
+  addSample(roundTripMs: number, isLoaded: boolean, nowMs: number): void {
+    if (this.#recentSamplesMs.push(roundTripMs) > JITTER_SAMPLES) this.#recentSamplesMs.shift();
+    const idleMs = Math.min(this.#idleRoundTripMs ?? Infinity, roundTripMs);
+    this.#idleRoundTripMs = isLoaded ? idleMs : idleMs + (roundTripMs - idleMs) * IDLE_GAIN;
     // Under load, the sample may include queueing delay, so use `idleMs` instead. If the link has
     // never been idle, `idleMs` is the lowest RTT seen so far.
     const sampleMs = Math.max(isLoaded ? idleMs : roundTripMs, GOOD_LINK_COST_MS);
     const isRise = sampleMs > this.#delayMs * CHANGE_RATIO;
     if (!isRise && sampleMs * CHANGE_RATIO >= this.#delayMs) {
-      this.#change = null;
+      this.#unconfirmedChange = null;
       return;
     }
-    if (this.#recent.length === 1)
+    if (this.#recentSamplesMs.length === 1)
       this.#delayMs = Math.min(Math.round(sampleMs), MAX_UNCONFIRMED_MS);
-    if (this.#change?.isRise !== isRise) {
-      this.#change = { isRise, sinceMs: nowMs, samples: 0, lowestMs: sampleMs };
+    if (this.#unconfirmedChange?.isRise !== isRise) {
+      this.#unconfirmedChange = { isRise, sinceMs: nowMs, samples: 0, lowestMs: sampleMs };
     }
-    const change = this.#change;
+    const change = this.#unconfirmedChange;
     change.samples += 1;
     change.lowestMs = Math.min(change.lowestMs, sampleMs);
     if (change.samples < CONFIRM_SAMPLES || nowMs < change.sinceMs + CONFIRM_MS) return;
     this.#delayMs = Math.round(change.lowestMs);
-    this.#idleMs = Math.min(change.lowestMs, roundTripMs);
-    this.#change = null;
+    this.#idleRoundTripMs = Math.min(change.lowestMs, roundTripMs);
+    this.#unconfirmedChange = null;
   }
 }

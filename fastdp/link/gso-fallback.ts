@@ -8,7 +8,7 @@ import type { Link } from './link.js';
 import { GSO_PROBE_BYTES } from './udp-gso-loss-detector.js';
 
 export class GsoFallback {
-  readonly #datagrams: DatagramPort;
+  readonly #datagramPort: DatagramPort;
   /** Links whose loss of GSO batches has been detected. */
   readonly #lossyLinks = new WeakSet<Link>();
   /** Links on which GSO stays disabled regardless of their path MTU. */
@@ -16,12 +16,12 @@ export class GsoFallback {
   readonly #unreportedPeers: PeerName[] = [];
 
   constructor(datagrams: DatagramPort) {
-    this.#datagrams = datagrams;
+    this.#datagramPort = datagrams;
   }
 
   /** Queues the link's neighbour for `pollLossPeer` when the link first loses GSO batches. */
   checkForLoss(link: Link): void {
-    if (!link.meter.losesGsoBatches || this.#lossyLinks.has(link)) return;
+    if (!link.rttProber.losesGsoBatches || this.#lossyLinks.has(link)) return;
     this.#lossyLinks.add(link);
     this.#unreportedPeers.push(link.remotePeer);
   }
@@ -32,7 +32,7 @@ export class GsoFallback {
 
   disable(link: Link): void {
     this.#disabledLinks.add(link);
-    this.#datagrams.setGsoDisabled?.(link.connId, true);
+    this.#datagramPort.setGsoDisabled?.(link.connId, true);
   }
 
   /**
@@ -40,11 +40,11 @@ export class GsoFallback {
    * low MTU suggests a firewall that filters by length, which may see a batch as one datagram.
    */
   handleMtuChange(link: Link): void {
-    const isDisabled = this.#disabledLinks.has(link) || link.path.mtu < GSO_PROBE_BYTES;
-    this.#datagrams.setGsoDisabled?.(link.connId, isDisabled);
+    const isDisabled = this.#disabledLinks.has(link) || link.lifecycle.mtu < GSO_PROBE_BYTES;
+    this.#datagramPort.setGsoDisabled?.(link.connId, isDisabled);
   }
 
   handleClosed(link: Link): void {
-    this.#datagrams.setGsoDisabled?.(link.connId, false);
+    this.#datagramPort.setGsoDisabled?.(link.connId, false);
   }
 }

@@ -88,7 +88,7 @@ export interface LinkLifecycleOptions extends ReachabilityOptions {
    * Whether the link may use only the remote IP address of the TCP connection. Heartbeats and path
    * probes from any other address are then rejected.
    */
-  readonly isPinned?: boolean;
+  readonly isRemoteIpPinned?: boolean;
   /** Whether the link may send its datagrams over the TCP session if UDP does not work. */
   readonly hasTcpFallback?: boolean;
 }
@@ -99,14 +99,14 @@ export class LinkLifecycle {
   readonly #uidLow: number;
   readonly #reachability: ReachabilityMonitor;
   readonly #pmtu: PathMtuDiscovery;
-  readonly #tcp: TcpFallback | null;
+  readonly #tcpFallback: TcpFallback | null;
   #isOverTcp = false;
   #family: Family;
   #state: LinkLifecycleState = 'prepared';
   #reportDownAtMs: number | null = null;
   /** The last reported reason for the link being down. */
   #downReason = '';
-  #stackFragmentationTrusted = false;
+  #isKernelFragmentationTrusted = false;
   #needsFragmentationTest = false;
   #failAtMs: number | null = null;
   #fragmentationTestAtMs: number | null = null;
@@ -114,7 +114,7 @@ export class LinkLifecycle {
    * The value of the link's `framesSent` counter at the time of the last fragmentation probe. It is
    * used to skip probes on an idle link.
    */
-  #framesSent = 0;
+  #framesSentAtLastProbe = 0;
   /** The last reported overlay MTU, or 0 before the first report. */
   #reportedMtu = 0;
   #probeAckLimit: TokenBucket | null = null;
@@ -131,7 +131,7 @@ export class LinkLifecycle {
     this.#reachability = isV3Peer
       ? new UdpPathSelector(options)
       : new LegacyHeartbeatMonitor(options);
-    this.#tcp =
+    this.#tcpFallback =
       options.hasTcpFallback === true
         ? new TcpFallback(options.traffic, (action) => this.#actions.push(action))
         : null;
@@ -148,7 +148,7 @@ export class LinkLifecycle {
   }
 
   /** The path for frames, which is `TCP_PATH` or `udpPath`. If it is null, nothing can be sent. */
-  get way(): UnderlayPath | null {
+  get sendPath(): UnderlayPath | null {
     return this.#isOverTcp ? TCP_PATH : this.#reachability.path;
   }
 
@@ -165,8 +165,8 @@ export class LinkLifecycle {
     return this.#isOverTcp ? TCP_MTU : this.#pmtu.mtu;
   }
 
-  get mtuKnown(): boolean {
-    return this.#isOverTcp || this.#pmtu.known;
+  get isMtuKnown(): boolean {
+    return this.#isOverTcp || this.#pmtu.isMtuKnown;
   }
 
   get maxPayloadBytes(): number {
@@ -177,16 +177,16 @@ export class LinkLifecycle {
    * Whether the peer has confirmed that IP fragments arrive, so that the kernel may fragment large
    * datagrams.
    */
-  get stackFragmentationTrusted(): boolean {
-    return this.#stackFragmentationTrusted;
+  get isKernelFragmentationTrusted(): boolean {
+    return this.#isKernelFragmentationTrusted;
   }
 
   /**
    * Whether the kernel would fragment a datagram even though it fits the path MTU. This happens
    * over IPv6, where datagrams that allow fragmentation are split to the 1,280-byte minimum MTU.
    */
-  get fragmentsEarly(): boolean {
-    return this.#family === 6 && this.#pmtu.known;
+  get kernelFragmentsBelowMtu(): boolean {
+    return this.#family === 6 && this.#pmtu.isMtuKnown;
   }
 
   get uidHigh(): number {
@@ -208,15 +208,15 @@ export class LinkLifecycle {
       nowMs,
     );
     this.#reachability.start(nowMs);
-    this.#tcp?.start(nowMs);
-    this.#collect(nowMs);
+    this.#tcpFallback?.start(nowMs);
+    this.#collectActions(nowMs);
   }
 
   /**
    * Handles a heartbeat, path probe or probe reply. Returns false if it has the wrong connection
    * UID or comes from a disallowed address.
    */
-  handleContact(
+  handleReachabilityFrame(
     frameBytes: number,
     uidHigh: number,
     uidLow: number,
@@ -224,13 +224,13 @@ export class LinkLifecycle {
     nowMs: number,
   ): boolean {
     if (uidHigh !== this.#uidHigh || uidLow !== this.#uidLow) return false;
-    const { remote, others = [], isPinned } = this.#options;
-    const isKnown = [remote, ...others].some(({ family }) => family === from.family);
-    if (!isKnown || (isPinned === true && !from.hasSameIp(remote))) return false;
+    const { remote, otherAddresses = [], isRemoteIpPinned } = this.#options;
+    const isKnown = [remote, ...otherAddresses].some(({ family }) => family === from.family);
+    if (!isKnown || (isRemoteIpPinned === true && !from.hasSameIp(remote))) return false;
     if (!this.#isLive()) return true;
     if (this.#failAtMs !== null) this.#failAtMs = nowMs + HEARTBEAT_TIMEOUT_MS;
     this.#reachability.handleFrame(frameBytes, from, nowMs);
-    this.#collect(nowMs);
+    this.#collectActions(nowMs);
     return true;
   }
 
@@ -238,17 +238,17 @@ export class LinkLifecycle {
    * Handles a datagram whose UDP source port differs from the neighbour's known port, for example
    * after a NAT mapping changed.
    */
-  handleOtherPort(from: SocketAddress, nowMs: number): void {
+  handleUnexpectedPort(from: SocketAddress, nowMs: number): void {
     if (this.#state !== 'established') return;
-    this.#reachability.handleOtherPort(from, nowMs);
-    this.#collect(nowMs);
+    this.#reachability.handleUnexpectedPort(from, nowMs);
+    this.#collectActions(nowMs);
   }
 
   /** Acknowledges a fragmentation probe. Returns false if the peer has exceeded the rate limit. */
   handleFragmentationTest(nowMs: number): boolean {
     if (!this.#isLive()) return true;
     if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
-    this.#control(LinkControlMessageType.fragmentationReceived, new Uint8Array(0));
+    this.#sendControl(LinkControlMessageType.fragmentationReceived, new Uint8Array(0));
     return true;
   }
 
@@ -256,11 +256,11 @@ export class LinkLifecycle {
    * Acknowledges an MTU probe. Returns false if the peer has exceeded the rate limit.
    * @param mtu Length of the probe without its Ethernet header, from 1 to 65,521.
    */
-  handleMtuTest(mtu: number, nowMs: number): boolean {
+  handleMtuProbe(mtu: number, nowMs: number): boolean {
     // Never acknowledge an MTU of 0, which would crash path MTU discovery in Weave Net 2.
     if (!this.#isLive() || mtu === 0) return true;
     if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
-    this.#control(LinkControlMessageType.mtuVerified, new Uint8Array([mtu >>> 8, mtu & 0xff]));
+    this.#sendControl(LinkControlMessageType.mtuVerified, new Uint8Array([mtu >>> 8, mtu & 0xff]));
     return true;
   }
 
@@ -271,36 +271,36 @@ export class LinkLifecycle {
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (!this.#isLive()) return;
     if (subTag === LinkControlMessageType.fragmentationReceived) {
-      if (this.#fragmentationTestAtMs !== null) this.#stackFragmentationTrusted = true;
+      if (this.#fragmentationTestAtMs !== null) this.#isKernelFragmentationTrusted = true;
     } else if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
       const mtu = ((data[0] as number) << 8) | (data[1] as number);
-      if (mtu !== 0) this.#pmtu.handleVerified(mtu, nowMs);
+      if (mtu !== 0) this.#pmtu.handleProbeAck(mtu, nowMs);
     }
     this.#reachability.handleControl(subTag, data, nowMs);
-    this.#tcp?.handleControl(subTag, data, nowMs);
-    this.#collect(nowMs);
+    this.#tcpFallback?.handleControl(subTag, data, nowMs);
+    this.#collectActions(nowMs);
   }
 
   /** Records that a datagram arrived over TCP. Returns false if this link does not accept any. */
   handleTcpDatagram(nowMs: number): boolean {
-    this.#tcp?.handleDatagrams(nowMs);
-    return this.#tcp !== null;
+    this.#tcpFallback?.handleDatagrams(nowMs);
+    return this.#tcpFallback !== null;
   }
 
   /** Handles EMSGSIZE from sending a datagram with the DF bit. */
   handleTooBig(pathMtuBytes: number, nowMs: number): void {
     if (!this.#isLive()) return;
     this.#pmtu.handleTooBig(pathMtuBytes, nowMs);
-    this.#collect(nowMs);
+    this.#collectActions(nowMs);
   }
 
   /** Rechecks reachability and the path MTU after a suspected path failure. */
-  handleDoubt(nowMs: number): void {
-    this.#tcp?.doubt(nowMs);
+  probeNow(nowMs: number): void {
+    this.#tcpFallback?.probeNow(nowMs);
     if (this.#state !== 'established') return;
-    this.#reachability.doubt?.(nowMs);
-    this.#pmtu.handleDoubt(nowMs);
-    this.#collect(nowMs);
+    this.#reachability.probeNow?.(nowMs);
+    this.#pmtu.probeNow(nowMs);
+    this.#collectActions(nowMs);
   }
 
   /**
@@ -315,17 +315,17 @@ export class LinkLifecycle {
    * Checks whether the neighbour has gone silent. Call this every PEER_LIVENESS_CHECK_INTERVAL_MS
    * while any link carries frames.
    */
-  watch(nowMs: number): void {
-    this.#tcp?.watch(nowMs);
+  checkForSilence(nowMs: number): void {
+    this.#tcpFallback?.checkForSilence(nowMs);
     if (this.#state !== 'established') return;
-    this.#reachability.watch(nowMs);
-    this.#collect(nowMs);
+    this.#reachability.checkForSilence(nowMs);
+    this.#collectActions(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
     if (!this.#isLive()) return null;
     let next = earliestTimeout(this.#pmtu.nextTimeout(), this.#reachability.nextTimeout());
-    next = earliestTimeout(next, this.#tcp?.nextTimeout() ?? null);
+    next = earliestTimeout(next, this.#tcpFallback?.nextTimeout() ?? null);
     next = earliestTimeout(next, timeoutAt(this.#fragmentationTestAtMs, 'fragmentation-test'));
     next = earliestTimeout(next, timeoutAt(this.#reportDownAtMs, 'path-in-doubt'));
     return earliestTimeout(next, timeoutAt(this.#failAtMs, 'heartbeat-timeout'));
@@ -340,13 +340,13 @@ export class LinkLifecycle {
       return;
     }
     this.#reachability.handleTimeout(nowMs);
-    this.#tcp?.handleTimeout(nowMs);
+    this.#tcpFallback?.handleTimeout(nowMs);
     if (this.#reportDownAtMs !== null && nowMs >= this.#reportDownAtMs) this.#reportDown(nowMs);
     if (this.#fragmentationTestAtMs !== null && nowMs >= this.#fragmentationTestAtMs) {
       this.#testFragmentation(nowMs);
     }
     this.#pmtu.handleTimeout(nowMs);
-    this.#collect(nowMs);
+    this.#collectActions(nowMs);
   }
 
   pollAction(): LinkAction | null {
@@ -364,8 +364,8 @@ export class LinkLifecycle {
     // heartbeats.
     if (this.#options.isV3Peer) this.#failAtMs = null;
     this.#downReason = '';
-    this.#tcp?.handleUdpUp();
-    if (this.#options.isDirect !== true && !this.#isOverTcp)
+    this.#tcpFallback?.handleUdpUp();
+    if (this.#options.lacksTcpConnection !== true && !this.#isOverTcp)
       this.#actions.push({ type: 'established' });
     if (!this.#options.isV3Peer) this.#sendFragmentationTest(nowMs);
     this.#pmtu.start(nowMs);
@@ -376,7 +376,7 @@ export class LinkLifecycle {
   /** Returns to probing after the path has failed in at least one direction. */
   #returnToProbing(nowMs: number): void {
     this.#state = 'probing';
-    this.#tcp?.handleUdpDown(nowMs);
+    this.#tcpFallback?.handleUdpDown(nowMs);
     this.#startDeadline(nowMs);
     this.#reportDown(nowMs);
   }
@@ -401,7 +401,7 @@ export class LinkLifecycle {
     this.#isOverTcp = isOverTcp;
     this.#failAtMs = null;
     this.#downReason = '';
-    if (this.mtuKnown) {
+    if (this.isMtuKnown) {
       const attributes = buildStatusAttributes(this.#options.cipher, this.mtu);
       this.#actions.push({ type: 'attributes', attributes });
     }
@@ -420,7 +420,7 @@ export class LinkLifecycle {
    */
   #testFragmentation(nowMs: number): void {
     const { framesSent } = this.#options.traffic;
-    if (framesSent === this.#framesSent && this.#stackFragmentationTrusted) {
+    if (framesSent === this.#framesSentAtLastProbe && this.#isKernelFragmentationTrusted) {
       this.#fragmentationTestAtMs = nowMs + FRAGMENTATION_TEST_INTERVAL_MS;
     } else this.#sendFragmentationTest(nowMs);
   }
@@ -434,7 +434,7 @@ export class LinkLifecycle {
   #retestFragmentation(changedMtu: number, nowMs: number): void {
     if (changedMtu !== 0 && (this.#options.isV3Peer || changedMtu < this.#reportedMtu)) {
       this.#needsFragmentationTest = true;
-      this.#stackFragmentationTrusted = false;
+      this.#isKernelFragmentationTrusted = false;
       this.#fragmentationTestAtMs = null;
     }
     if (!this.#needsFragmentationTest || this.#pmtu.state === 'sweep') return;
@@ -447,8 +447,8 @@ export class LinkLifecycle {
    * in case the path drops fragments.
    */
   #sendFragmentationTest(nowMs: number): void {
-    this.#framesSent = this.#options.traffic.framesSent;
-    this.#stackFragmentationTrusted = false;
+    this.#framesSentAtLastProbe = this.#options.traffic.framesSent;
+    this.#isKernelFragmentationTrusted = false;
     this.#fragmentationTestAtMs = nowMs + FRAGMENTATION_TEST_INTERVAL_MS;
     const { isV3Peer } = this.#options;
     const frameBytes = Math.min(this.#pmtu.mtu + FRAGMENTED_BYTES, FRAGMENTATION_TEST_FRAME_BYTES);
@@ -459,7 +459,7 @@ export class LinkLifecycle {
     );
   }
 
-  #control(subTag: number, data: Uint8Array): void {
+  #sendControl(subTag: number, data: Uint8Array): void {
     this.#actions.push({ type: 'control', subTag, data });
   }
 
@@ -467,7 +467,7 @@ export class LinkLifecycle {
    * Collects the pending output of the reachability monitor and path MTU discovery, and updates the
    * link state.
    */
-  #collect(nowMs: number): void {
+  #collectActions(nowMs: number): void {
     const reachability = this.#reachability;
     for (let next = reachability.pollAction(); next !== null; next = reachability.pollAction()) {
       this.#actions.push(next);
@@ -478,22 +478,22 @@ export class LinkLifecycle {
       this.#family = family;
       this.#pmtu.setFamily(family, tunnelOverheadBytes(cipher, family), nowMs);
     }
-    if (reachability.works !== (this.#state === 'established')) {
-      if (reachability.works) this.#establish(nowMs);
+    if (reachability.isReachable !== (this.#state === 'established')) {
+      if (reachability.isReachable) this.#establish(nowMs);
       else this.#returnToProbing(nowMs);
     }
-    const isOverTcp = this.#tcp?.isInUse === true;
+    const isOverTcp = this.#tcpFallback?.isInUse === true;
     if (isOverTcp !== this.#isOverTcp) this.#setOverTcp(isOverTcp, nowMs);
-    for (let bytes = this.#pmtu.pollTest(); bytes !== 0; bytes = this.#pmtu.pollTest()) {
+    for (let bytes = this.#pmtu.pollProbeSize(); bytes !== 0; bytes = this.#pmtu.pollProbeSize()) {
       this.#actions.push({ type: 'send-test', frameBytes: bytes, df: true });
     }
-    const mtu = this.#pmtu.pollChange();
+    const mtu = this.#pmtu.pollMtuChange();
     this.#retestFragmentation(mtu, nowMs);
     if (mtu === 0) return;
     this.#reportedMtu = mtu;
     // If the link has no TCP connection of its own, report it as established now that its MTU is
     // known. Until now, frames to this peer have used a relayed route.
-    if (this.#options.isDirect === true) this.#actions.push({ type: 'established' });
+    if (this.#options.lacksTcpConnection === true) this.#actions.push({ type: 'established' });
     this.#actions.push({
       type: 'attributes',
       attributes: buildStatusAttributes(cipher, mtu),

@@ -118,26 +118,26 @@ interface PendingProbe {
 }
 
 export class LinkQuality {
-  readonly #delay = new DelayEstimator();
+  readonly #delayEstimator = new DelayEstimator();
   #state: 'good' | 'suspect' | 'degraded' = 'good';
   #cost: LinkCost | null = null;
-  #pending: PendingProbe[] = [];
+  #pendingProbes: PendingProbe[] = [];
   /**
    * The recent probe results since the link left the `good` state, oldest first. `true` means that
    * the probe was lost.
    */
-  #window: boolean[] = [];
+  #recentProbeResults: boolean[] = [];
   #consecutiveReplies = 0;
   #probesSent = 0;
   #ticks = 0;
   #wantsFastProbes = false;
   #usesLargeProbes = false;
   #isFlapping = false;
-  #holdMs = 0;
+  #holdDownMs = 0;
   /** The traffic since the last tick. */
-  #traffic = { hasSent: false, frames: 0, bytes: 0 };
+  #trafficSinceTick = { hasSent: false, frames: 0, bytes: 0 };
   /** The time at which each of these conditions was last observed. */
-  readonly #lastMs = {
+  readonly #lastObservedMs = {
     sent: -Infinity,
     heard: -Infinity,
     active: -Infinity,
@@ -167,24 +167,24 @@ export class LinkQuality {
    * one tick does not count.
    */
   isActive(nowMs: number): boolean {
-    return nowMs < this.#lastMs.active + ACTIVITY_MS;
+    return nowMs < this.#lastObservedMs.active + ACTIVITY_MS;
   }
 
   /** Returns true if `tick` must be called even if no more frames flow. */
   needsTicks(nowMs: number): boolean {
-    return this.#state === 'degraded' || this.#delay.isChanging || this.isActive(nowMs);
+    return this.#state === 'degraded' || this.#delayEstimator.isChanging || this.isActive(nowMs);
   }
 
   /** Records traffic that was exchanged with the peer, over any transport. */
   noteTraffic({ framesSent, framesReceived, bytes }: LinkTraffic): void {
-    this.#traffic.hasSent ||= framesSent > 0;
-    this.#traffic.frames += framesSent + framesReceived;
-    this.#traffic.bytes += bytes;
+    this.#trafficSinceTick.hasSent ||= framesSent > 0;
+    this.#trafficSinceTick.frames += framesSent + framesReceived;
+    this.#trafficSinceTick.bytes += bytes;
   }
 
   /** Records that a datagram has arrived from the peer. */
-  noteHeard(nowMs: number): void {
-    this.#lastMs.heard = nowMs;
+  noteReceived(nowMs: number): void {
+    this.#lastObservedMs.heard = nowMs;
   }
 
   /**
@@ -192,18 +192,22 @@ export class LinkQuality {
    * congest this link too, because all of a host's links probably share one uplink.
    */
   noteHostLoad(nowMs: number): void {
-    this.#lastMs.hostLoaded = nowMs;
+    this.#lastObservedMs.hostLoaded = nowMs;
   }
 
   /** Adds an RTT sample from any kind of probe. */
   handleRoundTrip(roundTripMs: number, nowMs: number): void {
-    this.#delay.add(roundTripMs, nowMs < this.#lastMs.hostLoaded + ACTIVITY_MS, nowMs);
+    this.#delayEstimator.addSample(
+      roundTripMs,
+      nowMs < this.#lastObservedMs.hostLoaded + ACTIVITY_MS,
+      nowMs,
+    );
     this.#updateCost();
   }
 
   /** Handles the reply to a probe that `tick` returned. */
   handleReply(number: number, nowMs: number): void {
-    for (const probe of this.#pending) {
+    for (const probe of this.#pendingProbes) {
       if (probe.number === number) probe.isAnswered = true;
       else if (probe.number < number) probe.overtakenMs = Math.min(probe.overtakenMs, nowMs);
     }
@@ -211,17 +215,17 @@ export class LinkQuality {
 
   /** Records that the established link has stopped working. */
   handleOutage(nowMs: number): void {
-    const periodMs = nowMs - this.#lastMs.outage;
-    this.#lastMs.outage = nowMs;
-    this.#pending = [];
-    const isRelapse = nowMs < this.#lastMs.recovered + FLAP_WINDOW_MS;
+    const periodMs = nowMs - this.#lastObservedMs.outage;
+    this.#lastObservedMs.outage = nowMs;
+    this.#pendingProbes = [];
+    const isRelapse = nowMs < this.#lastObservedMs.recovered + FLAP_WINDOW_MS;
     if (periodMs > FLAP_WINDOW_MS && !isRelapse) return;
     this.#degrade(nowMs);
     this.#isFlapping = true;
-    this.#window = [];
+    this.#recentProbeResults = [];
     // Hold the link in the degraded state for at least twice the interval between its outages, so
     // that it does not recover if it is still flapping.
-    this.#holdMs = Math.max(this.#holdMs, 2 * Math.min(periodMs, FLAP_WINDOW_MS));
+    this.#holdDownMs = Math.max(this.#holdDownMs, 2 * Math.min(periodMs, FLAP_WINDOW_MS));
     this.#updateCost();
   }
 
@@ -233,15 +237,15 @@ export class LinkQuality {
    */
   tick(stride: number, fastStride: number, nowMs: number): QualityProbe[] {
     this.#ticks += 1;
-    if (this.#state !== 'degraded' && nowMs > this.#lastMs.active + STALE_RESULTS_MS) {
-      this.#pending = [];
+    if (this.#state !== 'degraded' && nowMs > this.#lastObservedMs.active + STALE_RESULTS_MS) {
+      this.#pendingProbes = [];
       this.#markGood();
     }
     this.#classifyTraffic(nowMs);
-    for (let [probe] = this.#pending; probe !== undefined; [probe] = this.#pending) {
+    for (let [probe] = this.#pendingProbes; probe !== undefined; [probe] = this.#pendingProbes) {
       if (!probe.isAnswered && nowMs < probe.overtakenMs + REORDER_MS) break;
-      this.#pending.shift();
-      if (!this.#isCongested(nowMs)) this.#record(!probe.isAnswered, nowMs);
+      this.#pendingProbes.shift();
+      if (!this.#isCongested(nowMs)) this.#recordProbeResult(!probe.isAnswered, nowMs);
     }
     this.#updateCost();
     const due = this.#countProbesDue(stride, nowMs);
@@ -249,16 +253,16 @@ export class LinkQuality {
     if (this.#wantsFastProbes && this.#ticks % fastStride !== 0) return [];
     return Array.from({ length: due }, () => {
       const number = ++this.#probesSent;
-      this.#pending.push({ number, sentMs: nowMs, isAnswered: false, overtakenMs: Infinity });
-      if (this.#pending.length > MAX_PENDING_QUALITY_PROBES) this.#pending.shift();
+      this.#pendingProbes.push({ number, sentMs: nowMs, isAnswered: false, overtakenMs: Infinity });
+      if (this.#pendingProbes.length > MAX_PENDING_QUALITY_PROBES) this.#pendingProbes.shift();
       return { number, isLarge: this.#usesLargeProbes && number % 2 === 0 };
     });
   }
 
   #classifyTraffic(nowMs: number): void {
-    const { hasSent, frames, bytes } = this.#traffic;
-    this.#traffic = { hasSent: false, frames: 0, bytes: 0 };
-    const last = this.#lastMs;
+    const { hasSent, frames, bytes } = this.#trafficSinceTick;
+    this.#trafficSinceTick = { hasSent: false, frames: 0, bytes: 0 };
+    const last = this.#lastObservedMs;
     if (hasSent && nowMs < last.sent + ACTIVITY_MS) last.active = nowMs;
     if (hasSent) last.sent = nowMs;
     if (bytes > LOAD_THRESHOLD_BYTES_PER_MS * QUALITY_TICK_MS) last.loaded = nowMs;
@@ -271,54 +275,55 @@ export class LinkQuality {
   }
 
   #isCongested(nowMs: number): boolean {
-    const { loaded, hostLoaded, saturated } = this.#lastMs;
+    const { loaded, hostLoaded, saturated } = this.#lastObservedMs;
     if (nowMs < saturated + ACTIVITY_MS) return true;
-    if (nowMs < loaded + ACTIVITY_MS) return this.#delay.isQueueing(LINK_QUEUE_MS);
-    return nowMs < hostLoaded + ACTIVITY_MS && this.#delay.isQueueing(HOST_QUEUE_MS);
+    if (nowMs < loaded + ACTIVITY_MS) return this.#delayEstimator.isQueueing(LINK_QUEUE_MS);
+    return nowMs < hostLoaded + ACTIVITY_MS && this.#delayEstimator.isQueueing(HOST_QUEUE_MS);
   }
 
   #countProbesDue(stride: number, nowMs: number): number {
     const oneEvery = (ticks: number): number => (this.#ticks % ticks === 0 ? 1 : 0);
-    const { sent, heard } = this.#lastMs;
+    const { sent, heard } = this.#lastObservedMs;
     // Stop probing a silent peer unless frames are being sent to it anyway. The peer treats any
     // incoming datagram as proof that the path works. If only the direction from the peer to this
     // host has failed, further probes would hide that failure from the peer.
     const mayProbe = sent === nowMs || nowMs < heard + SILENCE_MS;
     if (this.#state === 'degraded') {
       const isRecovering = this.#consecutiveReplies >= RECOVERY_REPLIES && !this.#isClean;
-      const needsResults = isRecovering || this.#window.length < WINDOW / 2;
+      const needsResults = isRecovering || this.#recentProbeResults.length < WINDOW / 2;
       if (mayProbe && needsResults && !this.#isCongested(nowMs)) return FAST_PROBES;
       return oneEvery(this.isActive(nowMs) ? stride : 2 * stride);
     }
-    if (!mayProbe || !this.isActive(nowMs)) return this.#delay.isChanging ? oneEvery(2) : 0;
-    const waitedMs = nowMs - (this.#pending[0]?.sentMs ?? nowMs);
-    const isInDoubt = this.#state === 'suspect' || waitedMs > 2 * this.#delay.delayMs;
+    if (!mayProbe || !this.isActive(nowMs))
+      return this.#delayEstimator.isChanging ? oneEvery(2) : 0;
+    const waitedMs = nowMs - (this.#pendingProbes[0]?.sentMs ?? nowMs);
+    const isInDoubt = this.#state === 'suspect' || waitedMs > 2 * this.#delayEstimator.delayMs;
     return isInDoubt && !this.#isCongested(nowMs) ? FAST_PROBES : oneEvery(stride);
   }
 
-  get #losses(): number {
-    return this.#window.filter((isLost) => isLost).length;
+  get #lostProbeCount(): number {
+    return this.#recentProbeResults.filter((isLost) => isLost).length;
   }
 
   get #isClean(): boolean {
-    return this.#window.length === WINDOW && this.#losses <= CLEAN_LOSSES;
+    return this.#recentProbeResults.length === WINDOW && this.#lostProbeCount <= CLEAN_LOSSES;
   }
 
-  #record(isLost: boolean, nowMs: number): void {
+  #recordProbeResult(isLost: boolean, nowMs: number): void {
     this.#consecutiveReplies = isLost ? 0 : this.#consecutiveReplies + 1;
     if (this.#state === 'good') {
       if (!isLost) return;
       this.#state = 'suspect';
     }
-    const window = this.#window;
+    const window = this.#recentProbeResults;
     if (window.push(isLost) > WINDOW) window.shift();
     if (this.#state === 'suspect') {
       const runs = window.filter((lost, i) => lost && window[i - 1] !== true).length;
-      if (this.#losses >= DEGRADED_LOSSES && runs >= DEGRADED_RUNS) this.#degrade(nowMs);
+      if (this.#lostProbeCount >= DEGRADED_LOSSES && runs >= DEGRADED_RUNS) this.#degrade(nowMs);
       else if (this.#consecutiveReplies >= SUSPECT_REPLIES) this.#markGood();
-    } else if (!this.#isClean) this.#lastMs.lossy = nowMs;
-    else if (nowMs >= this.#lastMs.lossy + this.#holdMs) {
-      this.#lastMs.recovered = nowMs;
+    } else if (!this.#isClean) this.#lastObservedMs.lossy = nowMs;
+    else if (nowMs >= this.#lastObservedMs.lossy + this.#holdDownMs) {
+      this.#lastObservedMs.recovered = nowMs;
       this.#markGood();
     }
   }
@@ -326,14 +331,14 @@ export class LinkQuality {
   #degrade(nowMs: number): void {
     if (this.#state === 'degraded') return;
     this.#state = 'degraded';
-    const isRelapse = nowMs < this.#lastMs.recovered + HOLD_DOWN.maxMs;
-    this.#holdMs = isRelapse ? nextBackoffMs(HOLD_DOWN, this.#holdMs) : 0;
+    const isRelapse = nowMs < this.#lastObservedMs.recovered + HOLD_DOWN.maxMs;
+    this.#holdDownMs = isRelapse ? nextBackoffMs(HOLD_DOWN, this.#holdDownMs) : 0;
   }
 
   #markGood(): void {
     this.#state = 'good';
     this.#isFlapping = false;
-    this.#window = [];
+    this.#recentProbeResults = [];
   }
 
   #updateCost(): void {
@@ -347,14 +352,14 @@ export class LinkQuality {
   }
 
   #computeCost(): LinkCost | null {
-    const { delayMs } = this.#delay;
+    const { delayMs } = this.#delayEstimator;
     if (this.#state !== 'degraded') {
       if (delayMs === GOOD_LINK_COST_MS) return null;
       return { ms: delayMs, reason: 'delay' };
     }
-    const losses = this.#losses;
+    const losses = this.#lostProbeCount;
     const isLossy = losses >= DEGRADED_LOSSES;
-    const fraction = isLossy ? losses / this.#window.length : DEGRADED_LOSSES / WINDOW;
+    const fraction = isLossy ? losses / this.#recentProbeResults.length : DEGRADED_LOSSES / WINDOW;
     const percent = Math.round(100 * fraction);
     const penaltyMs = percent * LOSS_PERCENT_COST_MS;
     if (this.#isFlapping) {

@@ -34,28 +34,28 @@ export interface LinkDeps extends AeadCiphers {
    * Additional candidate addresses for the peer, limited to the address families that this host
    * supports.
    */
-  readonly others?: readonly SocketAddress[];
+  readonly otherAddresses?: readonly SocketAddress[];
 }
 
 export class Link {
   readonly connId: number;
   readonly remotePeer: PeerName;
-  readonly encrypted: boolean;
+  readonly isEncrypted: boolean;
   /** Whether frames on this link may have partial checksums, in either direction. */
-  readonly partialChecksums: boolean;
+  readonly allowsPartialChecksums: boolean;
   /** The NaCl keys, or null if the link does not use NaCl. */
-  readonly boxKeys: SecretboxKeys | null;
+  readonly secretboxKeys: SecretboxKeys | null;
   /** The AES-256-GCM or AEGIS-256 keys, or null if the link uses neither cipher. */
   readonly sendKeys: SendKeys | null = null;
   readonly receiveKeys: ReceiveKeys | null = null;
   /** Key derivation parameters for the send and receive directions. */
-  readonly #outward: KeyDerivationContext;
-  readonly #inward: KeyDerivationContext;
+  readonly #sendKeyContext: KeyDerivationContext;
+  readonly #receiveKeyContext: KeyDerivationContext;
   /** Size of the header at the start of each datagram, in bytes. */
   readonly headerBytes: number;
   readonly overheadBytes: number;
-  readonly path: LinkLifecycle;
-  readonly meter: RttProber;
+  readonly lifecycle: LinkLifecycle;
+  readonly rttProber: RttProber;
   readonly traffic: PeerTrafficCounters;
   /**
    * NaCl nonces. Byte 0 identifies the direction, and bytes 16 to 23 hold the datagram's sequence
@@ -63,21 +63,21 @@ export class Link {
    */
   readonly sendNonce = new Uint8Array(NONCE_BYTES);
   readonly receiveNonce = new Uint8Array(NONCE_BYTES);
-  readonly replayDf = new NaclReplayWindow();
-  readonly replayNonDf = new NaclReplayWindow();
+  readonly dfReplayWindow = new NaclReplayWindow();
+  readonly nonDfReplayWindow = new NaclReplayWindow();
   /**
    * The next NaCl sequence numbers. Datagrams with and without the DF bit are numbered separately.
    * The numbers are part of the nonce and must never repeat. They cannot overflow in practice:
    * reaching 2^53 takes 28 years at ten million datagrams per second.
    */
-  nextDf = 0;
-  nextNonDf = 0;
-  #framesBefore = 0;
+  nextDfSequence = 0;
+  nextNonDfSequence = 0;
+  #framesAtLastActivityCheck = 0;
   /**
    * Whether the link is active. A link is active from the call to `confirm` until it fails or is
    * closed.
    */
-  active = false;
+  isActive = false;
 
   /**
    * Creates the link and derives its first keys.
@@ -94,7 +94,7 @@ export class Link {
       (cipher === 'none') === (sessionKey === null),
       'a session key must be present if and only if the link is encrypted',
     );
-    this.encrypted = cipher !== 'none';
+    this.isEncrypted = cipher !== 'none';
     this.traffic = deps.traffic;
     this.sendNonce[0] = outbound ? 0x80 : 0;
     this.receiveNonce[0] = outbound ? 0 : 0x80;
@@ -108,32 +108,38 @@ export class Link {
     // Only Weave Net 3 peers accept frames with partial (offloaded) checksums. Any peer that
     // negotiated an AEAD cipher runs Weave Net 3, because Weave Net 2 does not support those
     // ciphers.
-    this.partialChecksums = !isLegacyCipher || peering.partialChecksums === true;
-    this.path = new LinkLifecycle({
+    this.allowsPartialChecksums = !isLegacyCipher || peering.partialChecksums === true;
+    this.lifecycle = new LinkLifecycle({
       connectionUid: peering.connectionUid,
       cipher,
       remote: addressOf(peering.remoteIp, peering.remotePort ?? 0),
       source: peering.localIp === '' ? null : addressOf(peering.localIp, 0),
-      isV3Peer: this.partialChecksums,
-      isPinned: peering.isPinned === true,
-      isDirect: peering.isDirect === true,
+      isV3Peer: this.allowsPartialChecksums,
+      isRemoteIpPinned: peering.isPinned === true,
+      lacksTcpConnection: peering.isDirect === true,
       isOptional: lane > 0,
-      hasTcpFallback: peering.hasTcpFallback === true && this.partialChecksums && lane === 0,
-      others: deps.others ?? [],
-      isLeader: outbound,
+      hasTcpFallback: peering.hasTcpFallback === true && this.allowsPartialChecksums && lane === 0,
+      otherAddresses: deps.otherAddresses ?? [],
+      winsPathConflicts: outbound,
       traffic: deps.traffic,
-      roundTripMs: () => this.meter.status()?.roundTripMs ?? null,
+      roundTripMs: () => this.rttProber.status()?.roundTripMs ?? null,
     });
-    this.meter = new RttProber(this.partialChecksums);
+    this.rttProber = new RttProber(this.allowsPartialChecksums);
     const { connectionUid, localPeer, remotePeer } = peering;
-    this.#outward = { cipher, lane, connectionUid, sender: localPeer, receiver: remotePeer };
-    this.#inward = { cipher, lane, connectionUid, sender: remotePeer, receiver: localPeer };
+    this.#sendKeyContext = { cipher, lane, connectionUid, sender: localPeer, receiver: remotePeer };
+    this.#receiveKeyContext = {
+      cipher,
+      lane,
+      connectionUid,
+      sender: remotePeer,
+      receiver: localPeer,
+    };
     const key = sessionKey ?? new Uint8Array(0);
-    this.boxKeys = cipher === 'nacl' ? new SecretboxKeys(key) : null;
+    this.secretboxKeys = cipher === 'nacl' ? new SecretboxKeys(key) : null;
     if (isLegacyCipher) return;
     const aead = getAeadFactory(deps, cipher);
-    this.sendKeys = new SendKeys(deriveEpochKeys(this.#outward, 1, key), aead);
-    this.receiveKeys = new ReceiveKeys(deriveEpochKeys(this.#inward, 1, key), aead);
+    this.sendKeys = new SendKeys(deriveEpochKeys(this.#sendKeyContext, 1, key), aead);
+    this.receiveKeys = new ReceiveKeys(deriveEpochKeys(this.#receiveKeyContext, 1, key), aead);
   }
 
   /**
@@ -141,42 +147,44 @@ export class Link {
    * retained.
    */
   addKey(epoch: number, key: Uint8Array): void {
-    this.boxKeys?.add(key);
-    this.sendKeys?.add(deriveEpochKeys(this.#outward, epoch, key));
-    this.receiveKeys?.add(deriveEpochKeys(this.#inward, epoch, key));
+    this.secretboxKeys?.add(key);
+    this.sendKeys?.add(deriveEpochKeys(this.#sendKeyContext, epoch, key));
+    this.receiveKeys?.add(deriveEpochKeys(this.#receiveKeyContext, epoch, key));
   }
 
   /** Switches to the newest send key. Call this once the neighbour has installed the key. */
   useNewKey(): void {
-    this.boxKeys?.use();
-    this.sendKeys?.use();
+    this.secretboxKeys?.useNewestKey();
+    this.sendKeys?.useNewestKey();
   }
 
   /** Whether frames have been exchanged since the last call to `takeActivity`. */
-  get isActive(): boolean {
-    return this.traffic.framesSent + this.traffic.framesReceived !== this.#framesBefore;
+  get hasRecentTraffic(): boolean {
+    return (
+      this.traffic.framesSent + this.traffic.framesReceived !== this.#framesAtLastActivityCheck
+    );
   }
 
   takeActivity(): boolean {
-    const { isActive } = this;
-    this.#framesBefore = this.traffic.framesSent + this.traffic.framesReceived;
-    return isActive;
+    const { hasRecentTraffic } = this;
+    this.#framesAtLastActivityCheck = this.traffic.framesSent + this.traffic.framesReceived;
+    return hasRecentTraffic;
   }
 
   /** Activates the link and starts heartbeats. */
   confirm(nowMs: number): void {
-    this.active = true;
-    this.path.confirm(nowMs);
+    this.isActive = true;
+    this.lifecycle.confirm(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
-    return earliestTimeout(this.path.nextTimeout(), this.meter.nextTimeout());
+    return earliestTimeout(this.lifecycle.nextTimeout(), this.rttProber.nextTimeout());
   }
 
   /** Wipes the keys. The link can neither send nor receive afterwards. */
   close(): void {
-    this.active = false;
-    this.boxKeys?.wipe();
+    this.isActive = false;
+    this.secretboxKeys?.wipe();
     this.sendKeys?.destroy();
     this.receiveKeys?.destroy();
   }

@@ -29,7 +29,7 @@ export class NatPortDiscovery {
   #mustReportAgain = false;
   #hasPeerReport = false;
   /** The unexpected port that was probed last, and the number of consecutive probes to it. */
-  #probed = { port: 0, count: 0 };
+  #lastProbedPort = { port: 0, count: 0 };
   #nextProbeAtMs = 0;
 
   constructor(emit: (action: ReachabilityAction) => void) {
@@ -74,8 +74,8 @@ export class NatPortDiscovery {
   /** Returns true, and counts the probe, if the rate limit allows a probe to an unexpected port. */
   tryProbePort(port: number, nowMs: number): boolean {
     if (nowMs < this.#nextProbeAtMs) return false;
-    const count = port === this.#probed.port ? this.#probed.count + 1 : 1;
-    this.#probed = { port, count };
+    const count = port === this.#lastProbedPort.port ? this.#lastProbedPort.count + 1 : 1;
+    this.#lastProbedPort = { port, count };
     // Some NATs always use several ports, so back off after a few probes to the same port.
     this.#nextProbeAtMs = nowMs + (count >= PORT_PROBES_BEFORE_BACKOFF ? SAME_PORT_MS : PORT_MS);
     return true;
@@ -83,7 +83,11 @@ export class NatPortDiscovery {
 
   /** Returns true if a probe reply shows that the neighbour has moved to the probed port. */
   confirmsNewPort(from: SocketAddress, current: SocketAddress): boolean {
-    return from.port === this.#probed.port && current.hasSameIp(from) && current.port !== from.port;
+    return (
+      from.port === this.#lastProbedPort.port &&
+      current.hasSameIp(from) &&
+      current.port !== from.port
+    );
   }
 
   /** Ends the backoff, in case the port changes again. */

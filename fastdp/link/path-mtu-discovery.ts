@@ -1,7 +1,7 @@
 /**
  * Path MTU discovery: finds the largest overlay packet that reaches a neighbour unfragmented, and
- * detects changes. This is a sans-IO state machine. `pollTest` returns the probes to send, and the
- * inputs are EMSGSIZE errors from the kernel and "PMTU verified" messages from the neighbour.
+ * detects changes. This is a sans-IO state machine. `pollProbeSize` returns the probes to send, and
+ * the inputs are EMSGSIZE errors from the kernel and "PMTU verified" messages from the neighbour.
  * Source: docs/reference/wire-protocol.md 10.7, notes C9, C10, C34.
  *
  *   idle ──start──▶ probe ──EMSGSIZE──▶ verify ──answered──▶ verified
@@ -59,20 +59,20 @@ export interface PathMtuDiscoveryOptions {
 export class PathMtuDiscovery {
   #overheadBytes = 0;
   #outerHeaderBytes = 0;
-  #leastMtu = 0;
+  #minMtu = 0;
   #state: PmtuState = 'idle';
   #mtu = UNKNOWN_MTU;
   #maxPayloadBytes = MAX_DATAGRAM_BYTES;
-  #known = false;
-  /** The MTU last returned by `pollChange`. */
+  #isMtuKnown = false;
+  /** The MTU last returned by `pollMtuChange`. */
   #reportedMtu = 0;
   /**
    * Number of probe attempts since the last state change. A batch of several probe sizes counts as
    * one attempt.
    */
-  #sent = 0;
+  #probeAttempts = 0;
   /** The time at which the current state was entered. */
-  #sinceMs = 0;
+  #stateEnteredMs = 0;
   /**
    * Estimated time between sending an MTU probe and receiving its acknowledgement over the TCP
    * connection. Probe timeouts grow with this estimate.
@@ -80,10 +80,10 @@ export class PathMtuDiscovery {
   #ackDelayMs = 0;
   #deadlineMs: number | null = null;
   #raiseAtMs = 0;
-  #largeTraffic = false;
-  readonly #sweep = new PathMtuSearch();
+  #hasLargeTraffic = false;
+  readonly #search = new PathMtuSearch();
   /** Sizes of the MTU probes that are waiting to be sent. Each new batch replaces the list. */
-  #probes: number[] = [];
+  #queuedProbeSizes: number[] = [];
 
   constructor(options: PathMtuDiscoveryOptions) {
     this.#setSizes(options);
@@ -104,8 +104,8 @@ export class PathMtuDiscovery {
   }
 
   /** Whether the MTU has been discovered, as opposed to being the initial assumption. */
-  get known(): boolean {
-    return this.#known;
+  get isMtuKnown(): boolean {
+    return this.#isMtuKnown;
   }
 
   /**
@@ -118,31 +118,31 @@ export class PathMtuDiscovery {
 
   /** Records that a large datagram was sent, which triggers periodic verification of the MTU. */
   noteLargeTraffic(): void {
-    this.#largeTraffic = true;
+    this.#hasLargeTraffic = true;
   }
 
   /** Verifies the MTU again because the path to the neighbour may have changed. */
   handlePathChange(nowMs: number): void {
-    if (this.#known) this.#beginVerify(nowMs);
+    if (this.#isMtuKnown) this.#beginVerify(nowMs);
   }
 
   /** Adjusts the MTU after the link has switched to another address family. */
   setFamily(family: Family, overheadBytes: number, nowMs: number): void {
     const mtu = this.#mtu + this.#overheadBytes - overheadBytes;
     this.#setSizes({ family, overheadBytes });
-    if (!this.#known) return;
-    this.#use(Math.max(this.#leastMtu, Math.min(mtu, UNKNOWN_MTU)));
+    if (!this.#isMtuKnown) return;
+    this.#setMtu(Math.max(this.#minMtu, Math.min(mtu, UNKNOWN_MTU)));
     this.handlePathChange(nowMs);
   }
 
   #setSizes({ family, overheadBytes }: PathMtuDiscoveryOptions): void {
     this.#overheadBytes = overheadBytes;
     this.#outerHeaderBytes = OUTER_HEADER_BYTES[family];
-    this.#leastMtu = family === 4 ? MIN_IPV4_MTU : MIN_IPV6_UNDERLAY_MTU - overheadBytes;
+    this.#minMtu = family === 4 ? MIN_IPV4_MTU : MIN_IPV6_UNDERLAY_MTU - overheadBytes;
   }
 
   /** Verifies the MTU because another component suspects that large packets are being lost. */
-  handleDoubt(nowMs: number): void {
+  probeNow(nowMs: number): void {
     if (this.#state === 'verified') this.#beginVerify(nowMs);
   }
 
@@ -152,18 +152,18 @@ export class PathMtuDiscovery {
    */
   handleTooBig(pathMtuBytes: number, nowMs: number): void {
     const reported = pathMtuBytes > 0 ? pathMtuBytes : COMMON_UNDERLAY_MTU;
-    const mtu = Math.max(this.#leastMtu, Math.min(UNKNOWN_MTU, reported - this.#overheadBytes));
+    const mtu = Math.max(this.#minMtu, Math.min(UNKNOWN_MTU, reported - this.#overheadBytes));
     // Act on the error only if it lowers the MTU or is the expected result of the oversized probe.
     // EMSGSIZE errors come in bursts, and the repeats carry no new information.
     if (mtu < this.#mtu) {
       // The kernel's path MTU is usually right, so apply it immediately and verify it afterwards.
       // The decrease may be temporary, so try to raise the MTU again soon.
-      this.#use(mtu);
+      this.#setMtu(mtu);
       this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + FIRST_MTU_INCREASE_PROBE_DELAY_MS);
       this.#beginVerify(nowMs);
     } else if (this.#state === 'probe') {
       if (mtu > this.#mtu) this.#beginRaise(mtu, nowMs);
-      else if (this.#known) this.#settle(this.#mtu, nowMs);
+      else if (this.#isMtuKnown) this.#settle(this.#mtu, nowMs);
       else this.#beginVerify(nowMs);
     }
   }
@@ -171,7 +171,7 @@ export class PathMtuDiscovery {
   /**
    * Handles a "PMTU verified" message. Acknowledgements for sizes that were not probed are ignored.
    */
-  handleVerified(mtu: number, nowMs: number): void {
+  handleProbeAck(mtu: number, nowMs: number): void {
     const isInUse = mtu === Math.min(this.#mtu, OVERSIZED_PROBE_MTU);
     switch (this.#state) {
       case 'probe':
@@ -183,19 +183,20 @@ export class PathMtuDiscovery {
         this.#settle(this.#mtu, nowMs);
         return;
       case 'sweep':
-        if (this.#sweep.best === 0 && this.#sweep.has(mtu)) this.#recordAckDelay(nowMs);
-        if (!this.#sweep.answer(mtu)) {
-          if (!this.#sweep.has(mtu)) this.#handleLate(mtu, nowMs);
+        if (this.#search.largestAckedMtu === 0 && this.#search.isProbingSize(mtu))
+          this.#recordAckDelay(nowMs);
+        if (!this.#search.recordAck(mtu)) {
+          if (!this.#search.isProbingSize(mtu)) this.#handleLateAck(mtu, nowMs);
           return;
         }
-        if (this.#sweep.isComplete) this.#endSweep(nowMs);
+        if (this.#search.isComplete) this.#endSearch(nowMs);
         else this.#deadlineMs = nowMs + MTU_SEARCH_REORDER_WAIT_MS;
         return;
       case 'verified':
-        if (nowMs > this.#sinceMs + LATE_MTU_PROBE_ACK_WINDOW_MS) return;
-        if (this.#sweep.has(mtu)) this.#recordAckDelay(nowMs);
+        if (nowMs > this.#stateEnteredMs + LATE_MTU_PROBE_ACK_WINDOW_MS) return;
+        if (this.#search.isProbingSize(mtu)) this.#recordAckDelay(nowMs);
         if (isInUse) this.#settle(this.#mtu, nowMs);
-        else this.#handleLate(mtu, nowMs);
+        else this.#handleLateAck(mtu, nowMs);
         return;
       case 'idle':
     }
@@ -215,64 +216,64 @@ export class PathMtuDiscovery {
       case 'probe':
         // The oversized probe timed out without an EMSGSIZE error, so the network dropped it
         // silently. If the MTU has already been discovered, keep it. Otherwise start an MTU search.
-        if (this.#known) this.#settle(this.#mtu, nowMs);
-        else this.#beginSweep(0, nowMs);
+        if (this.#isMtuKnown) this.#settle(this.#mtu, nowMs);
+        else this.#beginSearch(0, nowMs);
         return;
       case 'verified':
         this.#handleTick(nowMs);
         return;
       case 'verify':
-        if (this.#sent < MTU_VERIFY_TIMEOUTS_MS.length) this.#sendVerifyTest(nowMs);
-        else this.#beginSweep(this.#sent, nowMs);
+        if (this.#probeAttempts < MTU_VERIFY_TIMEOUTS_MS.length) this.#sendVerifyProbe(nowMs);
+        else this.#beginSearch(this.#probeAttempts, nowMs);
         return;
       case 'sweep': {
-        const { best, isCertain } = this.#sweep;
-        const limit = best === 0 ? MTU_SEARCH_TIMEOUTS_MS.length : MAX_MTU_SEARCH_ROUNDS;
-        if (isCertain || this.#sent >= limit) this.#endSweep(nowMs);
+        const { largestAckedMtu, isCertain } = this.#search;
+        const limit = largestAckedMtu === 0 ? MTU_SEARCH_TIMEOUTS_MS.length : MAX_MTU_SEARCH_ROUNDS;
+        if (isCertain || this.#probeAttempts >= limit) this.#endSearch(nowMs);
         else this.#sendRound(nowMs);
       }
     }
   }
 
   /** Returns the length of the next probe frame to send with the DF bit, or 0 if there is none. */
-  pollTest(): number {
-    return this.#probes.shift() ?? 0;
+  pollProbeSize(): number {
+    return this.#queuedProbeSizes.shift() ?? 0;
   }
 
   /** Returns the MTU if it was discovered or changed since the last call, or 0 otherwise. */
-  pollChange(): number {
-    if (!this.#known || this.#mtu === this.#reportedMtu) return 0;
+  pollMtuChange(): number {
+    if (!this.#isMtuKnown || this.#mtu === this.#reportedMtu) return 0;
     this.#reportedMtu = this.#mtu;
     return this.#mtu;
   }
 
   /** Raises the MTU if a late acknowledgement shows that a larger size fits. */
-  #handleLate(mtu: number, nowMs: number): void {
-    const wasTested = this.#sweep.has(mtu) || this.#sweep.hadBefore(mtu);
-    if (this.#known && mtu > this.#mtu && wasTested) this.#settle(mtu, nowMs);
+  #handleLateAck(mtu: number, nowMs: number): void {
+    const wasTested = this.#search.isProbingSize(mtu) || this.#search.wasProbedPreviously(mtu);
+    if (this.#isMtuKnown && mtu > this.#mtu && wasTested) this.#settle(mtu, nowMs);
   }
 
   #handleTick(nowMs: number): void {
-    if (!this.#known || nowMs >= this.#raiseAtMs) this.#beginProbe(nowMs);
-    else if (this.#largeTraffic) this.#beginVerify(nowMs);
+    if (!this.#isMtuKnown || nowMs >= this.#raiseAtMs) this.#beginProbe(nowMs);
+    else if (this.#hasLargeTraffic) this.#beginVerify(nowMs);
     else this.#deadlineMs = nextRoundMs(nowMs);
   }
 
   #beginProbe(nowMs: number): void {
-    this.#enter('probe', nowMs);
+    this.#enterState('probe', nowMs);
     this.#queueProbes([OVERSIZED_PROBE_MTU], MTU_PROBE_TIMEOUT_MS, nowMs);
   }
 
   #beginVerify(nowMs: number): void {
-    this.#enter('verify', nowMs);
-    this.#largeTraffic = false;
-    this.#sendVerifyTest(nowMs);
+    this.#enterState('verify', nowMs);
+    this.#hasLargeTraffic = false;
+    this.#sendVerifyProbe(nowMs);
   }
 
-  #sendVerifyTest(nowMs: number): void {
+  #sendVerifyProbe(nowMs: number): void {
     this.#queueProbes(
       [Math.min(this.#mtu, OVERSIZED_PROBE_MTU)],
-      MTU_VERIFY_TIMEOUTS_MS[this.#sent] as number,
+      MTU_VERIFY_TIMEOUTS_MS[this.#probeAttempts] as number,
       nowMs,
     );
   }
@@ -281,12 +282,12 @@ export class PathMtuDiscovery {
    * Starts searching downwards from the current MTU. `lost` is the number of probes of that size
    * that were already lost.
    */
-  #beginSweep(lost: number, nowMs: number): void {
+  #beginSearch(lost: number, nowMs: number): void {
     const top = Math.min(this.#mtu, OVERSIZED_PROBE_MTU);
-    const smaller = listCommonMtusBetween(this.#leastMtu, top, this.#overheadBytes);
-    const sizes = top === this.#leastMtu ? [top] : [top, ...smaller, this.#leastMtu];
-    this.#sweep.begin(sizes, top + 1, lost);
-    this.#enter('sweep', nowMs);
+    const smaller = listCommonMtusBetween(this.#minMtu, top, this.#overheadBytes);
+    const sizes = top === this.#minMtu ? [top] : [top, ...smaller, this.#minMtu];
+    this.#search.begin(sizes, top + 1, lost);
+    this.#enterState('sweep', nowMs);
     this.#sendRound(nowMs);
   }
 
@@ -295,65 +296,65 @@ export class PathMtuDiscovery {
    */
   #beginRaise(mtu: number, nowMs: number): void {
     const between = listCommonMtusBetween(this.#mtu, mtu, this.#overheadBytes);
-    this.#sweep.begin([mtu, ...between, this.#mtu], mtu + 1, 0);
-    this.#enter('sweep', nowMs);
+    this.#search.begin([mtu, ...between, this.#mtu], mtu + 1, 0);
+    this.#enterState('sweep', nowMs);
     this.#sendRound(nowMs);
   }
 
   #sendRound(nowMs: number): void {
     const waitMs =
-      this.#sweep.best === 0
-        ? (MTU_SEARCH_TIMEOUTS_MS[this.#sent] as number)
+      this.#search.largestAckedMtu === 0
+        ? (MTU_SEARCH_TIMEOUTS_MS[this.#probeAttempts] as number)
         : MTU_SEARCH_REORDER_WAIT_MS;
-    this.#queueProbes(this.#sweep.beginRound(), waitMs, nowMs);
+    this.#queueProbes(this.#search.beginRound(), waitMs, nowMs);
   }
 
-  #endSweep(nowMs: number): void {
-    const { best, bad } = this.#sweep;
-    if (best === 0 && !this.#sweep.has(this.#leastMtu)) {
+  #endSearch(nowMs: number): void {
+    const { largestAckedMtu, smallestTooBigMtu } = this.#search;
+    if (largestAckedMtu === 0 && !this.#search.isProbingSize(this.#minMtu)) {
       this.#beginVerify(nowMs);
       return;
     }
-    if (best === 0) {
+    if (largestAckedMtu === 0) {
       // Even the smallest probe was lost, so the MTU is not the problem. The heartbeat timeout will
       // detect a dead link.
       this.#state = 'verified';
-      this.#largeTraffic = true;
+      this.#hasLargeTraffic = true;
       this.#deadlineMs = nowMs + MTU_SEARCH_RETRY_DELAY_MS;
       return;
     }
-    const between = listProbeSizesBetween(best, bad);
+    const between = listProbeSizesBetween(largestAckedMtu, smallestTooBigMtu);
     if (between.length === 0) {
-      this.#settle(best === OVERSIZED_PROBE_MTU ? UNKNOWN_MTU : best, nowMs);
+      this.#settle(largestAckedMtu === OVERSIZED_PROBE_MTU ? UNKNOWN_MTU : largestAckedMtu, nowMs);
       return;
     }
-    this.#use(best);
-    this.#known = true;
-    this.#sweep.begin([...between, best], bad, 0);
-    this.#enter('sweep', nowMs);
+    this.#setMtu(largestAckedMtu);
+    this.#isMtuKnown = true;
+    this.#search.begin([...between, largestAckedMtu], smallestTooBigMtu, 0);
+    this.#enterState('sweep', nowMs);
     this.#sendRound(nowMs);
   }
 
   #settle(mtu: number, nowMs: number): void {
-    const keepRaise = this.#known && this.#state === 'verify';
+    const keepRaise = this.#isMtuKnown && this.#state === 'verify';
     this.#state = 'verified';
-    this.#use(mtu);
-    this.#known = true;
-    this.#probes = [];
+    this.#setMtu(mtu);
+    this.#isMtuKnown = true;
+    this.#queuedProbeSizes = [];
     if (!keepRaise) this.#raiseAtMs = nowMs + MTU_INCREASE_PROBE_INTERVAL_MS;
     this.#deadlineMs = nextRoundMs(nowMs);
   }
 
-  #enter(state: PmtuState, nowMs: number): void {
+  #enterState(state: PmtuState, nowMs: number): void {
     this.#state = state;
-    this.#sent = 0;
-    this.#sinceMs = nowMs;
+    this.#probeAttempts = 0;
+    this.#stateEnteredMs = nowMs;
   }
 
   #queueProbes(mtus: readonly number[], waitMs: number, nowMs: number): void {
-    this.#probes = mtus.map((mtu) => mtu + ETHERNET_HEADER_BYTES);
+    this.#queuedProbeSizes = mtus.map((mtu) => mtu + ETHERNET_HEADER_BYTES);
     this.#deadlineMs = nowMs + waitMs + 2 * this.#ackDelayMs;
-    this.#sent += 1;
+    this.#probeAttempts += 1;
   }
 
   /**
@@ -361,11 +362,11 @@ export class PathMtuDiscovery {
    * the first attempt, so a lost probe inflates the estimate temporarily.
    */
   #recordAckDelay(nowMs: number): void {
-    const answerMs = Math.min(nowMs - this.#sinceMs, MAX_MTU_PROBE_ACK_DELAY_MS);
+    const answerMs = Math.min(nowMs - this.#stateEnteredMs, MAX_MTU_PROBE_ACK_DELAY_MS);
     this.#ackDelayMs = Math.max(answerMs, this.#ackDelayMs / 2);
   }
 
-  #use(mtu: number): void {
+  #setMtu(mtu: number): void {
     this.#mtu = mtu;
     this.#maxPayloadBytes = Math.min(
       MAX_DATAGRAM_BYTES,

@@ -8,38 +8,40 @@ import { LOST_PROBE_THRESHOLD } from './path-mtu-probe-plan.js';
 
 export class PathMtuSearch {
   /** The overlay MTUs being probed, in descending order. */
-  #sizes: readonly number[] = [];
+  #probeSizes: readonly number[] = [];
   /** The probe sizes used in the previous MTU search. */
-  #earlier: readonly number[] = [];
-  #limit = 0;
-  #best = 0;
-  #lostBefore = 0;
+  #previousProbeSizes: readonly number[] = [];
+  #knownTooBigMtu = 0;
+  #largestAckedMtu = 0;
+  #probesLostBefore = 0;
   /** Number of acknowledgements received for each probe size. */
-  readonly #answers = new Map<number, number>();
+  readonly #ackCountBySize = new Map<number, number>();
 
   /** The largest acknowledged size, or 0 if there is none. */
-  get best(): number {
-    return this.#best;
+  get largestAckedMtu(): number {
+    return this.#largestAckedMtu;
   }
 
   /** Whether the largest probe size in this MTU search has been acknowledged. */
   get isComplete(): boolean {
-    return this.#best !== 0 && this.#best === this.#sizes[0];
+    return this.#largestAckedMtu !== 0 && this.#largestAckedMtu === this.#probeSizes[0];
   }
 
   /**
    * Whether the search has a reliable result. The result is reliable once enough probes larger
-   * than `best` have been lost to make random packet loss an unlikely cause.
+   * than `largestAckedMtu` have been lost to make random packet loss an unlikely cause.
    */
   get isCertain(): boolean {
-    const rounds = this.#answers.get(this.#best) ?? 0;
-    const lost = this.#lostBefore + rounds * this.#sizes.indexOf(this.#best);
+    const rounds = this.#ackCountBySize.get(this.#largestAckedMtu) ?? 0;
+    const lost = this.#probesLostBefore + rounds * this.#probeSizes.indexOf(this.#largestAckedMtu);
     return rounds >= 2 && lost >= LOST_PROBE_THRESHOLD;
   }
 
   /** The smallest probe size that is assumed to exceed the path MTU. */
-  get bad(): number {
-    return this.#sizes[this.#sizes.indexOf(this.#best) - 1] ?? this.#limit;
+  get smallestTooBigMtu(): number {
+    return (
+      this.#probeSizes[this.#probeSizes.indexOf(this.#largestAckedMtu) - 1] ?? this.#knownTooBigMtu
+    );
   }
 
   /**
@@ -48,12 +50,12 @@ export class PathMtuSearch {
    * @param lostBefore Number of probes of the first size that have already been lost.
    */
   begin(sizes: readonly number[], limit: number, lostBefore: number): void {
-    this.#earlier = this.#sizes;
-    this.#sizes = sizes;
-    this.#limit = limit;
-    this.#best = 0;
-    this.#lostBefore = lostBefore;
-    this.#answers.clear();
+    this.#previousProbeSizes = this.#probeSizes;
+    this.#probeSizes = sizes;
+    this.#knownTooBigMtu = limit;
+    this.#largestAckedMtu = 0;
+    this.#probesLostBefore = lostBefore;
+    this.#ackCountBySize.clear();
   }
 
   /**
@@ -61,29 +63,29 @@ export class PathMtuSearch {
    * largest size acknowledged so far, to confirm that the path is still up, but no smaller sizes.
    */
   beginRound(): readonly number[] {
-    return this.#sizes.filter((mtu) => mtu >= this.#best);
+    return this.#probeSizes.filter((mtu) => mtu >= this.#largestAckedMtu);
   }
 
-  has(mtu: number): boolean {
-    return this.#sizes.includes(mtu);
+  isProbingSize(mtu: number): boolean {
+    return this.#probeSizes.includes(mtu);
   }
 
   /**
    * Returns true if the previous MTU search probed this size. A late acknowledgement for the size
    * may then still arrive.
    */
-  hadBefore(mtu: number): boolean {
-    return this.#earlier.includes(mtu);
+  wasProbedPreviously(mtu: number): boolean {
+    return this.#previousProbeSizes.includes(mtu);
   }
 
   /**
    * Records a probe acknowledgement. Returns true if it is for the largest acknowledged size so
    * far. Sizes that were not probed are ignored.
    */
-  answer(mtu: number): boolean {
-    if (mtu < this.#best || !this.has(mtu)) return false;
-    this.#best = mtu;
-    this.#answers.set(mtu, (this.#answers.get(mtu) ?? 0) + 1);
+  recordAck(mtu: number): boolean {
+    if (mtu < this.#largestAckedMtu || !this.isProbingSize(mtu)) return false;
+    this.#largestAckedMtu = mtu;
+    this.#ackCountBySize.set(mtu, (this.#ackCountBySize.get(mtu) ?? 0) + 1);
     return true;
   }
 }

@@ -65,11 +65,11 @@ export class LinkQualityMonitor {
   readonly #isLane: boolean;
   readonly #deps: LinkQualityMonitorDeps;
   /** The link quality state for each known peer, which is kept across reconnections. */
-  readonly #history = new Map<PeerName, LinkQuality>();
+  readonly #qualityByPeer = new Map<PeerName, LinkQuality>();
   /** The links that are currently established. */
   readonly #links = new Map<Link, MonitoredLink>();
   /** The traffic on all links since the last tick. */
-  #hostBytes = 0;
+  #hostBytesSinceTick = 0;
   #timer: TimerDeadline | null = null;
 
   constructor(isLane: boolean, deps: LinkQualityMonitorDeps) {
@@ -83,15 +83,15 @@ export class LinkQualityMonitor {
    */
   handleEstablished(link: Link, nowMs: number): void {
     if (this.#links.has(link)) return;
-    const quality = this.#history.get(link.remotePeer) ?? new LinkQuality();
-    this.#history.set(link.remotePeer, quality);
+    const quality = this.#qualityByPeer.get(link.remotePeer) ?? new LinkQuality();
+    this.#qualityByPeer.set(link.remotePeer, quality);
     const monitored = { quality, counters: { ...link.traffic }, reportedCost: null };
     this.#links.set(link, monitored);
     this.#reportCost(link, monitored, nowMs);
   }
 
   /** Stops monitoring a link that has failed, and counts an outage if it had been established. */
-  handleDown(link: Link, nowMs: number): void {
+  handleLinkDown(link: Link, nowMs: number): void {
     if (!this.#isLane) this.#links.get(link)?.quality.handleOutage(nowMs);
     this.#links.delete(link);
   }
@@ -102,7 +102,7 @@ export class LinkQualityMonitor {
   }
 
   forgetPeer(peer: PeerName): void {
-    this.#history.delete(peer);
+    this.#qualityByPeer.delete(peer);
   }
 
   /** Returns true if the link's cost is high enough that the mesh might route around it. */
@@ -115,15 +115,15 @@ export class LinkQualityMonitor {
    */
   noteTraffic(link: Link, traffic: LinkTraffic, nowMs: number): void {
     this.#links.get(link)?.quality.noteTraffic(traffic);
-    this.#hostBytes += traffic.bytes;
-    this.wake(nowMs);
+    this.#hostBytesSinceTick += traffic.bytes;
+    this.ensureTimerRunning(nowMs);
   }
 
   /** Adds an RTT sample from any kind of probe. */
   handleRoundTrip(link: Link, roundTripMs: number, nowMs: number): void {
     const monitored = this.#links.get(link);
     if (monitored === undefined || this.#isLane) return;
-    const { isHostLoaded, isPeerLoaded } = link.meter;
+    const { isHostLoaded, isPeerLoaded } = link.rttProber;
     if (isHostLoaded || isPeerLoaded) monitored.quality.noteHostLoad(nowMs);
     monitored.quality.handleRoundTrip(roundTripMs, nowMs);
     this.#reportCost(link, monitored, nowMs);
@@ -137,7 +137,7 @@ export class LinkQualityMonitor {
   }
 
   /** Starts the monitor's timer if it is stopped. Call this regularly while frames are flowing. */
-  wake(nowMs: number): void {
+  ensureTimerRunning(nowMs: number): void {
     this.#timer ??= { atMs: nowMs + QUALITY_TICK_MS, reason: 'link-quality' };
   }
 
@@ -156,29 +156,30 @@ export class LinkQualityMonitor {
       const { quality, counters } = monitored;
       const traffic = subtractTraffic(link.traffic, counters);
       monitored.counters = { ...link.traffic };
-      if (traffic !== null) this.wake(nowMs);
+      if (traffic !== null) this.ensureTimerRunning(nowMs);
       if (this.#isLane) {
         if (traffic !== null) this.#deps.onEvent({ type: 'traffic', connId: link.connId, traffic });
         continue;
       }
       if (traffic !== null) this.noteTraffic(link, traffic, nowMs);
-      if (link.traffic.datagramsReceived !== counters.datagramsReceived) quality.noteHeard(nowMs);
+      if (link.traffic.datagramsReceived !== counters.datagramsReceived)
+        quality.noteReceived(nowMs);
       for (const probe of quality.tick(stride, fastStride, nowMs)) {
         this.#deps.ping(link, -probe.number, chooseProbeBytes(link, probe));
       }
       this.#reportCost(link, monitored, nowMs);
     }
-    const isLoaded = this.#hostBytes > LOAD_THRESHOLD_BYTES_PER_MS * QUALITY_TICK_MS;
-    this.#hostBytes = 0;
-    for (const { meter } of this.#links.keys()) meter.isHostLoaded = isLoaded;
+    const isLoaded = this.#hostBytesSinceTick > LOAD_THRESHOLD_BYTES_PER_MS * QUALITY_TICK_MS;
+    this.#hostBytesSinceTick = 0;
+    for (const { rttProber } of this.#links.keys()) rttProber.isHostLoaded = isLoaded;
     // Schedule another tick, which clears `isHostLoaded` if the traffic has stopped.
-    if (isLoaded) this.wake(nowMs);
+    if (isLoaded) this.ensureTimerRunning(nowMs);
   }
 
   /** Reports the link's cost if it has changed, and starts the timer if the link needs probing. */
   #reportCost({ connId }: Link, monitored: MonitoredLink, nowMs: number): void {
     const { quality } = monitored;
-    if (quality.needsTicks(nowMs)) this.wake(nowMs);
+    if (quality.needsTicks(nowMs)) this.ensureTimerRunning(nowMs);
     if (quality.cost === monitored.reportedCost) return;
     monitored.reportedCost = quality.cost;
     this.#deps.onEvent({ type: 'cost', connId, source: 'probes', cost: quality.cost });
@@ -187,7 +188,7 @@ export class LinkQualityMonitor {
 
 /** Returns the frame size for a probe. A result of 0 means the smallest possible probe. */
 function chooseProbeBytes(link: Link, { number, isLarge }: QualityProbe): number {
-  const isLegacyPeer = !link.partialChecksums;
+  const isLegacyPeer = !link.allowsPartialChecksums;
   if (isLegacyPeer) return LEGACY_PROBE_BYTES + (number % MAX_PENDING_QUALITY_PROBES);
-  return isLarge ? Math.min(LARGE_PROBE_BYTES, link.path.mtu) : 0;
+  return isLarge ? Math.min(LARGE_PROBE_BYTES, link.lifecycle.mtu) : 0;
 }

@@ -51,12 +51,12 @@ export interface ReachabilityOptions {
    */
   readonly source: SocketAddress | null;
   /** Additional candidate addresses for the peer, in either address family. */
-  readonly others?: readonly SocketAddress[];
+  readonly otherAddresses?: readonly SocketAddress[];
   /**
    * Whether the link exists without a TCP connection to the peer. Such a link probes all of the
    * peer's addresses from the start.
    */
-  readonly isDirect?: boolean;
+  readonly lacksTcpConnection?: boolean;
   /**
    * Whether the peer connection can work without this link. If an optional link gets no replies, it
    * keeps probing at a lower rate instead of timing out.
@@ -66,7 +66,7 @@ export interface ReachabilityOptions {
    * Whether this host's choice wins if both hosts select different UDP paths at the same time. It
    * is true on the host that opened the connection.
    */
-  readonly isLeader?: boolean;
+  readonly winsPathConflicts?: boolean;
   /** Returns the latest RTT measurement, or null if there is none yet. */
   readonly roundTripMs?: () => number | null;
   /** Datagrams and frames exchanged with the neighbour. */
@@ -79,7 +79,7 @@ export interface ReachabilityMonitor {
    */
   readonly path: UnderlayPath | null;
   /** Whether datagrams are getting through in both directions. */
-  readonly works: boolean;
+  readonly isReachable: boolean;
   /** A user-facing explanation of why the link is down. */
   readonly downReason: string;
   start(nowMs: number): void;
@@ -89,19 +89,19 @@ export interface ReachabilityMonitor {
    * Handles a datagram whose UDP source port differs from the neighbour's known port, for example
    * after a NAT mapping changed.
    */
-  handleOtherPort(from: SocketAddress, nowMs: number): void;
+  handleUnexpectedPort(from: SocketAddress, nowMs: number): void;
   /** Handles a control message with an untrusted payload. Unknown tags are ignored. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void;
   /**
    * Checks whether the neighbour has gone silent. Call this every PEER_LIVENESS_CHECK_INTERVAL_MS
    * while any link carries frames.
    */
-  watch(nowMs: number): void;
+  checkForSilence(nowMs: number): void;
   /**
    * Probes the link immediately. Called when another path to the peer, such as the kernel fast
    * path, gets no replies.
    */
-  doubt?(nowMs: number): void;
+  probeNow?(nowMs: number): void;
   nextTimeout(): TimerDeadline | null;
   handleTimeout(nowMs: number): void;
   pollAction(): ReachabilityAction | null;

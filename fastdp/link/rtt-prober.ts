@@ -89,10 +89,10 @@ export const IDLE_PROBE_INTERVAL_MS = 5 * 60_000;
 export interface LatencyProbeFrame {
   readonly frameBytes: number;
   /** The marker and probe number, which occupy bytes 14 to 21 of the frame. */
-  readonly mark: number;
-  readonly number: number;
+  readonly marker: number;
+  readonly probeNumber: number;
   /** Number of frames to send as one UDP GSO batch, with consecutive probe numbers. */
-  readonly count: number;
+  readonly batchSize: number;
 }
 
 /** The reply to an on-demand ping. */
@@ -101,13 +101,13 @@ export interface Pong {
   readonly roundTripMs: number;
 }
 
-interface Result {
+interface ProbeResult {
   readonly sentMs: number;
   /** The measured RTT, or null if the probe was lost. */
   roundTripMs: number | null;
 }
 
-interface Pending {
+interface PendingRttProbe {
   readonly sentMs: number;
   /** The caller's token for an on-demand ping, or null for a periodic probe. */
   readonly token: number | null;
@@ -115,7 +115,7 @@ interface Pending {
    * The statistics entry that marked this probe as lost, or null if the probe has not timed out. A
    * late reply updates this entry.
    */
-  result: Result | null;
+  result: ProbeResult | null;
 }
 
 export class RttProber {
@@ -127,25 +127,25 @@ export class RttProber {
   /** The neighbour's `isHostLoaded` flag, from its latest reply. */
   isPeerLoaded = false;
   readonly #isV3Peer: boolean;
-  readonly #gsoTest = new UdpGsoLossDetector();
+  readonly #gsoLossDetector = new UdpGsoLossDetector();
   /**
    * Probes that are waiting for a reply. The key is the probe number, or the probe size for a Weave
    * Net 2 peer. Holds at most MAX_PENDING entries.
    */
-  readonly #pending = new Map<number, Pending>();
+  readonly #pendingProbes = new Map<number, PendingRttProbe>();
   /** Recent probe results, oldest first. Holds at most WINDOW entries. */
-  readonly #window: Result[] = [];
+  readonly #recentResults: ProbeResult[] = [];
   /**
    * RTT probes and replies that are waiting to be sent. The caller empties the queue after every
    * event.
    */
-  readonly #frames: LatencyProbeFrame[] = [];
+  readonly #framesToSend: LatencyProbeFrame[] = [];
   readonly #pongs: Pong[] = [];
   readonly #replyLimit = new TokenBucket({ capacity: ANSWER_BURST, refillMs: REPLY_REFILL_MS }, 0);
   #probeAtMs: number | null = null;
-  #started = 0;
+  #periodicProbesSent = 0;
   #newSampleMs: number | null = null;
-  #nextNumber = 1;
+  #nextProbeNumber = 1;
   #totalProbes = 0;
   #totalLost = 0;
 
@@ -158,12 +158,12 @@ export class RttProber {
    * This only sets a flag, so it can be called for every datagram.
    */
   noteLargeTraffic(): void {
-    this.#gsoTest.noteLargeTraffic();
+    this.#gsoLossDetector.noteLargeTraffic();
   }
 
   /** Whether UDP GSO batches are being lost while individual datagrams arrive. */
   get losesGsoBatches(): boolean {
-    return this.#gsoTest.isBroken;
+    return this.#gsoLossDetector.isGsoBroken;
   }
 
   /** Starts periodic probing, unless it is already running. */
@@ -198,14 +198,14 @@ export class RttProber {
   ): 'taken' | 'other' | 'flood' {
     if (!this.#isV3Peer || frameBytes < MIN_PROBE_BYTES) return 'other';
     const mark = readU32(buffer, offset + MARK_AT);
-    const number = readU32(buffer, offset + NUMBER_AT);
+    const probeNumber = readU32(buffer, offset + NUMBER_AT);
     const replyMark = this.isHostLoaded ? LOADED_REPLY_MARKER : REPLY_MARKER;
     if (mark === REPLY_MARKER || mark === LOADED_REPLY_MARKER) {
       this.isPeerLoaded = mark === LOADED_REPLY_MARKER;
-      this.#handleReply(number, preciseMs);
+      this.#handleReply(probeNumber, preciseMs);
     } else if (mark !== PROBE_MARKER) return 'other';
     else if (!this.#replyLimit.tryTake(preciseMs)) return 'flood';
-    else this.#frames.push({ frameBytes, mark: replyMark, number, count: 1 });
+    else this.#framesToSend.push({ frameBytes, marker: replyMark, probeNumber, batchSize: 1 });
     return 'taken';
   }
 
@@ -213,13 +213,13 @@ export class RttProber {
    * Handles a probe acknowledgement from a Weave Net 2 peer, which identifies the probe by its size
    * (`mtu`).
    */
-  handleVerified(mtu: number, preciseMs: number): void {
+  handleMtuProbeAck(mtu: number, preciseMs: number): void {
     if (!this.#isV3Peer) this.#handleReply(mtu, preciseMs);
   }
 
   nextTimeout(): TimerDeadline | null {
     const probeAtMs = this.#probeAtMs;
-    const groupAtMs = this.#gsoTest.nextTimeoutMs();
+    const groupAtMs = this.#gsoLossDetector.nextTimeoutMs();
     const probe = probeAtMs === null ? null : { atMs: probeAtMs, reason: 'round-trip' };
     return earliestTimeout(
       probe,
@@ -228,7 +228,7 @@ export class RttProber {
   }
 
   /** Returns true if a periodic probe is due by `untilMs`. */
-  isDue(untilMs: number): boolean {
+  isProbeDue(untilMs: number): boolean {
     return this.#probeAtMs !== null && this.#probeAtMs <= untilMs;
   }
 
@@ -239,25 +239,26 @@ export class RttProber {
    */
   handleTimeout(nowMs: number, intervalMs: number, preciseMs: number, untilMs = nowMs): void {
     if (this.#isV3Peer && this.#probeAtMs !== null) this.#runGsoTest(nowMs);
-    if (!this.isDue(this.#started < FIRST_WAITS_MS.length ? nowMs : untilMs)) return;
-    this.#probeAtMs = nowMs + (FIRST_WAITS_MS[this.#started + 1] ?? intervalMs);
+    if (!this.isProbeDue(this.#periodicProbesSent < FIRST_WAITS_MS.length ? nowMs : untilMs))
+      return;
+    this.#probeAtMs = nowMs + (FIRST_WAITS_MS[this.#periodicProbesSent + 1] ?? intervalMs);
     this.probe(preciseMs);
   }
 
   /** Sends a probe immediately and includes its result in the statistics. */
   probe(preciseMs: number): void {
     this.#expireProbes(preciseMs);
-    const testBytes = TEST_MTU + (this.#started % TEST_MTUS) + MARK_AT;
-    this.#started += 1;
+    const testBytes = TEST_MTU + (this.#periodicProbesSent % TEST_MTUS) + MARK_AT;
+    this.#periodicProbesSent += 1;
     this.#send(this.#isV3Peer ? MIN_PROBE_BYTES : testBytes, null, preciseMs);
   }
 
   pollFrame(): LatencyProbeFrame | null {
-    return this.#frames.shift() ?? null;
+    return this.#framesToSend.shift() ?? null;
   }
 
   /** Returns the latest RTT in milliseconds, or null if there is no new sample. */
-  takeSample(): number | null {
+  takeRoundTripSampleMs(): number | null {
     const sampleMs = this.#newSampleMs;
     this.#newSampleMs = null;
     return sampleMs;
@@ -269,16 +270,16 @@ export class RttProber {
 
   /** Returns the RTT and loss statistics, or null if there are no results yet. */
   status(): RoundTripStats | null {
-    if (this.#window.length === 0) return null;
-    const recent = this.#window
+    if (this.#recentResults.length === 0) return null;
+    const recent = this.#recentResults
       .slice(-RECENT)
       .map(({ roundTripMs }) => roundTripMs)
       .filter((ms) => ms !== null)
       .sort((a, b) => a - b);
     return {
       roundTripMs: recent[recent.length >> 1] ?? null,
-      probes: this.#window.length,
-      lost: this.#window.filter(({ roundTripMs }) => roundTripMs === null).length,
+      probes: this.#recentResults.length,
+      lost: this.#recentResults.filter(({ roundTripMs }) => roundTripMs === null).length,
       totalProbes: this.#totalProbes,
       totalLost: this.#totalLost,
       answersByDatagram: this.#isV3Peer,
@@ -286,35 +287,40 @@ export class RttProber {
   }
 
   #send(frameBytes: number, token: number | null, sentMs: number): void {
-    if (this.#pending.size >= MAX_PENDING) this.#expireProbes(sentMs);
-    if (this.#pending.size >= MAX_PENDING) return;
+    if (this.#pendingProbes.size >= MAX_PENDING) this.#expireProbes(sentMs);
+    if (this.#pendingProbes.size >= MAX_PENDING) return;
     if (this.#isV3Peer) {
-      const number = this.#nextNumber;
-      this.#nextNumber = (number + 1) >>> 0;
-      this.#pending.set(number, { sentMs, token, result: null });
-      this.#frames.push({ frameBytes, mark: PROBE_MARKER, number, count: 1 });
+      const probeNumber = this.#nextProbeNumber;
+      this.#nextProbeNumber = (probeNumber + 1) >>> 0;
+      this.#pendingProbes.set(probeNumber, { sentMs, token, result: null });
+      this.#framesToSend.push({ frameBytes, marker: PROBE_MARKER, probeNumber, batchSize: 1 });
       return;
     }
-    this.#pending.set(frameBytes - MARK_AT, { sentMs, token, result: null });
-    this.#frames.push({ frameBytes, mark: 0, number: 0, count: 1 });
+    this.#pendingProbes.set(frameBytes - MARK_AT, { sentMs, token, result: null });
+    this.#framesToSend.push({ frameBytes, marker: 0, probeNumber: 0, batchSize: 1 });
   }
 
   #runGsoTest(nowMs: number): void {
-    const probes = this.#gsoTest.handleTimeout(nowMs);
+    const probes = this.#gsoLossDetector.handleTimeout(nowMs);
     if (probes === null) return;
-    const { firstNumber, isGrouped } = probes;
-    const count = isGrouped ? GSO_PROBE_COUNT : 1;
-    for (let i = 0; i < GSO_PROBE_COUNT; i += count) {
-      const number = firstNumber + i;
-      this.#frames.push({ frameBytes: GSO_PROBE_BYTES, mark: PROBE_MARKER, number, count });
+    const { firstProbeNumber, usesGso } = probes;
+    const batchSize = usesGso ? GSO_PROBE_COUNT : 1;
+    for (let i = 0; i < GSO_PROBE_COUNT; i += batchSize) {
+      const probeNumber = firstProbeNumber + i;
+      this.#framesToSend.push({
+        frameBytes: GSO_PROBE_BYTES,
+        marker: PROBE_MARKER,
+        probeNumber,
+        batchSize,
+      });
     }
   }
 
   #handleReply(key: number, preciseMs: number): void {
-    if (key >= FIRST_GSO_PROBE_NUMBER) this.#gsoTest.handleAnswer(key);
-    const probe = this.#pending.get(key);
+    if (key >= FIRST_GSO_PROBE_NUMBER) this.#gsoLossDetector.handleReply(key);
+    const probe = this.#pendingProbes.get(key);
     if (probe === undefined) return;
-    this.#pending.delete(key);
+    this.#pendingProbes.delete(key);
     const roundTripMs = preciseMs - probe.sentMs;
     this.#newSampleMs = roundTripMs;
     if (probe.token !== null) {
@@ -327,24 +333,24 @@ export class RttProber {
   }
 
   #expireProbes(preciseMs: number): void {
-    for (const [key, probe] of this.#pending) {
+    for (const [key, probe] of this.#pendingProbes) {
       const ageMs = preciseMs - probe.sentMs;
       if (ageMs > LOST_MS && probe.token === null) probe.result ??= this.#recordResult(probe, null);
       if (ageMs <= PROBE_REPLY_TIMEOUT_MS) continue;
-      this.#pending.delete(key);
+      this.#pendingProbes.delete(key);
       if (probe.token !== null) continue;
       this.#totalProbes += 1;
       this.#totalLost += 1;
     }
   }
 
-  #recordResult({ sentMs }: Pending, roundTripMs: number | null): Result {
+  #recordResult({ sentMs }: PendingRttProbe, roundTripMs: number | null): ProbeResult {
     const result = { sentMs, roundTripMs };
-    const isIdle = sentMs - (this.#window.at(-1)?.sentMs ?? sentMs) > IDLE_GAP_MS;
-    this.#window.push(result);
-    if (this.#window.length > WINDOW) this.#window.shift();
+    const isIdle = sentMs - (this.#recentResults.at(-1)?.sentMs ?? sentMs) > IDLE_GAP_MS;
+    this.#recentResults.push(result);
+    if (this.#recentResults.length > WINDOW) this.#recentResults.shift();
     const oldestMs = isIdle ? sentMs - MAX_AGE_MS : Number.NEGATIVE_INFINITY;
-    while ((this.#window[0] as Result).sentMs < oldestMs) this.#window.shift();
+    while ((this.#recentResults[0] as ProbeResult).sentMs < oldestMs) this.#recentResults.shift();
     return result;
   }
 }

@@ -42,7 +42,7 @@ const IDLE_REPEAT_MS = 1_000;
 const KEEPALIVE_MS = 25_000;
 const FOLLOWER_KEEPALIVE_MS = 40_000;
 
-type State =
+type SilenceState =
   | { readonly name: 'stopped' }
   | { readonly name: 'responding'; readonly probeAtMs: number }
   /** A keepalive probe has been unanswered since `sinceMs`. */
@@ -65,20 +65,25 @@ export interface SilenceDetectorDeps {
 export class SilenceDetector {
   readonly #options: ReachabilityOptions;
   readonly #deps: SilenceDetectorDeps;
-  #state: State = { name: 'stopped' };
+  #state: SilenceState = { name: 'stopped' };
   /** The RTT to assume until one has been measured. */
   #initialRoundTripMs = MAX_TIMEOUT_MS;
   /** Whether the first probe of a silence has been neither answered nor reported over TCP. */
   #isFirstProbePending = false;
   /** The link's traffic counters, as they were when each was last compared. */
-  readonly #previous = { framesSent: 0, framesReceived: 0, datagramsSent: 0, datagramsReceived: 0 };
+  readonly #previousCounters = {
+    framesSent: 0,
+    framesReceived: 0,
+    datagramsSent: 0,
+    datagramsReceived: 0,
+  };
   /** Number of consecutive check intervals in which this host sent frames to the neighbour. */
-  #busyChecks = 0;
+  #consecutiveSendingChecks = 0;
   /**
    * Whether this host expects traffic from the neighbour. If so, and nothing arrives by the next
    * `checkTraffic` call, the neighbour is probed even if this host has stopped sending.
    */
-  #expectsMore = false;
+  #expectsTraffic = false;
 
   constructor(options: ReachabilityOptions, deps: SilenceDetectorDeps) {
     this.#options = options;
@@ -90,7 +95,7 @@ export class SilenceDetector {
     // Opening a link takes at least one round trip, so that duration is an upper bound on the RTT.
     // Only a hole-punched link uses this estimate, because it always has a relay to fall back to,
     // and its failure does not change the topology.
-    if (this.#options.isDirect === true) this.#initialRoundTripMs = setupMs;
+    if (this.#options.lacksTcpConnection === true) this.#initialRoundTripMs = setupMs;
     this.#state = { name: 'responding', probeAtMs: nowMs + this.#keepaliveMs };
   }
 
@@ -101,18 +106,19 @@ export class SilenceDetector {
   /** Probes the neighbour if it has not replied to the frames sent since the last call. */
   checkTraffic(nowMs: number): void {
     const { framesSent, framesReceived } = this.#options.traffic;
-    const isSending = framesSent !== this.#previous.framesSent;
-    const isReceiving = framesReceived !== this.#previous.framesReceived;
-    this.#previous.framesSent = framesSent;
-    this.#previous.framesReceived = framesReceived;
-    this.#busyChecks = isSending ? this.#busyChecks + 1 : 0;
-    const isStream = this.#busyChecks >= STREAM_CHECKS || this.#options.isOptional === true;
-    const expectedMore = this.#expectsMore;
+    const isSending = framesSent !== this.#previousCounters.framesSent;
+    const isReceiving = framesReceived !== this.#previousCounters.framesReceived;
+    this.#previousCounters.framesSent = framesSent;
+    this.#previousCounters.framesReceived = framesReceived;
+    this.#consecutiveSendingChecks = isSending ? this.#consecutiveSendingChecks + 1 : 0;
+    const isStream =
+      this.#consecutiveSendingChecks >= STREAM_CHECKS || this.#options.isOptional === true;
+    const expectedMore = this.#expectsTraffic;
     // Decide whether the neighbour should be probed if nothing arrives by the next check. A probe
     // is needed if this host is sending a continuous stream, because a path failure could stall
     // that stream. It is also needed if this host has sent frames and received none, because the
     // frames may have been lost.
-    this.#expectsMore = isSending && (isStream || !isReceiving);
+    this.#expectsTraffic = isSending && (isStream || !isReceiving);
     if (this.#state.name === 'stopped' || this.#checkReceived(nowMs)) return;
     if (this.#state.name !== 'silent' && (isSending || expectedMore)) this.#probeSilentPeer(nowMs);
   }
@@ -133,8 +139,8 @@ export class SilenceDetector {
     const state = this.#state;
     if (state.name === 'stopped' || nowMs < state.probeAtMs) return null;
     const { datagramsSent } = this.#options.traffic;
-    const isSendIdle = datagramsSent === this.#previous.datagramsSent;
-    this.#previous.datagramsSent = datagramsSent;
+    const isSendIdle = datagramsSent === this.#previousCounters.datagramsSent;
+    this.#previousCounters.datagramsSent = datagramsSent;
     if (this.#checkReceived(nowMs)) {
       if (isSendIdle) this.#sendKeepalive(nowMs);
     } else if (state.name !== 'silent') {
@@ -151,7 +157,7 @@ export class SilenceDetector {
   }
 
   get #keepaliveMs(): number {
-    return this.#options.isLeader === true ? KEEPALIVE_MS : FOLLOWER_KEEPALIVE_MS;
+    return this.#options.winsPathConflicts === true ? KEEPALIVE_MS : FOLLOWER_KEEPALIVE_MS;
   }
 
   get #replyTimeoutMs(): number {
@@ -162,14 +168,15 @@ export class SilenceDetector {
   /** Returns true and enters `responding` if any datagram has arrived since the last call. */
   #checkReceived(nowMs: number): boolean {
     const { datagramsReceived } = this.#options.traffic;
-    if (datagramsReceived === this.#previous.datagramsReceived) return false;
-    this.#previous.datagramsReceived = datagramsReceived;
+    if (datagramsReceived === this.#previousCounters.datagramsReceived) return false;
+    this.#previousCounters.datagramsReceived = datagramsReceived;
     // The neighbour's datagrams arrive, but it has not replied to this host's probe. The outbound
     // direction may be broken, so notify the neighbour over TCP.
     if (this.#isFirstProbePending) this.#reportSilence();
     // Schedule the next keepalive. The host that opened the connection halves the interval if it
     // has not sent a probe recently, because its NAT mapping may expire soon.
-    const usesFullInterval = this.#state.name !== 'responding' || this.#options.isLeader !== true;
+    const usesFullInterval =
+      this.#state.name !== 'responding' || this.#options.winsPathConflicts !== true;
     const waitMs = usesFullInterval ? this.#keepaliveMs : this.#keepaliveMs / 2;
     this.#state = { name: 'responding', probeAtMs: nowMs + waitMs };
     return true;

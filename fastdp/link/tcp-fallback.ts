@@ -40,10 +40,10 @@ export class TcpFallback {
   #fallBackAtMs = Number.POSITIVE_INFINITY;
   #timeoutAtMs = Number.POSITIVE_INFINITY;
   /** The time at which the oldest unanswered probe was sent, or null if there is none. */
-  #probedMs: number | null = null;
+  #unansweredProbeSentMs: number | null = null;
   #roundTripMs = 0;
-  #framesSent = 0;
-  /** Whether datagrams have arrived over TCP since the last call to `watch`. */
+  #lastFramesSent = 0;
+  /** Whether datagrams have arrived over TCP since the last call to `checkForSilence`. */
   #hasReceived = false;
 
   /** @param send Queues a control message for the neighbour. */
@@ -91,21 +91,21 @@ export class TcpFallback {
    * Probes the neighbour over TCP if frames are being sent to it but nothing is coming back. Call
    * this periodically while any link carries frames.
    */
-  watch(nowMs: number): void {
-    const isSending = this.#traffic.framesSent !== this.#framesSent;
+  checkForSilence(nowMs: number): void {
+    const isSending = this.#traffic.framesSent !== this.#lastFramesSent;
     const hasReceived = this.#hasReceived;
-    this.#framesSent = this.#traffic.framesSent;
+    this.#lastFramesSent = this.#traffic.framesSent;
     this.#hasReceived = false;
     if (!this.isInUse) return;
-    if (isSending && !hasReceived) this.doubt(nowMs);
+    if (isSending && !hasReceived) this.probeNow(nowMs);
     // If this host is only receiving, send an unsolicited report to show that it is alive. The
     // neighbour's probes could otherwise time out while they are queued behind its data frames.
     if (hasReceived && !isSending) this.#sendState(LinkControlMessageType.tcpReport);
   }
 
   /** Probes the neighbour over TCP now, if the link depends on TCP. */
-  doubt(nowMs: number): void {
-    if (this.isInUse && this.#probedMs === null) this.#probe(nowMs);
+  probeNow(nowMs: number): void {
+    if (this.isInUse && this.#unansweredProbeSentMs === null) this.#probe(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
@@ -133,17 +133,17 @@ export class TcpFallback {
   }
 
   #noteResponse(nowMs: number): void {
-    if (this.#probedMs !== null) {
-      const sampleMs = Math.min(nowMs - this.#probedMs, MAX_TIMEOUT_MS);
+    if (this.#unansweredProbeSentMs !== null) {
+      const sampleMs = Math.min(nowMs - this.#unansweredProbeSentMs, MAX_TIMEOUT_MS);
       this.#roundTripMs = Math.max(sampleMs, this.#roundTripMs / 2);
     }
-    this.#probedMs = null;
+    this.#unansweredProbeSentMs = null;
     this.#timeoutAtMs = Number.POSITIVE_INFINITY;
     this.#isResponsive = true;
   }
 
   #probe(nowMs: number): void {
-    this.#probedMs ??= nowMs;
+    this.#unansweredProbeSentMs ??= nowMs;
     const timeoutMs = Math.min(Math.max(MIN_TIMEOUT_MS, 3 * this.#roundTripMs), MAX_TIMEOUT_MS);
     this.#timeoutAtMs = nowMs + timeoutMs;
     this.#sendState(LinkControlMessageType.tcpProbe);

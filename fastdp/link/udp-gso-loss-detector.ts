@@ -33,30 +33,30 @@ const TRUST_MS = 10 * 60_000;
 const RETRY_MS = 10_000;
 
 export interface GsoProbeBatch {
-  readonly firstNumber: number;
+  readonly firstProbeNumber: number;
   /** Whether to send the probes as one UDP GSO batch. */
-  readonly isGrouped: boolean;
+  readonly usesGso: boolean;
 }
 
 export class UdpGsoLossDetector {
   #state: 'idle' | 'grouped' | 'singly' | 'broken' = 'idle';
   #hasLargeTraffic = false;
-  #firstNumber = FIRST_GSO_PROBE_NUMBER;
+  #firstProbeNumber = FIRST_GSO_PROBE_NUMBER;
   /**
    * A bitmask of the replies to the latest batch of probes. Bit N is set if probe N got a reply.
    */
-  #answers = 0;
+  #replyBitmask = 0;
   #failedRounds = 0;
   /**
    * A bitmask of the probes that were lost in every test batch so far. Bit N stands for the probe
    * at position N in a batch.
    */
-  #lost = ALL;
+  #alwaysLostBitmask = ALL;
   /**
    * If a test is running, this is the deadline for its replies. Otherwise it is the earliest time
    * at which the next test may start.
    */
-  #atMs = 0;
+  #timeoutAtMs = 0;
 
   /**
    * Records that a large datagram was sent. The test runs only on links that carry large datagrams.
@@ -65,15 +65,15 @@ export class UdpGsoLossDetector {
     this.#hasLargeTraffic = true;
   }
 
-  get isBroken(): boolean {
+  get isGsoBroken(): boolean {
     return this.#state === 'broken';
   }
 
-  handleAnswer(number: number): void {
-    const index = number - this.#firstNumber;
+  handleReply(number: number): void {
+    const index = number - this.#firstProbeNumber;
     if (index < 0 || index >= GSO_PROBE_COUNT) return;
-    this.#answers |= 1 << index;
-    if (this.#answers === ALL && this.#isWaiting) this.#atMs = 0;
+    this.#replyBitmask |= 1 << index;
+    if (this.#replyBitmask === ALL && this.#isAwaitingReplies) this.#timeoutAtMs = 0;
   }
 
   /**
@@ -81,23 +81,25 @@ export class UdpGsoLossDetector {
    * start a test, because the test can wait until `handleTimeout` is called for another reason.
    */
   nextTimeoutMs(): number | null {
-    return this.#isWaiting ? this.#atMs : null;
+    return this.#isAwaitingReplies ? this.#timeoutAtMs : null;
   }
 
   /** Advances the test. Returns the probes to send now, or null if there are none. */
   handleTimeout(nowMs: number): GsoProbeBatch | null {
-    if (nowMs < this.#atMs || this.#state === 'broken') return null;
-    const isComplete = this.#answers === ALL;
+    if (nowMs < this.#timeoutAtMs || this.#state === 'broken') return null;
+    const isComplete = this.#replyBitmask === ALL;
     if (this.#state === 'idle') {
       if (!this.#hasLargeTraffic) return null;
       this.#failedRounds = 0;
-      this.#lost = ALL;
+      this.#alwaysLostBitmask = ALL;
       return this.#send('grouped', nowMs);
     }
     if (this.#state === 'grouped') {
       if (isComplete) return this.#idleUntil(nowMs + TRUST_MS);
-      this.#lost &= ~this.#answers;
-      return this.#lost === 0 ? this.#idleUntil(nowMs + RETRY_MS) : this.#send('singly', nowMs);
+      this.#alwaysLostBitmask &= ~this.#replyBitmask;
+      return this.#alwaysLostBitmask === 0
+        ? this.#idleUntil(nowMs + RETRY_MS)
+        : this.#send('singly', nowMs);
     }
     if (!isComplete) return this.#idleUntil(nowMs + RETRY_MS);
     this.#failedRounds += 1;
@@ -106,23 +108,23 @@ export class UdpGsoLossDetector {
     return null;
   }
 
-  get #isWaiting(): boolean {
+  get #isAwaitingReplies(): boolean {
     return this.#state === 'grouped' || this.#state === 'singly';
   }
 
   #send(state: 'grouped' | 'singly', nowMs: number): GsoProbeBatch {
     this.#state = state;
-    this.#atMs = nowMs + ANSWER_MS;
-    this.#answers = 0;
-    const next = this.#firstNumber + GSO_PROBE_COUNT;
-    this.#firstNumber = next + GSO_PROBE_COUNT < 2 ** 32 ? next : FIRST_GSO_PROBE_NUMBER;
-    return { firstNumber: this.#firstNumber, isGrouped: state === 'grouped' };
+    this.#timeoutAtMs = nowMs + ANSWER_MS;
+    this.#replyBitmask = 0;
+    const next = this.#firstProbeNumber + GSO_PROBE_COUNT;
+    this.#firstProbeNumber = next + GSO_PROBE_COUNT < 2 ** 32 ? next : FIRST_GSO_PROBE_NUMBER;
+    return { firstProbeNumber: this.#firstProbeNumber, usesGso: state === 'grouped' };
   }
 
   #idleUntil(untilMs: number): null {
     this.#state = 'idle';
     this.#hasLargeTraffic = false;
-    this.#atMs = untilMs;
+    this.#timeoutAtMs = untilMs;
     return null;
   }
 }

@@ -49,25 +49,25 @@ const MAX_SUCCESSES_NEEDED = 32;
  */
 const KEEP_MS = 3_000;
 
-interface Searching {
+interface PathSearchState {
   readonly name: 'searching';
   /** The time of the next round of probes, or null before `start`. */
   nextRoundAtMs: number | null;
   /** Number of rounds so far, which determines the delay before the next round. */
   rounds: number;
   /** Number of consecutive rounds that got a reply. */
-  successes: number;
+  consecutiveSuccesses: number;
   hasRoundReply: boolean;
 }
 
-type State = Searching | { readonly name: 'working'; readonly sinceMs: number };
+type PathSelectionState = PathSearchState | { readonly name: 'working'; readonly sinceMs: number };
 
 export class UdpPathSelector implements ReachabilityMonitor {
   readonly #options: ReachabilityOptions;
   readonly #candidates: readonly SocketAddress[];
-  readonly #silence: SilenceDetector;
-  readonly #nat = new NatPortDiscovery((action) => this.#actions.push(action));
-  #state: State = newSearch(0);
+  readonly #silenceDetector: SilenceDetector;
+  readonly #natPortDiscovery = new NatPortDiscovery((action) => this.#actions.push(action));
+  #state: PathSelectionState = newSearch(0);
   #path: UnderlayPath | null = null;
   #startedMs = 0;
   /** Number of consecutive rounds that must get a reply before a path is selected. */
@@ -78,19 +78,19 @@ export class UdpPathSelector implements ReachabilityMonitor {
    */
   #isHeartbeatRequested = false;
   #heartbeatRequestedMs = Number.NEGATIVE_INFINITY;
-  #keepUntilMs = 0;
+  #keepPathUntilMs = 0;
   /**
    * Actions waiting to be returned by `pollAction`. The caller empties the queue after every event.
    */
   readonly #actions: ReachabilityAction[] = [];
 
   constructor(options: ReachabilityOptions) {
-    const { remote, others = [] } = options;
+    const { remote, otherAddresses = [] } = options;
     this.#options = options;
     const known = remote.port === 0 ? [] : [remote];
-    this.#candidates = [...known, ...others.filter((other) => !other.equals(remote))];
+    this.#candidates = [...known, ...otherAddresses.filter((other) => !other.equals(remote))];
     if (remote.port !== 0) this.#path = this.#pathTo(remote);
-    this.#silence = new SilenceDetector(options, {
+    this.#silenceDetector = new SilenceDetector(options, {
       sendProbes: (count) => this.#probeCurrentPath(count),
       reportSilence: () => {
         const data = new Uint8Array(0);
@@ -103,12 +103,12 @@ export class UdpPathSelector implements ReachabilityMonitor {
     return this.#path;
   }
 
-  get works(): boolean {
+  get isReachable(): boolean {
     return this.#state.name === 'working';
   }
 
   get downReason(): string {
-    const { isInboundWorking, isOutboundWorking } = this.#nat;
+    const { isInboundWorking, isOutboundWorking } = this.#natPortDiscovery;
     return describeUdpFailure(
       this.#options.remote,
       this.#path,
@@ -124,11 +124,11 @@ export class UdpPathSelector implements ReachabilityMonitor {
 
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void {
     if (frameBytes === ReachabilityFrame.answer) {
-      this.#silence.handleProbeReply();
+      this.#silenceDetector.handleProbeReply();
       this.#handleProbeReply(from, nowMs);
       return;
     }
-    this.#nat.reportAddress(from, this.works);
+    this.#natPortDiscovery.reportAddress(from, this.isReachable);
     if (frameBytes === ReachabilityFrame.question) {
       this.#send(ReachabilityFrame.answer, from);
       if (this.#path !== null) return;
@@ -138,33 +138,34 @@ export class UdpPathSelector implements ReachabilityMonitor {
     }
     // The frame is a heartbeat. The neighbour sends one only after receiving this host's probe
     // reply, so the path works in both directions.
-    const isKept = this.#options.isLeader === true && nowMs < this.#keepUntilMs;
-    if (!this.works || !isKept) this.#use(from, nowMs);
+    const isKept = this.#options.winsPathConflicts === true && nowMs < this.#keepPathUntilMs;
+    if (!this.isReachable || !isKept) this.#usePath(from, nowMs);
   }
 
   /** Probes a new source port of the neighbour, in case its NAT mapping has changed. */
-  handleOtherPort(from: SocketAddress, nowMs: number): void {
-    if (this.works && this.#nat.tryProbePort(from.port, nowMs)) {
+  handleUnexpectedPort(from: SocketAddress, nowMs: number): void {
+    if (this.isReachable && this.#natPortDiscovery.tryProbePort(from.port, nowMs)) {
       this.#send(ReachabilityFrame.question, from);
     }
   }
 
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (subTag === LinkControlMessageType.wanted) this.#handleProbeRequest(nowMs);
-    else this.#nat.handleControl(subTag, data);
+    else this.#natPortDiscovery.handleControl(subTag, data);
   }
 
-  watch(nowMs: number): void {
-    this.#silence.checkTraffic(nowMs);
+  checkForSilence(nowMs: number): void {
+    this.#silenceDetector.checkTraffic(nowMs);
   }
 
-  doubt(nowMs: number): void {
-    this.#silence.probeNow(nowMs);
+  probeNow(nowMs: number): void {
+    this.#silenceDetector.probeNow(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
     const state = this.#state;
-    const atMs = state.name === 'searching' ? state.nextRoundAtMs : this.#silence.nextTimeoutMs();
+    const atMs =
+      state.name === 'searching' ? state.nextRoundAtMs : this.#silenceDetector.nextTimeoutMs();
     return atMs === null ? null : { atMs, reason: 'question' };
   }
 
@@ -172,7 +173,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     const state = this.#state;
     if (state.name === 'searching') {
       if (nowMs >= (state.nextRoundAtMs ?? Infinity)) this.#probeCandidates(nowMs);
-    } else if (this.#silence.handleTimeout(nowMs) === 'failed') {
+    } else if (this.#silenceDetector.handleTimeout(nowMs) === 'failed') {
       this.#restartSearch(nowMs < state.sinceMs + FLAP_WINDOW_MS, nowMs);
     }
   }
@@ -188,7 +189,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#probeCurrentPath(PROBES_PER_RETRY);
     // Check the inbound direction too. The neighbour will consider the link healthy as soon as it
     // receives the probes sent above, so it would not notice if its own datagrams were being lost.
-    this.#silence.probeNow(nowMs);
+    this.#silenceDetector.probeNow(nowMs);
   }
 
   #restartSearch(isFlapping: boolean, nowMs: number): void {
@@ -196,7 +197,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
       ? Math.min(2 * this.#successesNeeded, MAX_SUCCESSES_NEEDED)
       : 1;
     this.#state = newSearch(PRIMARY_ONLY_ROUNDS);
-    this.#nat.handlePathFailed();
+    this.#natPortDiscovery.handlePathFailed();
     this.#probeCandidates(nowMs);
   }
 
@@ -204,9 +205,10 @@ export class UdpPathSelector implements ReachabilityMonitor {
   #probeCandidates(nowMs: number): void {
     const search = this.#state;
     if (search.name !== 'searching') return;
-    if (!search.hasRoundReply) search.successes = 0;
+    if (!search.hasRoundReply) search.consecutiveSuccesses = 0;
     search.hasRoundReply = false;
-    const isPrimaryOnly = this.#options.isDirect !== true && search.rounds < PRIMARY_ONLY_ROUNDS;
+    const isPrimaryOnly =
+      this.#options.lacksTcpConnection !== true && search.rounds < PRIMARY_ONLY_ROUNDS;
     const remotes = new Set(this.#path === null ? [] : [this.#path.remote]);
     if (!isPrimaryOnly) for (const candidate of this.#candidates) remotes.add(candidate);
     for (const remote of remotes) this.#send(ReachabilityFrame.question, remote);
@@ -224,30 +226,33 @@ export class UdpPathSelector implements ReachabilityMonitor {
   #handleProbeReply(from: SocketAddress, nowMs: number): void {
     const state = this.#state;
     if (state.name === 'working') {
-      const hasMoved = this.#nat.confirmsNewPort(from, (this.#path as UnderlayPath).remote);
-      if (hasMoved) this.#nat.reportAddress(from, true);
+      const hasMoved = this.#natPortDiscovery.confirmsNewPort(
+        from,
+        (this.#path as UnderlayPath).remote,
+      );
+      if (hasMoved) this.#natPortDiscovery.reportAddress(from, true);
       if (hasMoved || this.#isHeartbeatRequested) this.#selectAndAnnounce(from, nowMs);
       return;
     }
     if (state.hasRoundReply) return;
     state.hasRoundReply = true;
-    state.successes += 1;
-    if (state.successes >= this.#successesNeeded) this.#selectAndAnnounce(from, nowMs);
+    state.consecutiveSuccesses += 1;
+    if (state.consecutiveSuccesses >= this.#successesNeeded) this.#selectAndAnnounce(from, nowMs);
   }
 
   #selectAndAnnounce(from: SocketAddress, nowMs: number): void {
     this.#isHeartbeatRequested = false;
-    this.#use(from, nowMs);
-    this.#keepUntilMs = nowMs + KEEP_MS;
-    this.#nat.handlePathSelected(nowMs);
+    this.#usePath(from, nowMs);
+    this.#keepPathUntilMs = nowMs + KEEP_MS;
+    this.#natPortDiscovery.handlePathSelected(nowMs);
     this.#send(ReachabilityFrame.heartbeat, from);
   }
 
-  #use(remote: SocketAddress, nowMs: number): void {
+  #usePath(remote: SocketAddress, nowMs: number): void {
     this.#path = this.#pathTo(remote);
-    if (this.works) return;
+    if (this.isReachable) return;
     this.#state = { name: 'working', sinceMs: nowMs };
-    this.#silence.start(nowMs - this.#startedMs, nowMs);
+    this.#silenceDetector.start(nowMs - this.#startedMs, nowMs);
   }
 
   #send(frameBytes: ReachabilityFrame, remote: SocketAddress): void {
@@ -261,6 +266,12 @@ export class UdpPathSelector implements ReachabilityMonitor {
   }
 }
 
-function newSearch(rounds: number): Searching {
-  return { name: 'searching', nextRoundAtMs: null, rounds, successes: 0, hasRoundReply: false };
+function newSearch(rounds: number): PathSearchState {
+  return {
+    name: 'searching',
+    nextRoundAtMs: null,
+    rounds,
+    consecutiveSuccesses: 0,
+    hasRoundReply: false,
+  };
 }

@@ -43,24 +43,24 @@ const ARP_REFLOOD_INTERVAL_MS = 4 * 60_000;
 const MAX_ADDRESSES = 16_384;
 const MAX_WAITING = 256;
 
-interface Owner {
+interface IpAddressOwner {
   readonly mac: number;
-  askedBy: IpAddressMapKey | null;
-  askedMs: number;
+  lastRequesterIp: IpAddressMapKey | null;
+  lastRequestMs: number;
 }
 
-interface Waiting {
+interface PendingArpRequest {
   readonly mac: number;
   readonly frame: Uint8Array;
   readonly untilMs: number;
 }
 
-export class DirectedArp {
+export class ArpUnicastConverter {
   /**
    * The MAC address of each remote workload, keyed by IP address, oldest first. Holds at most
    * MAX_ADDRESSES entries.
    */
-  readonly #owners = new Map<IpAddressMapKey, Owner>();
+  readonly #ownerByIp = new Map<IpAddressMapKey, IpAddressOwner>();
   /**
    * The time at which a request from each local workload was last flooded. Holds at most
    * MAX_ADDRESSES entries.
@@ -72,11 +72,11 @@ export class DirectedArp {
   /**
    * Unicast requests that are awaiting a reply, oldest first. Holds at most MAX_WAITING entries.
    */
-  readonly #waiting = new Map<IpAddressMapKey, Waiting>();
+  readonly #pendingRequests = new Map<IpAddressMapKey, PendingArpRequest>();
   #unicastCount = 0;
 
   /** Number of requests that were converted to unicast. */
-  get asked(): number {
+  get unicastCount(): number {
     return this.#unicastCount;
   }
 
@@ -84,33 +84,43 @@ export class DirectedArp {
    * Learns the sender's IP and MAC address from a remote ARP or NDP message. Other frames are
    * ignored.
    */
-  noteRemote(frame: Frame): void {
+  learnFromRemoteFrame(frame: Frame): void {
     const message = parseArpOrNdp(frame);
     if (message === null || message.ip === null) return;
     const { ip, mac } = message;
-    this.#waiting.delete(ip);
+    this.#pendingRequests.delete(ip);
     this.#lastFlooded.delete(ip);
-    if (this.#owners.get(ip)?.mac === mac) return;
-    remember(this.#owners, ip, { mac, askedBy: null, askedMs: Number.NEGATIVE_INFINITY });
+    if (this.#ownerByIp.get(ip)?.mac === mac) return;
+    remember(this.#ownerByIp, ip, {
+      mac,
+      lastRequesterIp: null,
+      lastRequestMs: Number.NEGATIVE_INFINITY,
+    });
   }
 
   /**
    * Returns the MAC address to use for sending an ARP or NDP request as unicast, or null if the
    * request must be flooded.
    */
-  ownerFor(frame: Frame, nowMs: number): number | null {
+  findTargetMac(frame: Frame, nowMs: number): number | null {
     const message = parseArpOrNdp(frame);
     if (message === null || message.ip === null) return null;
-    this.#owners.delete(message.ip);
-    if (!this.#wasFloodedRecently(message, nowMs) || message.target === null) return null;
-    const { target } = message;
-    const owner = this.#owners.get(target);
+    this.#ownerByIp.delete(message.ip);
+    if (!this.#wasFloodedRecently(message, nowMs) || message.targetIp === null) return null;
+    const { targetIp } = message;
+    const owner = this.#ownerByIp.get(targetIp);
     if (owner === undefined) return null;
-    const isRepeated = owner.askedBy === message.ip && nowMs - owner.askedMs < REPEATED_MS;
-    if (isRepeated || this.#waiting.has(target) || this.#waiting.size >= MAX_WAITING) return null;
-    owner.askedBy = message.ip;
-    owner.askedMs = nowMs;
-    this.#waiting.set(target, {
+    const isRepeated =
+      owner.lastRequesterIp === message.ip && nowMs - owner.lastRequestMs < REPEATED_MS;
+    if (
+      isRepeated ||
+      this.#pendingRequests.has(targetIp) ||
+      this.#pendingRequests.size >= MAX_WAITING
+    )
+      return null;
+    owner.lastRequesterIp = message.ip;
+    owner.lastRequestMs = nowMs;
+    this.#pendingRequests.set(targetIp, {
       mac: owner.mac,
       frame: frame.buffer.slice(frame.offset, frame.offset + frame.bytes),
       untilMs: nowMs + ARP_REPLY_TIMEOUT_MS,
@@ -119,7 +129,7 @@ export class DirectedArp {
   }
 
   /** Turns a broadcast ARP or NDP request into unicast by setting its destination to `mac`. */
-  direct(frame: Frame, mac: number): void {
+  rewriteToUnicast(frame: Frame, mac: number): void {
     this.#unicastCount += 1;
     writeU48(frame.buffer, frame.offset, mac);
     frame.destinationMac = mac;
@@ -132,11 +142,11 @@ export class DirectedArp {
    *   Such frames may have included the reply, so the request is not flooded.
    */
   takeUnanswered(wasHeard: (mac: number) => boolean, nowMs: number): Uint8Array | null {
-    for (const [target, { mac, frame, untilMs }] of this.#waiting) {
+    for (const [targetIp, { mac, frame, untilMs }] of this.#pendingRequests) {
       if (nowMs < untilMs) return null;
-      this.#waiting.delete(target);
+      this.#pendingRequests.delete(targetIp);
       if (wasHeard(mac)) continue;
-      this.#owners.delete(target);
+      this.#ownerByIp.delete(targetIp);
       return frame;
     }
     return null;
@@ -144,7 +154,7 @@ export class DirectedArp {
 
   /** Returns the earliest reply deadline, or Infinity if no request is pending. */
   nextTimeoutMs(): number {
-    for (const { untilMs } of this.#waiting.values()) return untilMs;
+    for (const { untilMs } of this.#pendingRequests.values()) return untilMs;
     return Number.POSITIVE_INFINITY;
   }
 
@@ -153,9 +163,9 @@ export class DirectedArp {
    * request may be sent as unicast. Otherwise returns false and records that this message is being
    * flooded.
    */
-  #wasFloodedRecently({ ip, mac, target }: AddressResolutionMessage, nowMs: number): boolean {
+  #wasFloodedRecently({ ip, mac, targetIp }: AddressResolutionMessage, nowMs: number): boolean {
     const flooded = this.#lastFlooded.get(ip as IpAddressMapKey);
-    if (target !== null && flooded?.mac === mac && nowMs - flooded.atMs < ARP_REFLOOD_INTERVAL_MS)
+    if (targetIp !== null && flooded?.mac === mac && nowMs - flooded.atMs < ARP_REFLOOD_INTERVAL_MS)
       return true;
     remember(this.#lastFlooded, ip as IpAddressMapKey, { mac, atMs: nowMs });
     return false;

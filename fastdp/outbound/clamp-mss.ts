@@ -20,7 +20,7 @@ const MIN_MSS = 64;
 
 /** Detects whether a frame has a partial transport checksum. */
 export interface PartialChecksumDetector {
-  find(buffer: Uint8Array, offset: number, frameBytes: number): boolean;
+  detect(buffer: Uint8Array, offset: number, frameBytes: number): boolean;
 }
 
 /**
@@ -36,7 +36,7 @@ export function clampMss(
 ): boolean {
   const { buffer, offset, bytes: frameBytes } = frame;
   const ip = offset + frame.ipOffset;
-  let packetMtu = mtu - frame.tagBytes;
+  let packetMtu = mtu - frame.vlanTagBytes;
   if (frame.kind === FrameKind.ipv4) {
     if (buffer[ip + 9] !== TCP.protocol) return false;
     // Only the first fragment has a TCP header.
@@ -50,12 +50,13 @@ export function clampMss(
   }
   const tcp = ip + frame.ipHeaderBytes;
   const end = offset + frameBytes;
-  if (tcp + TCP.headerBytes > end || ((buffer[tcp + 13] as number) & TCP_SYN) === 0) return false;
-  const limit = packetMtu - (frame.kind === FrameKind.ipv4 ? 20 : 40) - TCP.headerBytes;
+  if (tcp + TCP.minHeaderBytes > end || ((buffer[tcp + 13] as number) & TCP_SYN) === 0)
+    return false;
+  const limit = packetMtu - (frame.kind === FrameKind.ipv4 ? 20 : 40) - TCP.minHeaderBytes;
   const optionsEnd = Math.min(end, tcp + ((buffer[tcp + 12] as number) >>> 4) * 4);
-  const at = findMss(buffer, tcp + TCP.headerBytes, optionsEnd);
+  const at = findMss(buffer, tcp + TCP.minHeaderBytes, optionsEnd);
   if (at === -1 || limit < MIN_MSS || readU16(buffer, at) <= limit) return false;
-  lower(buffer, tcp, at, limit, checksum?.find(buffer, offset, frameBytes) === true);
+  lower(buffer, tcp, at, limit, checksum?.detect(buffer, offset, frameBytes) === true);
   return true;
 }
 

@@ -51,15 +51,15 @@ const LARGE_RECORD_BYTES = 512;
 const DF_BIT = 0x8000_0000;
 
 /** Collects the encapsulated frames (records) that will be sent together in one UDP datagram. */
-interface Builder {
+interface PendingDatagram {
   readonly records: Uint8Array;
   recordBytes: number;
   link: Link | null;
-  df: boolean;
+  dontFragment: boolean;
 }
 
 export interface OutboundDatagramBuilderDeps {
-  readonly datagrams: DatagramPort;
+  readonly datagramPort: DatagramPort;
   readonly secretbox: Secretbox;
   readonly counters: DataPlaneCounters;
 }
@@ -68,39 +68,43 @@ export class OutboundDatagramBuilder {
   /** Receives a copy of each datagram that must be sent over the connection's TCP session. */
   onTcpDatagram: (connId: number, datagram: Uint8Array) => void = () => {};
   readonly #localPeer: PeerName;
-  readonly #datagrams: DatagramPort;
+  readonly #datagramPort: DatagramPort;
   readonly #secretbox: Secretbox;
   readonly #counters: DataPlaneCounters;
-  readonly #arenaView: DataView;
+  readonly #sendBufferView: DataView;
   /** The local peer name that starts every datagram, split into its high 16 and low 32 bits. */
-  readonly #localHigh: number;
-  readonly #localLow: number;
+  readonly #localPeerHigh: number;
+  readonly #localPeerLow: number;
   /** The encapsulation header that is copied in front of each segment of the current GSO frame. */
   readonly #recordHeader = new Uint8Array(16);
   readonly #recordHeaderWords = new Int32Array(this.#recordHeader.buffer);
   readonly #copier: BufferCopier;
   /**
-   * The pool of buffers in which outgoing datagrams are assembled. The first `#openCount` entries
-   * are in use, ordered from oldest to newest.
+   * The pool of buffers in which outgoing datagrams are assembled. The first `#pendingCount`
+   * entries are in use, ordered from oldest to newest.
    */
-  readonly #builders: Builder[] = [];
-  #openCount = 0;
+  readonly #pendingDatagrams: PendingDatagram[] = [];
+  #pendingCount = 0;
 
   constructor(options: { readonly localPeer: PeerName }, deps: OutboundDatagramBuilderDeps) {
     this.#localPeer = options.localPeer;
-    this.#localHigh = Math.floor(options.localPeer / 0x1_0000_0000);
-    this.#localLow = options.localPeer | 0;
-    this.#datagrams = deps.datagrams;
+    this.#localPeerHigh = Math.floor(options.localPeer / 0x1_0000_0000);
+    this.#localPeerLow = options.localPeer | 0;
+    this.#datagramPort = deps.datagramPort;
     this.#secretbox = deps.secretbox;
     this.#counters = deps.counters;
-    const { arena } = deps.datagrams;
-    this.#arenaView = new DataView(arena.buffer, arena.byteOffset, arena.byteLength);
-    this.#copier = new BufferCopier(arena);
-    const room = deps.datagrams.scratch ?? new Uint8Array(DATAGRAM_BUILDER_POOL_BYTES);
+    const { sendBuffer } = deps.datagramPort;
+    this.#sendBufferView = new DataView(
+      sendBuffer.buffer,
+      sendBuffer.byteOffset,
+      sendBuffer.byteLength,
+    );
+    this.#copier = new BufferCopier(sendBuffer);
+    const room = deps.datagramPort.scratch ?? new Uint8Array(DATAGRAM_BUILDER_POOL_BYTES);
     for (let i = 0; i < BUILDER_COUNT; i++) {
       const start = i * MAX_DATAGRAM_BYTES;
       const records = room.subarray(start, start + MAX_DATAGRAM_BYTES);
-      this.#builders.push({ records, recordBytes: 0, link: null, df: false });
+      this.#pendingDatagrams.push({ records, recordBytes: 0, link: null, dontFragment: false });
     }
   }
 
@@ -115,12 +119,12 @@ export class OutboundDatagramBuilder {
     const source = target.source as PeerName;
     const destination = target.destination as PeerName;
     const recordBytes = ENCAPSULATION_HEADER_BYTES + frameBytes;
-    const maxPayload = link.path.maxPayloadBytes;
+    const maxPayload = link.lifecycle.maxPayloadBytes;
     const hardLimit = (df ? maxPayload : MAX_DATAGRAM_BYTES) - link.overheadBytes;
     if (recordBytes > hardLimit) return DropReason.exceedsDatagram;
     const gatherLimit =
-      (link.path.mtuKnown ? maxPayload : CAUTIOUS_PAYLOAD_BYTES) - link.overheadBytes;
-    let builder = this.#findOpen(link, df);
+      (link.lifecycle.isMtuKnown ? maxPayload : CAUTIOUS_PAYLOAD_BYTES) - link.overheadBytes;
+    let builder = this.#findPending(link, df);
     if (builder !== null && builder.recordBytes + recordBytes > gatherLimit) {
       this.#seal(builder);
       builder = null;
@@ -131,18 +135,18 @@ export class OutboundDatagramBuilder {
       if (recordBytes + LEAST_RECORD_BYTES > gatherLimit) {
         const at = this.#reserve(link, recordBytes);
         const frameAt = writeEncapsulationHeader(
-          this.#datagrams.arena,
+          this.#datagramPort.sendBuffer,
           at + link.headerBytes,
           source,
           destination,
           frameBytes,
         );
-        this.#copier.copy(buffer, offset, this.#datagrams.arena, frameAt, frameBytes);
-        this.#finish(link, df, at, recordBytes);
+        this.#copier.copy(buffer, offset, this.#datagramPort.sendBuffer, frameAt, frameBytes);
+        this.#sealAndTransmit(link, df, at, recordBytes);
         noteSize(link, recordBytes);
         return DropReason.none;
       }
-      builder = this.#open(link, df);
+      builder = this.#beginDatagram(link, df);
     }
     const records = builder.records;
     const at = writeEncapsulationHeader(
@@ -161,28 +165,28 @@ export class OutboundDatagramBuilder {
    * Sends each segment of a GSO frame in its own datagram. Returns false without sending anything
    * if the segments are too large for a datagram, or so small that they should share datagrams.
    */
-  appendLarge(target: SendTarget, df: boolean, frame: GsoFrame): boolean {
+  appendGsoFrame(target: SendTarget, df: boolean, frame: GsoFrame): boolean {
     const link = target.link as Link;
-    if (link.path.isOverTcp) return false;
-    const { headerBytes, segmentBytes, count } = frame;
+    if (link.lifecycle.isOverTcp) return false;
+    const { headerBytes, segmentBytes, segmentCount } = frame;
     const fullBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + segmentBytes;
-    const maxPayload = link.path.maxPayloadBytes;
+    const maxPayload = link.lifecycle.maxPayloadBytes;
     const hardLimit = (df ? maxPayload : MAX_DATAGRAM_BYTES) - link.overheadBytes;
     if (fullBytes > hardLimit || 2 * fullBytes <= maxPayload - link.overheadBytes) return false;
-    const waiting = this.#findOpen(link, df);
+    const waiting = this.#findPending(link, df);
     if (waiting !== null) this.#seal(waiting);
     const datagramBytes = link.overheadBytes + fullBytes;
     const perGroup = Math.min(MAX_BATCH_DATAGRAMS, Math.floor(MAX_DATAGRAM_BYTES / datagramBytes));
     const { source, destination } = target;
     writeEncapsulationHeader(this.#recordHeader, 0, source as PeerName, destination as PeerName, 0);
-    for (let first = 0; first < count; first += perGroup) {
-      const group = Math.min(perGroup, count - first);
-      const start = this.#datagrams.reserve(group * datagramBytes);
+    for (let first = 0; first < segmentCount; first += perGroup) {
+      const group = Math.min(perGroup, segmentCount - first);
+      const start = this.#datagramPort.reserve(group * datagramBytes);
       const end = this.#buildSegments(link, df, frame, first, first + group, start);
-      transmit(this.#datagrams, link, end - start, datagramBytes, df);
+      transmit(this.#datagramPort, link, end - start, datagramBytes, df);
     }
-    link.traffic.framesSent += count;
-    link.traffic.bytesSent += count * headerBytes + frame.payloadBytes;
+    link.traffic.framesSent += segmentCount;
+    link.traffic.bytesSent += segmentCount * headerBytes + frame.payloadBytes;
     noteSize(link, fullBytes);
     return true;
   }
@@ -200,12 +204,12 @@ export class OutboundDatagramBuilder {
     last: number,
     start: number,
   ): number {
-    const { arena } = this.#datagrams;
-    const view = this.#arenaView;
+    const { sendBuffer } = this.#datagramPort;
+    const view = this.#sendBufferView;
     const names = this.#recordHeaderWords;
     const { headerBytes } = frame;
     const keys = link.sendKeys;
-    const keepsPartial = link.partialChecksums && frame.allowsPartialChecksum;
+    const keepsPartial = link.allowsPartialChecksums && frame.allowsPartialChecksum;
     let recordBytes = 0;
     let at = start;
     for (let index = first; index < last; index++) {
@@ -218,19 +222,26 @@ export class OutboundDatagramBuilder {
       const frameAt = record + ENCAPSULATION_HEADER_BYTES;
       frame.writeHeader(view, frameAt, index, payload);
       const from = frame.payloadOffsetOf(index);
-      this.#copier.copy(frame.buffer, from, arena, frameAt + headerBytes, payload);
-      if (!keepsPartial) frame.complete(view, frameAt, payload);
+      this.#copier.copy(frame.buffer, from, sendBuffer, frameAt + headerBytes, payload);
+      if (!keepsPartial) frame.completeChecksum(view, frameAt, payload);
       recordBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + payload;
       if (keys === null) this.#sealInPlace(link, df, at, recordBytes);
       else this.#writeSender(at);
       at += link.overheadBytes + recordBytes;
     }
     if (keys === null) return at;
-    const count = last - first;
+    const segmentCount = last - first;
     const fullBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + frame.segmentBytes;
     const stride = link.overheadBytes + fullBytes;
-    keys.sealGroup(arena, start, count, stride, count > 1 ? fullBytes : recordBytes, recordBytes);
-    this.#counters.datagramsSealed += count;
+    keys.sealBatch(
+      sendBuffer,
+      start,
+      segmentCount,
+      stride,
+      segmentCount > 1 ? fullBytes : recordBytes,
+      recordBytes,
+    );
+    this.#counters.datagramsSealed += segmentCount;
     return at;
   }
 
@@ -241,139 +252,162 @@ export class OutboundDatagramBuilder {
    * @param count Number of frames to send as one UDP GSO batch. `uidLow` is incremented for each
    *   frame.
    */
-  sendSpecial(
+  sendControlFrame(
     link: Link,
     df: boolean,
     frameBytes: number,
     uidHigh: number,
     uidLow: number,
-    count = 1,
-    way = link.path.way as UnderlayPath,
+    segmentCount = 1,
+    way = link.lifecycle.sendPath as UnderlayPath,
   ): void {
     const recordBytes = ENCAPSULATION_HEADER_BYTES + frameBytes;
-    const arena = this.#datagrams.arena;
+    const sendBuffer = this.#datagramPort.sendBuffer;
     // Flush first so that the probe is not merged into a UDP GSO batch with other datagrams.
     // Virtual interfaces forward such a batch without checking the MTU, which would make an
     // oversized probe appear to fit.
-    this.#datagrams.flush();
+    this.#datagramPort.flush();
     const bytes = link.overheadBytes + recordBytes;
-    const start = this.#datagrams.reserve(count * bytes);
-    for (let i = 0; i < count; i++) {
+    const start = this.#datagramPort.reserve(segmentCount * bytes);
+    for (let i = 0; i < segmentCount; i++) {
       const at = start + i * bytes;
       const records = at + link.headerBytes;
       const to = link.remotePeer;
-      const frameAt = writeEncapsulationHeader(arena, records, this.#localPeer, to, frameBytes);
-      arena.fill(0, frameAt, frameAt + frameBytes);
+      const frameAt = writeEncapsulationHeader(
+        sendBuffer,
+        records,
+        this.#localPeer,
+        to,
+        frameBytes,
+      );
+      sendBuffer.fill(0, frameAt, frameAt + frameBytes);
       if (frameBytes >= 22) {
-        writeU32(arena, frameAt + 14, uidHigh);
-        writeU32(arena, frameAt + 18, uidLow + i);
+        writeU32(sendBuffer, frameAt + 14, uidHigh);
+        writeU32(sendBuffer, frameAt + 18, uidLow + i);
       }
       this.#sealInPlace(link, df, at, recordBytes);
       if (way === TCP_PATH) this.#sendOverTcp(link, at, bytes);
     }
     if (way === TCP_PATH) return;
-    transmit(this.#datagrams, link, count * bytes, bytes, df, way);
-    this.#datagrams.flush();
+    transmit(this.#datagramPort, link, segmentCount * bytes, bytes, df, way);
+    this.#datagramPort.flush();
   }
 
   /** Encrypts and queues all pending datagrams. Call this at the end of a batch. */
   sealAll(): void {
-    while (this.#openCount > 0) this.#seal(this.#builders[0] as Builder);
+    while (this.#pendingCount > 0) this.#seal(this.#pendingDatagrams[0] as PendingDatagram);
   }
 
   /** Discards the buffered frames of a closed connection. */
   discard(link: Link): void {
-    for (let i = this.#openCount - 1; i >= 0; i--) {
-      const builder = this.#builders[i] as Builder;
-      if (builder.link === link) this.#release(i, builder);
+    for (let i = this.#pendingCount - 1; i >= 0; i--) {
+      const builder = this.#pendingDatagrams[i] as PendingDatagram;
+      if (builder.link === link) this.#returnToPool(i, builder);
     }
   }
 
-  #findOpen(link: Link, df: boolean): Builder | null {
-    for (let i = 0; i < this.#openCount; i++) {
-      const builder = this.#builders[i] as Builder;
-      if (builder.link === link && builder.df === df) return builder;
+  #findPending(link: Link, df: boolean): PendingDatagram | null {
+    for (let i = 0; i < this.#pendingCount; i++) {
+      const builder = this.#pendingDatagrams[i] as PendingDatagram;
+      if (builder.link === link && builder.dontFragment === df) return builder;
     }
     return null;
   }
 
-  #open(link: Link, df: boolean): Builder {
-    if (this.#openCount === BUILDER_COUNT) this.#seal(this.#builders[0] as Builder);
-    const builder = this.#builders[this.#openCount] as Builder;
-    this.#openCount += 1;
+  #beginDatagram(link: Link, df: boolean): PendingDatagram {
+    if (this.#pendingCount === BUILDER_COUNT)
+      this.#seal(this.#pendingDatagrams[0] as PendingDatagram);
+    const builder = this.#pendingDatagrams[this.#pendingCount] as PendingDatagram;
+    this.#pendingCount += 1;
     builder.link = link;
-    builder.df = df;
+    builder.dontFragment = df;
     return builder;
   }
 
-  #seal(builder: Builder): void {
-    const { df, recordBytes, records } = builder;
+  #seal(builder: PendingDatagram): void {
+    const { dontFragment: df, recordBytes, records } = builder;
     const link = builder.link as Link;
     // Release the builder before sending, so that its frames are dropped if sending throws.
     // Otherwise they would be retried forever.
-    this.#release(this.#builders.indexOf(builder), builder);
+    this.#returnToPool(this.#pendingDatagrams.indexOf(builder), builder);
     const at = this.#reserve(link, recordBytes);
-    this.#copier.copy(records, 0, this.#datagrams.arena, at + link.headerBytes, recordBytes);
-    this.#finish(link, df, at, recordBytes);
+    this.#copier.copy(
+      records,
+      0,
+      this.#datagramPort.sendBuffer,
+      at + link.headerBytes,
+      recordBytes,
+    );
+    this.#sealAndTransmit(link, df, at, recordBytes);
     noteSize(link, recordBytes);
   }
 
-  #release(index: number, builder: Builder): void {
+  #returnToPool(index: number, builder: PendingDatagram): void {
     builder.link = null;
     builder.recordBytes = 0;
-    this.#openCount -= 1;
+    this.#pendingCount -= 1;
     // Make the released builder the first free entry in the pool, so that it is reused while its
     // memory is still in the CPU cache. A loop is used because `splice` would allocate an array.
-    const builders = this.#builders;
-    for (let i = index; i < this.#openCount; i++) builders[i] = builders[i + 1] as Builder;
-    builders[this.#openCount] = builder;
+    const builders = this.#pendingDatagrams;
+    for (let i = index; i < this.#pendingCount; i++)
+      builders[i] = builders[i + 1] as PendingDatagram;
+    builders[this.#pendingCount] = builder;
   }
 
   #reserve(link: Link, recordBytes: number): number {
-    return this.#datagrams.reserve(link.overheadBytes + recordBytes);
+    return this.#datagramPort.reserve(link.overheadBytes + recordBytes);
   }
 
   /**
    * Encrypts the datagram at offset `at` in the send buffer and queues it for sending. The caller
    * must already have written its frames.
    */
-  #finish(link: Link, df: boolean, at: number, recordBytes: number): void {
+  #sealAndTransmit(link: Link, df: boolean, at: number, recordBytes: number): void {
     this.#sealInPlace(link, df, at, recordBytes);
     const datagramBytes = link.overheadBytes + recordBytes;
-    if (link.path.isOverTcp) this.#sendOverTcp(link, at, datagramBytes);
-    else transmit(this.#datagrams, link, datagramBytes, datagramBytes, df);
+    if (link.lifecycle.isOverTcp) this.#sendOverTcp(link, at, datagramBytes);
+    else transmit(this.#datagramPort, link, datagramBytes, datagramBytes, df);
   }
 
   #sendOverTcp(link: Link, at: number, bytes: number): void {
-    this.onTcpDatagram(link.connId, new Uint8Array(this.#datagrams.arena.subarray(at, at + bytes)));
+    this.onTcpDatagram(
+      link.connId,
+      new Uint8Array(this.#datagramPort.sendBuffer.subarray(at, at + bytes)),
+    );
   }
 
   #sealInPlace(link: Link, df: boolean, at: number, recordBytes: number): void {
-    const arena = this.#datagrams.arena;
+    const sendBuffer = this.#datagramPort.sendBuffer;
     this.#writeSender(at);
-    if (link.sendKeys !== null) link.sendKeys.seal(arena, at, recordBytes);
-    else if (link.boxKeys !== null) {
-      this.#sealBox(link, link.boxKeys.sealing, df, at, recordBytes);
+    if (link.sendKeys !== null) link.sendKeys.seal(sendBuffer, at, recordBytes);
+    else if (link.secretboxKeys !== null) {
+      this.#sealWithSecretbox(link, link.secretboxKeys.sendKey, df, at, recordBytes);
     }
-    if (link.encrypted) this.#counters.datagramsSealed += 1;
+    if (link.isEncrypted) this.#counters.datagramsSealed += 1;
   }
 
   #writeSender(at: number): void {
-    this.#arenaView.setUint16(at, this.#localHigh);
-    this.#arenaView.setInt32(at + 2, this.#localLow);
+    this.#sendBufferView.setUint16(at, this.#localPeerHigh);
+    this.#sendBufferView.setInt32(at + 2, this.#localPeerLow);
   }
 
-  #sealBox(link: Link, key: Uint8Array, df: boolean, at: number, recordBytes: number): void {
-    const arena = this.#datagrams.arena;
+  #sealWithSecretbox(
+    link: Link,
+    key: Uint8Array,
+    df: boolean,
+    at: number,
+    recordBytes: number,
+  ): void {
+    const sendBuffer = this.#datagramPort.sendBuffer;
     // Consume the sequence number even if the send fails, so that a nonce is never reused.
-    const sequence = df ? link.nextDf++ : link.nextNonDf++;
+    const sequence = df ? link.nextDfSequence++ : link.nextNonDfSequence++;
     const high = Math.floor(sequence / 0x1_0000_0000) | (df ? DF_BIT : 0);
     const nonce = link.sendNonce;
-    writeU32(arena, at + NACL_SEQUENCE_NUMBER_OFFSET, high);
-    writeU32(arena, at + NACL_SEQUENCE_NUMBER_OFFSET + 4, sequence >>> 0);
+    writeU32(sendBuffer, at + NACL_SEQUENCE_NUMBER_OFFSET, high);
+    writeU32(sendBuffer, at + NACL_SEQUENCE_NUMBER_OFFSET + 4, sequence >>> 0);
     writeU32(nonce, NONCE_SEQUENCE_OFFSET, high);
     writeU32(nonce, NONCE_SEQUENCE_OFFSET + 4, sequence >>> 0);
-    this.#secretbox.seal(arena, at + NACL_SECRETBOX_OFFSET, recordBytes, nonce, key);
+    this.#secretbox.seal(sendBuffer, at + NACL_SECRETBOX_OFFSET, recordBytes, nonce, key);
   }
 }
 
@@ -382,7 +416,7 @@ export class OutboundDatagramBuilder {
  * because otherwise each MTU probe would trigger another probe.
  */
 function noteSize(link: Link, recordBytes: number): void {
-  if (recordBytes <= LARGE_RECORD_BYTES || link.path.isOverTcp) return;
-  link.path.noteLargeTraffic();
-  link.meter.noteLargeTraffic();
+  if (recordBytes <= LARGE_RECORD_BYTES || link.lifecycle.isOverTcp) return;
+  link.lifecycle.noteLargeTraffic();
+  link.rttProber.noteLargeTraffic();
 }

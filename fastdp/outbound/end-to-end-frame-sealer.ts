@@ -25,28 +25,28 @@ import type { SendTarget } from './send-target.js';
 
 const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };
 
-export interface FrameSealerDeps {
-  readonly pairs: RelayedPeerKeyStore;
-  readonly sealer: OutboundDatagramBuilder;
+export interface EndToEndFrameSealerDeps {
+  readonly pairKeys: RelayedPeerKeyStore;
+  readonly datagramBuilder: OutboundDatagramBuilder;
   readonly counters: DataPlaneCounters;
 }
 
-export class FrameSealer implements FragmentSink {
+export class EndToEndFrameSealer implements FragmentSink {
   /** Receives locally generated ICMP errors. Must be set before the first frame. */
   onIcmpError: IcmpErrorSink = () => {};
-  readonly #deps: FrameSealerDeps;
+  readonly #deps: EndToEndFrameSealerDeps;
   readonly #partialChecksum = new PartialChecksum();
   readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
-  readonly #fragment = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
-  readonly #sealed = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
+  readonly #fragmentScratch = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
+  readonly #sealedFrame = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
   /** Destination and keys of the frame that is being fragmented. */
   #target: SendTarget | null = null;
-  #pair: RelayedPeerKeyState | null = null;
+  #pairKeyState: RelayedPeerKeyState | null = null;
   #fragmentResult: DropReason = DropReason.none;
   /** The highest MTU that ICMP errors advertise. `FrameForwarder` sets it. */
   workloadMtu = Number.POSITIVE_INFINITY;
 
-  constructor(deps: FrameSealerDeps) {
+  constructor(deps: EndToEndFrameSealerDeps) {
     this.#deps = deps;
   }
 
@@ -56,21 +56,22 @@ export class FrameSealer implements FragmentSink {
    * @param target The source, destination and next-hop link, all of which must be set.
    */
   send(target: SendTarget, frame: Frame, nowMs: number): DropReason {
-    const { pairs, counters } = this.#deps;
-    const { path } = target.link as Link;
-    if (path.way === null) return DropReason.noAddress;
-    const pair = pairs.toSeal(target.destination as PeerName, nowMs);
-    if (pair === null) return pairs.hold(target.destination as PeerName, frame, nowMs);
-    const mtu = Math.min(path.mtu - SEALED_FRAME_OVERHEAD_BYTES, pair.mtu);
+    const { pairKeys, counters } = this.#deps;
+    const { lifecycle } = target.link as Link;
+    if (lifecycle.sendPath === null) return DropReason.noAddress;
+    const pair = pairKeys.findSealingState(target.destination as PeerName, nowMs);
+    if (pair === null)
+      return pairKeys.queueUntilKeyed(target.destination as PeerName, frame, nowMs);
+    const mtu = Math.min(lifecycle.mtu - SEALED_FRAME_OVERHEAD_BYTES, pair.mtu);
     if (clampMss(frame, mtu, this.#partialChecksum)) counters.mssClamped += 1;
-    const fit = chooseMtuAction(frame, mtu, path, false);
+    const fit = chooseMtuAction(frame, mtu, lifecycle, false);
     if (fit === MtuAction.df || fit === MtuAction.nonDf)
       return this.#seal(target, pair, fit === MtuAction.df, frame);
     this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);
     if (fit === MtuAction.fragment) {
       this.#target = target;
-      this.#pair = pair;
-      const isFragmented = fragmentFrame(frame, mtu, this.#fragment, this);
+      this.#pairKeyState = pair;
+      const isFragmented = fragmentFrame(frame, mtu, this.#fragmentScratch, this);
       return isFragmented ? this.#fragmentResult : DropReason.notFragmentable;
     }
     const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, Math.min(mtu, this.workloadMtu));
@@ -82,15 +83,15 @@ export class FrameSealer implements FragmentSink {
 
   /** Sends an empty encrypted frame to confirm the key, so that the peer starts using it. */
   confirmKey(target: SendTarget, nowMs: number): void {
-    const pair = this.#deps.pairs.toSeal(target.destination as PeerName, nowMs);
-    const { path } = target.link as Link;
-    if (pair !== null && path.way !== null) this.#seal(target, pair, true, EMPTY);
+    const pair = this.#deps.pairKeys.findSealingState(target.destination as PeerName, nowMs);
+    const { lifecycle } = target.link as Link;
+    if (pair !== null && lifecycle.sendPath !== null) this.#seal(target, pair, true, EMPTY);
   }
 
   handleFragment(fragment: FrameBytes): boolean {
     this.#fragmentResult = this.#seal(
       this.#target as SendTarget,
-      this.#pair as RelayedPeerKeyState,
+      this.#pairKeyState as RelayedPeerKeyState,
       true,
       fragment,
     );
@@ -103,11 +104,11 @@ export class FrameSealer implements FragmentSink {
     df: boolean,
     frame: FrameBytes,
   ): DropReason {
-    const sealed = this.#sealed;
+    const sealed = this.#sealedFrame;
     sealed.bytes = frame.bytes + SEALED_FRAME_OVERHEAD_BYTES;
     if (sealed.bytes > MAX_FRAME_BYTES) return DropReason.exceedsDatagram;
     copyBytes(frame.buffer, frame.offset, sealed.buffer, SEALED_FRAME_HEADER_BYTES, frame.bytes);
     keys.seal(sealed.buffer, 0, frame.bytes);
-    return this.#deps.sealer.append(target, df, sealed);
+    return this.#deps.datagramBuilder.append(target, df, sealed);
   }
 }

@@ -27,7 +27,7 @@ export const MAX_FLOODED_MULTICAST_COPIES_PER_SECOND = 200_000;
 export const MAX_RATE_LIMIT_TOKENS_PER_FRAME = 20;
 
 export class FloodRateLimiter {
-  readonly #perSecond: number;
+  readonly #framesPerSecond: number;
   /** The token buckets, which are created on first use. */
   readonly #buckets: (TokenBucket | undefined)[] = [];
 
@@ -36,12 +36,12 @@ export class FloodRateLimiter {
    * address.
    */
   constructor(perSecond: number) {
-    this.#perSecond = perSecond;
+    this.#framesPerSecond = perSecond;
   }
 
   allows(sourceMac: number, nowMs: number, count = 1): boolean {
     const at = sourceMac % BUCKETS;
-    const options = { capacity: this.#perSecond, refillMs: 1000 / this.#perSecond };
+    const options = { capacity: this.#framesPerSecond, refillMs: 1000 / this.#framesPerSecond };
     this.#buckets[at] ??= new TokenBucket(options, nowMs);
     return this.#buckets[at].tryTake(nowMs, count);
   }

@@ -35,8 +35,13 @@ export const isResendRequest = ({ buffer, offset, bytes }: FrameBytes): boolean 
 export const isRequestFromMacOwner = ({ buffer, offset }: FrameBytes): boolean =>
   buffer[offset + REQUEST.isLocal] === 1;
 
-export class FloodedFrames {
-  readonly #request = parseFrame(new Frame(), new Uint8Array(REQUEST.bytes), 0, REQUEST.bytes);
+export class FloodedFrameResendBuffer {
+  readonly #resendRequest = parseFrame(
+    new Frame(),
+    new Uint8Array(REQUEST.bytes),
+    0,
+    REQUEST.bytes,
+  );
   /** The unicast frames that this host has flooded, oldest first. Holds at most MAX_FRAMES. */
   readonly #frames: FloodedFrame[] = [];
 
@@ -53,17 +58,17 @@ export class FloodedFrames {
   }
 
   /** Builds the resend request for a received frame. The next call overwrites the result. */
-  buildRequest(frame: Frame, isLocal: boolean): Frame {
-    const { buffer } = this.#request;
+  buildResendRequest(frame: Frame, isLocal: boolean): Frame {
+    const { buffer } = this.#resendRequest;
     writeU32(buffer, REQUEST.marker, REQUEST_MARKER);
     writeU32(buffer, REQUEST.id, idOf(frame));
     writeU48(buffer, REQUEST.mac, frame.destinationMac);
     buffer[REQUEST.isLocal] = isLocal ? 1 : 0;
-    return this.#request;
+    return this.#resendRequest;
   }
 
   /** Returns the requested frame, or null if it is unknown or the peer has already received it. */
-  take({ buffer, offset }: FrameBytes, peer: PeerName, nowMs: number): Frame | null {
+  takeForResend({ buffer, offset }: FrameBytes, peer: PeerName, nowMs: number): Frame | null {
     const id = readU32(buffer, offset + REQUEST.id);
     const mac = readU48(buffer, offset + REQUEST.mac);
     for (const flooded of this.#frames) {
@@ -71,7 +76,7 @@ export class FloodedFrames {
       if (nowMs >= flooded.untilMs || flooded.resentTo.includes(peer)) continue;
       flooded.resentTo.push(peer);
       const frame = parseFrame(new Frame(), flooded.bytes, 0, flooded.bytes.length);
-      frame.mayBePartial = true;
+      frame.mayHavePartialChecksum = true;
       return frame;
     }
     return null;

@@ -40,14 +40,14 @@ export type MtuAction = (typeof MtuAction)[keyof typeof MtuAction];
 export function chooseMtuAction(
   frame: Frame,
   mtu: number,
-  path: Pick<LinkLifecycle, 'stackFragmentationTrusted' | 'fragmentsEarly'>,
+  path: Pick<LinkLifecycle, 'isKernelFragmentationTrusted' | 'kernelFragmentsBelowMtu'>,
   isBroadcast: boolean,
 ): MtuAction {
-  const trusted = path.stackFragmentationTrusted;
+  const trusted = path.isKernelFragmentationTrusted;
   const tooBig = frame.bytes > mtu + ETHERNET_HEADER_BYTES;
-  if (!tooBig && path.fragmentsEarly) return MtuAction.df;
-  if (frame.kind === FrameKind.ipv4 && frame.tagBytes === 0) {
-    if (frame.df) {
+  if (!tooBig && path.kernelFragmentsBelowMtu) return MtuAction.df;
+  if (frame.kind === FrameKind.ipv4 && frame.vlanTagBytes === 0) {
+    if (frame.dontFragment) {
       if (!tooBig) return MtuAction.df;
       if (!isBroadcast) return MtuAction.answer;
       return trusted ? MtuAction.nonDf : MtuAction.drop;
@@ -56,7 +56,7 @@ export function chooseMtuAction(
     return tooBig ? MtuAction.fragment : MtuAction.df;
   }
   if (!tooBig || isBroadcast) return MtuAction.nonDf;
-  if (frame.kind === FrameKind.ipv4) return frame.df ? MtuAction.answer : MtuAction.nonDf;
+  if (frame.kind === FrameKind.ipv4) return frame.dontFragment ? MtuAction.answer : MtuAction.nonDf;
   if (frame.kind === FrameKind.ipv6) {
     return frame.bytes - frame.ipOffset > IPV6_MIN_MTU ? MtuAction.answer : MtuAction.nonDf;
   }

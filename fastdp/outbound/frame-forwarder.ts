@@ -32,12 +32,12 @@ import {
 } from '../packet/icmp-too-big.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import { isSealedFrame, SEALED_FRAME_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
-import { type DirectedArp, MAX_ARP_FRAME_BYTES } from './arp-unicast-converter.js';
+import { type ArpUnicastConverter, MAX_ARP_FRAME_BYTES } from './arp-unicast-converter.js';
 import { clampMss } from './clamp-mss.js';
 import type { OutboundDatagramBuilder } from './datagram-builder.js';
-import type { FrameSealer } from './end-to-end-frame-sealer.js';
+import type { EndToEndFrameSealer } from './end-to-end-frame-sealer.js';
 import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-rate-limiter.js';
-import { FloodedFrames, isRequestFromMacOwner } from './flooded-frame-resend-buffer.js';
+import { FloodedFrameResendBuffer, isRequestFromMacOwner } from './flooded-frame-resend-buffer.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
 import type { MulticastLinkSelector } from './multicast-link-selector.js';
 import { SendTarget } from './send-target.js';
@@ -48,35 +48,35 @@ const UNKNOWN_PEER = -1;
 export interface FrameForwarderDeps {
   readonly routes: ForwardingTable;
   readonly macs: MacLookup;
-  readonly sealer: OutboundDatagramBuilder;
+  readonly datagramBuilder: OutboundDatagramBuilder;
   readonly counters: DataPlaneCounters;
-  readonly active: ActivePeerTracker;
-  readonly frameSealer: FrameSealer;
+  readonly activePeers: ActivePeerTracker;
+  readonly frameSealer: EndToEndFrameSealer;
   /** Converts ARP and NDP requests to unicast. If this is null, all requests are flooded. */
-  readonly arp: DirectedArp | null;
-  readonly groups: MulticastLinkSelector;
+  readonly arpConverter: ArpUnicastConverter | null;
+  readonly multicastSelector: MulticastLinkSelector;
 }
 
 export class FrameForwarder implements FragmentSink {
   readonly #localPeer: PeerName;
   readonly #routes: ForwardingTable;
   readonly #macs: MacLookup;
-  readonly #sealer: OutboundDatagramBuilder;
+  readonly #datagramBuilder: OutboundDatagramBuilder;
   readonly #counters: DataPlaneCounters;
-  readonly #active: ActivePeerTracker;
-  readonly #frameSealer: FrameSealer;
-  readonly #arp: DirectedArp | null;
-  readonly #groups: MulticastLinkSelector;
+  readonly #activePeers: ActivePeerTracker;
+  readonly #frameSealer: EndToEndFrameSealer;
+  readonly #arpConverter: ArpUnicastConverter | null;
+  readonly #multicastSelector: MulticastLinkSelector;
   readonly #partialChecksum = new PartialChecksum();
-  readonly #floods = new FloodRateLimiter(MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND);
-  readonly #flooded = new FloodedFrames();
+  readonly #floodLimiter = new FloodRateLimiter(MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND);
+  readonly #resendBuffer = new FloodedFrameResendBuffer();
   /** Reusable destination for `sendToPeer`. */
   readonly #peerTarget = new SendTarget();
   readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
   /**
    * Scratch buffer for building IP fragments. Each fragment is copied out before the next is built.
    */
-  readonly #fragment = { buffer: new Uint8Array(MAX_FRAME_BYTES + 14), offset: 0, bytes: 0 };
+  readonly #fragmentScratch = { buffer: new Uint8Array(MAX_FRAME_BYTES + 14), offset: 0, bytes: 0 };
   /** Reusable destination for relayed frames and broadcast copies. */
   readonly #target = new SendTarget();
   /** Destination of the frame that is being fragmented. */
@@ -99,12 +99,12 @@ export class FrameForwarder implements FragmentSink {
     this.#localPeer = options.localPeer;
     this.#routes = deps.routes;
     this.#macs = deps.macs;
-    this.#sealer = deps.sealer;
+    this.#datagramBuilder = deps.datagramBuilder;
     this.#counters = deps.counters;
-    this.#active = deps.active;
+    this.#activePeers = deps.activePeers;
     this.#frameSealer = deps.frameSealer;
-    this.#arp = deps.arp;
-    this.#groups = deps.groups;
+    this.#arpConverter = deps.arpConverter;
+    this.#multicastSelector = deps.multicastSelector;
   }
 
   setWorkloadMtu(mtu: number): void {
@@ -120,7 +120,7 @@ export class FrameForwarder implements FragmentSink {
   forward(target: SendTarget, frame: Frame, nowMs: number): DropReason {
     const peer = this.#macs.lookup(frame.destinationMac);
     target.link = null;
-    if (peer === this.#localPeer) return this.#counters.drop(DropReason.localDestination);
+    if (peer === this.#localPeer) return this.#counters.countDrop(DropReason.localDestination);
     if (peer === UNKNOWN_PEER) {
       // Only unknown unicast is rate-limited here. Broadcast and multicast are limited at the
       // workload's bridge port.
@@ -128,17 +128,18 @@ export class FrameForwarder implements FragmentSink {
       if (isGroup && frame.bytes <= MAX_ARP_FRAME_BYTES && this.#unicastArp(target, frame, nowMs)) {
         return DropReason.none;
       }
-      if (!isGroup && !this.#floods.allows(frame.sourceMac, nowMs)) {
-        return this.#counters.drop(DropReason.unknownFlood);
+      if (!isGroup && !this.#floodLimiter.allows(frame.sourceMac, nowMs)) {
+        return this.#counters.countDrop(DropReason.unknownFlood);
       }
-      if (!isGroup && this.#routes.sealingPolicy !== undefined) this.#flooded.add(frame, nowMs);
+      if (!isGroup && this.#routes.sealingPolicy !== undefined)
+        this.#resendBuffer.add(frame, nowMs);
       const sent = this.broadcast(frame, this.#localPeer, null, nowMs);
       // `broadcast` counts a drop for each neighbour that it fails to send to. If there are no
       // neighbours, it counts nothing, so count the drop here.
-      return sent === DropReason.noRoute ? this.#counters.drop(sent) : sent;
+      return sent === DropReason.noRoute ? this.#counters.countDrop(sent) : sent;
     }
     target.destination = peer as PeerName;
-    this.#active.note(target.destination, nowMs);
+    this.#activePeers.noteTraffic(target.destination, nowMs);
     target.link = this.#routes.plainLink(target.destination);
     if (target.link === null) return this.#seal(target, frame, nowMs);
     return this.sendTo(target, frame);
@@ -160,12 +161,12 @@ export class FrameForwarder implements FragmentSink {
   /** Asks the claimed source of an unauthenticated frame to send the frame again. */
   requestResend(frame: Frame, source: PeerName, nowMs: number): void {
     const isLocal = this.isLocalDestination(frame.destinationMac);
-    this.sendToPeer(this.#flooded.buildRequest(frame, isLocal), source, nowMs);
+    this.sendToPeer(this.#resendBuffer.buildResendRequest(frame, isLocal), source, nowMs);
   }
 
   /** Answers an authenticated resend request, if this host flooded the requested frame. */
   handleResendRequest(request: Frame, peer: PeerName, nowMs: number): void {
-    const frame = this.#flooded.take(request, peer, nowMs);
+    const frame = this.#resendBuffer.takeForResend(request, peer, nowMs);
     if (frame === null) return;
     if (
       isRequestFromMacOwner(request) &&
@@ -178,7 +179,7 @@ export class FrameForwarder implements FragmentSink {
 
   /** Sends an empty encrypted frame to a relayed peer to confirm the end-to-end key. */
   confirmPairKey(peer: PeerName, nowMs: number): void {
-    const link = this.#routes.nextLink(peer);
+    const link = this.#routes.nextHopLink(peer);
     if (link === null) return;
     const target = this.#target;
     target.link = link;
@@ -189,15 +190,15 @@ export class FrameForwarder implements FragmentSink {
 
   /** Tries to send an ARP or NDP request as unicast. Returns false if the frame must be flooded. */
   #unicastArp(target: SendTarget, frame: Frame, nowMs: number): boolean {
-    const mac = this.#arp?.ownerFor(frame, nowMs) ?? null;
+    const mac = this.#arpConverter?.findTargetMac(frame, nowMs) ?? null;
     if (mac === null) return false;
     const peer = this.#macs.lookup(mac);
     const isRemote = peer !== this.#localPeer && peer !== UNKNOWN_PEER;
-    if (!isRemote || this.#routes.nextLink(peer as PeerName) === null) return false;
+    if (!isRemote || this.#routes.nextHopLink(peer as PeerName) === null) return false;
     // Clear the kernel fast path's `seen` flag for the target's MAC address. If the flag is set
     // again before the timeout, the target is assumed to have replied to this request.
     this.#macs.takeSeen?.(mac, nowMs);
-    this.#arp?.direct(frame, mac);
+    this.#arpConverter?.rewriteToUnicast(frame, mac);
     this.forward(target, frame, nowMs);
     target.link = null;
     return true;
@@ -211,7 +212,7 @@ export class FrameForwarder implements FragmentSink {
     const peer = this.#macs.lookup(destinationMac);
     if (peer === this.#localPeer || peer === UNKNOWN_PEER) return false;
     target.destination = peer as PeerName;
-    this.#active.note(target.destination, nowMs);
+    this.#activePeers.noteTraffic(target.destination, nowMs);
     target.link = this.#routes.plainLink(target.destination);
     return target.link !== null;
   }
@@ -223,7 +224,7 @@ export class FrameForwarder implements FragmentSink {
 
   /** Sends a frame to a target whose link has already been resolved. */
   sendTo(target: SendTarget, frame: Frame): DropReason {
-    return this.#counters.drop(this.#send(target, frame, false));
+    return this.#counters.countDrop(this.#send(target, frame, false));
   }
 
   /**
@@ -231,14 +232,15 @@ export class FrameForwarder implements FragmentSink {
    * incoming link as `from`, so that the frame is not sent back on that link.
    */
   unicast(frame: Frame, source: PeerName, destination: PeerName, from: Link | null): DropReason {
-    const link = this.#routes.nextLink(destination);
+    const link = this.#routes.nextHopLink(destination);
     if (link === null) return this.#dropUnroutable(destination);
-    if (link === from) return this.#counters.drop(DropReason.returnsToSender);
+    if (link === from) return this.#counters.countDrop(DropReason.returnsToSender);
     const target = this.#target;
     target.link = link;
     target.source = source;
     target.destination = destination;
-    if (frame.bytes > link.path.mtu + ETHERNET_HEADER_BYTES) this.#reportSealed(target, frame);
+    if (frame.bytes > link.lifecycle.mtu + ETHERNET_HEADER_BYTES)
+      this.#reportSealedTooBig(target, frame);
     return this.sendTo(target, frame);
   }
 
@@ -246,9 +248,9 @@ export class FrameForwarder implements FragmentSink {
    * Notifies the source peer that its sealed frame exceeds the MTU. This host cannot build an ICMP
    * error itself, because it cannot decrypt the frame.
    */
-  #reportSealed({ link, source, destination }: SendTarget, frame: Frame): void {
+  #reportSealedTooBig({ link, source, destination }: SendTarget, frame: Frame): void {
     if (!isSealedFrame(frame.buffer, frame.offset, frame.bytes)) return;
-    const mtu = (link as Link).path.mtu - SEALED_FRAME_OVERHEAD_BYTES;
+    const mtu = (link as Link).lifecycle.mtu - SEALED_FRAME_OVERHEAD_BYTES;
     this.onSealedTooBig(source as PeerName, destination as PeerName, mtu);
   }
 
@@ -257,12 +259,12 @@ export class FrameForwarder implements FragmentSink {
    * sending anything if the segments must be sent individually.
    * @param segment The parsed headers of a full-size segment.
    */
-  sendLargeTo(target: SendTarget, segment: Frame, frame: GsoFrame): boolean {
-    const { path } = target.link as Link;
-    if (path.way === null) return false;
-    const fit = chooseMtuAction(segment, path.mtu, path, false);
+  sendGsoFrameTo(target: SendTarget, segment: Frame, frame: GsoFrame): boolean {
+    const { lifecycle } = target.link as Link;
+    if (lifecycle.sendPath === null) return false;
+    const fit = chooseMtuAction(segment, lifecycle.mtu, lifecycle, false);
     if (fit !== MtuAction.df && fit !== MtuAction.nonDf) return false;
-    return this.#sealer.appendLarge(target, fit === MtuAction.df, frame);
+    return this.#datagramBuilder.appendGsoFrame(target, fit === MtuAction.df, frame);
   }
 
   /**
@@ -272,7 +274,7 @@ export class FrameForwarder implements FragmentSink {
    */
   broadcast(frame: Frame, source: PeerName, from: Link | null, nowMs: number): DropReason {
     const isGroup = isMulticastOrBroadcastMac(frame.destinationMac as Mac);
-    const way = isGroup ? this.#groups.selectLinks(frame, source, nowMs) : null;
+    const way = isGroup ? this.#multicastSelector.selectLinks(frame, source, nowMs) : null;
     const links = way ?? this.#routes.broadcastLinks(source);
     const target = this.#target;
     let result: DropReason = way === null ? DropReason.noRoute : DropReason.none;
@@ -286,7 +288,7 @@ export class FrameForwarder implements FragmentSink {
         reason = this.#send(target, frame, true);
         this.#counters.broadcastCopies += 1;
       }
-      this.#counters.drop(reason);
+      this.#counters.countDrop(reason);
       if (result !== DropReason.none) result = reason;
     }
     return result;
@@ -298,25 +300,25 @@ export class FrameForwarder implements FragmentSink {
   }
 
   handleFragment(fragment: FrameBytes): boolean {
-    this.#fragmentResult = this.#sealer.append(this.#fragmentTarget, true, fragment);
+    this.#fragmentResult = this.#datagramBuilder.append(this.#fragmentTarget, true, fragment);
     return this.#fragmentResult === DropReason.none;
   }
 
   /** Sends a frame with end-to-end encryption, or drops it if there is no route. */
   #seal(target: SendTarget, frame: Frame, nowMs: number): DropReason {
     const destination = target.destination as PeerName;
-    target.link = this.#routes.nextLink(destination);
+    target.link = this.#routes.nextHopLink(destination);
     if (target.link === null) return this.#dropUnroutable(destination);
     const reason = this.#frameSealer.send(target, frame, nowMs);
     // Clear `target.link` so that the caller does not cache it. Frames sent through the cache would
     // skip end-to-end encryption.
     target.link = null;
-    return this.#counters.drop(reason);
+    return this.#counters.countDrop(reason);
   }
 
   #dropUnroutable(destination: PeerName): DropReason {
     const isKnown = this.#routes.hasRoute(destination);
-    return this.#counters.drop(isKnown ? DropReason.noConnection : DropReason.noRoute);
+    return this.#counters.countDrop(isKnown ? DropReason.noConnection : DropReason.noRoute);
   }
 
   /**
@@ -324,22 +326,22 @@ export class FrameForwarder implements FragmentSink {
    */
   #send(target: SendTarget, frame: Frame, isBroadcast: boolean): DropReason {
     const link = target.link as Link;
-    const { path } = link;
-    if (path.way === null) return DropReason.noAddress;
-    const mtu = path.mtu;
-    const checksum = frame.mayBePartial ? this.#partialChecksum : null;
+    const { lifecycle } = link;
+    if (lifecycle.sendPath === null) return DropReason.noAddress;
+    const mtu = lifecycle.mtu;
+    const checksum = frame.mayHavePartialChecksum ? this.#partialChecksum : null;
     if (clampMss(frame, mtu, checksum)) this.#counters.mssClamped += 1;
-    const fit = chooseMtuAction(frame, mtu, path, isBroadcast);
+    const fit = chooseMtuAction(frame, mtu, lifecycle, isBroadcast);
     const isUnfragmented = fit === MtuAction.df || fit === MtuAction.nonDf;
-    if (frame.mayBePartial && !(isUnfragmented && link.partialChecksums))
+    if (frame.mayHavePartialChecksum && !(isUnfragmented && link.allowsPartialChecksums))
       this.completeChecksum(frame);
     switch (fit) {
       case MtuAction.df:
       case MtuAction.nonDf:
-        return this.#sealer.append(target, fit === MtuAction.df, frame);
+        return this.#datagramBuilder.append(target, fit === MtuAction.df, frame);
       case MtuAction.fragment:
         this.#fragmentTarget = target;
-        return fragmentFrame(frame, mtu, this.#fragment, this)
+        return fragmentFrame(frame, mtu, this.#fragmentScratch, this)
           ? this.#fragmentResult
           : DropReason.notFragmentable;
       case MtuAction.answer: {

@@ -25,19 +25,21 @@ const SMALL_SEGMENT_REFILL_MS = 1 / 50;
 
 export class GsoSegmentRateLimiter {
   /** Token bucket for small segments, created on first use. */
-  #small: TokenBucket | null = null;
+  #smallSegmentLimit: TokenBucket | null = null;
 
   /**
    * Checks a GSO frame against the limits. Returns `none`, `segmentsTooSmall` or `segmentFlood`.
    */
-  check({ segmentBytes, count, transport }: GsoFrame, nowMs: number): DropReason {
-    if (segmentBytes >= USUAL_SEGMENT_BYTES || count === 1) return DropReason.none;
+  check({ segmentBytes, segmentCount, transport }: GsoFrame, nowMs: number): DropReason {
+    if (segmentBytes >= USUAL_SEGMENT_BYTES || segmentCount === 1) return DropReason.none;
     if (transport === TCP && segmentBytes < MIN_TCP_SEGMENT_PAYLOAD_BYTES)
       return DropReason.segmentsTooSmall;
-    this.#small ??= new TokenBucket(
+    this.#smallSegmentLimit ??= new TokenBucket(
       { capacity: SMALL_SEGMENT_BURST, refillMs: SMALL_SEGMENT_REFILL_MS },
       nowMs,
     );
-    return this.#small.tryTake(nowMs, count) ? DropReason.none : DropReason.segmentFlood;
+    return this.#smallSegmentLimit.tryTake(nowMs, segmentCount)
+      ? DropReason.none
+      : DropReason.segmentFlood;
   }
 }

@@ -20,9 +20,9 @@ export class IgmpSnooping {
    * IGMP and MLD events waiting to be sent to the main thread. RATE_LIMIT restricts how fast the
    * queue can grow.
    */
-  readonly #messages: MulticastSnoopingEvent[] = [];
+  readonly #events: MulticastSnoopingEvent[] = [];
   #rateLimit: TokenBucket | null = null;
-  #missedMs = Number.NEGATIVE_INFINITY;
+  #lastMissedEventMs = Number.NEGATIVE_INFINITY;
 
   /**
    * Parses an IGMP, MLD or PIM frame and queues an event for the main thread. `kind` must be
@@ -31,28 +31,28 @@ export class IgmpSnooping {
   snoop(frame: Frame, kind: MulticastFrameKind, nowMs: number): void {
     const mac = frame.sourceMac as Mac;
     if (kind === MulticastFrameKind.router) {
-      this.#add({ type: 'router', mac }, nowMs);
+      this.#queueEvent({ type: 'router', mac }, nowMs);
       return;
     }
     const reports = parseMembershipReports(frame);
-    if (reports.length > 0) this.#add({ type: 'report', mac, reports }, nowMs);
+    if (reports.length > 0) this.#queueEvent({ type: 'report', mac, reports }, nowMs);
   }
 
   /** Notifies the main thread that a new MAC address has appeared on the bridge. */
-  handleArrival(mac: number, nowMs: number): void {
-    this.#add({ type: 'arrived', mac: mac as Mac }, nowMs);
+  handleNewLocalMac(mac: number, nowMs: number): void {
+    this.#queueEvent({ type: 'arrived', mac: mac as Mac }, nowMs);
   }
 
-  poll(): MulticastSnoopingEvent | null {
-    return this.#messages.shift() ?? null;
+  pollEvent(): MulticastSnoopingEvent | null {
+    return this.#events.shift() ?? null;
   }
 
-  #add(message: MulticastSnoopingEvent, nowMs: number): void {
+  #queueEvent(message: MulticastSnoopingEvent, nowMs: number): void {
     this.#rateLimit ??= new TokenBucket(RATE_LIMIT, nowMs);
-    if (this.#rateLimit.tryTake(nowMs)) this.#messages.push(message);
-    else if (nowMs - this.#missedMs >= MISSED_INTERVAL_MS) {
-      this.#missedMs = nowMs;
-      this.#messages.push({ type: 'missed' });
+    if (this.#rateLimit.tryTake(nowMs)) this.#events.push(message);
+    else if (nowMs - this.#lastMissedEventMs >= MISSED_INTERVAL_MS) {
+      this.#lastMissedEventMs = nowMs;
+      this.#events.push({ type: 'missed' });
     }
   }
 }

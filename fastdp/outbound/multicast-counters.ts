@@ -20,7 +20,7 @@ const WINDOW_MS = 1_000;
 /** Idle time after which a stream's rate is reported as zero. */
 const SILENCE_MS = 5_000;
 
-class Stream {
+class MulticastStream {
   frames = 0;
   bytes = 0;
   copies = 0;
@@ -28,8 +28,8 @@ class Stream {
   droppedCopies = 0;
   framesPerSecond = 0;
   windowFrames = 0;
-  windowMs: number;
-  lastMs: number;
+  windowStartMs: number;
+  lastFrameMs: number;
   readonly mac: number;
   readonly groupMac: number;
   readonly group: string;
@@ -38,8 +38,8 @@ class Stream {
     this.mac = sourceMac;
     this.groupMac = destinationMac;
     this.group = group;
-    this.windowMs = nowMs;
-    this.lastMs = nowMs;
+    this.windowStartMs = nowMs;
+    this.lastFrameMs = nowMs;
   }
 }
 
@@ -48,11 +48,11 @@ export class MulticastCounters {
    * Multicast streams, keyed by source MAC address and then by group MAC address. Holds at most
    * MAX_STREAMS streams in total.
    */
-  readonly #streams = new Map<number, Map<number, Stream>>();
-  #count = 0;
-  #last: Stream | null = null;
+  readonly #streams = new Map<number, Map<number, MulticastStream>>();
+  #streamCount = 0;
+  #lastStream: MulticastStream | null = null;
   /** Time of the last scan for idle streams. */
-  #removedMs = Number.NEGATIVE_INFINITY;
+  #lastIdleScanMs = Number.NEGATIVE_INFINITY;
 
   /**
    * Adds a multicast frame to its stream's counters. About once a second, returns the stream's
@@ -60,12 +60,12 @@ export class MulticastCounters {
    * @param copies `asked` is the number of copies for hosts that joined the group, and `unasked` is
    *   the number for other hosts. If `floods` is false, the `unasked` copies count as dropped.
    */
-  count(
+  countFrame(
     frame: Frame,
     copies: { readonly asked: number; readonly unasked: number; readonly floods: boolean },
     nowMs: number,
   ): number {
-    const stream = this.#find(frame, nowMs);
+    const stream = this.#findOrAddStream(frame, nowMs);
     if (stream === null) return 0;
     stream.frames += 1;
     stream.bytes += frame.bytes;
@@ -74,13 +74,13 @@ export class MulticastCounters {
       stream.copies += copies.unasked;
       stream.unaskedCopies += copies.unasked;
     } else stream.droppedCopies += copies.unasked;
-    stream.lastMs = nowMs;
-    const windowMs = nowMs - stream.windowMs;
+    stream.lastFrameMs = nowMs;
+    const windowMs = nowMs - stream.windowStartMs;
     const isMeasured = windowMs >= WINDOW_MS;
     if (isMeasured) {
       stream.framesPerSecond = Math.round((stream.windowFrames * 1_000) / windowMs);
       stream.windowFrames = 0;
-      stream.windowMs = nowMs;
+      stream.windowStartMs = nowMs;
     }
     stream.windowFrames += 1;
     return isMeasured ? stream.framesPerSecond : 0;
@@ -97,39 +97,39 @@ export class MulticastCounters {
         copies,
         unaskedCopies,
         droppedCopies,
-        framesPerSecond: nowMs - rest.lastMs > SILENCE_MS ? 0 : rest.framesPerSecond,
+        framesPerSecond: nowMs - rest.lastFrameMs > SILENCE_MS ? 0 : rest.framesPerSecond,
       }),
     );
   }
 
   /** Returns the frame's stream, creating it if necessary. Returns null if the table is full. */
-  #find(frame: Frame, nowMs: number): Stream | null {
+  #findOrAddStream(frame: Frame, nowMs: number): MulticastStream | null {
     const { sourceMac, destinationMac } = frame;
-    const last = this.#last;
+    const last = this.#lastStream;
     if (last?.mac === sourceMac && last.groupMac === destinationMac) return last;
     let streams = this.#streams.get(sourceMac);
     let stream = streams?.get(destinationMac);
     if (stream === undefined) {
-      if (this.#count >= MAX_STREAMS) this.#removeIdle(nowMs);
-      if (this.#count >= MAX_STREAMS) return null;
+      if (this.#streamCount >= MAX_STREAMS) this.#removeIdle(nowMs);
+      if (this.#streamCount >= MAX_STREAMS) return null;
       const family = getFrameIpFamily(frame);
       const group = readMulticastGroup(frame.buffer, getMulticastDestinationOffset(frame), family);
-      stream = new Stream(frame, formatMulticastGroup(group), nowMs);
+      stream = new MulticastStream(frame, formatMulticastGroup(group), nowMs);
       streams ??= new Map();
       this.#streams.set(sourceMac, streams.set(destinationMac, stream));
-      this.#count++;
+      this.#streamCount++;
     }
-    this.#last = stream;
+    this.#lastStream = stream;
     return stream;
   }
 
   #removeIdle(nowMs: number): void {
-    if (nowMs - this.#removedMs < WINDOW_MS) return;
-    this.#removedMs = nowMs;
-    this.#last = null;
+    if (nowMs - this.#lastIdleScanMs < WINDOW_MS) return;
+    this.#lastIdleScanMs = nowMs;
+    this.#lastStream = null;
     for (const [source, streams] of this.#streams) {
-      for (const [group, { lastMs }] of streams) {
-        if (nowMs - lastMs > IDLE_MS && streams.delete(group)) this.#count--;
+      for (const [group, { lastFrameMs }] of streams) {
+        if (nowMs - lastFrameMs > IDLE_MS && streams.delete(group)) this.#streamCount--;
       }
       if (streams.size === 0) this.#streams.delete(source);
     }

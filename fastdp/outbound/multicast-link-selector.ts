@@ -50,21 +50,21 @@ const STEADY_FRAMES = 20;
 const MAX_DIRECT = 8;
 
 /** The forwarding state for one source and group. */
-interface GroupRoute {
+interface MulticastGroupRoute {
   readonly links: readonly Link[];
   /** The links that lead to at least one host that has explicitly joined the multicast group. */
-  readonly asked: readonly Link[];
+  readonly subscribedLinks: readonly Link[];
   /** The hosts that have joined the group, or an empty list if there are more than MAX_DIRECT. */
-  readonly listeners: readonly PeerName[];
+  readonly subscribedPeers: readonly PeerName[];
 }
 
-interface Tree {
+interface MulticastTree {
   /** The next hop towards each host, or null until the main thread has computed the branches. */
   branches: ReadonlyMap<PeerName, PeerName> | null;
   /**
    * Cached multicast routes, keyed by group MAC address. Holds at most MAX_GROUP_ROUTES entries.
    */
-  readonly groupRoutes: Map<number, GroupRoute>;
+  readonly groupRoutes: Map<number, MulticastGroupRoute>;
 }
 
 export class MulticastLinkSelector {
@@ -75,7 +75,7 @@ export class MulticastLinkSelector {
   onBranchesWanted: (source: PeerName) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #routes: ForwardingTable;
-  readonly #active: ActivePeerTracker;
+  readonly #activePeers: ActivePeerTracker;
   /**
    * The MAC addresses of the multicast groups that each remote host subscribes to. A host without
    * an entry receives all groups. MAX_PAIRS in multicast/group-subscriptions.ts limits the total
@@ -83,32 +83,35 @@ export class MulticastLinkSelector {
    */
   readonly #subscriptions = new Map<PeerName, ReadonlySet<number>>();
   /** The multicast distribution tree of each source peer. The map is cleared when routes change. */
-  readonly #trees = new Map<PeerName, Tree>();
+  readonly #trees = new Map<PeerName, MulticastTree>();
   /** The version of the routes from which the cached trees were built. */
   #routesVersion = -1;
   #branchRequestLimit: TokenBucket | null = null;
   /** Counters for multicast sent by local workloads. */
-  readonly traffic = new MulticastCounters();
-  readonly #floods = new FloodRateLimiter(MAX_FLOODED_MULTICAST_COPIES_PER_SECOND);
+  readonly counters = new MulticastCounters();
+  readonly #floodLimiter = new FloodRateLimiter(MAX_FLOODED_MULTICAST_COPIES_PER_SECOND);
   /** IGMP and MLD messages snooped from local workloads. */
   readonly snooping = new IgmpSnooping();
   /** Whether IGMP and MLD reports from other hosts are delivered to local workloads. */
-  deliversReports = true;
+  deliversIgmpReports = true;
 
   constructor(
     { localPeer }: { readonly localPeer: PeerName },
-    { routes, active }: { readonly routes: ForwardingTable; readonly active: ActivePeerTracker },
+    {
+      routes,
+      activePeers,
+    }: { readonly routes: ForwardingTable; readonly activePeers: ActivePeerTracker },
   ) {
     this.#localPeer = localPeer;
     this.#routes = routes;
-    this.#active = active;
+    this.#activePeers = activePeers;
   }
 
   /**
    * Sets the multicast groups that a host subscribes to, identified by their MAC addresses. If
    * `macs` is null, the host receives all groups.
    */
-  setNeeds(host: PeerName, macs: readonly Mac[] | null): void {
+  setSubscriptions(host: PeerName, macs: readonly Mac[] | null): void {
     const before = this.#subscriptions.get(host);
     if (macs === null) this.#subscriptions.delete(host);
     else this.#subscriptions.set(host, new Set(macs));
@@ -142,27 +145,31 @@ export class MulticastLinkSelector {
     if (isLocal && kind !== MulticastFrameKind.stream) this.snooping.snoop(frame, kind, nowMs);
     if (kind === MulticastFrameKind.router) return null;
     const isReport = kind === MulticastFrameKind.report;
-    const route = this.#find(isReport ? REPORTS : frame.destinationMac, source, nowMs);
+    const route = this.#findGroupRoute(isReport ? REPORTS : frame.destinationMac, source, nowMs);
     if (route === null) return null;
-    return isLocal && !isReport ? this.#limit(frame, route, nowMs) : route.links;
+    return isLocal && !isReport ? this.#applyFloodLimit(frame, route, nowMs) : route.links;
   }
 
   /**
    * Counts a multicast frame from a local workload and returns the links to send it on. If the
    * workload exceeds its flood rate limit, only links to subscribed hosts are returned.
    */
-  #limit(frame: Frame, { links, asked, listeners }: GroupRoute, nowMs: number): readonly Link[] {
-    const unasked = links.length - asked.length;
+  #applyFloodLimit(
+    frame: Frame,
+    { links, subscribedLinks, subscribedPeers }: MulticastGroupRoute,
+    nowMs: number,
+  ): readonly Link[] {
+    const unasked = links.length - subscribedLinks.length;
     const count = Math.min(unasked, MAX_RATE_LIMIT_TOKENS_PER_FRAME);
-    const floods = unasked > 0 && this.#floods.allows(frame.sourceMac, nowMs, count);
-    const copies = { asked: asked.length, unasked, floods };
-    if (this.traffic.count(frame, copies, nowMs) >= STEADY_FRAMES) {
-      for (const host of listeners) this.#active.note(host, nowMs);
+    const floods = unasked > 0 && this.#floodLimiter.allows(frame.sourceMac, nowMs, count);
+    const copies = { asked: subscribedLinks.length, unasked, floods };
+    if (this.counters.countFrame(frame, copies, nowMs) >= STEADY_FRAMES) {
+      for (const host of subscribedPeers) this.#activePeers.noteTraffic(host, nowMs);
     }
-    return floods ? links : asked;
+    return floods ? links : subscribedLinks;
   }
 
-  #find(group: number, source: PeerName, nowMs: number): GroupRoute | null {
+  #findGroupRoute(group: number, source: PeerName, nowMs: number): MulticastGroupRoute | null {
     if (this.#routesVersion !== this.#routes.version) {
       this.#routesVersion = this.#routes.version;
       this.#trees.clear();
@@ -182,7 +189,7 @@ export class MulticastLinkSelector {
    * Creates the multicast tree for a source peer. Returns null if the rate limit for tree requests
    * is exceeded.
    */
-  #addTree(source: PeerName, nowMs: number): Tree | null {
+  #addTree(source: PeerName, nowMs: number): MulticastTree | null {
     const isLocal = source === this.#localPeer;
     this.#branchRequestLimit ??= new TokenBucket(BRANCH_REQUEST_LIMIT, nowMs);
     if (!isLocal && !this.#branchRequestLimit.tryTake(nowMs)) return null;
@@ -195,25 +202,25 @@ export class MulticastLinkSelector {
   #buildRoute(
     group: number,
     source: PeerName,
-    branches: NonNullable<Tree['branches']>,
-  ): GroupRoute {
-    const asked = new Set<PeerName>();
-    const listeners: PeerName[] = [];
+    branches: NonNullable<MulticastTree['branches']>,
+  ): MulticastGroupRoute {
+    const subscribedHops = new Set<PeerName>();
+    const subscribedPeers: PeerName[] = [];
     const needed = new Set<PeerName>();
     for (const [host, neighbour] of branches) {
       const needs = this.#subscriptions.get(host);
       if (needs === undefined || needs.has(group)) needed.add(neighbour);
       if (needs?.has(group) !== true) continue;
-      asked.add(neighbour);
-      listeners.push(host);
+      subscribedHops.add(neighbour);
+      subscribedPeers.push(host);
     }
     const links = this.#routes
       .broadcastLinks(source)
       .filter(({ remotePeer }) => needed.has(remotePeer));
     return {
       links,
-      asked: links.filter(({ remotePeer }) => asked.has(remotePeer)),
-      listeners: listeners.length > MAX_DIRECT ? [] : listeners,
+      subscribedLinks: links.filter(({ remotePeer }) => subscribedHops.has(remotePeer)),
+      subscribedPeers: subscribedPeers.length > MAX_DIRECT ? [] : subscribedPeers,
     };
   }
 }

@@ -27,11 +27,11 @@ export function parseCapturedFrame(
   if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
   if (frameBytes > MAX_FRAME_BYTES) return DropReason.frameTooLong;
   parseFrame(frame, buffer, offset, frameBytes);
-  frame.mayBePartial = true;
+  frame.mayHavePartialChecksum = true;
   if (!macs.learnLocal(frame.sourceMac, nowMs)) return DropReason.macReflected;
   if (frame.destinationMac === SPANNING_TREE_MAC) return DropReason.spanningTree;
   // The peer would mistake a frame with all-zero addresses for a control frame.
-  if (frame.special) return DropReason.specialMisdirected;
+  if (frame.isControlFrame) return DropReason.specialMisdirected;
   // Likewise, an imitation of a sealed frame would make its receivers start key exchanges.
   if (isSealedFrame(buffer, offset, frameBytes)) return DropReason.specialMisdirected;
   return DropReason.none;

@@ -18,24 +18,24 @@ import { SendTarget } from './send-target.js';
 
 export interface OutboundPipelineDeps {
   readonly macs: MacLookup;
-  readonly forwarding: FrameForwarder;
+  readonly forwarder: FrameForwarder;
   readonly counters: DataPlaneCounters;
   /**
    * Remembers the flooded frames that recently arrived from other hosts. It is used to recognise
    * such a frame if the local bridge sends it back.
    */
-  readonly loops: ForwardingLoopDetector;
+  readonly loopDetector: ForwardingLoopDetector;
 }
 
 export class OutboundPipeline {
   readonly #localPeer: PeerName;
   readonly #macs: MacLookup;
-  readonly #forwarding: FrameForwarder;
+  readonly #forwarder: FrameForwarder;
   readonly #counters: DataPlaneCounters;
-  readonly #loops: ForwardingLoopDetector;
+  readonly #loopDetector: ForwardingLoopDetector;
   readonly #frame = new Frame();
   readonly #flowCache = new OutboundFlowCache();
-  readonly #segments = new GsoSegmentRateLimiter();
+  readonly #segmentLimiter = new GsoSegmentRateLimiter();
   /** Destination of the cached flow. */
   readonly #target = new SendTarget();
 
@@ -43,14 +43,14 @@ export class OutboundPipeline {
     this.#localPeer = options.localPeer;
     this.#target.source = options.localPeer;
     this.#macs = deps.macs;
-    this.#forwarding = deps.forwarding;
+    this.#forwarder = deps.forwarder;
     this.#counters = deps.counters;
-    this.#loops = deps.loops;
+    this.#loopDetector = deps.loopDetector;
   }
 
   /** Call this before peers or addresses change. */
   invalidateFlowCache(): void {
-    this.#flowCache.end();
+    this.#flowCache.invalidate();
   }
 
   /** Forwards a captured frame. Returns `none` on success, or the drop reason. */
@@ -58,20 +58,20 @@ export class OutboundPipeline {
     const frame = this.#frame;
     const target = this.#target;
     this.#counters.framesCaptured += 1;
-    if (this.#flowCache.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
+    if (this.#flowCache.matches(buffer, offset, frameBytes, nowMs, this.#macs.changeCount)) {
       parseFrame(frame, buffer, offset, frameBytes);
-      frame.mayBePartial = true;
-      return this.#forwarding.sendTo(target, frame);
+      frame.mayHavePartialChecksum = true;
+      return this.#forwarder.sendTo(target, frame);
     }
-    this.#flowCache.end();
+    this.#flowCache.invalidate();
     let reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
-    if (reason === DropReason.macReflected && this.#hasMoved(frame, nowMs)) {
-      this.#macs.moveHere?.(frame.sourceMac, nowMs);
+    if (reason === DropReason.macReflected && this.#hasSourceMacMoved(frame, nowMs)) {
+      this.#macs.moveToLocalPeer?.(frame.sourceMac, nowMs);
       reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
     }
-    if (reason !== DropReason.none) return this.#counters.drop(reason);
-    const result = this.#forwarding.forward(target, frame, nowMs);
-    if (target.link !== null) this.#flowCache.begin(buffer, offset, nowMs, this.#macs.changes);
+    if (reason !== DropReason.none) return this.#counters.countDrop(reason);
+    const result = this.#forwarder.forward(target, frame, nowMs);
+    if (target.link !== null) this.#flowCache.store(buffer, offset, nowMs, this.#macs.changeCount);
     return result;
   }
 
@@ -83,9 +83,9 @@ export class OutboundPipeline {
    * Moves must be detected immediately for VRRP to work. VRRP routers briefly share a MAC address,
    * and they need each other's frames to elect a master.
    */
-  #hasMoved(frame: Frame, nowMs: number): boolean {
+  #hasSourceMacMoved(frame: Frame, nowMs: number): boolean {
     const isForOthers = this.#macs.lookup(frame.destinationMac) !== this.#localPeer;
-    return isForOthers && !this.#loops.wasRecentlyReceived(frame, nowMs);
+    return isForOthers && !this.#loopDetector.wasRecentlyReceived(frame, nowMs);
   }
 
   /**
@@ -94,27 +94,27 @@ export class OutboundPipeline {
    * segment the frame and forward each segment itself.
    */
   handleGsoFrame(gsoFrame: GsoFrame, nowMs: number): number {
-    const limit = this.#segments.check(gsoFrame, nowMs);
+    const limit = this.#segmentLimiter.check(gsoFrame, nowMs);
     if (limit !== DropReason.none) {
-      this.#counters.drop(limit);
+      this.#counters.countDrop(limit);
       return 1;
     }
     const frame = this.#frame;
     const { buffer, offset, headerBytes, segmentBytes, payloadBytes } = gsoFrame;
     const frameBytes = headerBytes + Math.min(segmentBytes, payloadBytes);
     const target = this.#target;
-    if (this.#flowCache.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
+    if (this.#flowCache.matches(buffer, offset, frameBytes, nowMs, this.#macs.changeCount)) {
       parseFrame(frame, buffer, offset, frameBytes);
-      frame.mayBePartial = true;
+      frame.mayHavePartialChecksum = true;
     } else {
-      this.#flowCache.end();
+      this.#flowCache.invalidate();
       const reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
       if (reason !== DropReason.none) return 0;
-      if (!this.#forwarding.findLink(target, frame.destinationMac, nowMs)) return 0;
-      this.#flowCache.begin(buffer, offset, nowMs, this.#macs.changes);
+      if (!this.#forwarder.findLink(target, frame.destinationMac, nowMs)) return 0;
+      this.#flowCache.store(buffer, offset, nowMs, this.#macs.changeCount);
     }
-    if (!this.#forwarding.sendLargeTo(target, frame, gsoFrame)) return 0;
-    this.#counters.framesCaptured += gsoFrame.count;
-    return gsoFrame.count;
+    if (!this.#forwarder.sendGsoFrameTo(target, frame, gsoFrame)) return 0;
+    this.#counters.framesCaptured += gsoFrame.segmentCount;
+    return gsoFrame.segmentCount;
   }
 }

@@ -18,7 +18,7 @@ export function transmit(
   bytes: number,
   segmentBytes: number,
   df: boolean,
-  underlayPath = link.path.way as UnderlayPath,
+  underlayPath = link.lifecycle.sendPath as UnderlayPath,
 ): void {
   link.traffic.datagramsSent += Math.ceil(bytes / segmentBytes);
   datagrams.commit(bytes, segmentBytes, underlayPath, df, link.connId);

@@ -8,7 +8,7 @@ export type IpAddressMapKey = number | string;
 
 export interface AddressResolutionMessage {
   /** The address being resolved, or null for a reply or an announcement. */
-  readonly target: IpAddressMapKey | null;
+  readonly targetIp: IpAddressMapKey | null;
   /**
    * The IP address that this message associates with the MAC address in `mac`. It is null if the
    * message has no such mapping, as in duplicate address detection.
@@ -39,7 +39,7 @@ const UNSPECIFIED = '\0'.repeat(16);
  * malformed or has a VLAN tag.
  */
 export function parseArpOrNdp(frame: Frame): AddressResolutionMessage | null {
-  if (frame.tagBytes !== 0) return null;
+  if (frame.vlanTagBytes !== 0) return null;
   if (frame.kind === FrameKind.ipv6) return readNeighbourMessage(frame);
   const isArp =
     frame.kind === FrameKind.other &&
@@ -56,9 +56,9 @@ function readArp({ buffer, offset, sourceMac }: Frame): AddressResolutionMessage
   // message was sent on behalf of another device.
   if (mac !== sourceMac) return null;
   const sender = readU32(buffer, at + 14);
-  const target = readU32(buffer, at + 24);
-  const isRequest = readU16(buffer, at + 6) === ARP_REQUEST && target !== sender;
-  return { target: isRequest ? target : null, ip: sender === 0 ? null : sender, mac };
+  const targetIp = readU32(buffer, at + 24);
+  const isRequest = readU16(buffer, at + 6) === ARP_REQUEST && targetIp !== sender;
+  return { targetIp: isRequest ? targetIp : null, ip: sender === 0 ? null : sender, mac };
 }
 
 function readNeighbourMessage({
@@ -72,13 +72,13 @@ function readNeighbourMessage({
   if (buffer[at + 6] !== ICMPV6 || bytes < needed) return null;
   const type = buffer[at + IPV6_BYTES];
   if (type !== SOLICITATION && type !== ADVERTISEMENT) return null;
-  const target = readIpv6(buffer, at + IPV6_BYTES + 8);
+  const targetIp = readIpv6(buffer, at + IPV6_BYTES + 8);
   const option = at + IPV6_BYTES + NEIGHBOUR_BYTES;
   const hasMac = bytes >= needed + OPTION_BYTES && buffer[option + 1] === 1;
   const mac = hasMac ? readU48(buffer, option + 2) : 0;
-  if (type === ADVERTISEMENT) return mac === 0 ? null : { target: null, ip: target, mac };
+  if (type === ADVERTISEMENT) return mac === 0 ? null : { targetIp: null, ip: targetIp, mac };
   const source = readIpv6(buffer, at + 8);
-  return { target, ip: source === UNSPECIFIED || mac === 0 ? null : source, mac };
+  return { targetIp, ip: source === UNSPECIFIED || mac === 0 ? null : source, mac };
 }
 
 const readIpv6 = (buffer: Uint8Array, at: number): string =>

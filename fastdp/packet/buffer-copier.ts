@@ -15,11 +15,11 @@ export class BufferCopier {
    * array uses a different ArrayBuffer. The cache avoids reading the slow `.buffer` property on
    * every copy.
    */
-  readonly #bases = new WeakMap<Uint8Array, number>();
-  #from: Uint8Array | null = null;
-  #fromBase = -1;
-  #to: Uint8Array | null = null;
-  #toBase = -1;
+  readonly #byteOffsets = new WeakMap<Uint8Array, number>();
+  #lastSource: Uint8Array | null = null;
+  #lastSourceOffset = -1;
+  #lastDestination: Uint8Array | null = null;
+  #lastDestinationOffset = -1;
 
   /** Creates a copier that is optimised for the ArrayBuffer that backs `sharedBytes`. */
   constructor(sharedBytes: Uint8Array) {
@@ -38,27 +38,27 @@ export class BufferCopier {
       for (let i = 0; i < count; i++) to[toOffset + i] = from[fromOffset + i] as number;
       return;
     }
-    if (from !== this.#from) {
-      this.#from = from;
-      this.#fromBase = this.#baseOf(from);
+    if (from !== this.#lastSource) {
+      this.#lastSource = from;
+      this.#lastSourceOffset = this.#byteOffsetOf(from);
     }
-    if (to !== this.#to) {
-      this.#to = to;
-      this.#toBase = this.#baseOf(to);
+    if (to !== this.#lastDestination) {
+      this.#lastDestination = to;
+      this.#lastDestinationOffset = this.#byteOffsetOf(to);
     }
-    if (this.#fromBase < 0 || this.#toBase < 0) {
+    if (this.#lastSourceOffset < 0 || this.#lastDestinationOffset < 0) {
       copyBytes(from, fromOffset, to, toOffset, count);
       return;
     }
-    const start = this.#fromBase + fromOffset;
-    this.#memory.copyWithin(this.#toBase + toOffset, start, start + count);
+    const start = this.#lastSourceOffset + fromOffset;
+    this.#memory.copyWithin(this.#lastDestinationOffset + toOffset, start, start + count);
   }
 
-  #baseOf(bytes: Uint8Array): number {
-    let base = this.#bases.get(bytes);
+  #byteOffsetOf(bytes: Uint8Array): number {
+    let base = this.#byteOffsets.get(bytes);
     if (base === undefined) {
       base = bytes.buffer === this.#memory.buffer ? bytes.byteOffset : -1;
-      this.#bases.set(bytes, base);
+      this.#byteOffsets.set(bytes, base);
     }
     return base;
   }

@@ -78,17 +78,17 @@ export function completeChecksum(
 /** Caches a DataView for each buffer, with a fast path for the most recently used buffer. */
 export class DataViewCache {
   readonly #views = new WeakMap<Uint8Array, DataView>();
-  #last: Uint8Array | null = null;
+  #lastBuffer: Uint8Array | null = null;
   #lastView: DataView = new DataView(new ArrayBuffer(0));
 
-  of(buffer: Uint8Array): DataView {
-    if (buffer === this.#last) return this.#lastView;
+  viewOf(buffer: Uint8Array): DataView {
+    if (buffer === this.#lastBuffer) return this.#lastView;
     let view = this.#views.get(buffer);
     if (view === undefined) {
       view = new DataView(buffer.buffer, buffer.byteOffset, buffer.byteLength);
       this.#views.set(buffer, view);
     }
-    this.#last = buffer;
+    this.#lastBuffer = buffer;
     this.#lastView = view;
     return view;
   }

@@ -40,9 +40,9 @@ export class Frame {
    * Whether this is a control frame between routers, identified by all-zero MAC addresses and
    * EtherType.
    */
-  special = false;
+  isControlFrame = false;
   /** Total size of the VLAN tags: 0, 4 or 8 bytes. */
-  tagBytes = 0;
+  vlanTagBytes = 0;
   ipOffset = 0;
   ipHeaderBytes = 0;
   /**
@@ -51,13 +51,13 @@ export class Frame {
    */
   ipTotalBytes = 0;
   /** Whether the IPv4 DF bit is set. */
-  df = false;
+  dontFragment = false;
   /**
    * Whether the TCP or UDP checksum may still be incomplete because of checksum offload.
    * `parseFrame` does not set this field. The caller sets it according to where the frame came
    * from.
    */
-  mayBePartial = false;
+  mayHavePartialChecksum = false;
 }
 
 /** The location of a frame in a buffer. */
@@ -77,15 +77,15 @@ export function parseFrame(
   into.offset = offset;
   into.bytes = frameBytes;
   into.kind = FrameKind.tooShort;
-  into.special = false;
-  into.df = false;
-  into.tagBytes = 0;
+  into.isControlFrame = false;
+  into.dontFragment = false;
+  into.vlanTagBytes = 0;
   if (frameBytes < ETHERNET_HEADER_BYTES) return into;
   into.kind = FrameKind.other;
   into.destinationMac = readU48(buffer, offset);
   into.sourceMac = readU48(buffer, offset + 6);
   let type = readU16(buffer, offset + 12);
-  into.special = type === 0 && into.destinationMac === 0 && into.sourceMac === 0;
+  into.isControlFrame = type === 0 && into.destinationMac === 0 && into.sourceMac === 0;
   let ipOffset = ETHERNET_HEADER_BYTES;
   for (let tags = 0; tags < MAX_TAGS; tags++) {
     if (type !== ETHERTYPE_VLAN && type !== ETHERTYPE_QINQ) break;
@@ -93,7 +93,7 @@ export function parseFrame(
     ipOffset += VLAN_TAG_BYTES;
     type = readU16(buffer, offset + ipOffset - 2);
   }
-  into.tagBytes = ipOffset - ETHERNET_HEADER_BYTES;
+  into.vlanTagBytes = ipOffset - ETHERNET_HEADER_BYTES;
   into.ipOffset = ipOffset;
   if (type === ETHERTYPE_IPV4) parseIpv4(into, buffer, offset + ipOffset, frameBytes - ipOffset);
   else if (type === ETHERTYPE_IPV6) {
@@ -115,7 +115,7 @@ function parseIpv4(into: Frame, buffer: Uint8Array, at: number, bytes: number): 
   into.kind = FrameKind.ipv4;
   into.ipHeaderBytes = headerBytes;
   into.ipTotalBytes = totalBytes;
-  into.df = ((buffer[at + 6] as number) & 0x40) !== 0;
+  into.dontFragment = ((buffer[at + 6] as number) & 0x40) !== 0;
 }
 
 function optionsWellFormed(buffer: Uint8Array, start: number, bytes: number): boolean {

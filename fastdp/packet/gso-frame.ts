@@ -20,7 +20,7 @@ const MAX_HEADER_BYTES = 256;
 const MAX_IP_OFFSET = 22;
 const EMPTY = new Uint8Array(0);
 
-/** A parsed GSO frame, filled in by `describe`. The payload is not copied. */
+/** A parsed GSO frame, filled in by `parse`. The payload is not copied. */
 export class GsoFrame {
   buffer: Uint8Array = EMPTY;
   /** Offset of the frame in the buffer. */
@@ -30,7 +30,7 @@ export class GsoFrame {
   /** Payload size of every segment except the last. */
   segmentBytes = 0;
   payloadBytes = 0;
-  count = 0;
+  segmentCount = 0;
   transport: TransportProtocol = TCP;
   /**
    * Whether the segments may keep partial checksums. They may not if `PartialChecksum` would fail
@@ -41,18 +41,18 @@ export class GsoFrame {
   readonly #headerView = new DataView(this.#header.buffer);
   /** A 32-bit view of the header in host byte order (little-endian), for fast copying. */
   readonly #headerWords = new Int32Array(this.#header.buffer);
-  #ip = 0;
-  #start = 0;
+  #ipOffset = 0;
+  #transportOffset = 0;
   #isIpv6 = false;
-  #sequence = 0;
-  #id = 0;
-  #flags = 0;
+  #tcpSequence = 0;
+  #ipId = 0;
+  #tcpFlags = 0;
   /**
    * The parts of the IPv4 header checksum and of the pseudo-header checksum that are the same for
    * every segment.
    */
-  #ipSum = 0;
-  #pseudoSum = 0;
+  #ipHeaderBaseSum = 0;
+  #pseudoHeaderBaseSum = 0;
 
   /**
    * Parses and copies the frame's headers without modifying the buffer. Returns false if the
@@ -60,7 +60,7 @@ export class GsoFrame {
    * @param ip Offset of the IP header within the frame.
    * @param start Offset of the transport header within the frame.
    */
-  describe(
+  parse(
     buffer: Uint8Array,
     view: DataView,
     offset: number,
@@ -70,7 +70,7 @@ export class GsoFrame {
     start: number,
     segmentBytes: number,
   ): boolean {
-    const least = start + transport.headerBytes;
+    const least = start + transport.minHeaderBytes;
     if (least > frameBytes || start < ip + 20 || segmentBytes === 0) return false;
     const isIpv6 = view.getUint8(offset + ip) >>> 4 === 6;
     if (isIpv6 && start < ip + 40) return false;
@@ -82,15 +82,15 @@ export class GsoFrame {
     this.headerBytes = headerBytes;
     this.segmentBytes = segmentBytes;
     this.payloadBytes = frameBytes - headerBytes;
-    this.count = Math.max(1, Math.ceil(this.payloadBytes / segmentBytes));
+    this.segmentCount = Math.max(1, Math.ceil(this.payloadBytes / segmentBytes));
     this.transport = transport;
     this.allowsPartialChecksum = ip <= MAX_IP_OFFSET && (!isIpv6 || start === ip + 40);
-    this.#ip = ip;
-    this.#start = start;
+    this.#ipOffset = ip;
+    this.#transportOffset = start;
     this.#isIpv6 = isIpv6;
     const header = this.#header;
     for (let i = 0; i < headerBytes; i++) header[i] = buffer[offset + i] as number;
-    this.#prepare();
+    this.#precomputeSharedFields();
     return true;
   }
 
@@ -113,55 +113,55 @@ export class GsoFrame {
     for (let i = headerBytes & ~3; i < headerBytes; i++) {
       view.setUint8(at + i, this.#header[i] as number);
     }
-    const ip = at + this.#ip;
-    const start = at + this.#start;
-    const ipBytes = headerBytes - this.#ip + payloadBytes;
+    const ip = at + this.#ipOffset;
+    const start = at + this.#transportOffset;
+    const ipBytes = headerBytes - this.#ipOffset + payloadBytes;
     if (this.#isIpv6) {
       view.setUint16(ip + 4, ipBytes - 40);
     } else {
-      const id = (this.#id + index) & 0xffff;
+      const id = (this.#ipId + index) & 0xffff;
       view.setUint16(ip + 2, ipBytes);
       view.setUint16(ip + 4, id);
-      view.setUint16(ip + 10, ~foldChecksum(this.#ipSum + ipBytes + id) & 0xffff);
+      view.setUint16(ip + 10, ~foldChecksum(this.#ipHeaderBaseSum + ipBytes + id) & 0xffff);
     }
-    const transportBytes = headerBytes - this.#start + payloadBytes;
+    const transportBytes = headerBytes - this.#transportOffset + payloadBytes;
     if (this.transport === TCP) {
-      view.setUint32(start + 4, (this.#sequence + index * this.segmentBytes) >>> 0);
-      let flags = this.#flags;
+      view.setUint32(start + 4, (this.#tcpSequence + index * this.segmentBytes) >>> 0);
+      let flags = this.#tcpFlags;
       if (index !== 0) flags &= ~TCP_CWR;
-      if (index !== this.count - 1) flags &= ~(TCP_FIN | TCP_PSH);
+      if (index !== this.segmentCount - 1) flags &= ~(TCP_FIN | TCP_PSH);
       view.setUint8(start + 13, flags);
     } else {
       view.setUint16(start + 4, transportBytes);
     }
-    const open = foldChecksum(this.#pseudoSum + transportBytes);
-    view.setUint16(start + this.transport.checksumField, open);
+    const open = foldChecksum(this.#pseudoHeaderBaseSum + transportBytes);
+    view.setUint16(start + this.transport.checksumFieldOffset, open);
   }
 
   /** Completes the checksum of a segment whose headers and payload have been written. */
-  complete(view: DataView, at: number, payloadBytes: number): void {
-    const bytes = this.headerBytes - this.#start + payloadBytes;
-    completeChecksum(view, at + this.#start, bytes, this.transport.checksumField);
+  completeChecksum(view: DataView, at: number, payloadBytes: number): void {
+    const bytes = this.headerBytes - this.#transportOffset + payloadBytes;
+    completeChecksum(view, at + this.#transportOffset, bytes, this.transport.checksumFieldOffset);
   }
 
   /** Precomputes the header fields and checksum terms that all segments share. */
-  #prepare(): void {
+  #precomputeSharedFields(): void {
     const view = this.#headerView;
-    const ip = this.#ip;
+    const ip = this.#ipOffset;
     const { protocol } = this.transport;
     if (this.transport === TCP) {
-      this.#sequence = view.getUint32(this.#start + 4);
-      this.#flags = view.getUint8(this.#start + 13);
+      this.#tcpSequence = view.getUint32(this.#transportOffset + 4);
+      this.#tcpFlags = view.getUint8(this.#transportOffset + 13);
     }
     if (this.#isIpv6) {
-      this.#pseudoSum = protocol + onesComplementSum(view, ip + 8, 32);
+      this.#pseudoHeaderBaseSum = protocol + onesComplementSum(view, ip + 8, 32);
       return;
     }
-    this.#id = view.getUint16(ip + 4);
+    this.#ipId = view.getUint16(ip + 4);
     view.setUint16(ip + 2, 0);
     view.setUint16(ip + 4, 0);
     view.setUint16(ip + 10, 0);
-    this.#ipSum = onesComplementSum(view, ip, this.#start - ip);
-    this.#pseudoSum = protocol + onesComplementSum(view, ip + 12, 8);
+    this.#ipHeaderBaseSum = onesComplementSum(view, ip, this.#transportOffset - ip);
+    this.#pseudoHeaderBaseSum = protocol + onesComplementSum(view, ip + 12, 8);
   }
 }

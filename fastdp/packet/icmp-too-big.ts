@@ -45,7 +45,7 @@ export function buildIcmpTooBig(out: Uint8Array, frame: Frame, mtu: number): num
   const ip = offset + frame.ipOffset;
   const present = frame.bytes - frame.ipOffset;
   // VLAN tags reduce the space available for the IP packet.
-  const packetMtu = mtu - frame.tagBytes;
+  const packetMtu = mtu - frame.vlanTagBytes;
   if (frame.kind === FrameKind.ipv4) {
     if (!mayAnswerIpv4(frame, buffer, ip, present)) return 0;
     writeEthernetHeader(out, frame, buffer, offset);

@@ -83,7 +83,7 @@ export const getMulticastDestinationOffset = ({ kind, offset, ipOffset }: Frame)
  * allocate.
  */
 export function classifyMulticastFrame(frame: Frame): MulticastFrameKind {
-  if (frame.tagBytes !== 0) return MulticastFrameKind.everybody;
+  if (frame.vlanTagBytes !== 0) return MulticastFrameKind.everybody;
   const { buffer } = frame;
   const ip = frame.offset + frame.ipOffset;
   if (frame.kind === FrameKind.ipv4) {
@@ -207,9 +207,9 @@ const ROBUSTNESS = 2;
  * @param from The source MAC address, which no other device may use.
  */
 export function buildMembershipQuery(query: MulticastMembershipQuery, from: Mac): Uint8Array {
-  const { family, group, to } = query;
+  const { family, group, destinationMac } = query;
   const isForBridge = family === 4 && group === null;
-  const destination = to ?? (isForBridge ? ALL_IPV4_MAC : BROADCAST_MAC);
+  const destination = destinationMac ?? (isForBridge ? ALL_IPV4_MAC : BROADCAST_MAC);
   const packet = family === 4 ? igmpQuery(query) : mldQuery(query, from);
   const frame = new Uint8Array(ETHERNET_HEADER_BYTES + packet.length);
   writeU48(frame, 0, destination);
@@ -219,7 +219,7 @@ export function buildMembershipQuery(query: MulticastMembershipQuery, from: Mac)
   return frame;
 }
 
-function igmpQuery({ group, responseMs }: MulticastMembershipQuery): Uint8Array {
+function igmpQuery({ group, maxResponseMs }: MulticastMembershipQuery): Uint8Array {
   const packet = new Uint8Array(IPV4_HEADER_BYTES + IGMP_QUERY_BYTES);
   // Set the IP precedence to Internetwork Control, as RFC 3376 requires.
   packet.set([0x46, 0xc0, 0, packet.length, 0, 0, 0, 0, 1, IGMP]);
@@ -227,14 +227,14 @@ function igmpQuery({ group, responseMs }: MulticastMembershipQuery): Uint8Array 
   writeU32(packet, 20, IPV4_ROUTER_ALERT);
   writeU16(packet, 10, checksumFinish(checksumAdd(0, packet, 0, IPV4_HEADER_BYTES)));
   const at = IPV4_HEADER_BYTES;
-  packet.set([IGMP_QUERY, Math.min(Math.round(responseMs / 100), 127)], at);
+  packet.set([IGMP_QUERY, Math.min(Math.round(maxResponseMs / 100), 127)], at);
   if (group !== null) packet.set(multicastGroupToBytes(group), at + 4);
   packet[at + 8] = ROBUSTNESS;
   writeU16(packet, at + 2, checksumFinish(checksumAdd(0, packet, at, IGMP_QUERY_BYTES)));
   return packet;
 }
 
-function mldQuery({ group, responseMs }: MulticastMembershipQuery, from: Mac): Uint8Array {
+function mldQuery({ group, maxResponseMs }: MulticastMembershipQuery, from: Mac): Uint8Array {
   const payloadBytes = IPV6_ROUTER_ALERT.length + MLD_QUERY_BYTES;
   const packet = new Uint8Array(IPV6_BYTES + payloadBytes);
   packet.set([0x60, 0, 0, 0, 0, payloadBytes, HOP_BY_HOP, 1, 0xfe, 0x80]);
@@ -247,7 +247,7 @@ function mldQuery({ group, responseMs }: MulticastMembershipQuery, from: Mac): U
   packet.set(IPV6_ROUTER_ALERT, IPV6_BYTES);
   const at = IPV6_BYTES + IPV6_ROUTER_ALERT.length;
   packet[at] = MLD_QUERY;
-  writeU16(packet, at + 4, Math.min(Math.round(responseMs), 32_767));
+  writeU16(packet, at + 4, Math.min(Math.round(maxResponseMs), 32_767));
   if (group !== null) packet.set(multicastGroupToBytes(group), at + 8);
   packet[at + 24] = ROBUSTNESS;
   const pseudo = checksumAdd(MLD_QUERY_BYTES + ICMPV6, packet, 8, 32);

@@ -25,13 +25,14 @@ const FRAGMENT_MASK = 0x3fff;
 
 /**
  * Detects and completes TCP and UDP checksums that checksum offload has left incomplete. After
- * `find` returns true, the `transport` and `field` properties give the position of the checksum.
+ * `detect` returns true, the `transportOffset` and `checksumFieldOffset` properties give the
+ * position of the checksum.
  */
 export class PartialChecksum {
   /** Offset of the transport header within the frame. */
-  transport = 0;
+  transportOffset = 0;
   /** Offset of the checksum field within the transport header. */
-  field = 0;
+  checksumFieldOffset = 0;
   readonly #views = new DataViewCache();
 
   /**
@@ -39,7 +40,7 @@ export class PartialChecksum {
    * false for IP fragments, and for frames with padding, IPv6 extension headers or more than two
    * VLAN tags.
    */
-  find(buffer: Uint8Array, offset: number, frameBytes: number): boolean {
+  detect(buffer: Uint8Array, offset: number, frameBytes: number): boolean {
     let ip = ETHERNET_HEADER_BYTES;
     if (frameBytes < ip + IPV4_BYTES + 8) return false;
     let type = readU16(buffer, offset + ip - 2);
@@ -48,27 +49,32 @@ export class PartialChecksum {
       if (ip > ETHERNET_HEADER_BYTES + 8 || frameBytes < ip + IPV4_BYTES + 8) return false;
       type = readU16(buffer, offset + ip - 2);
     }
-    if (type === ETHERTYPE_IPV4) return this.#findIpv4(buffer, offset, ip, frameBytes);
-    if (type === ETHERTYPE_IPV6) return this.#findIpv6(buffer, offset, ip, frameBytes);
+    if (type === ETHERTYPE_IPV4) return this.#detectIpv4(buffer, offset, ip, frameBytes);
+    if (type === ETHERTYPE_IPV6) return this.#detectIpv6(buffer, offset, ip, frameBytes);
     return false;
   }
 
   /** Completes the frame's checksum in place if it is partial. */
   complete(buffer: Uint8Array, offset: number, frameBytes: number): void {
-    if (!this.find(buffer, offset, frameBytes)) return;
-    const { transport, field } = this;
-    const view = this.#views.of(buffer);
-    completeChecksum(view, offset + transport, frameBytes - transport, field);
+    if (!this.detect(buffer, offset, frameBytes)) return;
+    const { transportOffset, checksumFieldOffset } = this;
+    const view = this.#views.viewOf(buffer);
+    completeChecksum(
+      view,
+      offset + transportOffset,
+      frameBytes - transportOffset,
+      checksumFieldOffset,
+    );
   }
 
-  #findIpv4(buffer: Uint8Array, offset: number, ip: number, frameBytes: number): boolean {
+  #detectIpv4(buffer: Uint8Array, offset: number, ip: number, frameBytes: number): boolean {
     const at = offset + ip;
     const version = buffer[at] as number;
     const headerBytes = (version & 0x0f) * 4;
     if (version >>> 4 !== 4 || headerBytes < IPV4_BYTES) return false;
     if ((readU16(buffer, at + 6) & FRAGMENT_MASK) !== 0) return false;
     if (readU16(buffer, at + 2) !== frameBytes - ip) return false;
-    return this.#test(
+    return this.#holdsPseudoHeaderSum(
       buffer,
       offset,
       ip + headerBytes,
@@ -79,35 +85,43 @@ export class PartialChecksum {
     );
   }
 
-  #findIpv6(buffer: Uint8Array, offset: number, ip: number, frameBytes: number): boolean {
+  #detectIpv6(buffer: Uint8Array, offset: number, ip: number, frameBytes: number): boolean {
     const at = offset + ip;
     if (frameBytes < ip + IPV6_BYTES + 8 || (buffer[at] as number) >>> 4 !== 6) return false;
     if (readU16(buffer, at + 4) !== frameBytes - ip - IPV6_BYTES) return false;
-    const transport = ip + IPV6_BYTES;
-    return this.#test(buffer, offset, transport, frameBytes, buffer[at + 6] as number, 8, ip);
+    const transportOffset = ip + IPV6_BYTES;
+    return this.#holdsPseudoHeaderSum(
+      buffer,
+      offset,
+      transportOffset,
+      frameBytes,
+      buffer[at + 6] as number,
+      8,
+      ip,
+    );
   }
 
   /** Returns true if the checksum field equals the pseudo-header sum. */
-  #test(
+  #holdsPseudoHeaderSum(
     buffer: Uint8Array,
     offset: number,
-    transport: number,
+    transportOffset: number,
     frameBytes: number,
     protocol: number,
     addresses: number,
     ip: number,
   ): boolean {
-    const field = findTransportProtocol(protocol)?.checksumField;
-    if (field === undefined) return false;
-    const bytes = frameBytes - transport;
-    if (bytes < field + 2) return false;
+    const checksumFieldOffset = findTransportProtocol(protocol)?.checksumFieldOffset;
+    if (checksumFieldOffset === undefined) return false;
+    const bytes = frameBytes - transportOffset;
+    if (bytes < checksumFieldOffset + 2) return false;
     let sum = protocol + bytes;
     const end = offset + ip + (addresses === 12 ? IPV4_BYTES : IPV6_BYTES);
     for (let at = offset + ip + addresses; at < end; at += 2) sum += readU16(buffer, at);
     while (sum > 0xffff) sum = (sum & 0xffff) + (sum >>> 16);
-    if (readU16(buffer, offset + transport + field) !== sum) return false;
-    this.transport = transport;
-    this.field = field;
+    if (readU16(buffer, offset + transportOffset + checksumFieldOffset) !== sum) return false;
+    this.transportOffset = transportOffset;
+    this.checksumFieldOffset = checksumFieldOffset;
     return true;
   }
 }

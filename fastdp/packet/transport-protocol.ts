@@ -6,13 +6,13 @@ export interface TransportProtocol {
   /** The IP protocol number. */
   readonly protocol: number;
   /** Minimum header size. */
-  readonly headerBytes: number;
+  readonly minHeaderBytes: number;
   /** Offset of the checksum field within the header. */
-  readonly checksumField: number;
+  readonly checksumFieldOffset: number;
 }
 
-export const TCP: TransportProtocol = { protocol: 6, headerBytes: 20, checksumField: 16 };
-export const UDP: TransportProtocol = { protocol: 17, headerBytes: 8, checksumField: 6 };
+export const TCP: TransportProtocol = { protocol: 6, minHeaderBytes: 20, checksumFieldOffset: 16 };
+export const UDP: TransportProtocol = { protocol: 17, minHeaderBytes: 8, checksumFieldOffset: 6 };
 
 /** Returns the transport for an IP protocol number, or null if it is neither TCP nor UDP. */
 export function findTransportProtocol(protocol: number): TransportProtocol | null {

@@ -66,6 +66,8 @@ export function readExitPlan(
     bridge: { name: config.bridge, index, mac: bridge?.mac ?? '00:00:00:00:00:00' },
     internal: subnetsOf(inside).filter(({ address }) => !address.startsWith('fe80:')),
     attached: subnetsOf(links.filter((link) => !inside.includes(link))),
-    routed: lans.filter(({ device }) => device === index).map(({ destination }) => destination),
+    routed: lans
+      .filter(({ interfaceIndex }) => interfaceIndex === index)
+      .map(({ destination }) => destination),
   };
 }

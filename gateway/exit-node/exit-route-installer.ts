@@ -73,7 +73,8 @@ export class ExitNodeRouteInstaller {
     const { peerEndpoints } = routes;
     this.#changes ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
     const inputs = JSON.stringify([via, exitAddresses, peerEndpoints]);
-    if (!this.#changes.take() && inputs === this.#installed && this.#tables.isSettled) return;
+    if (!this.#changes.pollHasChanged() && inputs === this.#installed && this.#tables.isSettled)
+      return;
     this.#installed = '';
     const plan = readExitPlan(via, this.#config, this.#deps);
     const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';

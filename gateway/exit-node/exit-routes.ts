@@ -46,11 +46,11 @@ function routesFor(
   { via, bridge, families }: ExitPlan,
   exempt: readonly Cidr[],
 ): KernelRouteEntry[] {
-  const unreachable = (destination: Cidr) => ({ destination, device: 0, gateway: null });
+  const unreachable = (destination: Cidr) => ({ destination, interfaceIndex: 0, gateway: null });
   const diverted = via === null ? [] : IPV4_HALVES;
   return [
     ...exempt.map((destination) => ({ ...unreachable(destination), isThrow: true })),
-    ...diverted.map((destination) => ({ destination, device: bridge.index, gateway: via })),
+    ...diverted.map((destination) => ({ destination, interfaceIndex: bridge.index, gateway: via })),
     ...families.map((family) => unreachable(ANY_ADDRESS[family])),
   ];
 }

@@ -8,7 +8,7 @@ import { MULTICAST_NETWORK } from '../../core/cidr-validation.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { parseCidr } from '../../core/ip.js';
 import { toIpv4Cidr } from '../../core/numeric-ipv4.js';
-import { NETLINK_NETFILTER, NetfilterSocket } from '../../sys/netlink/netlink-event-socket.js';
+import { NETLINK_NETFILTER, NetlinkEventSocket } from '../../sys/netlink/netlink-event-socket.js';
 import {
   acceptVerdict,
   counterExpression,
@@ -45,11 +45,11 @@ let elements: { readonly inode: number; readonly socket: NftablesSetClient } | n
 
 function elementSocket({ path, inode }: NetnsHandle): NftablesSetClient {
   if (elements !== null && elements.inode === inode) return elements.socket;
-  if (elements !== null) ownPorts.delete(elements.socket.port);
+  if (elements !== null) ownPorts.delete(elements.socket.portId);
   elements?.socket.close();
   const open = (): NftablesSetClient => new NftablesSetClient(NFPROTO_BRIDGE);
   elements = { inode, socket: path === null ? open() : withNetns(path, open) };
-  ownPorts.add(elements.socket.port);
+  ownPorts.add(elements.socket.portId);
   return elements.socket;
 }
 
@@ -105,9 +105,9 @@ class ExternalChangeWatcher {
 
   /** Reads all pending events and notifies the affected listeners. */
   dispatchEvents(): void {
-    const changes = this.#events?.take();
+    const changes = this.#events?.readChanges();
     if (changes === undefined) return;
-    const foreign = changes?.filter(({ port }) => !ownPorts.has(port));
+    const foreign = changes?.filter(({ portId }) => !ownPorts.has(portId));
     const isAffected = ({ tables }: Listener): boolean =>
       foreign === undefined ||
       tables.some(({ family, name }) =>
@@ -129,7 +129,7 @@ const GUARD_HOOK = { hook: 1, priority: 0 } as const;
  * a host can have too many workloads to keep a socket open for each.
  */
 function commit(netns: NetnsHandle, batch: NftablesBatch, what: string): void {
-  const open = () => NetfilterSocket.open([], NETLINK_NETFILTER, REPLY_BUFFER_BYTES);
+  const open = () => NetlinkEventSocket.open([], NETLINK_NETFILTER, REPLY_BUFFER_BYTES);
   const socket = runInsideNetns(netns, open);
   try {
     batch.commit(socket, what);
@@ -181,9 +181,9 @@ export const nftTool: NftTool = {
   },
 
   changeElements: (netns, { removed, added, hooks }) =>
-    elementSocket(netns).change(removed, added, hooks),
+    elementSocket(netns).changeElements(removed, added, hooks),
 
-  listElements: (netns, table, set) => elementSocket(netns).list(set, table),
+  listElements: (netns, table, set) => elementSocket(netns).listElements(set, table),
 
   async apply(netns, script): Promise<void> {
     const result = await run(netns, ['-f', '-'], script);
@@ -232,7 +232,7 @@ async function run(
   args: readonly string[],
   input?: string,
 ): Promise<ProgramResult> {
-  let port = 0;
+  let portId = 0;
   try {
     return await runProgram({
       program: 'nft',
@@ -240,14 +240,14 @@ async function run(
       netns,
       debianPackage: 'nftables',
       onStart: (pid) => {
-        port = pid;
+        portId = pid;
         ownPorts.add(pid);
       },
       ...(input === undefined ? {} : { input }),
     });
   } finally {
     for (const changes of watched.values()) changes.dispatchEvents();
-    ownPorts.delete(port);
+    ownPorts.delete(portId);
   }
 }
 

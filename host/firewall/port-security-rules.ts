@@ -340,8 +340,8 @@ const buildChains = (
 
 /** Base chains that are installed only while at least one bridge port is closed (blocked). */
 const CLOSED_HOOKS: readonly NftBaseChainSpec[] = [
-  { name: 'closed-in', hook: 0, priority: -249, chain: 'from-closed' },
-  { name: 'closed-out', hook: 4, priority: -250, chain: 'to-closed' },
+  { name: 'closed-in', hook: 0, priority: -249, gotoChain: 'from-closed' },
+  { name: 'closed-out', hook: 4, priority: -250, gotoChain: 'to-closed' },
 ].map((hook) => ({ table: BRIDGE_PORT_NFT_TABLE, ...hook }));
 const HOOK_NAMES: Readonly<Record<number, string>> = { 0: 'prerouting', 4: 'postrouting' };
 
@@ -463,10 +463,10 @@ function buildTable(state: PortSecurityRuleState, limits: BridgePortRateLimits):
     chains[name] = name === 'enter' ? { hook: INGRESS_HOOK, rules } : { rules };
   }
   if (hasClosed) {
-    for (const { name, hook, priority, chain } of CLOSED_HOOKS) {
+    for (const { name, hook, priority, gotoChain } of CLOSED_HOOKS) {
       chains[name] = {
         hook: `type filter hook ${HOOK_NAMES[hook]} priority ${priority}; policy accept;`,
-        rules: [`goto ${chain}`],
+        rules: [`goto ${gotoChain}`],
       };
     }
   }

@@ -141,7 +141,7 @@ export function decodePodBridgePorts(
 ): PodBridgePort[] {
   // Find the bridge ports that are blocked while they wait for network policies. Skip elements that
   // have a timeout, because those are temporary blocks for exceeding a traffic limit.
-  const waiting = list('closed').filter(({ expires }) => !expires);
+  const waiting = list('closed').filter(({ hasTimeout }) => !hasTimeout);
   const closed = new Set(waiting.map(nameIn));
   const macs = new Map(
     list('macs').map((element) => [nameIn(element), element.key.readUIntBE(NAME_BYTES, 6)]),

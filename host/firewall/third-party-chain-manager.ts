@@ -171,9 +171,10 @@ export class ThirdPartyChainManager {
     // firewalld 1 selects the zone in the `_ZONES` chain, and firewalld 2 in the `_POLICIES` chain.
     return ['ZONES', 'POLICIES']
       .flatMap((suffix) => nft.readRules(netns.host, { family, table, name: `${name}_${suffix}` }))
-      .some(({ steps }) => {
-        const isFromBridge = steps[0] !== 'oifname' && steps[1] === `== ${this.#bridge}`;
-        return isFromBridge && /_trusted$/.test(steps.at(-1) ?? '');
+      .some(({ expressionSummaries }) => {
+        const isFromBridge =
+          expressionSummaries[0] !== 'oifname' && expressionSummaries[1] === `== ${this.#bridge}`;
+        return isFromBridge && /_trusted$/.test(expressionSummaries.at(-1) ?? '');
       });
   }
 
@@ -225,12 +226,12 @@ export class ThirdPartyChainManager {
    */
   #legacyWarnings({
     dropsForwarded,
-    acceptedFrom,
-    droppedTo,
+    acceptedInputInterfaces,
+    droppedOutputInterfaces,
     ...input
   }: IptablesLegacyFilter): Problem[] {
     const bridge = this.#bridge;
-    if (droppedTo.has(bridge)) {
+    if (droppedOutputInterfaces.has(bridge)) {
       const { text, command } = runAll(
         `iptables-legacy -D FORWARD -o ${bridge} -j DROP`,
         'iptables-legacy -F WEAVE-NPC-EGRESS',
@@ -247,12 +248,15 @@ export class ThirdPartyChainManager {
     const forward = 'iptables-legacy -I FORWARD';
     const toHost = 'iptables-legacy -I INPUT';
     const port = this.dnsPort;
-    const isOpen = input.openPorts.some(
-      ({ from, first, last }) =>
-        (from === '' || from === bridge) && port !== null && first <= port && port <= last,
+    const isOpen = input.allowedUdpPorts.some(
+      ({ inputInterface, first, last }) =>
+        (inputInterface === '' || inputInterface === bridge) &&
+        port !== null &&
+        first <= port &&
+        port <= last,
     );
     return [
-      ...(dropsForwarded && !acceptedFrom.has(bridge)
+      ...(dropsForwarded && !acceptedInputInterfaces.has(bridge)
         ? [
             createWarning(
               'iptables-legacy-drops',

@@ -118,9 +118,9 @@ export function chainDropsByDefault(
   return chain.dropsByDefault || (last !== undefined && refusesAll(last));
 }
 
-function refusesAll({ steps }: NftRuleInfo): boolean {
-  const isOpen = steps.slice(0, -1).every((step) => HARMLESS.test(step));
-  return isOpen && REFUSAL.test(steps.at(-1) ?? '');
+function refusesAll({ expressionSummaries }: NftRuleInfo): boolean {
+  const isOpen = expressionSummaries.slice(0, -1).every((step) => HARMLESS.test(step));
+  return isOpen && REFUSAL.test(expressionSummaries.at(-1) ?? '');
 }
 
 /**
@@ -128,8 +128,9 @@ function refusesAll({ steps }: NftRuleInfo): boolean {
  * also sees bridged packets, and drops them if the host has no route back to the sending workload.
  */
 function filtersReversePath(chain: ThirdPartyNftChain, rules: readonly NftRuleInfo[]): boolean {
-  const fibRules = rules.filter(({ steps }) => steps.includes('fib'));
-  const isRefusing = ({ steps }: NftRuleInfo): boolean => REFUSAL.test(steps.at(-1) ?? '');
+  const fibRules = rules.filter(({ expressionSummaries }) => expressionSummaries.includes('fib'));
+  const isRefusing = ({ expressionSummaries }: NftRuleInfo): boolean =>
+    REFUSAL.test(expressionSummaries.at(-1) ?? '');
   return (
     !isIptablesChain(chain) && fibRules.some((rule) => chain.dropsByDefault || isRefusing(rule))
   );
@@ -169,8 +170,8 @@ export const getAcceptChainPrefix = (bridge: string): string => `${bridge}/`;
 /** Returns a predicate that matches rules that jump to the named chain. */
 export const createChainJumpMatcher =
   (chain: string) =>
-  ({ steps }: NftRuleInfo): boolean =>
-    steps.includes(`jump ${chain}`);
+  ({ expressionSummaries }: NftRuleInfo): boolean =>
+    expressionSummaries.includes(`jump ${chain}`);
 
 /** Matches jumps to Weave Net 2's network policy chains. */
 const LEGACY_POLICY_JUMP = /^jump WEAVE-NPC(-EGRESS)?$/;
@@ -184,13 +185,14 @@ export function findLegacyNetworkPolicyRules(
   rules: readonly NftRuleInfo[],
   bridge: string,
 ): NftRuleInfo[] {
-  const policyJumps = rules.filter(({ steps }) =>
-    steps.some((step) => LEGACY_POLICY_JUMP.test(step)),
+  const policyJumps = rules.filter(({ expressionSummaries }) =>
+    expressionSummaries.some((step) => LEGACY_POLICY_JUMP.test(step)),
   );
   if (policyJumps.length === 0) return [];
   const dropsAll = `oifname, == ${bridge}, drop`;
   const drops = rules.filter(
-    ({ steps }) => steps.filter((step) => step !== 'counter').join(', ') === dropsAll,
+    ({ expressionSummaries }) =>
+      expressionSummaries.filter((step) => step !== 'counter').join(', ') === dropsAll,
   );
   return [...policyJumps, ...drops];
 }
@@ -208,7 +210,8 @@ export const fingerprintRules = (rules: readonly NftRuleInfo[]): string =>
  */
 const GUARDS = /^jump (KUBE-.*|DOCKER-USER)$/;
 
-const isGuard = ({ steps }: NftRuleInfo): boolean => steps.some((step) => GUARDS.test(step));
+const isGuard = ({ expressionSummaries }: NftRuleInfo): boolean =>
+  expressionSummaries.some((step) => GUARDS.test(step));
 
 /** Returns the rules that precede the first unconditional drop. Later rules are unreachable. */
 function reachableRules(rules: readonly NftRuleInfo[]): readonly NftRuleInfo[] {
@@ -223,9 +226,9 @@ function reachableRules(rules: readonly NftRuleInfo[]): readonly NftRuleInfo[] {
 function listExplicitBlocks(rules: readonly NftRuleInfo[], acceptChain: string): NftRuleInfo[] {
   const blocks: NftRuleInfo[] = [];
   for (const rule of rules) {
-    const verdict = rule.steps.at(-1) ?? '';
+    const verdict = rule.expressionSummaries.at(-1) ?? '';
     if (isGuard(rule) || verdict === `jump ${acceptChain}`) continue;
-    if (REFUSAL.test(verdict) && rule.steps.some((step) => HEADER_MATCH.test(step))) {
+    if (REFUSAL.test(verdict) && rule.expressionSummaries.some((step) => HEADER_MATCH.test(step))) {
       blocks.push(rule);
     } else if (REFUSAL.test(verdict) || /^(jump|goto) /.test(verdict)) break;
   }

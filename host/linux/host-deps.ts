@@ -340,15 +340,15 @@ export interface IptablesLegacyFilter {
   readonly dropsInput: boolean;
   readonly dropsForwarded: boolean;
   /** The names of the input interfaces whose packets are accepted by an iptables rule. */
-  readonly acceptedFrom: ReadonlySet<string>;
+  readonly acceptedInputInterfaces: ReadonlySet<string>;
   /** The names of the output interfaces for which an iptables rule drops all packets. */
-  readonly droppedTo: ReadonlySet<string>;
+  readonly droppedOutputInterfaces: ReadonlySet<string>;
   /**
    * The UDP port ranges that the `INPUT` chain accepts. `from` is the input interface, or an empty
    * string for all interfaces.
    */
-  readonly openPorts: readonly {
-    readonly from: string;
+  readonly allowedUdpPorts: readonly {
+    readonly inputInterface: string;
     readonly first: number;
     readonly last: number;
   }[];

@@ -62,14 +62,14 @@ function applyChange(netlink: RouteNetlink, change: NetworkConfigChange): void {
       if (change.maxLearned !== undefined) netlink.limitLearnedAddresses(index, change.maxLearned);
       if (change.filtersPackets !== undefined)
         netlink.setBridgeNetfilter(index, change.filtersPackets);
-      if (change.snoopsMulticast) netlink.snoopMulticast(index);
+      if (change.snoopsMulticast) netlink.enableMulticastSnooping(index);
     } else if ('setLink' in change) setLink(netlink, change.setLink, change);
     else if ('addRoute' in change) {
       const { addRoute: destination, gateway, dev } = change;
-      netlink.addRoute({ destination, gateway, device: netlink.link(dev).index });
+      netlink.addRoute({ destination, gateway, interfaceIndex: netlink.link(dev).index });
     } else if ('deleteRoute' in change) {
       const { deleteRoute: destination, gateway, dev } = change;
-      netlink.deleteRoute({ destination, gateway, device: netlink.link(dev).index });
+      netlink.deleteRoute({ destination, gateway, interfaceIndex: netlink.link(dev).index });
     } else {
       const device = netlink.link(change.dev).index;
       if ('addAddress' in change) netlink.addAddress(device, change.addAddress);
@@ -121,7 +121,14 @@ function addPair(
   try {
     const { index: master, mtu: bridgeMtu } = netlink.link(bridge);
     const mtu = plan.mtu ?? Math.min(Math.max(bridgeMtu, minMtu), MAX_BRIDGE_MTU);
-    netlink.addVeth({ name: port, peerName: name, peerNetnsFd: fd, peerMac: mac, mtu, master });
+    netlink.addVeth({
+      name: port,
+      peerName: name,
+      peerNetnsFd: fd,
+      peerMac: mac,
+      mtu,
+      masterIndex: master,
+    });
     const created = netlink.link(port);
     if (alias !== undefined) setAliasOrDelete(netlink, created.index, alias);
     return created;

@@ -21,7 +21,11 @@ export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean
     const table = LAN_ROUTING_TABLE;
     const { priority } = POLICY_ROUTING.lan;
     const routes = plan.routes.map(({ destination, gateway, device }): KernelRouteEntry => {
-      return { destination, gateway, device: device === '' ? 0 : netlink.link(device).index };
+      return {
+        destination,
+        gateway,
+        interfaceIndex: device === '' ? 0 : netlink.link(device).index,
+      };
     });
     const sources = routes.length === 0 ? [] : [NO_SOURCE, ...plan.sources];
     const rules = sources.map((source) => createRoutingRule(4, { priority, table, source }));

@@ -71,7 +71,7 @@ export function createNetnsManager({ procPath, hostNetnsPath }: NetnsManagerOpti
       while (isComingUp(host, netns, interfaceName) && performance.now() < endMs) {
         await delay(PORT_POLL_MS);
       }
-      withNetlink(netns, (netlink) => netlink.announce(netlink.link(interfaceName)));
+      withNetlink(netns, (netlink) => netlink.triggerGratuitousArp(netlink.link(interfaceName)));
     },
     // Looking up a non-existent interface makes the kernel try to load a module with that name.
     // Source: linux/net/core/dev_ioctl.c, `dev_load`.

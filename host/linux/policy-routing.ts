@@ -252,5 +252,5 @@ const ruleKey = (rule: RoutingRule): string =>
     rule.destinationPorts,
   ]);
 
-const routeKey = ({ destination, device, gateway }: KernelRouteEntry): string =>
-  `${formatCidr(destination)} ${device} ${gateway}`;
+const routeKey = ({ destination, interfaceIndex, gateway }: KernelRouteEntry): string =>
+  `${formatCidr(destination)} ${interfaceIndex} ${gateway}`;

@@ -60,19 +60,19 @@ const toLinkState = (
   carrier: link.hasCarrier,
   alias: link.alias,
   group: link.group,
-  hairpin: link.hairpin,
+  hairpin: link.isHairpin,
   isMulticastRouter: link.isMulticastRouter,
   isIsolated: link.isIsolated,
-  master: nameOf(link.master),
+  master: nameOf(link.masterIndex),
   peerIndex: link.kind === 'veth' && link.peerIndex !== 0 ? link.peerIndex : null,
   peerName: link.kind === 'veth' && link.peerNetnsId === null ? nameOf(link.peerIndex) : null,
   peerNetnsId: link.kind === 'veth' ? link.peerNetnsId : null,
   stp: link.bridge?.spanningTree === true,
   multicastSnooping: link.bridge?.multicastSnooping === true,
   multicastQuerier: link.bridge?.multicastQuerier === true,
-  filtersPackets: link.bridge?.filtersPackets === true,
+  filtersPackets: link.bridge?.usesBridgeNetfilter === true,
   addresses: addresses
-    .filter(({ device, isGlobal }) => isGlobal && device === link.index)
+    .filter(({ interfaceIndex, isGlobal }) => isGlobal && interfaceIndex === link.index)
     .map(({ address, prefixLength }) => ({ address, prefixLength })),
 });
 
@@ -83,11 +83,11 @@ const toLinkState = (
 export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[] =>
   withNetlink(netns, (netlink) => {
     const routes = netlink.routes(family);
-    const devices = new Set(routes.map(({ device }) => device));
+    const devices = new Set(routes.map(({ interfaceIndex }) => interfaceIndex));
     const names = new Map([...devices].map((index) => [index, find(netlink, index)?.name ?? '']));
-    return routes.map(({ destination, device, gateway }) => ({
+    return routes.map(({ destination, interfaceIndex, gateway }) => ({
       destination,
-      device: names.get(device) ?? '',
+      device: names.get(interfaceIndex) ?? '',
       gateway,
     }));
   });
@@ -115,7 +115,7 @@ export const readEgressDevice = (
 ): string =>
   withNetlink(netns, (netlink) => {
     try {
-      return netlink.link(netlink.deviceTo(address, ports)).name;
+      return netlink.link(netlink.findOutputInterface(address, ports)).name;
     } catch {
       return '';
     }

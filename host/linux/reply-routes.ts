@@ -44,7 +44,9 @@ export const syncReplyRoutes = (
     if (!needsDefaultRoute && hasExactRules(netlink, { ...scope, rules })) return;
     const defaultRoute = netlink
       .routes(4)
-      .find(({ destination, device }) => destination.prefixLength === 0 && device !== 0);
+      .find(
+        ({ destination, interfaceIndex }) => destination.prefixLength === 0 && interfaceIndex !== 0,
+      );
     syncPolicyRouting(
       netlink,
       overlayAddress === null || defaultRoute === undefined

@@ -79,9 +79,9 @@ export class UnderlayRouteManager {
   ): readonly KernelRouteEntry[] {
     const links = netlink.links();
     const overlay = overlayDevices(links, plan);
-    const all = netlink.routes(family).filter((route) => route.device !== 0);
-    const others = all.filter((route) => !overlay.has(route.device));
-    const over = all.filter((route) => overlay.has(route.device));
+    const all = netlink.routes(family).filter((route) => route.interfaceIndex !== 0);
+    const others = all.filter((route) => !overlay.has(route.interfaceIndex));
+    const over = all.filter((route) => overlay.has(route.interfaceIndex));
     // Also copy the overlay subnet routes into the underlay routing table. That table is used for
     // all traffic on the router's port numbers, and a connection to a workload may happen to use
     // one of those ports.
@@ -95,13 +95,14 @@ export class UnderlayRouteManager {
     const known =
       this.#known.length > 0 ? this.#known : netlink.routes(family, UNDERLAY_ROUTING_TABLE);
     const kept = known.filter(
-      ({ destination, device }) => ipFamily(destination.address) === family && devices.has(device),
+      ({ destination, interfaceIndex }) =>
+        ipFamily(destination.address) === family && devices.has(interfaceIndex),
     );
     const last = { ...UNREACHABLE, destination: ANY_ADDRESS[family] };
     const wanted = isDiverted ? uniqueByDestination([...others, ...toOverlay, ...kept, last]) : [];
     // The kernel rejects a route over an interface that is down. Such a route stays remembered.
     const down = new Set(links.flatMap(({ index, isUp }) => (isUp ? [] : index)));
-    const usable = wanted.filter(({ device }) => !down.has(device));
+    const usable = wanted.filter(({ interfaceIndex }) => !down.has(interfaceIndex));
     const localAddresses = isDiverted ? listUnderlayAddresses(netlink, family, devices) : [];
     const first = Math.min(
       POLICY_ROUTING.underlay.priority,
@@ -112,7 +113,7 @@ export class UnderlayRouteManager {
       : [];
     const routes = { [UNDERLAY_ROUTING_TABLE]: isDiverted ? [...usable, last] : [] };
     syncPolicyRouting(netlink, { purpose: 'underlay', families: [family], routes, rules });
-    if (isDiverted) return wanted.filter((route) => route.device !== 0);
+    if (isDiverted) return wanted.filter((route) => route.interfaceIndex !== 0);
     // Remember the underlay's default route even after it has been deleted, because users typically
     // delete it just before they add a default route over the overlay.
     return uniqueByDestination([
@@ -131,10 +132,11 @@ function overlayDevices(
   plan: UnderlayRoutingPlan,
 ): ReadonlySet<number> {
   const bridge = links.find(({ name }) => name === plan.bridge);
-  const isOver = ({ index, peerIndex, peerNetnsId, remote }: NetlinkLink): boolean =>
+  const isOver = ({ index, peerIndex, peerNetnsId, tunnelRemoteIp }: NetlinkLink): boolean =>
     index === bridge?.index ||
     (peerIndex === bridge?.index && peerNetnsId === null) ||
-    (remote !== null && plan.overlay.some((network) => cidrContains(network, remote)));
+    (tunnelRemoteIp !== null &&
+      plan.overlay.some((network) => cidrContains(network, tunnelRemoteIp)));
   return new Set(links.filter(isOver).map(({ index }) => index));
 }
 
@@ -157,7 +159,10 @@ const rulesOver = (
         table === LAN_ROUTING_TABLE ||
         netlink
           .routes(family, table)
-          .some((route) => overlay.has(route.device) && !isOverlaySubnet(route.destination, plan)),
+          .some(
+            (route) =>
+              overlay.has(route.interfaceIndex) && !isOverlaySubnet(route.destination, plan),
+          ),
     );
 
 const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan): boolean =>
@@ -173,7 +178,7 @@ const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan): boolean 
  * with such a route. Without it, a failed lookup would continue in the main table and could send
  * mesh traffic over the overlay.
  */
-const UNREACHABLE = { device: 0, gateway: null };
+const UNREACHABLE = { interfaceIndex: 0, gateway: null };
 
 /** Returns this host's underlay addresses. */
 const listUnderlayAddresses = (
@@ -183,7 +188,10 @@ const listUnderlayAddresses = (
 ): readonly Cidr[] =>
   netlink
     .addresses(family)
-    .filter((cidr) => cidr.device !== LOOPBACK && underlay.has(cidr.device) && !isLinkLocal(cidr))
+    .filter(
+      (cidr) =>
+        cidr.interfaceIndex !== LOOPBACK && underlay.has(cidr.interfaceIndex) && !isLinkLocal(cidr),
+    )
     .slice(0, MAX_OWN_ADDRESSES)
     .map(({ address }) => ({ address, prefixLength: getAddressBitLength(address) }));
 

@@ -125,7 +125,7 @@ export class ExposedAddressManager {
     if (isLegacyBridge || (stored === null && found.length > 0))
       this.#options.store.write(this.list());
     const { ip, netns, ipv6Mapping } = this.#deps;
-    const { stale } = ipv6Mapping.diff(
+    const { stale } = ipv6Mapping.diffDerived(
       bridge.addresses,
       this.list().map(({ cidr }) => parseCidr(cidr)),
     );

@@ -134,9 +134,9 @@ export class NodeFileManager {
     this.#plugins = new CniPluginDirectory(runtime, usual, pluginPath, this.#host);
     this.#configDirectory = runtime.configurations;
     const path = `${dbPrefix}${StateFileName.cluster}`;
-    this.#listed = new DurableFile({ path, content: registrationSchema }, options);
+    this.#listed = new DurableFile({ path, schema: registrationSchema }, options);
     const bridge = `${dbPrefix}${StateFileName.bridge}`;
-    this.#bridge = new DurableFile({ path: bridge, content: bridgeSchema }, options);
+    this.#bridge = new DurableFile({ path: bridge, schema: bridgeSchema }, options);
   }
 
   /**
@@ -349,11 +349,13 @@ export class NodeFileManager {
       const bridge = netlink.links().find(({ name }) => name === DEFAULT_BRIDGE_NAME)?.index;
       const isAutoconfigured = (cidr: Cidr): boolean => isIpv6(cidr.address) && isLinkLocal(cidr);
       const next = () =>
-        netlink.addresses().find((cidr) => cidr.device === bridge && !isAutoconfigured(cidr));
+        netlink
+          .addresses()
+          .find((cidr) => cidr.interfaceIndex === bridge && !isAutoconfigured(cidr));
       // List the addresses again after each deletion, because deleting a primary address also
       // deletes its secondaries.
       for (let cidr = next(); cidr !== undefined; cidr = next()) {
-        netlink.deleteAddress(cidr.device, cidr);
+        netlink.deleteAddress(cidr.interfaceIndex, cidr);
       }
     });
   }

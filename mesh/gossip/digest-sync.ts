@@ -184,7 +184,7 @@ export function respondToDigests(
   do {
     if (responses.length >= MAX_BATCHED_COMPARES) throw invalid('too many requests in one message');
     responses.push(respondToStep(reader, channels));
-  } while (reader.remaining > 0);
+  } while (reader.remainingBytes > 0);
   return responses;
 }
 
@@ -199,7 +199,7 @@ function respondToStep(
   const nothing = { channel: name, state: null, reply: null };
   if (step === 'others') {
     const done = new Set<string>();
-    while (reader.remaining > 0) done.add(decodeUtf8(reader.bytes(reader.u8())));
+    while (reader.remainingBytes > 0) done.add(decodeUtf8(reader.bytes(reader.u8())));
     const rest = [...channels.values()].filter(
       (other) => hasStateToCompare(other) && !done.has(other.name),
     );
@@ -209,14 +209,14 @@ function respondToStep(
   if (step === 'whole') return { ...nothing, state: channel?.completeState?.() ?? null };
   if (step === 'want') {
     const keys = new Set<number>();
-    while (reader.remaining > 0) keys.add(reader.u48be());
+    while (reader.remainingBytes > 0) keys.add(reader.u48be());
     return { ...nothing, state: channel?.parts?.stateOf(keys) ?? null };
   }
   const count = reader.u16be();
   if (count === 0 || count > MAX_BUCKETS) throw invalid(`${count} buckets`);
   const chosen = new Set<number>();
   if (channel?.parts === undefined) {
-    reader.bytes(step === 'compare' ? 8 * count : reader.remaining);
+    reader.bytes(step === 'compare' ? 8 * count : reader.remainingBytes);
     // This router cannot compare digests for the channel, so request the channel's complete state.
     // Even if this router does not use the state, it may be the only relay to peers that do.
     return { ...nothing, reply: toGossipData({ step: 'whole', channel: name, count, chosen }) };
@@ -235,7 +235,7 @@ function respondToStep(
   }
   for (let left = reader.u16be(); left > 0; left--) chosen.add(reader.u16be());
   const remoteDigests = new Map<number, bigint>();
-  while (reader.remaining > 0) remoteDigests.set(reader.u48be(), reader.u64be());
+  while (reader.remainingBytes > 0) remoteDigests.set(reader.u48be(), reader.u64be());
   const lacking = new Set<number>();
   for (const [key, digest] of localDigests) {
     if (chosen.has(bucketOf(key, count)) && remoteDigests.get(key) !== digest) lacking.add(key);

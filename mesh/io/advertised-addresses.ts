@@ -25,10 +25,10 @@ const DEFAULT_ROUTE_PROBES = ['192.0.2.1', '2001:db8::1'].map(parseIp);
  * excluded.
  */
 export function listInterfaceAddresses(): LocalIpv6Address[] {
-  const ipv4 = Object.entries(networkInterfaces()).flatMap(([device, addresses = []]) =>
+  const ipv4 = Object.entries(networkInterfaces()).flatMap(([interfaceName, addresses = []]) =>
     addresses
       .filter(({ family, internal }) => family === 'IPv4' && !internal)
-      .map(({ address }): LocalIpv6Address => ({ ip: parseIp(address), device })),
+      .map(({ address }): LocalIpv6Address => ({ ip: parseIp(address), interfaceName })),
   );
   // The kernel's list of IPv6 addresses does not exist if IPv6 is disabled.
   const hasIpv6 = existsSync(IPV6_ADDRESSES_FILE);
@@ -52,8 +52,10 @@ export function listAdvertisedAddresses(configured: readonly Ip[], local: Ip): r
     // The connection may have taken the last file descriptor. It works without these addresses.
     return [];
   }
-  const device = all.find(({ ip }) => ip === local)?.device;
-  const sameInterface = all.filter((own) => own.device === device).map(({ ip }) => ip);
+  const interfaceName = all.find(({ ip }) => ip === local)?.interfaceName;
+  const sameInterface = all
+    .filter((own) => own.interfaceName === interfaceName)
+    .map(({ ip }) => ip);
   return [...new Set([...sameInterface, ...DEFAULT_ROUTE_PROBES.flatMap(sourceFor)])];
 }
 

@@ -124,7 +124,7 @@ export class LanDiscoverySockets {
     const addresses = this.#localAddresses();
     const ips = new Set<Ip>();
     const links6 = new Set<string>();
-    for (const { ip, device } of addresses) {
+    for (const { ip, interfaceName: device } of addresses) {
       ips.add(ip);
       if (isIpv6(ip)) links6.add(device);
     }
@@ -143,14 +143,17 @@ export class LanDiscoverySockets {
   }
 
   #add(address: LocalIpv6Address): void {
-    const { ip, device } = address;
+    const { ip, interfaceName: device } = address;
     if (isIpv6(ip)) this.#listenOn(device);
     else this.#join(this.#receiver, GROUP, ip);
     const socket = DgramAsPromised.createSocket(isIpv6(ip) ? 'udp6' : 'udp4').unref();
     this.#senders.set(ip, { socket, isReady: this.#bindSender(socket, address) });
   }
 
-  async #bindSender(socket: Socket, { ip, device }: LocalIpv6Address): Promise<boolean> {
+  async #bindSender(
+    socket: Socket,
+    { ip, interfaceName: device }: LocalIpv6Address,
+  ): Promise<boolean> {
     try {
       await socket.bind(0, ip);
       socket.setMulticastInterface(isIpv6(ip) ? `::%${device}` : ip).setMulticastTTL(1);
@@ -193,7 +196,9 @@ export class LanDiscoverySockets {
    * the first announcement that they receive.
    */
   #localAddresses(): LocalIpv6Address[] {
-    return listInterfaceAddresses().filter(({ device }) => !this.#deps.isExcluded(device));
+    return listInterfaceAddresses().filter(
+      ({ interfaceName: device }) => !this.#deps.isExcluded(device),
+    );
   }
 
   #logFailure(what: string, error: unknown, address?: string): void {

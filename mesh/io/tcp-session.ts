@@ -139,8 +139,8 @@ export class TcpSession {
   failIfLost(isLast: boolean): boolean {
     const fd = this.#fd;
     if (fd < 0 || this.#closing || getUnacknowledgedBytes(fd) === 0) return true;
-    const { unackedRetransmissions, silentMs } = readTcpAckState(fd);
-    if (unackedRetransmissions < MAX_RETRANSMISSIONS && !(isLast && silentMs > SILENT_MS))
+    const { unackedRetransmissions, sinceLastAckMs } = readTcpAckState(fd);
+    if (unackedRetransmissions < MAX_RETRANSMISSIONS && !(isLast && sinceLastAckMs > SILENT_MS))
       return isLast;
     const { remoteAddr } = this.#options;
     this.#fail('unacknowledged', `peer ${remoteAddr} has stopped responding`);

@@ -222,7 +222,7 @@ export function decodeTrustRecord(input: Uint8Array): TrustRecord {
   const author = readName(reader);
   const entries: TrustEntry[] = [];
   let count = 0;
-  while (reader.remaining > 0) {
+  while (reader.remainingBytes > 0) {
     if (++count > MAX_ENTRIES) throw invalid('a record has too many entries');
     const type = reader.u8();
     const entry = decodeEntry(type, new ByteReader(reader.bytes(reader.u16be())));
@@ -247,7 +247,7 @@ export function decodeTrustRecordList(payload: Uint8Array): TrustRecord[] {
   const reader = new ByteReader(payload);
   const records: TrustRecord[] = [];
   let entries = 0;
-  while (reader.remaining > 0) {
+  while (reader.remainingBytes > 0) {
     if (records.length >= MAX_TRUST_RECORDS_PER_MESSAGE || entries > MAX_ENTRIES) {
       throw invalid('a message has too many records or entries');
     }
@@ -360,7 +360,7 @@ function readCertificate(reader: ByteReader): HostCertificate {
   const token = toHex(reader.bytes(NO_TOKEN.length / 2));
   const author = readName(reader);
   const hostName = (allFlags & CERTIFICATE_FLAG.named) === 0 ? null : readHostName(reader);
-  if (reader.remaining > MAX_EXTENSION_BYTES) throw invalid('a certificate is too long');
+  if (reader.remainingBytes > MAX_EXTENSION_BYTES) throw invalid('a certificate is too long');
   const flags = allFlags & ~(CERTIFICATE_FLAG.admin | CERTIFICATE_FLAG.named);
   const extension = toHex(reader.rest());
   return {

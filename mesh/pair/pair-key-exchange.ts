@@ -335,14 +335,14 @@ export class PairKeyExchange implements PartialGossipChannel {
     this.#deps.onPaired({ peer, linkKey, epoch, cipher, roundTripMs, ours, theirs }, nowMs);
   }
 
-  #begin(initiator: boolean, peer: PeerName, peerKey: Uint8Array): NoiseHandshake {
+  #begin(isInitiator: boolean, peer: PeerName, peerKey: Uint8Array): NoiseHandshake {
     const { keys, random } = this.#deps;
     const { hostKey } = keys;
     const ids = [computeHostId(this.#self, hostKey.publicKey), computeHostId(peer, peerKey)];
     return new NoiseHandshake(NOISE_KK_PATTERN, {
-      initiator,
-      prologue: concatBytes(encodeUtf8('pair'), ...(initiator ? ids : ids.reverse())),
-      localStatic: hostKey.agreement,
+      isInitiator,
+      prologue: concatBytes(encodeUtf8('pair'), ...(isInitiator ? ids : ids.reverse())),
+      localStatic: hostKey.agreementKeyPair,
       remoteStatic: extractX25519PublicKey(peerKey),
       random,
     });

@@ -105,15 +105,16 @@ export class V3KeyExchange implements KeyExchange {
     headers: { readonly own: Uint8Array; readonly theirs: Uint8Array },
     deps: KeyExchangeDeps,
   ) {
-    const { credentials, outbound: initiator } = options;
+    const { credentials, outbound: isInitiator } = options;
     this.#options = options;
     this.#headers = headers;
     this.#deps = deps;
-    this.#awaitsHello = !initiator;
+    this.#awaitsHello = !isInitiator;
     const generator = precomputeCpaceGenerator(credentials);
-    const scalar = deps.random.bytes(GREETING_BYTES);
-    this.#cpace = generator && new Cpace({ generator, initiator, scalar, data: NOTHING });
-    this.#greeting = this.#cpace?.share ?? scalar;
+    const secretScalar = deps.random.bytes(GREETING_BYTES);
+    this.#cpace =
+      generator && new Cpace({ generator, isInitiator, secretScalar, associatedData: NOTHING });
+    this.#greeting = this.#cpace?.publicShare ?? secretScalar;
   }
 
   start(): void {
@@ -146,11 +147,11 @@ export class V3KeyExchange implements KeyExchange {
     const sent = [own, this.#greeting, theirs, greeting];
     const secret = this.#cpace?.finish(greeting, NOTHING) ?? credentials.psk;
     const noise = new NoiseHandshake(NOISE_XX_PATTERN, {
-      initiator: outbound,
+      isInitiator: outbound,
       // Both ends must build the same prologue, so the initiator's header and greeting always come
       // first.
       prologue: concatBytes(...(outbound ? sent : [...sent.slice(2), ...sent.slice(0, 2)])),
-      localStatic: credentials.hostKey.agreement,
+      localStatic: credentials.hostKey.agreementKeyPair,
       psks: [deriveKey(secret, KeyDerivationLabel.session)],
       random: this.#deps.random,
     });

@@ -88,16 +88,16 @@ export class SessionRekeyer {
     this.#options = options;
     this.#deps = deps;
     this.#binding = options.binding;
-    this.#dueAtMs = options.initiator ? nowMs + REKEY_INTERVAL_MS : nowMs;
+    this.#dueAtMs = options.isInitiator ? nowMs + REKEY_INTERVAL_MS : nowMs;
   }
 
   nextTimeout(): TimerDeadline | null {
-    if (!this.#options.initiator || this.#state !== 'idle') return null;
+    if (!this.#options.isInitiator || this.#state !== 'idle') return null;
     return { atMs: this.#dueAtMs, reason: 'session rekey' };
   }
 
   handleTimeout(nowMs: number): void {
-    if (!this.#options.initiator || this.#state !== 'idle' || nowMs < this.#dueAtMs) return;
+    if (!this.#options.isInitiator || this.#state !== 'idle' || nowMs < this.#dueAtMs) return;
     this.#state = 'asked';
     this.#send(Step.ask, this.#begin().write());
   }
@@ -108,11 +108,11 @@ export class SessionRekeyer {
    *   closed.
    */
   handleMessage(payload: Uint8Array, nowMs: number): void {
-    const { initiator, seals } = this.#options;
+    const { isInitiator, seals } = this.#options;
     const [step] = payload;
     const message = payload.subarray(5);
     if (readEpoch(payload) !== this.#epoch + 1) throw rekeyError('malformed');
-    if (step === Step.ask && !initiator && this.#state === 'idle') {
+    if (step === Step.ask && !isInitiator && this.#state === 'idle') {
       if (nowMs < this.#dueAtMs)
         throw rekeyError('the peer requested a rekey too soon after the previous one');
       this.#dueAtMs = nowMs + MIN_INTERVAL_MS;
@@ -135,12 +135,12 @@ export class SessionRekeyer {
   /** Continues the rekey once the overlay transports can decrypt with the new key. */
   handleReady(epoch: number, nowMs: number): void {
     if (this.#state !== 'preparing' || epoch !== this.#epoch + 1) return;
-    const { initiator, seals } = this.#options;
-    if (initiator) this.#send(Step.confirm, NOTHING);
+    const { isInitiator, seals } = this.#options;
+    if (isInitiator) this.#send(Step.confirm, NOTHING);
     else this.#send(Step.answer, this.#answer);
     seals.sealer.dispose?.();
     seals.sealer = (this.#next as SessionCiphers).sealer;
-    if (initiator) {
+    if (isInitiator) {
       this.#dueAtMs = nowMs + REKEY_INTERVAL_MS;
       this.#finish();
     } else this.#state = 'answered';

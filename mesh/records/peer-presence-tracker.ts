@@ -196,7 +196,7 @@ const UNKNOWN = { uid: 0n, state: 'here', heardMs: 0 } as const;
 function readDismissed(content: Uint8Array): ReadonlyMap<PeerName, Dismissed> {
   const reader = new ByteReader(content);
   const all = new Map<PeerName, Dismissed>();
-  while (reader.remaining > 0 && all.size < MAX_DISMISSED) {
+  while (reader.remainingBytes > 0 && all.size < MAX_DISMISSED) {
     const host = reader.u48be() as PeerName;
     const what = DISMISSALS[reader.u8()];
     const version = reader.u48be();

@@ -135,7 +135,7 @@ export function decodeSignedRecords(payload: Uint8Array): SignedRecord[] {
   // Copy the payload, because the decoded records outlive the receive buffer.
   const reader = new ByteReader(new Uint8Array(payload));
   const records: SignedRecord[] = [];
-  while (reader.remaining > 0) {
+  while (reader.remainingBytes > 0) {
     const origin = reader.u48be() as PeerName;
     const recordType = reader.u8();
     const number = reader.u16be();

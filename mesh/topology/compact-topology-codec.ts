@@ -247,7 +247,7 @@ class ChangesReader {
   }
 
   get remaining(): number {
-    return this.#bytes.remaining;
+    return this.#bytes.remainingBytes;
   }
 
   /** Reads the next entry. Returns null if the entry is already known. */
@@ -403,7 +403,7 @@ function joinAddress(host: Host, port: number): string {
 /** Reads a link count and validates it before anything is allocated. */
 function readCount(reader: ByteReader): number {
   const count = Number(readLeb128(reader));
-  if (count > MAX_CONNECTIONS_PER_PEER || count > reader.remaining) throw tooManyLinks(count);
+  if (count > MAX_CONNECTIONS_PER_PEER || count > reader.remainingBytes) throw tooManyLinks(count);
   return count;
 }
 

@@ -58,7 +58,7 @@ type ConnectionSummary = gob.ValueOf<typeof connectionSummary>;
 export function decodeTopology(payload: Uint8Array): DecodedPeer[] {
   const decoder = new GobDecoder(payload);
   const peers: DecodedPeer[] = [];
-  while (!decoder.atEnd) {
+  while (!decoder.isAtEnd) {
     if (peers.length >= MAX_PEERS) {
       throw new DecodeError('too-many-peers', `topology update has more than ${MAX_PEERS} peers`);
     }

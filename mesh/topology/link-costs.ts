@@ -120,7 +120,7 @@ const higher = (a: LinkCost, b: LinkCost): LinkCost => (b.ms > a.ms ? b : a);
 export function decodeLinkCosts(content: Uint8Array): CostsByPeer {
   const reader = new ByteReader(content);
   const costs = new Map<PeerName, LinkCost>();
-  while (reader.remaining > 0) {
+  while (reader.remainingBytes > 0) {
     const peer = reader.u48be() as PeerName;
     const ms = Math.max(reader.u16be(), GOOD_LINK_COST_MS);
     const lossPercent = Math.min(reader.u8(), 100);

@@ -111,9 +111,9 @@ export async function loadDataPlane(
   const { config, env, shutdown, store, hasPassword } = context;
   const kernelTests = new KernelSelfTestCache(store, context.version);
   const { sleeve, lanes } = startThreads(context, deps, kernelTests);
-  await sleeve.loaded();
+  await sleeve.waitUntilLoaded();
   // A lane that has failed to load is reported when it is opened.
-  await Promise.allSettled(sleeve.lanes.map((lane) => lane.loaded()));
+  await Promise.allSettled(sleeve.lanes.map((lane) => lane.waitUntilLoaded()));
   let kernel: KernelForwarding = { transport: null, reason: 'the router is starting' };
   let sampler = createFlowSampler(kernel, env);
   return {
@@ -148,7 +148,7 @@ export async function loadDataPlane(
       shutdown.add('flow sampler', () => sampler.stop());
     },
     storePassedTests: () => {
-      const passed = { offloads: sleeve.hasPassedTest, forwarding: kernel.transport !== null };
+      const passed = { offloads: sleeve.hasPassedSelfTest, forwarding: kernel.transport !== null };
       store.update({ passedSelfTests: kernelTests.records(passed) });
     },
   };
@@ -167,12 +167,12 @@ function startThreads(
   const steering = count === 0 ? null : openSteering(context);
   const options = {
     localPeer: name,
-    port,
-    ...(host.length === 0 ? {} : { addresses: host }),
+    udpPort: port,
+    ...(host.length === 0 ? {} : { bindAddresses: host }),
     tapName: DEFAULT_TAP_NAME,
     // A persistent TAP device stays attached to the bridge while the router is stopped.
     persistTap: true,
-    disabled,
+    disabledFeatures: disabled,
     offloadsTested: kernelTests.isPassed('offloads'),
     ...(steering && { steering: steering.handles }),
   };
@@ -239,10 +239,10 @@ async function startKernelForwarding(
   dataPlane.onDeviceEvent = (event) => handleDeviceEvent(event, { attachTap, onEnd, log });
   if (transport === null) return kernel;
   shutdown.add('kernel forwarding', () => transport.close());
-  dataPlane.useKernel(transport.addressesFd);
+  dataPlane.mirrorMacsToKernel(transport.macMapFd);
   network.repairKernelPort = () => transport.repair();
   network.onKernelPortLost = () => {
-    dataPlane.leaveKernel();
+    dataPlane.stopMirroringMacs();
     transport.abandon('the VXLAN device was deleted');
   };
   return kernel;

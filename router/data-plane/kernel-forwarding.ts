@@ -53,8 +53,11 @@ export function openKernelForwarding(
       // The kernel may still hold forwarding entries from the previous router process. Don't keep
       // them if a network password is set, because they could send unencrypted frames to a peer
       // that now requires encryption.
-      const mayInherit = !options.hasPassword;
-      const transport = VxlanTransport.open({ ...options, mayInherit }, log);
+      const mayInheritRoutes = !options.hasPassword;
+      const transport = VxlanTransport.open(
+        { ...options, meshPort: options.port, mayInheritRoutes },
+        log,
+      );
       log.info('kernel forwarding enabled for unencrypted connections', { device: deviceName });
       return {
         transport,

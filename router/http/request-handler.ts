@@ -77,7 +77,7 @@ export function createApiHandler(
     maxBodyBytes: MAX_BODY_BYTES,
     parseBody,
     admit: createRequestFilter(checks, counters),
-    onUnknown: (path, isKnown, reply) => {
+    onNoRoute: (path, isKnown, reply) => {
       if (isKnown) {
         counters.reject('method-not-allowed');
         return sendText(reply, 405, '');

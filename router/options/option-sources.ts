@@ -74,11 +74,11 @@ export function parseCommandLineSettings(argv: readonly string[]): OptionValuesA
 export function readEnvironmentSettings(env: Readonly<Record<string, string | undefined>>) {
   const settings: OptionValueWithSource[] = [];
   for (const [option, spec] of Object.entries(optionSpecs)) {
-    const given = spec.env === undefined ? undefined : env[spec.env];
+    const given = spec.envVariable === undefined ? undefined : env[spec.envVariable];
     if (given === undefined || given === '') continue;
     // As in Weave Net 2, any non-empty value enables a boolean flag.
     const value = spec.switch ? 'true' : given;
-    settings.push({ option, value, field: spec.env as string });
+    settings.push({ option, value, field: spec.envVariable as string });
   }
   return settings;
 }

@@ -22,7 +22,7 @@ export interface HostNetworkChangeWatcherDeps {
 
 /** The kernel APIs that the watcher uses. Tests substitute fakes. */
 export interface NetworkChangeSource {
-  readonly openEvents: () => Pick<RouteChangeMonitor, 'take' | 'close'>;
+  readonly openEvents: () => Pick<RouteChangeMonitor, 'pollHasChanged' | 'close'>;
   readonly localAddresses: () => ReadonlySet<string>;
 }
 
@@ -69,7 +69,7 @@ export class HostNetworkChangeWatcher {
 
   #read(): ReadonlySet<string> | null {
     if (this.#events === null) this.#open();
-    if (this.#events?.take() === true) this.#hasChanged = true;
+    if (this.#events?.pollHasChanged() === true) this.#hasChanged = true;
     this.#pause = Math.max(0, this.#pause - 1);
     if (!this.#hasChanged || this.#pause > 0) return null;
     const before = this.#addresses ?? new Set();

@@ -123,7 +123,7 @@ export class LivenessChecker {
 function decodeSuspects(payload: Uint8Array): PeerName[] {
   const reader = new ByteReader(payload);
   const suspects: PeerName[] = [];
-  while (reader.remaining > 0 && suspects.length < MAX_SUSPECTS) {
+  while (reader.remainingBytes > 0 && suspects.length < MAX_SUSPECTS) {
     suspects.push(reader.u48be() as PeerName);
   }
   return suspects;

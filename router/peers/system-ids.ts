@@ -52,7 +52,9 @@ function listNicAddresses(): string[] {
   try {
     const links = netlink.links().filter(({ mac }) => /[^0:]/.test(mac));
     const nics = links.filter(({ kind }) => kind === '');
-    const uplinks = links.filter(({ master, peerNetnsId }) => master === 0 && peerNetnsId !== null);
+    const uplinks = links.filter(
+      ({ masterIndex, peerNetnsId }) => masterIndex === 0 && peerNetnsId !== null,
+    );
     return (nics.length > 0 ? nics : uplinks).map(({ mac }) => mac).sort();
   } finally {
     netlink.close();

@@ -44,7 +44,7 @@ export interface VmCloneDetectorDeps {
 
 export interface CloneDetectionSources {
   /** Opens the kernel log. Throws if the process lacks permission. */
-  readonly openLog: () => Pick<KernelLog, 'next' | 'close'>;
+  readonly openLog: () => Pick<KernelLog, 'readNextMessage' | 'close'>;
   /**
    * Returns the hardware clock in Unix milliseconds, with one-second resolution. Throws if there is
    * no RTC.
@@ -151,7 +151,7 @@ export class VmCloneDetector {
     return () => {
       let sawFork = false;
       for (let count = 0; count < MAX_LOG_MESSAGES; count++) {
-        const text = log.next();
+        const text = log.readNextMessage();
         if (text === null) break;
         sawFork ||= text === VM_FORK_MESSAGE;
       }

@@ -51,7 +51,7 @@ export class StateStore implements StoredState<RouterState> {
   ) {
     this.#log = deps.log;
     this.#file = new DurableFile(
-      { path: `${options.dbPrefix}${StateFileName.router}`, content: stateSchema },
+      { path: `${options.dbPrefix}${StateFileName.router}`, schema: stateSchema },
       deps,
     );
     const marker = `${options.dbPrefix}${StateFileName.routerMarker}`;

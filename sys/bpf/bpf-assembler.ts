@@ -45,17 +45,17 @@ const BY_REGISTER = 0x08;
 /** BPF_PSEUDO_MAP_FD: the immediate of a 16-byte load instruction is a map's file descriptor. */
 const PSEUDO_MAP = 1;
 
-interface Instruction {
+interface BpfInstruction {
   readonly opcode: number;
   readonly registers: number;
   readonly offset: number;
   readonly constant: number;
   /** For a jump instruction, the label to jump to. `assemble` converts the label to an offset. */
-  readonly target?: string;
+  readonly jumpLabel?: string;
 }
 
 export class BpfAssembler {
-  readonly #instructions: Instruction[] = [];
+  readonly #instructions: BpfInstruction[] = [];
   readonly #labels = new Map<string, number>();
 
   /**
@@ -68,48 +68,48 @@ export class BpfAssembler {
   }
 
   copy(to: Register, from: Register): this {
-    return this.#put(0xb0 | MATH | BY_REGISTER, to, from, 0, 0);
+    return this.#emit(0xb0 | MATH | BY_REGISTER, to, from, 0, 0);
   }
 
   /** Loads a signed 32-bit constant, sign-extended to 64 bits. */
   set(to: Register, constant: number): this {
-    return this.#put(0xb0 | MATH, to, 0, 0, constant);
+    return this.#emit(0xb0 | MATH, to, 0, 0, constant);
   }
 
   add(to: Register, from: Register): this {
-    return this.#put(MATH | BY_REGISTER, to, from, 0, 0);
+    return this.#emit(MATH | BY_REGISTER, to, from, 0, 0);
   }
 
   addConstant(to: Register, constant: number): this {
-    return this.#put(MATH, to, 0, 0, constant);
+    return this.#emit(MATH, to, 0, 0, constant);
   }
 
   multiply(to: Register, constant: number): this {
-    return this.#put(0x20 | MATH, to, 0, 0, constant);
+    return this.#emit(0x20 | MATH, to, 0, 0, constant);
   }
 
   modulo(to: Register, by: Register): this {
-    return this.#put(0x90 | MATH | BY_REGISTER, to, by, 0, 0);
+    return this.#emit(0x90 | MATH | BY_REGISTER, to, by, 0, 0);
   }
 
   xor(to: Register, from: Register): this {
-    return this.#put(0xa0 | MATH | BY_REGISTER, to, from, 0, 0);
+    return this.#emit(0xa0 | MATH | BY_REGISTER, to, from, 0, 0);
   }
 
   and(to: Register, constant: number): this {
-    return this.#put(0x50 | MATH, to, 0, 0, constant);
+    return this.#emit(0x50 | MATH, to, 0, 0, constant);
   }
 
   shiftLeft(to: Register, bits: number): this {
-    return this.#put(0x60 | MATH, to, 0, 0, bits);
+    return this.#emit(0x60 | MATH, to, 0, 0, bits);
   }
 
   shiftRight(to: Register, bits: number): this {
-    return this.#put(0x70 | MATH, to, 0, 0, bits);
+    return this.#emit(0x70 | MATH, to, 0, 0, bits);
   }
 
   shiftRightBy(to: Register, bits: Register): this {
-    return this.#put(0x70 | MATH | BY_REGISTER, to, bits, 0, 0);
+    return this.#emit(0x70 | MATH | BY_REGISTER, to, bits, 0, 0);
   }
 
   /**
@@ -117,24 +117,24 @@ export class BpfAssembler {
    * remaining bits.
    */
   networkOrder(register: Register, bits: 16 | 32 | 64): this {
-    return this.#put(0xdc, register, 0, 0, bits);
+    return this.#emit(0xdc, register, 0, 0, bits);
   }
 
   load(width: BpfAccessWidth, to: Register, base: Register, offset: number): this {
-    return this.#put(LOAD | WIDTHS[width], to, base, offset, 0);
+    return this.#emit(LOAD | WIDTHS[width], to, base, offset, 0);
   }
 
   store(width: BpfAccessWidth, base: Register, offset: number, from: Register): this {
-    return this.#put(STORE | WIDTHS[width], base, from, offset, 0);
+    return this.#emit(STORE | WIDTHS[width], base, from, offset, 0);
   }
 
   storeConstant(width: BpfAccessWidth, base: Register, offset: number, constant: number): this {
-    return this.#put(STORE_CONSTANT | WIDTHS[width], base, 0, offset, constant);
+    return this.#emit(STORE_CONSTANT | WIDTHS[width], base, 0, offset, constant);
   }
 
   /** Atomically adds a register to a 4- or 8-byte value in memory. */
   atomicAdd(width: 4 | 8, base: Register, offset: number, from: Register): this {
-    return this.#put(ATOMIC | WIDTHS[width], base, from, offset, 0);
+    return this.#emit(ATOMIC | WIDTHS[width], base, from, offset, 0);
   }
 
   /**
@@ -150,30 +150,35 @@ export class BpfAssembler {
    * descriptor must stay open until the program has been loaded into the kernel.
    */
   loadMap(to: Register, fd: number): this {
-    this.#put(0x18, to, PSEUDO_MAP, 0, fd);
-    return this.#put(0, 0, 0, 0, 0);
+    this.#emit(0x18, to, PSEUDO_MAP, 0, fd);
+    return this.#emit(0, 0, 0, 0, 0);
   }
 
   /** Calls a kernel helper function, identified by its number in linux/bpf.h. */
   call(helper: number): this {
-    return this.#put(0x80 | JUMP, 0, 0, 0, helper);
+    return this.#emit(0x80 | JUMP, 0, 0, 0, helper);
   }
 
   /** Exits the program, returning the value in R0. */
   exit(): this {
-    return this.#put(0x90 | JUMP, 0, 0, 0, 0);
+    return this.#emit(0x90 | JUMP, 0, 0, 0, 0);
   }
 
-  jump(target: string): this {
-    return this.#put(JUMP, 0, 0, 0, 0, target);
+  jump(jumpLabel: string): this {
+    return this.#emit(JUMP, 0, 0, 0, 0, jumpLabel);
   }
 
-  jumpIf(register: Register, condition: BpfJumpCondition, constant: number, target: string): this {
-    return this.#put(JUMP | CONDITIONS[condition], register, 0, 0, constant, target);
+  jumpIf(
+    register: Register,
+    condition: BpfJumpCondition,
+    constant: number,
+    jumpLabel: string,
+  ): this {
+    return this.#emit(JUMP | CONDITIONS[condition], register, 0, 0, constant, jumpLabel);
   }
 
-  jumpIfRegister(a: Register, condition: BpfJumpCondition, b: Register, target: string): this {
-    return this.#put(JUMP | CONDITIONS[condition] | BY_REGISTER, a, b, 0, 0, target);
+  jumpIfRegister(a: Register, condition: BpfJumpCondition, b: Register, jumpLabel: string): this {
+    return this.#emit(JUMP | CONDITIONS[condition] | BY_REGISTER, a, b, 0, 0, jumpLabel);
   }
 
   /**
@@ -193,23 +198,23 @@ export class BpfAssembler {
     return bytes;
   }
 
-  #offsetOf({ offset, target }: Instruction, index: number): number {
-    if (target === undefined) return offset;
-    const place = this.#labels.get(target);
-    if (place === undefined) throw assemblyError(`undefined label "${target}" in eBPF program`);
+  #offsetOf({ offset, jumpLabel }: BpfInstruction, index: number): number {
+    if (jumpLabel === undefined) return offset;
+    const place = this.#labels.get(jumpLabel);
+    if (place === undefined) throw assemblyError(`undefined label "${jumpLabel}" in eBPF program`);
     return place - index - 1;
   }
 
-  #put(
+  #emit(
     opcode: number,
     destination: Register,
     source: number,
     offset: number,
     constant: number,
-    target?: string,
+    jumpLabel?: string,
   ): this {
     const registers = destination | (source << 4);
-    const jump = target === undefined ? {} : { target };
+    const jump = jumpLabel === undefined ? {} : { jumpLabel };
     this.#instructions.push({ opcode, registers, offset, constant: constant | 0, ...jump });
     return this;
   }

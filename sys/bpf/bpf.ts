@@ -71,18 +71,18 @@ export class BpfAttr {
   readonly #pointedTo: NativeMemory[] = [];
 
   /** Writes consecutive 32-bit fields, starting at `offset`. */
-  set(offset: number, ...values: readonly number[]): this {
+  setUint32s(offset: number, ...values: readonly number[]): this {
     for (const [i, value] of values.entries()) this.memory.setInt(offset + i * 4, value);
     return this;
   }
 
-  point(offset: number, to: NativeMemory): this {
+  setPointer(offset: number, to: NativeMemory): this {
     this.memory.setWord(offset, to.address);
     this.#pointedTo.push(to);
     return this;
   }
 
-  name(offset: number, text: string): this {
+  setName(offset: number, text: string): this {
     this.memory.setText(offset, text.slice(0, NAME_BYTES));
     return this;
   }
@@ -92,10 +92,10 @@ export class BpfAttr {
 export class BpfMap {
   readonly fd: number;
   readonly name: string;
-  readonly shape: BpfMapSpec;
-  readonly #key: NativeMemory;
-  readonly #next: NativeMemory;
-  readonly #value: NativeMemory;
+  readonly spec: BpfMapSpec;
+  readonly #keyBuffer: NativeMemory;
+  readonly #nextKeyBuffer: NativeMemory;
+  readonly #valueBuffer: NativeMemory;
   /** Preallocated `bpf_attr` arguments for lookups and updates, deletions, and key iteration. */
   readonly #elementAttr: BpfAttr;
   readonly #deleteAttr: BpfAttr;
@@ -104,13 +104,16 @@ export class BpfMap {
   private constructor(fd: number, name: string, shape: BpfMapSpec) {
     this.fd = fd;
     this.name = name;
-    this.shape = shape;
-    this.#key = new NativeMemory(shape.keyBytes);
-    this.#next = new NativeMemory(shape.keyBytes);
-    this.#value = new NativeMemory(shape.valueBytes);
-    this.#elementAttr = new BpfAttr().set(0, fd).point(8, this.#key).point(16, this.#value);
-    this.#deleteAttr = new BpfAttr().set(0, fd).point(8, this.#key);
-    this.#nextKeyAttr = new BpfAttr().set(0, fd).point(16, this.#next);
+    this.spec = shape;
+    this.#keyBuffer = new NativeMemory(shape.keyBytes);
+    this.#nextKeyBuffer = new NativeMemory(shape.keyBytes);
+    this.#valueBuffer = new NativeMemory(shape.valueBytes);
+    this.#elementAttr = new BpfAttr()
+      .setUint32s(0, fd)
+      .setPointer(8, this.#keyBuffer)
+      .setPointer(16, this.#valueBuffer);
+    this.#deleteAttr = new BpfAttr().setUint32s(0, fd).setPointer(8, this.#keyBuffer);
+    this.#nextKeyAttr = new BpfAttr().setUint32s(0, fd).setPointer(16, this.#nextKeyBuffer);
   }
 
   /**
@@ -121,8 +124,8 @@ export class BpfMap {
     const { type, keyBytes, valueBytes, maxEntries } = shape;
     const flags = type === 'hash' ? BPF_F_NO_PREALLOC : 0;
     const attribute = new BpfAttr()
-      .set(0, MAP_TYPES[type], keyBytes, valueBytes, maxEntries, flags)
-      .name(28, name);
+      .setUint32s(0, MAP_TYPES[type], keyBytes, valueBytes, maxEntries, flags)
+      .setName(28, name);
     return new BpfMap(bpf(BpfCommand.createMap, attribute, `map ${name}`), name, shape);
   }
 
@@ -133,8 +136,9 @@ export class BpfMap {
 
   /** Returns a copy of the value, or null if the key is absent. */
   get(key: Uint8Array): Uint8Array | null {
-    this.#key.bytes.set(key);
-    if (tryBpfSyscall(BpfCommand.lookup, this.#elementAttr) >= 0) return this.#value.bytes.slice();
+    this.#keyBuffer.bytes.set(key);
+    if (tryBpfSyscall(BpfCommand.lookup, this.#elementAttr) >= 0)
+      return this.#valueBuffer.bytes.slice();
     this.#throwUnlessAbsent('look up in');
     return null;
   }
@@ -144,13 +148,13 @@ export class BpfMap {
    * single system call reads all values. Older kernels need one call per entry.
    */
   values(): Uint8Array {
-    const { keyBytes, valueBytes, maxEntries } = this.shape;
+    const { keyBytes, valueBytes, maxEntries } = this.spec;
     const values = new NativeMemory(maxEntries * valueBytes);
     const attribute = new BpfAttr()
-      .point(8, this.#next)
-      .point(16, new NativeMemory(maxEntries * keyBytes))
-      .point(24, values)
-      .set(32, maxEntries, this.fd);
+      .setPointer(8, this.#nextKeyBuffer)
+      .setPointer(16, new NativeMemory(maxEntries * keyBytes))
+      .setPointer(24, values)
+      .setUint32s(32, maxEntries, this.fd);
     const isWhole = tryBpfSyscall(BpfCommand.lookupBatch, attribute) >= 0;
     for (let index = 0; !isWhole && index < maxEntries; index++) {
       const value = this.get(new Uint8Array(Uint32Array.of(index).buffer));
@@ -160,14 +164,14 @@ export class BpfMap {
   }
 
   set(key: Uint8Array, value: Uint8Array): void {
-    this.#key.bytes.set(key);
-    this.#value.bytes.set(value);
+    this.#keyBuffer.bytes.set(key);
+    this.#valueBuffer.bytes.set(value);
     bpf(BpfCommand.update, this.#elementAttr, `write to map ${this.name}`);
   }
 
   /** Deletes an entry. Returns false if the key was absent. */
   delete(key: Uint8Array): boolean {
-    this.#key.bytes.set(key);
+    this.#keyBuffer.bytes.set(key);
     if (tryBpfSyscall(BpfCommand.delete, this.#deleteAttr) >= 0) return true;
     this.#throwUnlessAbsent('delete from');
     return false;
@@ -182,12 +186,12 @@ export class BpfMap {
     // A null key pointer requests the first key.
     this.#nextKeyAttr.memory.setWord(8, 0);
     while (
-      keys.length < this.shape.maxEntries &&
+      keys.length < this.spec.maxEntries &&
       tryBpfSyscall(BpfCommand.nextKey, this.#nextKeyAttr) >= 0
     ) {
-      keys.push(this.#next.bytes.slice());
-      this.#key.bytes.set(this.#next.bytes);
-      this.#nextKeyAttr.memory.setWord(8, this.#key.address);
+      keys.push(this.#nextKeyBuffer.bytes.slice());
+      this.#keyBuffer.bytes.set(this.#nextKeyBuffer.bytes);
+      this.#nextKeyAttr.memory.setWord(8, this.#keyBuffer.address);
     }
     return keys;
   }
@@ -227,16 +231,16 @@ export class BpfProgram {
     const license = new NativeMemory(4);
     license.setText(0, 'GPL');
     const attribute = new BpfAttr()
-      .set(0, PROGRAM_TYPES[type], code.length / BPF_INSTRUCTION_BYTES)
-      .point(8, instructions)
-      .point(16, license)
-      .name(48, name);
+      .setUint32s(0, PROGRAM_TYPES[type], code.length / BPF_INSTRUCTION_BYTES)
+      .setPointer(8, instructions)
+      .setPointer(16, license)
+      .setName(48, name);
     let fd = tryBpfSyscall(BpfCommand.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
     // Loading failed, so retry with the verifier log enabled to find out why. The first attempt
     // runs without the log, because logging is slow and a log overflow makes the load fail.
     const log = new NativeMemory(LOG_BYTES);
-    attribute.set(24, 1, LOG_BYTES).point(32, log);
+    attribute.setUint32s(24, 1, LOG_BYTES).setPointer(32, log);
     fd = tryBpfSyscall(BpfCommand.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
     const error = lastBpfError(`load program ${name}`);
@@ -249,15 +253,15 @@ export class BpfProgram {
    * Runs the program on one packet with BPF_PROG_TEST_RUN.
    * @throws {SysError} On kernels before 4.12, or if the packet is shorter than an Ethernet header.
    */
-  test(packet: Uint8Array): { readonly result: number; readonly packet: Uint8Array } {
+  testRun(packet: Uint8Array): { readonly result: number; readonly packet: Uint8Array } {
     const sent = new NativeMemory(packet.length);
     sent.bytes.set(packet);
     const changed = new NativeMemory(packet.length + TEST_GROWTH_BYTES);
     const attribute = new BpfAttr()
-      .set(0, this.fd, 0, packet.length, changed.bytes.length)
-      .point(16, sent)
-      .point(24, changed)
-      .set(32, 1);
+      .setUint32s(0, this.fd, 0, packet.length, changed.bytes.length)
+      .setPointer(16, sent)
+      .setPointer(24, changed)
+      .setUint32s(32, 1);
     bpf(BpfCommand.testRun, attribute, `test program ${this.name}`);
     const { memory } = attribute;
     return { result: memory.getInt(4), packet: changed.bytes.slice(0, memory.getInt(12)) };
@@ -317,11 +321,11 @@ function openMap(id: number): BpfMap {
 
 /** Opens a program or map by ID and returns its descriptor. Requires CAP_SYS_ADMIN. */
 export function openBpfObjectById(command: number, id: number, description: string): number {
-  return bpf(command, new BpfAttr().set(0, id), `open ${description} ${id}`);
+  return bpf(command, new BpfAttr().setUint32s(0, id), `open ${description} ${id}`);
 }
 
 function readInfo(fd: number, info: NativeMemory): void {
-  bpf(BpfCommand.info, new BpfAttr().set(0, fd, INFO_BYTES).point(8, info), 'describe');
+  bpf(BpfCommand.info, new BpfAttr().setUint32s(0, fd, INFO_BYTES).setPointer(8, info), 'describe');
 }
 
 /** Calls bpf(2), and throws a SysError if it fails. */

@@ -33,7 +33,7 @@ export function attachTcx(
   program: { readonly fd: number; readonly name: string },
 ): boolean {
   if (!isPermitted()) return false;
-  const attribute = new BpfAttr().set(0, device, program.fd, ATTACH_TYPES[direction]);
+  const attribute = new BpfAttr().setUint32s(0, device, program.fd, ATTACH_TYPES[direction]);
   const before = listTcxPrograms(device, direction).find(({ name }) => name === program.name);
   if (before === undefined) {
     if (tryBpfSyscall(BpfCommand.attach, attribute) >= 0) return true;
@@ -45,7 +45,7 @@ export function attachTcx(
   try {
     bpf(
       BpfCommand.attach,
-      attribute.set(12, BPF_F_REPLACE, old),
+      attribute.setUint32s(12, BPF_F_REPLACE, old),
       `replace program ${program.name}`,
     );
     return true;
@@ -60,7 +60,7 @@ export function detachTcx(device: number, direction: Direction, name: string): v
     if (program.name !== name) continue;
     const fd = openBpfObjectById(BpfCommand.programById, program.id, 'program');
     try {
-      const attribute = new BpfAttr().set(0, device, fd, ATTACH_TYPES[direction]);
+      const attribute = new BpfAttr().setUint32s(0, device, fd, ATTACH_TYPES[direction]);
       bpf(BpfCommand.detach, attribute, `detach program ${name}`);
     } finally {
       libc.close(fd);
@@ -75,15 +75,15 @@ export function listTcxPrograms(
 ): { readonly id: number; readonly name: string }[] {
   const ids = new NativeMemory(MAX_PROGRAMS * 4);
   const attribute = new BpfAttr()
-    .set(0, device, ATTACH_TYPES[direction])
-    .point(16, ids)
-    .set(24, MAX_PROGRAMS);
+    .setUint32s(0, device, ATTACH_TYPES[direction])
+    .setPointer(16, ids)
+    .setUint32s(24, MAX_PROGRAMS);
   // The query fails on kernels without TCX.
   if (tryBpfSyscall(BpfCommand.query, attribute) < 0) return [];
   const found = [];
   for (let i = 0; i < attribute.memory.getInt(24); i++) {
     const id = ids.getInt(i * 4);
-    const fd = tryBpfSyscall(BpfCommand.programById, new BpfAttr().set(0, id));
+    const fd = tryBpfSyscall(BpfCommand.programById, new BpfAttr().setUint32s(0, id));
     // Skip programs that this process may not open, or that have just been unloaded.
     if (fd < 0) continue;
     found.push({ id, name: getBpfProgramName(fd) });

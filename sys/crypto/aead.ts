@@ -45,7 +45,7 @@ export interface AeadBackendKey {
    * @param bytes The length of every datagram except the last.
    * @param results Receives one entry per datagram: 1 for success or 0 for failure.
    */
-  run(
+  cryptBatch(
     buffer: Uint8Array,
     offset: number,
     count: number,
@@ -65,7 +65,7 @@ export type AeadKeyFactory = (
   context: Uint8Array,
 ) => AeadBackendKey;
 
-export function createAeadFactory(library: string, makeKey: AeadKeyFactory): AeadFactory {
+export function createAeadFactory(libraryName: string, makeKey: AeadKeyFactory): AeadFactory {
   const make = (isSealing: boolean, [key, salt, context]: Secrets): AeadBackendKey => {
     const isRight =
       key.length === AEAD_KEY_BYTES &&
@@ -78,9 +78,9 @@ export function createAeadFactory(library: string, makeKey: AeadKeyFactory): Aea
     return makeKey(isSealing, key, salt, context);
   };
   return {
-    library,
-    makeSealer: (...secrets) => new Sealer(make(true, secrets)),
-    makeOpener: (...secrets) => new Opener(make(false, secrets)),
+    libraryName,
+    makeSealer: (...secrets) => new BatchSealer(make(true, secrets)),
+    makeOpener: (...secrets) => new BatchOpener(make(false, secrets)),
   };
 }
 
@@ -108,10 +108,10 @@ function checkBatch(
   }
 }
 
-class Sealer implements AeadSealer {
+class BatchSealer implements AeadSealer {
   #key: AeadBackendKey | null;
   /** The nonce counter for the next datagram. */
-  #counter = 0;
+  #nonceCounter = 0;
   readonly #results = new Uint8Array(MAX_BATCH_DATAGRAMS);
   readonly #buffers = new BufferAddressCache();
 
@@ -135,14 +135,14 @@ class Sealer implements AeadSealer {
     const lastBytes = lastPlaintextBytes + AEAD_OVERHEAD_BYTES;
     checkBatch(buffer, offset, count, stride, bytes, lastBytes);
     const key = this.#key;
-    if (key === null || this.#counter + count > MAX_COUNT) throw new Error(FAILED);
+    if (key === null || this.#nonceCounter + count > MAX_COUNT) throw new Error(FAILED);
     const view = this.#buffers.viewOf(buffer);
     for (let i = 0; i < count; i++) {
       view.setInt32(offset + i * stride, 0);
-      view.setInt32(offset + i * stride + 4, this.#counter++ | 0);
+      view.setInt32(offset + i * stride + 4, this.#nonceCounter++ | 0);
     }
     const results = this.#results;
-    key.run(buffer, offset, count, stride, bytes, lastBytes, results);
+    key.cryptBatch(buffer, offset, count, stride, bytes, lastBytes, results);
     for (let i = 0; i < count; i++) if (results[i] !== 1) throw new Error(FAILED);
   }
 
@@ -152,7 +152,7 @@ class Sealer implements AeadSealer {
   }
 }
 
-class Opener implements AeadOpener {
+class BatchOpener implements AeadOpener {
   #key: AeadBackendKey | null;
   readonly #result = new Uint8Array(1);
 
@@ -177,7 +177,7 @@ class Opener implements AeadOpener {
   ): void {
     checkBatch(buffer, offset, count, stride, bytes, lastBytes);
     if (this.#key === null) results.fill(0, 0, count);
-    else this.#key.run(buffer, offset, count, stride, bytes, lastBytes, results);
+    else this.#key.cryptBatch(buffer, offset, count, stride, bytes, lastBytes, results);
   }
 
   destroy(): void {

@@ -40,10 +40,10 @@ export function loadAegisBackend(
   try {
     if (!hasFeatures(process.arch === 'x64' ? ['aes', 'avx'] : ['aes'])) return null;
     const library = resolvePackageFile(import.meta.url, `dist/aegis/${process.arch}.so`);
-    const sharedFor = (name: string): Shared => ({
+    const sharedFor = (name: string): AegisBackendState => ({
       calls: createCallBatch(),
-      cipher: findNativeFunctionAddress(name, library),
-      nonces: NativeMemory.low(MAX_BATCH_DATAGRAMS * NONCE_BYTES),
+      cipherFunctionAddress: findNativeFunctionAddress(name, library),
+      nonces: NativeMemory.allocateBelow2GiB(MAX_BATCH_DATAGRAMS * NONCE_BYTES),
       buffers: new BufferAddressCache(),
     });
     const sealing = sharedFor('aegis256_encrypt_detached');
@@ -63,15 +63,15 @@ export function loadAegisBackend(
  * separate instances. This avoids rewriting the constant call arguments whenever the thread
  * switches between encrypting and decrypting.
  */
-interface Shared {
+interface AegisBackendState {
   readonly calls: NativeCallBatch;
-  readonly cipher: number;
+  readonly cipherFunctionAddress: number;
   readonly nonces: NativeMemory;
   readonly buffers: BufferAddressCache;
 }
 
 class AegisKey implements AeadBackendKey {
-  readonly #shared: Shared;
+  readonly #backend: AegisBackendState;
   readonly #isSealing: boolean;
   readonly #key = new NativeMemory(AEAD_KEY_BYTES);
   readonly #salt: Uint8Array;
@@ -80,25 +80,25 @@ class AegisKey implements AeadBackendKey {
    * for every datagram of a batch except the last. The second copy is used for the last datagram,
    * which may be shorter.
    */
-  readonly #aads = new NativeMemory(2 * AAD_SPACE);
+  readonly #associatedData = new NativeMemory(2 * AAD_SPACE);
   readonly #ownerId: number;
 
   constructor(
-    shared: Shared,
+    shared: AegisBackendState,
     isSealing: boolean,
     key: Uint8Array,
     salt: Uint8Array,
     context: Uint8Array,
   ) {
-    this.#shared = shared;
+    this.#backend = shared;
     this.#isSealing = isSealing;
     this.#key.bytes.set(key);
     this.#salt = new Uint8Array(salt);
-    for (const at of [0, AAD_SPACE]) this.#aads.bytes.set(context, at);
-    this.#ownerId = shared.calls.newOwner();
+    for (const at of [0, AAD_SPACE]) this.#associatedData.bytes.set(context, at);
+    this.#ownerId = shared.calls.allocateOwnerId();
   }
 
-  run(
+  cryptBatch(
     buffer: Uint8Array,
     offset: number,
     count: number,
@@ -107,11 +107,15 @@ class AegisKey implements AeadBackendKey {
     lastBytes: number,
     results: Uint8Array,
   ): void {
-    const { buffers, calls, nonces } = this.#shared;
-    writePlaintextLengthToAad(this.#aads.bytes, 0, bytes - AEAD_OVERHEAD_BYTES);
-    writePlaintextLengthToAad(this.#aads.bytes, AAD_SPACE, lastBytes - AEAD_OVERHEAD_BYTES);
+    const { buffers, calls, nonces } = this.#backend;
+    writePlaintextLengthToAad(this.#associatedData.bytes, 0, bytes - AEAD_OVERHEAD_BYTES);
+    writePlaintextLengthToAad(
+      this.#associatedData.bytes,
+      AAD_SPACE,
+      lastBytes - AEAD_OVERHEAD_BYTES,
+    );
     const view = buffers.viewOf(buffer);
-    const address = buffers.of(buffer);
+    const address = buffers.addressOf(buffer);
     // The encrypt function takes the tag before the input, and the decrypt function takes it after.
     const tagAt = this.#isSealing ? 2 : 4;
     const textAt = this.#isSealing ? 4 : 2;
@@ -121,27 +125,27 @@ class AegisKey implements AeadBackendKey {
       const counterAt = i * NONCE_BYTES + AEAD_NONCE_SALT_BYTES;
       nonces.view.setInt32(counterAt, view.getInt32(at));
       nonces.view.setInt32(counterAt + 4, view.getInt32(at + 4));
-      if (calls.claim(i, this.#ownerId)) this.#setConstants(i);
+      if (calls.claimCall(i, this.#ownerId)) this.#setConstants(i);
       const text = address + at + AEAD_NONCE_COUNTER_BYTES;
       const textBytes = (isLast ? lastBytes : bytes) - AEAD_OVERHEAD_BYTES;
-      calls.set(i, 1, text);
-      calls.set(i, tagAt, text + textBytes);
-      calls.set(i, textAt, text);
-      calls.set(i, textAt + 1, textBytes);
-      calls.set(i, 6, this.#aads.address + (isLast ? AAD_SPACE : 0));
+      calls.setCallWord(i, 1, text);
+      calls.setCallWord(i, tagAt, text + textBytes);
+      calls.setCallWord(i, textAt, text);
+      calls.setCallWord(i, textAt + 1, textBytes);
+      calls.setCallWord(i, 6, this.#associatedData.address + (isLast ? AAD_SPACE : 0));
     }
     calls.run(count);
     for (let i = 0; i < count; i++) results[i] = calls.result(i) === 0 ? 1 : 0;
   }
 
   #setConstants(call: number): void {
-    const { calls, cipher, nonces } = this.#shared;
+    const { calls, cipherFunctionAddress, nonces } = this.#backend;
     nonces.bytes.set(this.#salt, call * NONCE_BYTES);
-    calls.set(call, 0, cipher);
-    calls.set(call, this.#isSealing ? 3 : 5, TAG_BYTES);
-    calls.set(call, 7, AAD_BYTES);
-    calls.set(call, 8, nonces.address + call * NONCE_BYTES);
-    calls.set(call, 9, this.#key.address);
+    calls.setCallWord(call, 0, cipherFunctionAddress);
+    calls.setCallWord(call, this.#isSealing ? 3 : 5, TAG_BYTES);
+    calls.setCallWord(call, 7, AAD_BYTES);
+    calls.setCallWord(call, 8, nonces.address + call * NONCE_BYTES);
+    calls.setCallWord(call, 9, this.#key.address);
   }
 
   destroy(): void {

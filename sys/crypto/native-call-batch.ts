@@ -97,14 +97,14 @@ type AnyFunction = (...words: number[]) => number;
 
 export class NativeCallBatch {
   /** The trampoline, or null if each function is called through koffi. */
-  readonly #run: Run | null;
+  readonly #trampoline: Run | null;
   /**
    * The koffi wrapper for each C function, keyed by the function's address. The wrappers are used
    * only if the machine code trampoline is unavailable.
    */
   readonly #functions = new Map<number, AnyFunction>();
-  readonly #memory = NativeMemory.low(MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 8);
-  readonly #halves = new Int32Array(
+  readonly #memory = NativeMemory.allocateBelow2GiB(MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 8);
+  readonly #int32View = new Int32Array(
     this.#memory.bytes.buffer,
     0,
     MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 2,
@@ -114,20 +114,20 @@ export class NativeCallBatch {
    * For each entry in the call list, the ID of the caller that used it last. If the same caller
    * uses the entry again, that caller does not have to rewrite its constant arguments.
    */
-  readonly #owners = new Float64Array(MAX_NATIVE_CALLS_PER_BATCH);
+  readonly #ownerIdByCall = new Float64Array(MAX_NATIVE_CALLS_PER_BATCH);
   #ownerCount = 0;
 
   /** Creates an empty list. Passing false for `hasRunner` disables the trampoline, for tests. */
   constructor(hasRunner = true) {
     if (runner === undefined) runner = makeRunner();
-    this.#run = hasRunner ? runner : null;
+    this.#trampoline = hasRunner ? runner : null;
   }
 
   /**
-   * Returns a new caller ID to pass to `claim`. The ID lets a caller find out whether its arguments
-   * from an earlier batch are still in the call list.
+   * Returns a new caller ID to pass to `claimCall`. The ID lets a caller find out whether its
+   * arguments from an earlier batch are still in the call list.
    */
-  newOwner(): number {
+  allocateOwnerId(): number {
     this.#ownerCount += 1;
     return this.#ownerCount;
   }
@@ -136,9 +136,9 @@ export class NativeCallBatch {
    * Marks entry `call` of the call list as used by `owner`. Returns true if a different caller used
    * the entry last. In that case, the current caller must write all of its arguments again.
    */
-  claim(call: number, owner: number): boolean {
-    if (this.#owners[call] === owner) return false;
-    this.#owners[call] = owner;
+  claimCall(call: number, owner: number): boolean {
+    if (this.#ownerIdByCall[call] === owner) return false;
+    this.#ownerIdByCall[call] = owner;
     return true;
   }
 
@@ -147,22 +147,22 @@ export class NativeCallBatch {
    * @param word 0 for the function address, or 1 to 10 for an argument.
    * @param value A non-negative integer or address.
    */
-  set(call: number, word: number, value: number): void {
+  setCallWord(call: number, word: number, value: number): void {
     const at = (call * ENTRY_WORDS + word) * 2;
-    this.#halves[at] = value;
-    this.#halves[at + 1] = value < TWO_32 ? 0 : value / TWO_32;
+    this.#int32View[at] = value;
+    this.#int32View[at + 1] = value < TWO_32 ? 0 : value / TWO_32;
   }
 
   /** Executes the first `count` calls in order. */
   run(count: number): void {
-    if (this.#run !== null) this.#run(this.#address, count);
-    else for (let call = 0; call < count; call++) this.#callAlone(call);
+    if (this.#trampoline !== null) this.#trampoline(this.#address, count);
+    else for (let call = 0; call < count; call++) this.#callThroughKoffi(call);
   }
 
-  #callAlone(call: number): void {
+  #callThroughKoffi(call: number): void {
     const first = call * ENTRY_WORDS * 2;
     const words = Array.from({ length: ENTRY_WORDS - 1 }, (_, word) => {
-      const [low, high] = this.#halves.subarray(first + word * 2) as unknown as [number, number];
+      const [low, high] = this.#int32View.subarray(first + word * 2) as unknown as [number, number];
       return (low >>> 0) + high * TWO_32;
     });
     const address = words.shift() as number;
@@ -171,11 +171,11 @@ export class NativeCallBatch {
       run = koffi.decode(BigInt(address), ANY_FUNCTION) as unknown as AnyFunction;
       this.#functions.set(address, run);
     }
-    this.#halves[first + (ENTRY_WORDS - 1) * 2] = run(...words);
+    this.#int32View[first + (ENTRY_WORDS - 1) * 2] = run(...words);
   }
 
   /** Returns a call's result as a C `int`. */
   result(call: number): number {
-    return this.#halves[(call * ENTRY_WORDS + 11) * 2] as number;
+    return this.#int32View[(call * ENTRY_WORDS + 11) * 2] as number;
   }
 }

@@ -16,10 +16,10 @@ import {
 } from './aead.js';
 
 export function createNodeCryptoGcmBackend(): AeadFactory {
-  return createAeadFactory('node:crypto', (...given) => new PortableKey(...given));
+  return createAeadFactory('node:crypto', (...given) => new NodeCryptoGcmKey(...given));
 }
 
-class PortableKey implements AeadBackendKey {
+class NodeCryptoGcmKey implements AeadBackendKey {
   readonly #isSealing: boolean;
   readonly #key: Uint8Array;
   readonly #nonce = new Uint8Array(AEAD_NONCE_SALT_BYTES + AEAD_NONCE_COUNTER_BYTES);
@@ -32,7 +32,7 @@ class PortableKey implements AeadBackendKey {
     this.#aad.set(context);
   }
 
-  run(
+  cryptBatch(
     buffer: Uint8Array,
     offset: number,
     count: number,

@@ -27,7 +27,7 @@ const WHOLE_IV = -1;
 
 type Address = number;
 
-interface Evp {
+interface OpensslEvpBindings {
   readonly newContext: () => Address;
   readonly freeContext: (context: Address) => void;
   readonly aes256Gcm: () => Address;
@@ -52,7 +52,7 @@ interface Evp {
 }
 
 /** Binds the OpenSSL functions. Throws if this build of Node does not export them. */
-function declareEvp(calls: NativeCallBatch): Evp {
+function declareEvp(calls: NativeCallBatch): OpensslEvpBindings {
   const self = koffi.load(null);
   const declare = <T>(prototype: string): T => self.func(prototype) as unknown as T;
   return {
@@ -116,7 +116,7 @@ function aadParameters(context: Uint8Array): NativeMemory {
 }
 
 class EvpKey implements AeadBackendKey {
-  readonly #evp: Evp;
+  readonly #evp: OpensslEvpBindings;
   /** OpenSSL's EVP_CIPHER_CTX. */
   readonly #context: Address;
   /**
@@ -129,7 +129,7 @@ class EvpKey implements AeadBackendKey {
   readonly #isSealing: boolean;
 
   constructor(
-    evp: Evp,
+    evp: OpensslEvpBindings,
     isSealing: boolean,
     key: Uint8Array,
     salt: Uint8Array,
@@ -138,7 +138,7 @@ class EvpKey implements AeadBackendKey {
     this.#evp = evp;
     this.#aad = aadParameters(context);
     this.#lastAad = aadParameters(context);
-    this.#ownerId = evp.calls.newOwner();
+    this.#ownerId = evp.calls.allocateOwnerId();
     this.#isSealing = isSealing;
     const secret = new NativeMemory(
       AEAD_KEY_BYTES + AEAD_NONCE_SALT_BYTES + AEAD_NONCE_COUNTER_BYTES,
@@ -157,7 +157,7 @@ class EvpKey implements AeadBackendKey {
     throw new Error('OpenSSL failed to initialise AES-256-GCM');
   }
 
-  run(
+  cryptBatch(
     buffer: Uint8Array,
     offset: number,
     count: number,
@@ -169,17 +169,17 @@ class EvpKey implements AeadBackendKey {
     const { calls, buffers } = this.#evp;
     this.#setLength(this.#aad, bytes);
     this.#setLength(this.#lastAad, lastBytes);
-    const start = buffers.of(buffer) + offset;
+    const start = buffers.addressOf(buffer) + offset;
     for (let i = 0; i < count; i++) {
       const isLast = i === count - 1;
       const at = start + i * stride;
       const first = 2 * i;
       const second = first + 1;
-      if (calls.claim(first, this.#ownerId)) this.#setConstants(first, second);
-      calls.set(first, 2, (isLast ? this.#lastAad : this.#aad).address + PARAMETERS_OFFSET);
-      calls.set(second, 2, at);
-      calls.set(second, 3, at);
-      calls.set(second, 4, isLast ? lastBytes : bytes);
+      if (calls.claimCall(first, this.#ownerId)) this.#setConstants(first, second);
+      calls.setCallWord(first, 2, (isLast ? this.#lastAad : this.#aad).address + PARAMETERS_OFFSET);
+      calls.setCallWord(second, 2, at);
+      calls.setCallWord(second, 3, at);
+      calls.setCallWord(second, 4, isLast ? lastBytes : bytes);
     }
     calls.run(2 * count);
     for (let i = 0; i < count; i++) {
@@ -190,10 +190,10 @@ class EvpKey implements AeadBackendKey {
 
   #setConstants(first: number, second: number): void {
     const { calls, setParameters, cipher } = this.#evp;
-    calls.set(first, 0, setParameters);
-    calls.set(first, 1, this.#context);
-    calls.set(second, 0, cipher);
-    calls.set(second, 1, this.#context);
+    calls.setCallWord(first, 0, setParameters);
+    calls.setCallWord(first, 1, this.#context);
+    calls.setCallWord(second, 0, cipher);
+    calls.setCallWord(second, 1, this.#context);
   }
 
   /**

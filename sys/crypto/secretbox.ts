@@ -55,24 +55,26 @@ export function loadSystemSecretbox(): Secretbox | null {
   return null;
 }
 
-function overAddresses(library: string, seal: Detached, open: Detached): Secretbox {
+function overAddresses(libraryName: string, seal: Detached, open: Detached): Secretbox {
   const buffers = new BufferAddressCache();
   const nonces = new BufferAddressCache();
   const keys = new BufferAddressCache();
   return {
-    library,
+    libraryName,
     seal(buffer, offset, plaintextBytes, nonce, key) {
       checkBounds(buffer, offset, plaintextBytes + TAG, nonce, key);
-      const at = buffers.of(buffer) + offset;
+      const at = buffers.addressOf(buffer) + offset;
       const text = at + TAG;
-      seal(text, at, text, plaintextBytes, nonces.of(nonce), keys.of(key));
+      seal(text, at, text, plaintextBytes, nonces.addressOf(nonce), keys.addressOf(key));
     },
     open(buffer, offset, boxBytes, nonce, key) {
       if (boxBytes < TAG) return false;
       checkBounds(buffer, offset, boxBytes, nonce, key);
-      const at = buffers.of(buffer) + offset;
+      const at = buffers.addressOf(buffer) + offset;
       const text = at + TAG;
-      return open(text, text, at, boxBytes - TAG, nonces.of(nonce), keys.of(key)) === 0;
+      return (
+        open(text, text, at, boxBytes - TAG, nonces.addressOf(nonce), keys.addressOf(key)) === 0
+      );
     },
   };
 }
@@ -101,7 +103,7 @@ export async function loadSodiumNativeSecretbox(): Promise<Secretbox | null> {
     const asBuffer = (bytes: Uint8Array, from: number, to: number): Buffer =>
       bytes.subarray(from, to) as Buffer;
     return {
-      library: 'sodium-native',
+      libraryName: 'sodium-native',
       seal(buffer, offset, plaintextBytes, nonce, key) {
         const text = asBuffer(buffer, offset + TAG, offset + TAG + plaintextBytes);
         const tag = asBuffer(buffer, offset, offset + TAG);
@@ -133,7 +135,7 @@ export async function loadWasmSecretbox(): Promise<Secretbox> {
   const { default: sodium } = await import('libsodium-wrappers');
   await sodium.ready;
   return {
-    library: 'libsodium-wrappers',
+    libraryName: 'libsodium-wrappers',
     seal(buffer, offset, plaintextBytes, nonce, key) {
       const text = buffer.subarray(offset + TAG, offset + TAG + plaintextBytes);
       buffer.set(sodium.crypto_secretbox_easy(text, nonce, key), offset);

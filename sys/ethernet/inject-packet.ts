@@ -39,7 +39,7 @@ export function injectIngressFrame(interfaceName: string, frame: Uint8Array): vo
     .set(0, 0);
   const program = BpfProgram.load('weave_receive', code.exit().assemble());
   try {
-    program.test(frame);
+    program.testRun(frame);
   } finally {
     program.close();
   }

@@ -54,17 +54,17 @@ export interface TapOptions {
    * Whether to enable offloads. Every frame is then preceded by a 10-byte virtio_net_hdr, and may
    * be a GSO frame or have a partial checksum.
    */
-  readonly offloads?: boolean;
+  readonly hasOffloads?: boolean;
   /**
-   * Whether the kernel may deliver TCP GSO frames larger than the MTU. Requires `offloads`, and
+   * Whether the kernel may deliver TCP GSO frames larger than the MTU. Requires `hasOffloads`, and
    * defaults to true.
    */
-  readonly segmentation?: boolean;
+  readonly allowsTcpGso?: boolean;
   /**
    * Whether the kernel may also deliver UDP GSO frames, if it supports them. Requires
-   * `segmentation`, and defaults to true.
+   * `allowsTcpGso`, and defaults to true.
    */
-  readonly largeUdp?: boolean;
+  readonly allowsUdpGso?: boolean;
   /**
    * Whether to create a multi-queue device. An existing single-queue persistent device is replaced.
    */
@@ -73,7 +73,7 @@ export interface TapOptions {
    * The descriptor of the eBPF program that chooses a TAP queue for each frame. Set this option
    * only when adding a queue to an existing persistent device.
    */
-  readonly steeringFd?: number;
+  readonly steeringProgramFd?: number;
 }
 
 export class Tap {
@@ -103,7 +103,7 @@ export class Tap {
     if (fd < 0) throw openError();
     try {
       const tap = new Tap(fd, attach(fd, options));
-      tap.#setSteering(options.steeringFd);
+      tap.#setSteering(options.steeringProgramFd);
       // Clear any MAC address filter that a previous process left on the device. The router must
       // receive frames for all destination addresses.
       libc.ioctl(fd, TUNSETTXFILTER, new NativeMemory(8).address);
@@ -143,8 +143,12 @@ export class Tap {
    * Configures the offloads. They are always set explicitly, because a reused device keeps the
    * settings of the previous process.
    */
-  #setOffloads({ offloads = false, segmentation = true, largeUdp = true }: TapOptions): void {
-    if (!offloads) {
+  #setOffloads({
+    hasOffloads = false,
+    allowsTcpGso = true,
+    allowsUdpGso = true,
+  }: TapOptions): void {
+    if (!hasOffloads) {
       libc.ioctl(this.fd, TUNSETOFFLOAD, 0);
       return;
     }
@@ -160,7 +164,7 @@ export class Tap {
     // anything.
     this.supportsUdpGso = libc.ioctl(this.fd, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_USO) === 0;
     let features = TUN_F_CSUM;
-    if (segmentation) features |= TUN_F_TSO | (largeUdp && this.supportsUdpGso ? TUN_F_USO : 0);
+    if (allowsTcpGso) features |= TUN_F_TSO | (allowsUdpGso && this.supportsUdpGso ? TUN_F_USO : 0);
     libc.ioctl(this.fd, TUNSETOFFLOAD, features);
   }
 
@@ -206,11 +210,11 @@ export class Tap {
 }
 
 /** Creates the device or attaches to an existing one, and returns its name. */
-function attach(fd: number, { name, offloads, isMultiQueue = false }: TapOptions): string {
+function attach(fd: number, { name, hasOffloads, isMultiQueue = false }: TapOptions): string {
   const request = new NativeMemory(IFREQ_BYTES);
   request.setText(0, name);
   const tryAs = (queues: number): boolean => {
-    const flags = queues | IFF_TAP | IFF_NO_PI | (offloads === true ? IFF_VNET_HDR : 0);
+    const flags = queues | IFF_TAP | IFF_NO_PI | (hasOffloads === true ? IFF_VNET_HDR : 0);
     request.setShort(FLAGS_OFFSET, flags);
     return libc.ioctl(fd, TUNSETIFF, request.address) >= 0;
   };

@@ -57,7 +57,7 @@ const poll = declareCFunction<AsyncPoll>('int poll(uintptr_t, ulong, int)');
  */
 export type NetlinkReceiveResult = Uint8Array | 'nothing' | 'lost';
 
-export class NetfilterSocket {
+export class NetlinkEventSocket {
   readonly fd: number;
   readonly #buffer: NativeMemory;
 
@@ -76,7 +76,7 @@ export class NetfilterSocket {
     groups: readonly number[],
     protocol = NETLINK_NETFILTER,
     receiveBytes = RECEIVE_BYTES,
-  ): NetfilterSocket {
+  ): NetlinkEventSocket {
     const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
     const fd = checkSyscall(libc.socket(AF_NETLINK, type, protocol), 'socket', 'netlink');
     try {
@@ -91,7 +91,7 @@ export class NetfilterSocket {
       if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUFFORCE, SEND_BUFFER_BYTES)) {
         trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUF, SEND_BUFFER_BYTES);
       }
-      return new NetfilterSocket(fd, receiveBytes);
+      return new NetlinkEventSocket(fd, receiveBytes);
     } catch (error) {
       libc.close(fd);
       throw error;
@@ -99,7 +99,7 @@ export class NetfilterSocket {
   }
 
   /** The socket's netlink port ID. The kernel includes it in events caused by this socket. */
-  get port(): number {
+  get portId(): number {
     const memory = new NativeMemory(SOCKADDR_NL_BYTES + 4);
     memory.setInt(SOCKADDR_NL_BYTES, SOCKADDR_NL_BYTES);
     const length = memory.address + SOCKADDR_NL_BYTES;
@@ -143,7 +143,7 @@ export class NetfilterSocket {
  * pool, so the sockets must stay open until it resolves.
  */
 export function waitReadable(
-  sockets: readonly NetfilterSocket[],
+  sockets: readonly NetlinkEventSocket[],
   timeoutMs: number,
 ): Promise<void> {
   const entries = new NativeMemory(Math.max(1, sockets.length) * POLL_ENTRY_BYTES);

@@ -40,7 +40,7 @@ export interface NetlinkMessage {
   readonly flags: number;
   readonly sequence: number;
   /** In notifications, the port ID of the socket that caused the change. */
-  readonly port: number;
+  readonly portId: number;
   /** The message body, as a view of the received bytes. */
   readonly body: Buffer;
 }
@@ -147,7 +147,7 @@ export function parseNetlinkMessages(bytes: Buffer): NetlinkMessage[] {
       type: bytes.readUInt16LE(at + 4),
       flags: bytes.readUInt16LE(at + 6),
       sequence: bytes.readUInt32LE(at + 8),
-      port: bytes.readUInt32LE(at + 12),
+      portId: bytes.readUInt32LE(at + 12),
       body: bytes.subarray(at + NETLINK_HEADER_BYTES, at + length),
     });
     at += align(length);

@@ -3,7 +3,7 @@
  * can bind to a group. Source: linux/netfilter/nfnetlink_log.h.
  */
 import { sysError } from '../libc.js';
-import { NetfilterSocket } from './netlink-event-socket.js';
+import { NetlinkEventSocket } from './netlink-event-socket.js';
 import {
   NetlinkWriter,
   NLM_F_ACK,
@@ -40,7 +40,7 @@ export interface LoggedPacket {
 }
 
 export class NflogReader {
-  readonly #socket = NetfilterSocket.open([]);
+  readonly #socket = NetlinkEventSocket.open([]);
 
   /**
    * Binds to an nflog group in the calling thread's network namespace.
@@ -68,7 +68,7 @@ export class NflogReader {
    * if the socket buffer overflowed.
    * @throws {DecodeError} If the datagram is malformed.
    */
-  take(): readonly LoggedPacket[] | 'lost' | null {
+  readPackets(): readonly LoggedPacket[] | 'lost' | null {
     const received = this.#socket.receive();
     if (received === 'nothing') return null;
     return received === 'lost' ? received : parseLoggedPackets(Buffer.from(received));

@@ -8,7 +8,7 @@
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
 import { Errno, sysError } from '../libc.js';
-import type { NetfilterSocket } from './netlink-event-socket.js';
+import type { NetlinkEventSocket } from './netlink-event-socket.js';
 import {
   NetlinkWriter,
   NLM_F_APPEND,
@@ -67,7 +67,7 @@ export interface NftBaseChain extends NftChainRef {
 }
 
 /** An nftables expression, such as a load, a comparison or a verdict. */
-export interface Expression {
+export interface NftExpression {
   readonly name: string;
   readonly write: (data: NetlinkWriter) => void;
 }
@@ -83,7 +83,7 @@ export class NftablesBatch {
   }
 
   /** Appends a message and returns its writer, so that the caller can add attributes. */
-  add(type: number, flags = 0): NetlinkWriter {
+  addMessage(type: number, flags = 0): NetlinkWriter {
     const writer = new NetlinkWriter(type, NLM_F_REQUEST | flags).u8(this.#family, 0, 0, 0);
     this.#messages.push(writer);
     return writer;
@@ -91,19 +91,19 @@ export class NftablesBatch {
 
   /** Adds a table unless it already exists. */
   addTable(name: string): this {
-    this.add(MESSAGE.newTable, NLM_F_CREATE).attributeText(NFTA_TABLE_NAME, name);
+    this.addMessage(MESSAGE.newTable, NLM_F_CREATE).attributeText(NFTA_TABLE_NAME, name);
     return this;
   }
 
   /** Deletes a table and all of its contents. */
   deleteTable(name: string): this {
-    this.add(MESSAGE.deleteTable).attributeText(NFTA_TABLE_NAME, name);
+    this.addMessage(MESSAGE.deleteTable).attributeText(NFTA_TABLE_NAME, name);
     return this;
   }
 
   /** Adds a base chain with an accept policy, unless it already exists. */
   addChain({ table, name, hook, priority }: NftBaseChain): this {
-    this.add(MESSAGE.newChain, NLM_F_CREATE)
+    this.addMessage(MESSAGE.newChain, NLM_F_CREATE)
       .attributeText(NFT_CHAIN_ATTRIBUTES.table, table)
       .attributeText(NFT_CHAIN_ATTRIBUTES.name, name)
       .nest(NFT_CHAIN_ATTRIBUTES.hook, (inner) => {
@@ -117,21 +117,27 @@ export class NftablesBatch {
   }
 
   deleteRules({ table, name }: NftChainRef): this {
-    const writer = this.add(MESSAGE.deleteRules).attributeText(NFT_RULE_ATTRIBUTES.table, table);
+    const writer = this.addMessage(MESSAGE.deleteRules).attributeText(
+      NFT_RULE_ATTRIBUTES.table,
+      table,
+    );
     writer.attributeText(NFT_RULE_ATTRIBUTES.chain, name);
     return this;
   }
 
   /** Deletes a chain, which must be empty. */
   deleteChain({ table, name }: NftChainRef): this {
-    const writer = this.add(MESSAGE.deleteChain).attributeText(NFT_CHAIN_ATTRIBUTES.table, table);
+    const writer = this.addMessage(MESSAGE.deleteChain).attributeText(
+      NFT_CHAIN_ATTRIBUTES.table,
+      table,
+    );
     writer.attributeText(NFT_CHAIN_ATTRIBUTES.name, name);
     return this;
   }
 
   /** Appends a rule to a chain. */
-  addRule({ table, name }: NftChainRef, expressions: readonly Expression[]): this {
-    this.add(MESSAGE.newRule, NLM_F_CREATE | NLM_F_APPEND)
+  addRule({ table, name }: NftChainRef, expressions: readonly NftExpression[]): this {
+    this.addMessage(MESSAGE.newRule, NLM_F_CREATE | NLM_F_APPEND)
       .attributeText(NFT_RULE_ATTRIBUTES.table, table)
       .attributeText(NFT_RULE_ATTRIBUTES.chain, name)
       .nest(NFT_RULE_ATTRIBUTES.expressions, (list) => {
@@ -150,7 +156,7 @@ export class NftablesBatch {
    * Applies the batch atomically.
    * @throws {SysError} With the first error, in which case nothing has changed.
    */
-  commit(socket: Pick<NetfilterSocket, 'send' | 'receive'>, what: string): void {
+  commit(socket: Pick<NetlinkEventSocket, 'send' | 'receive'>, what: string): void {
     const end = (type: number): NetlinkWriter =>
       new NetlinkWriter(type, NLM_F_REQUEST).u8(0, 0, 0, NFNL_SUBSYS_NFTABLES);
     const all = [end(MESSAGE_BATCH_BEGIN), ...this.#messages, end(MESSAGE_BATCH_END)];
@@ -176,7 +182,7 @@ const DROP = 0;
 const ACCEPT = 1;
 const GOTO = -4;
 
-const verdict = (code: number, chain?: string): Expression => ({
+const verdict = (code: number, chain?: string): NftExpression => ({
   name: 'immediate',
   write: (inner) => {
     inner
@@ -190,12 +196,12 @@ const verdict = (code: number, chain?: string): Expression => ({
   },
 });
 
-export const acceptVerdict: Expression = verdict(ACCEPT);
-export const dropVerdict: Expression = verdict(DROP);
-export const gotoVerdict = (chain: string): Expression => verdict(GOTO, chain);
-export const counterExpression: Expression = { name: 'counter', write: () => {} };
+export const acceptVerdict: NftExpression = verdict(ACCEPT);
+export const dropVerdict: NftExpression = verdict(DROP);
+export const gotoVerdict = (chain: string): NftExpression => verdict(GOTO, chain);
+export const counterExpression: NftExpression = { name: 'counter', write: () => {} };
 
-const equals = (value: Uint8Array): Expression => ({
+const equals = (value: Uint8Array): NftExpression => ({
   name: 'cmp',
   write: (inner) => {
     inner
@@ -211,10 +217,10 @@ const equals = (value: Uint8Array): Expression => ({
  * Returns expressions that match the input interface by name. The interface does not have to exist
  * yet.
  */
-export function matchInputInterface(interfaceName: string): Expression[] {
+export function matchInputInterface(interfaceName: string): NftExpression[] {
   const name = Buffer.alloc(INTERFACE_NAME_BYTES);
   name.write(interfaceName, 'latin1');
-  const load: Expression = {
+  const load: NftExpression = {
     name: 'meta',
     write: (inner) => {
       inner
@@ -228,7 +234,7 @@ export function matchInputInterface(interfaceName: string): Expression[] {
 /** Field offsets in the IPv4 header. */
 const FIELDS = { protocol: 9, source: 12, destination: 16 } as const;
 
-const loadField = (field: keyof typeof FIELDS, bytes: number): Expression => ({
+const loadField = (field: keyof typeof FIELDS, bytes: number): NftExpression => ({
   name: 'payload',
   write: (inner) => {
     inner
@@ -240,7 +246,7 @@ const loadField = (field: keyof typeof FIELDS, bytes: number): Expression => ({
 });
 
 /** Returns expressions that match an IPv4 protocol number. */
-export const matchProtocol = (protocol: number): Expression[] => [
+export const matchProtocol = (protocol: number): NftExpression[] => [
   loadField('protocol', 1),
   equals(Buffer.from([protocol])),
 ];
@@ -249,9 +255,9 @@ export const matchProtocol = (protocol: number): Expression[] => [
 export function matchNetwork(
   field: 'source' | 'destination',
   network: { readonly address: number; readonly prefixLength: number },
-): Expression[] {
+): NftExpression[] {
   const mask = network.prefixLength === 0 ? 0 : -1 << (32 - network.prefixLength);
-  const cut: Expression = {
+  const cut: NftExpression = {
     name: 'bitwise',
     write: (inner) => {
       inner

@@ -2,7 +2,7 @@
  * Monitors nftables changes made by any process in a network namespace.
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
-import { NetfilterSocket, waitReadable } from './netlink-event-socket.js';
+import { NetlinkEventSocket, waitReadable } from './netlink-event-socket.js';
 import {
   NetlinkWriter,
   NLM_F_REQUEST,
@@ -24,7 +24,7 @@ export interface NftablesTableChange {
   readonly family: number;
   readonly table: string;
   /** The netlink port ID of the socket that made the change. For `nft`, this is its process ID. */
-  readonly port: number;
+  readonly portId: number;
 }
 
 /**
@@ -35,20 +35,20 @@ const WAIT_MS = 10_000;
 
 /** Extracts the table changes from a datagram. Throws a DecodeError if it is malformed. */
 const parse = (datagram: Buffer): NftablesTableChange[] =>
-  parseNetlinkMessages(datagram).flatMap(({ type, port, body }) => {
+  parseNetlinkMessages(datagram).flatMap(({ type, portId, body }) => {
     if (type >> 8 !== NFNL_SUBSYS_NFTABLES || type === MESSAGE_NEW_GENERATION) return [];
     const attributes = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES), WANTED);
     return [
       {
         family: body.readUInt8(0),
         table: parseStringAttribute(attributes.get(NFTA_TABLE_NAME)),
-        port,
+        portId,
       },
     ];
   });
 
 export class NftablesChangeMonitor {
-  readonly #socket = NetfilterSocket.open([GROUP]);
+  readonly #socket = NetlinkEventSocket.open([GROUP]);
   readonly #wake = (): void => this.wake();
 
   /** Subscribes to nftables events in the calling thread's network namespace. */
@@ -57,7 +57,7 @@ export class NftablesChangeMonitor {
   }
 
   /** Returns the pending changes without blocking, or null if any events were lost. */
-  take(): readonly NftablesTableChange[] | null {
+  readChanges(): readonly NftablesTableChange[] | null {
     const changes: NftablesTableChange[] = [];
     let isLost = false;
     for (;;) {

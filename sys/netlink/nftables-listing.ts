@@ -139,7 +139,9 @@ function parseRule(attributes: ReadonlyMap<number, Buffer>): NftRuleInfo {
     handle: Number(attributes.get(NFT_RULE_ATTRIBUTES.handle)?.readBigUInt64BE() ?? 0),
     comment: parseComment(attributes.get(NFT_RULE_ATTRIBUTES.userdata) ?? EMPTY),
     digest: ruleDigest(attributes),
-    steps: parseAttributeList(attributes.get(NFT_RULE_ATTRIBUTES.expressions)).map(describe),
+    expressionSummaries: parseAttributeList(attributes.get(NFT_RULE_ATTRIBUTES.expressions)).map(
+      describe,
+    ),
   };
 }
 

@@ -13,7 +13,7 @@ import type {
   NftSetElementInfo,
 } from '../../core/nftables-types.js';
 import { sysError } from '../libc.js';
-import { NetfilterSocket } from './netlink-event-socket.js';
+import { NetlinkEventSocket } from './netlink-event-socket.js';
 import {
   NetlinkWriter,
   NLM_F_CREATE,
@@ -46,7 +46,7 @@ const COUNTER_PACKETS = 2;
 const MAX_ATTEMPTS = 5;
 
 export class NftablesSetClient {
-  readonly #socket = NetfilterSocket.open([]);
+  readonly #socket = NetlinkEventSocket.open([]);
   readonly #family: number;
 
   /**
@@ -58,19 +58,19 @@ export class NftablesSetClient {
   }
 
   /** The socket's netlink port ID, which identifies its changes in nftables events. */
-  get port(): number {
-    return this.#socket.port;
+  get portId(): number {
+    return this.#socket.portId;
   }
 
   /**
    * Removes and adds set elements in one transaction. Removing an absent element is not an error.
    * @param hooks Base chains to create (if `isHooked` is true) or delete in the same transaction.
    *   Each base chain has a single `goto` rule that sends all packets to the regular chain named by
-   *   its `chain` field.
+   *   its `gotoChain` field.
    * @throws {SysError} `ENOENT` if a table, set or chain is missing. In that case, nothing has
    *   changed.
    */
-  change(
+  changeElements(
     removed: readonly NftSetElement[],
     added: readonly NftSetElement[],
     hooks?: { readonly chains: readonly NftBaseChainSpec[]; readonly isHooked: boolean },
@@ -79,18 +79,18 @@ export class NftablesSetClient {
     for (const element of removed) {
       // Deleting an absent element would fail the whole transaction, but adding an existing element
       // is harmless. So add each element just before deleting it.
-      this.#write(batch.add(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
-      this.#write(batch.add(MESSAGE_DELETE_ELEMENTS), element, false);
+      this.#write(batch.addMessage(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
+      this.#write(batch.addMessage(MESSAGE_DELETE_ELEMENTS), element, false);
     }
     for (const element of added) {
-      this.#write(batch.add(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
+      this.#write(batch.addMessage(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
     }
-    for (const { table, name, hook, priority, chain } of hooks?.chains ?? []) {
+    for (const { table, name, hook, priority, gotoChain } of hooks?.chains ?? []) {
       const place = { table, name };
       // First make sure that the chain exists and is empty. The next step can then add the rule
       // without duplicating it, or delete the chain without failing.
       batch.addChain({ ...place, hook, priority }).deleteRules(place);
-      if (hooks?.isHooked === true) batch.addRule(place, [gotoVerdict(chain)]);
+      if (hooks?.isHooked === true) batch.addRule(place, [gotoVerdict(gotoChain)]);
       else batch.deleteChain(place);
     }
     batch.commit(this.#socket, 'update set elements');
@@ -100,7 +100,7 @@ export class NftablesSetClient {
    * Returns the elements of a set.
    * @throws {SysError} `ENOENT` if the set does not exist.
    */
-  list(set: string, table: string): NftSetElementInfo[] {
+  listElements(set: string, table: string): NftSetElementInfo[] {
     for (let attempt = 1; ; attempt++) {
       const request = new NetlinkWriter(MESSAGE_GET_ELEMENTS, NLM_F_REQUEST | NLM_F_DUMP)
         .u8(this.#family, 0, 0, 0)
@@ -170,7 +170,7 @@ function parseElements(body: Buffer): NftSetElementInfo[] {
       key,
       comment: userdata === undefined ? '' : parseStringAttribute(userdata.subarray(2)),
       packets: counter?.length === 8 ? Number(counter.readBigUInt64BE()) : 0,
-      expires: attributes.has(ELEMENT.timeout),
+      hasTimeout: attributes.has(ELEMENT.timeout),
     };
   });
 }

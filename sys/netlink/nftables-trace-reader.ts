@@ -4,7 +4,7 @@
  * Source: linux/netfilter/nf_tables.h, NFT_MSG_TRACE.
  */
 import type { NftTraceEvent } from '../../core/nftables-types.js';
-import { NetfilterSocket, waitReadable } from './netlink-event-socket.js';
+import { NetlinkEventSocket, waitReadable } from './netlink-event-socket.js';
 import {
   parseNetlinkAttributes,
   parseNetlinkMessages,
@@ -36,7 +36,7 @@ const DROP = 0;
 const MAX_READS = 1_000;
 
 export class NftablesTraceReader {
-  readonly #socket = NetfilterSocket.open([GROUP]);
+  readonly #socket = NetlinkEventSocket.open([GROUP]);
 
   /** Returns the pending trace events for all traced packets in the socket's network namespace. */
   read(): NftTraceEvent[] {

@@ -6,7 +6,7 @@
 
 import { ipFromBytes, isLinkLocal } from '../../core/ip.js';
 import { NETLINK_ROUTE } from './netlink.js';
-import { NetfilterSocket } from './netlink-event-socket.js';
+import { NetlinkEventSocket } from './netlink-event-socket.js';
 import {
   parseNetlinkAttributes,
   parseNetlinkMessages,
@@ -50,15 +50,15 @@ const IFF_UP = 1;
 const MAX_DATAGRAMS = 1_000;
 
 export class RouteChangeMonitor {
-  readonly #socket: NetfilterSocket;
+  readonly #socket: NetlinkEventSocket;
 
   /** Subscribes to link, address, route and rule events. */
   constructor() {
-    this.#socket = NetfilterSocket.open(Object.values(RTNLGRP), NETLINK_ROUTE);
+    this.#socket = NetlinkEventSocket.open(Object.values(RTNLGRP), NETLINK_ROUTE);
   }
 
   /** Returns whether a relevant change has occurred since the last call, without blocking. */
-  take(): boolean {
+  pollHasChanged(): boolean {
     let hasChanged = false;
     for (let count = 0; count < MAX_DATAGRAMS; count++) {
       const received = this.#socket.receive();

@@ -61,10 +61,10 @@ const NEXT_HOP_BYTES = 8;
 export interface KernelRouteEntry {
   readonly destination: Cidr;
   /** The output interface index, or 0 for an unreachable route. */
-  readonly device: number;
+  readonly interfaceIndex: number;
   /** The next hop, or null for a directly connected route. */
   readonly gateway: Ip | null;
-  /** Whether a lookup that matches this route continues with the next rule. `device` is then 0. */
+  /** Whether a matching lookup continues with the next rule. `interfaceIndex` is then 0. */
   readonly isThrow?: boolean;
 }
 
@@ -133,9 +133,9 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Kernel
   const attributes = parseNetlinkAttributes(body.subarray(ROUTE_BODY_BYTES));
   if (attributes.get(RTA_TABLE)?.readUInt32LE(0) !== table) return [];
   const destination = cidrOf(family, attributes.get(RTA_DST), body.readUInt8(1));
-  const by = (device: number, gateway?: Buffer): KernelRouteEntry => ({
+  const by = (interfaceIndex: number, gateway?: Buffer): KernelRouteEntry => ({
     destination,
-    device,
+    interfaceIndex,
     gateway: gateway === undefined ? null : ipFromBytes(gateway),
   });
   // For IPv6, the kernel reports the loopback interface as the device of these two route types.
@@ -223,11 +223,11 @@ export function buildRouteRequest(
   route: KernelRouteEntry,
   table: number,
 ): NetlinkWriter {
-  const { destination, gateway, device } = route;
+  const { destination, gateway, interfaceIndex } = route;
   const { address, prefixLength } = destination;
-  const scope = gateway === null && device !== 0 ? RT_SCOPE_LINK : RT_SCOPE_UNIVERSE;
+  const scope = gateway === null && interfaceIndex !== 0 ? RT_SCOPE_LINK : RT_SCOPE_UNIVERSE;
   const kindWithoutDevice = route.isThrow === true ? RTN_THROW : RTN_UNREACHABLE;
-  const kind = device === 0 ? kindWithoutDevice : RTN_UNICAST;
+  const kind = interfaceIndex === 0 ? kindWithoutDevice : RTN_UNICAST;
   const writer = new NetlinkWriter(type, flags)
     .u8(ADDRESS_FAMILIES[ipFamily(address)], prefixLength, 0, 0, 0, RTPROT_BOOT, scope, kind)
     // Set the `onlink` flag for a gateway route in any table other than `main`. Such tables have no
@@ -236,7 +236,7 @@ export function buildRouteRequest(
     .attributeU32(RTA_TABLE, table);
   if (prefixLength > 0) writer.attribute(RTA_DST, ipBytes(address));
   if (gateway !== null) writer.attribute(RTA_GATEWAY, ipBytes(gateway));
-  return device === 0 ? writer : writer.attributeU32(RTA_OIF, device);
+  return interfaceIndex === 0 ? writer : writer.attributeU32(RTA_OIF, interfaceIndex);
 }
 
 /** Builds a routing rule request, which starts with a `struct fib_rule_hdr`. */

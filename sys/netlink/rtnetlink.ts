@@ -137,7 +137,7 @@ export interface NetlinkLink {
   /** The MAC address in colon notation, or an empty string if the interface has none. */
   readonly mac: string;
   /** Index of the bridge that the interface belongs to, or 0 if it has none. */
-  readonly master: number;
+  readonly masterIndex: number;
   readonly alias: string;
   /** The interface group number. */
   readonly group: number;
@@ -157,7 +157,7 @@ export interface NetlinkLink {
    * Whether this bridge port is in hairpin mode, which lets frames leave through the port on which
    * they arrived.
    */
-  readonly hairpin: boolean;
+  readonly isHairpin: boolean;
   /** Whether this bridge port is a permanent multicast router port, which receives all groups. */
   readonly isMulticastRouter: boolean;
   /** Whether this bridge port is isolated, so that it cannot reach other isolated ports. */
@@ -165,7 +165,7 @@ export interface NetlinkLink {
   /** The UDP port of a VXLAN device, or 0 for other interfaces. */
   readonly vxlanPort: number;
   /** A tunnel's remote address, or null if the interface is not a point-to-point tunnel. */
-  readonly remote: Ip | null;
+  readonly tunnelRemoteIp: Ip | null;
   /** The bridge options, or null if the interface is not a bridge. */
   readonly bridge: BridgeLinkAttributes | null;
 }
@@ -179,13 +179,13 @@ interface BridgeLinkAttributes {
    * Whether bridged packets pass through the IP firewall (br_netfilter) regardless of the global
    * sysctls.
    */
-  readonly filtersPackets: boolean;
+  readonly usesBridgeNetfilter: boolean;
 }
 
 /** An IP address assigned to an interface. */
 export interface InterfaceAddress extends Cidr {
   /** The interface index. */
-  readonly device: number;
+  readonly interfaceIndex: number;
   /** Whether the address has global scope, as opposed to link or host scope. */
   readonly isGlobal: boolean;
 }
@@ -201,7 +201,7 @@ export interface VethSpec {
   readonly peerMac: number | null;
   readonly mtu: number;
   /** Index of the bridge to which the local end is attached. */
-  readonly master: number;
+  readonly masterIndex: number;
 }
 
 export interface BridgeSpec {
@@ -295,7 +295,7 @@ export class RouteNetlink {
     const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
       .attributeText(IFLA.name, spec.name)
       .attributeU32(IFLA.mtu, spec.mtu)
-      .attributeU32(IFLA.master, spec.master)
+      .attributeU32(IFLA.master, spec.masterIndex)
       .nest(IFLA.linkInfo, (info) =>
         info.attributeText(IFLA_INFO_KIND, 'veth').nest(IFLA_INFO_DATA, (data) =>
           data.nest(VETH_INFO_PEER, (peer) => {
@@ -384,11 +384,13 @@ export class RouteNetlink {
 
   /** Enables or disables hairpin mode on a bridge port. */
   setHairpin(port: number, isOn: boolean): void {
-    this.#setPort(port, (info) => info.attributeU8(IFLA_BRIDGE_PORT.mode, isOn ? 1 : 0));
+    this.#setBridgePortOptions(port, (info) =>
+      info.attributeU8(IFLA_BRIDGE_PORT.mode, isOn ? 1 : 0),
+    );
   }
 
   setIsolated(port: number): void {
-    this.#setPort(port, (info) => info.attributeU8(IFLA_BRIDGE_PORT.isolated, 1));
+    this.#setBridgePortOptions(port, (info) => info.attributeU8(IFLA_BRIDGE_PORT.isolated, 1));
   }
 
   /**
@@ -396,12 +398,12 @@ export class RouteNetlink {
    * snooping.
    */
   setMulticastRouter(port: number): void {
-    this.#setPort(port, (info) =>
+    this.#setBridgePortOptions(port, (info) =>
       info.attributeU8(IFLA_BRIDGE_PORT.multicastRouter, PERMANENT_ROUTER),
     );
   }
 
-  #setPort(port: number, write: (info: NetlinkWriter) => void): void {
+  #setBridgePortOptions(port: number, write: (info: NetlinkWriter) => void): void {
     const writer = new NetlinkWriter(RTM_SETLINK, CHANGE)
       .u8(AF_BRIDGE, 0)
       .u16(0)
@@ -420,7 +422,9 @@ export class RouteNetlink {
   setBridgeNetfilter(index: number, isOn = true): void {
     const { filterIpv4, filterIpv6 } = IFLA_BRIDGE;
     const on = Number(isOn);
-    this.#setBridge(index, (data) => data.attributeU8(filterIpv4, on).attributeU8(filterIpv6, on));
+    this.#setBridgeOptions(index, (data) =>
+      data.attributeU8(filterIpv4, on).attributeU8(filterIpv6, on),
+    );
   }
 
   /**
@@ -429,7 +433,7 @@ export class RouteNetlink {
    */
   disableStpAndQuerier(index: number): void {
     const { spanningTree, multicastQuerier } = IFLA_BRIDGE;
-    this.#setBridge(index, (data) =>
+    this.#setBridgeOptions(index, (data) =>
       data.attributeU32(spanningTree, 0).attributeU8(multicastQuerier, 0),
     );
   }
@@ -438,18 +442,18 @@ export class RouteNetlink {
    * Enables multicast snooping. While a querier is present, the bridge forwards each group only to
    * ports that have joined it.
    */
-  snoopMulticast(index: number): void {
-    this.#setBridge(index, (data) => data.attributeU8(IFLA_BRIDGE.multicastSnooping, 1));
+  enableMulticastSnooping(index: number): void {
+    this.#setBridgeOptions(index, (data) => data.attributeU8(IFLA_BRIDGE.multicastSnooping, 1));
   }
 
   /**
    * Limits the number of MAC addresses that a bridge learns. Kernels before 6.7 ignore the limit.
    */
   limitLearnedAddresses(index: number, limit: number): void {
-    this.#setBridge(index, (data) => data.attributeU32(IFLA_BRIDGE.maxLearned, limit));
+    this.#setBridgeOptions(index, (data) => data.attributeU32(IFLA_BRIDGE.maxLearned, limit));
   }
 
-  #setBridge(index: number, write: (data: NetlinkWriter) => NetlinkWriter): void {
+  #setBridgeOptions(index: number, write: (data: NetlinkWriter) => NetlinkWriter): void {
     const writer = linkWriter(RTM_NEWLINK, CHANGE, index).nest(IFLA.linkInfo, (info) =>
       info.attributeText(IFLA_INFO_KIND, 'bridge').nest(IFLA_INFO_DATA, (data) => {
         write(data);
@@ -465,7 +469,7 @@ export class RouteNetlink {
    * The method sets the MAC address to its current value, which triggers the announcements. This is
    * faster than sending the frames directly, because closing a packet socket takes milliseconds.
    */
-  announce({ index, mac }: NetlinkLink): void {
+  triggerGratuitousArp({ index, mac }: NetlinkLink): void {
     this.setMac(index, mac);
   }
 
@@ -533,7 +537,7 @@ export class RouteNetlink {
       if (bytes === undefined) return [];
       return [
         {
-          device: body.readUInt32LE(4),
+          interfaceIndex: body.readUInt32LE(4),
           address: ipFromBytes(bytes),
           prefixLength: body.readUInt8(1),
           isGlobal: body.readUInt8(3) === RT_SCOPE_UNIVERSE,
@@ -557,7 +561,7 @@ export class RouteNetlink {
    * rules into account.
    * @throws {SysError} `ENETUNREACH` or a similar error if there is no route.
    */
-  deviceTo(address: Ip, ports?: RouteLookupPorts): number {
+  findOutputInterface(address: Ip, ports?: RouteLookupPorts): number {
     const lookup = buildRouteLookupRequest(RTM_GETROUTE, CHANGE, address, ports);
     const [response] = this.#socket.request(lookup, `find route to ${address}`);
     return parseOutputInterface((response as NetlinkMessage).body);
@@ -664,17 +668,17 @@ function parseLink({ body }: NetlinkMessage): NetlinkLink {
     isRunning: (body.readUInt32LE(8) & IFF_RUNNING) !== 0,
     mtu: number(IFLA.mtu),
     mac: mac === undefined ? '' : (mac.toString('hex').match(/../g) ?? []).join(':'),
-    master: number(IFLA.master),
+    masterIndex: number(IFLA.master),
     alias: parseStringAttribute(attributes.get(IFLA.alias)),
     group: number(IFLA.group),
     kind,
     peerIndex: number(IFLA.link),
     peerNetnsId: attributes.get(IFLA.linkNetnsId)?.readInt32LE(0) ?? null,
-    hairpin: portOption(IFLA_BRIDGE_PORT.mode) === 1,
+    isHairpin: portOption(IFLA_BRIDGE_PORT.mode) === 1,
     isMulticastRouter: portOption(IFLA_BRIDGE_PORT.multicastRouter) === PERMANENT_ROUTER,
     isIsolated: portOption(IFLA_BRIDGE_PORT.isolated) === 1,
     vxlanPort: kind === 'vxlan' ? vxlanPort(options) : 0,
-    remote: remoteOf(kind, options),
+    tunnelRemoteIp: remoteOf(kind, options),
     bridge: kind === 'bridge' && options !== undefined ? parseBridge(options) : null,
   };
 }
@@ -686,7 +690,7 @@ function parseBridge(data: Buffer): BridgeLinkAttributes {
     spanningTree: isOn(IFLA_BRIDGE.spanningTree),
     multicastSnooping: isOn(IFLA_BRIDGE.multicastSnooping),
     multicastQuerier: isOn(IFLA_BRIDGE.multicastQuerier),
-    filtersPackets: isOn(IFLA_BRIDGE.filterIpv4) && isOn(IFLA_BRIDGE.filterIpv6),
+    usesBridgeNetfilter: isOn(IFLA_BRIDGE.filterIpv4) && isOn(IFLA_BRIDGE.filterIpv6),
   };
 }
 

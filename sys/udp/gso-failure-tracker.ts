@@ -15,7 +15,7 @@ const RETRY_MS = 60_000;
  */
 const MAX_DESTINATIONS = 64;
 
-interface Refusals {
+interface GsoFailureHistory {
   count: number;
   lastMs: number;
 }
@@ -24,14 +24,14 @@ export class GsoFailureTracker {
   /**
    * Recent UDP GSO failures, keyed by destination address. Holds at most MAX_DESTINATIONS entries.
    */
-  readonly #destinations = new Map<Ip, Refusals>();
+  readonly #destinations = new Map<Ip, GsoFailureHistory>();
 
   /** Whether any destination has a recorded failure. This is false on most hosts. */
-  get any(): boolean {
+  get hasFailures(): boolean {
     return this.#destinations.size > 0;
   }
 
-  record(destIp: Ip, nowMs: number): void {
+  recordFailure(destIp: Ip, nowMs: number): void {
     const known = this.#destinations.get(destIp);
     const count = known === undefined || nowMs - known.lastMs >= RETRY_MS ? 0 : known.count;
     // Reinsert the entry, so that the map stays ordered by most recent failure.
@@ -45,7 +45,7 @@ export class GsoFailureTracker {
   }
 
   /** Returns whether GSO is currently disabled for a destination. */
-  has(destIp: Ip, nowMs: number): boolean {
+  isGsoDisabledFor(destIp: Ip, nowMs: number): boolean {
     const known = this.#destinations.get(destIp);
     if (known === undefined) return false;
     if (nowMs - known.lastMs < RETRY_MS) return known.count >= LIMIT;

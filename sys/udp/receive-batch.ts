@@ -56,7 +56,7 @@ export type GroBatchHandler = (
 
 export class ReceiveBatch {
   readonly #fd: number;
-  readonly #slots: number;
+  readonly #slotCount: number;
   readonly #memory: NativeMemory;
   readonly #metadataOffset: number;
   readonly #data: NativeMemory;
@@ -68,7 +68,7 @@ export class ReceiveBatch {
    */
   constructor(fd: number, slots: number, data = new NativeMemory(slots * RECEIVE_SLOT_BYTES)) {
     this.#fd = fd;
-    this.#slots = slots;
+    this.#slotCount = slots;
     this.#memory = new NativeMemory(slots * (HEADER_BYTES + METADATA_BYTES));
     this.#metadataOffset = slots * HEADER_BYTES;
     this.#data = data;
@@ -86,7 +86,7 @@ export class ReceiveBatch {
    * the call fails with EAGAIN or EINTR, and a negative errno on any other failure.
    */
   receive(onDatagram: DatagramHandler, onGroup: GroBatchHandler | null = null): number {
-    const count = libc.recvmmsg(this.#fd, this.#memory.address, this.#slots, MSG_DONTWAIT, 0);
+    const count = libc.recvmmsg(this.#fd, this.#memory.address, this.#slotCount, MSG_DONTWAIT, 0);
     if (count < 0) {
       const error = errno() || Errno.EAGAIN;
       return error === Errno.EAGAIN || error === Errno.EINTR ? 0 : -error;

@@ -66,21 +66,21 @@ export interface SendCounters {
 export class SendBatch {
   readonly counters: SendCounters = { datagrams: 0, messages: 0, failures: 0, groupRefusals: 0 };
   readonly #fd: number;
-  readonly #limit: number;
+  readonly #maxMessages: number;
   readonly #memory: NativeMemory;
   readonly #metadataOffset: number;
-  readonly #writable: PollSet;
+  readonly #writablePoll: PollSet;
   // The queued messages, stored as parallel arrays.
   readonly #tag: Int32Array;
   readonly #paths: (UnderlayPath | null)[];
-  readonly #pieces: Int32Array;
+  readonly #iovecCounts: Int32Array;
   readonly #segmentBytes: Int32Array;
   readonly #totalBytes: Int32Array;
   // The address and length of each payload fragment of the queued messages. Both arrays have
   // MAX_SEGMENTS entries per message.
   readonly #address: Float64Array;
   readonly #bytes: Int32Array;
-  #count = 0;
+  #messageCount = 0;
   /** Whether the current flush has timed out waiting for buffer space, and must not wait again. */
   #isStalled = false;
   #isGsoEnabled: boolean;
@@ -97,7 +97,7 @@ export class SendBatch {
   constructor(fd: number, limit: number, grouping = true, nowMs = () => performance.now()) {
     this.#nowMs = nowMs;
     this.#fd = fd;
-    this.#limit = limit;
+    this.#maxMessages = limit;
     this.#isGsoEnabled = grouping;
     // Allocate more slots than `limit`. When GSO is disabled, one `add` call can queue up to
     // MAX_SEGMENTS messages. One further slot is used to resend the datagrams of a failed GSO
@@ -105,11 +105,11 @@ export class SendBatch {
     const slots = limit + MAX_SEGMENTS + 1;
     this.#memory = new NativeMemory(slots * (HEADER_BYTES + METADATA_BYTES));
     this.#metadataOffset = slots * HEADER_BYTES;
-    this.#writable = new PollSet([-1]);
-    this.#writable.watch(0, fd, POLLOUT);
+    this.#writablePoll = new PollSet([-1]);
+    this.#writablePoll.setSlot(0, fd, POLLOUT);
     this.#tag = new Int32Array(slots);
     this.#paths = new Array<UnderlayPath | null>(slots).fill(null);
-    this.#pieces = new Int32Array(slots);
+    this.#iovecCounts = new Int32Array(slots);
     this.#segmentBytes = new Int32Array(slots);
     this.#totalBytes = new Int32Array(slots);
     this.#address = new Float64Array(slots * MAX_SEGMENTS);
@@ -129,12 +129,12 @@ export class SendBatch {
   }
 
   /** Number of messages waiting for `flush`. */
-  get count(): number {
-    return this.#count;
+  get messageCount(): number {
+    return this.#messageCount;
   }
 
-  get full(): boolean {
-    return this.#count >= this.#limit;
+  get isFull(): boolean {
+    return this.#messageCount >= this.#maxMessages;
   }
 
   /**
@@ -148,7 +148,10 @@ export class SendBatch {
     const grouping =
       this.#isGsoEnabled &&
       !(this.#gsoDisabledTags.size > 0 && this.#gsoDisabledTags.has(tag)) &&
-      !(this.#gsoFailures.any && this.#gsoFailures.has(path.remote.ip, this.#nowMs()));
+      !(
+        this.#gsoFailures.hasFailures &&
+        this.#gsoFailures.isGsoDisabledFor(path.remote.ip, this.#nowMs())
+      );
     if (bytes > segmentBytes) {
       this.counters.datagrams += Math.ceil(bytes / segmentBytes);
       const step = grouping ? bytes : segmentBytes;
@@ -170,8 +173,8 @@ export class SendBatch {
    * message, because datagrams would otherwise be reordered.
    */
   #findLastMessage(path: UnderlayPath, tag: number): number {
-    const end = Math.max(0, this.#count - LOOK_BACK);
-    for (let slot = this.#count - 1; slot >= end; slot--) {
+    const end = Math.max(0, this.#messageCount - LOOK_BACK);
+    for (let slot = this.#messageCount - 1; slot >= end; slot--) {
       if (path === this.#paths[slot] && tag === this.#tag[slot]) return slot;
     }
     return -1;
@@ -179,7 +182,7 @@ export class SendBatch {
 
   #append(slot: number, address: number, bytes: number): void {
     this.#totalBytes[slot] = (this.#totalBytes[slot] as number) + bytes;
-    const next = slot * MAX_SEGMENTS + (this.#pieces[slot] as number);
+    const next = slot * MAX_SEGMENTS + (this.#iovecCounts[slot] as number);
     const lastBytes = this.#bytes[next - 1] as number;
     if (address === (this.#address[next - 1] as number) + lastBytes) {
       this.#bytes[next - 1] = lastBytes + bytes;
@@ -187,7 +190,7 @@ export class SendBatch {
     }
     this.#address[next] = address;
     this.#bytes[next] = bytes;
-    this.#pieces[slot] = (this.#pieces[slot] as number) + 1;
+    this.#iovecCounts[slot] = (this.#iovecCounts[slot] as number) + 1;
   }
 
   /** Queues a new message. */
@@ -198,23 +201,23 @@ export class SendBatch {
     path: UnderlayPath,
     tag: number,
   ): void {
-    const slot = this.#count++;
+    const slot = this.#messageCount++;
     this.#tag[slot] = tag;
     this.#paths[slot] = path;
     this.#segmentBytes[slot] = Math.min(bytes, segmentBytes);
-    this.#setPiece(slot, address, bytes);
+    this.#setIovec(slot, address, bytes);
   }
 
   /** Replaces the payload of a queued message with a single contiguous buffer. */
-  #setPiece(slot: number, address: number, bytes: number): void {
-    this.#pieces[slot] = 1;
+  #setIovec(slot: number, address: number, bytes: number): void {
+    this.#iovecCounts[slot] = 1;
     this.#address[slot * MAX_SEGMENTS] = address;
     this.#bytes[slot * MAX_SEGMENTS] = this.#totalBytes[slot] = bytes;
   }
 
   /** Sends all queued messages, and calls `onFailure` for each datagram that cannot be sent. */
   flush(onFailure: SendFailureHandler): void {
-    const count = this.#count;
+    const count = this.#messageCount;
     this.#isStalled = false;
     for (let slot = 0; slot < count; slot++) this.#write(slot);
     let done = 0;
@@ -230,7 +233,7 @@ export class SendBatch {
       else this.#fail(done, -sent, onFailure);
       done++;
     }
-    this.#count = 0;
+    this.#messageCount = 0;
   }
 
   /**
@@ -264,7 +267,7 @@ export class SendBatch {
   #write(slot: number): void {
     const memory = this.#memory;
     const metadata = this.#metadataOffset + slot * METADATA_BYTES;
-    const pieces = this.#pieces[slot] as number;
+    const pieces = this.#iovecCounts[slot] as number;
     for (let piece = 0; piece < pieces; piece++) {
       const at = slot * MAX_SEGMENTS + piece;
       memory.setWord(metadata + PIECES + 16 * piece, this.#address[at] as number);
@@ -299,7 +302,7 @@ export class SendBatch {
       // Fill in the three fields of `struct in_pktinfo`: the interface index (0 for any), the
       // source address, and a destination address that is unused when sending.
       memory.setInt(info, 0);
-      memory.view.setInt32(info + 4, source.w0);
+      memory.view.setInt32(info + 4, source.word0);
       memory.setInt(info + 8, 0);
       return 32;
     }
@@ -331,7 +334,7 @@ export class SendBatch {
       this.#isStalled ||= waited;
       if (this.#isStalled) return -error;
       waited = true;
-      this.#writable.wait(BUFFER_WAIT_MS);
+      this.#writablePoll.wait(BUFFER_WAIT_MS);
     }
   }
 
@@ -342,15 +345,15 @@ export class SendBatch {
    */
   #resendIndividually(group: number, onFailure: SendFailureHandler): void {
     const segment = this.#segmentBytes[group] as number;
-    const slot = this.#limit + MAX_SEGMENTS;
+    const slot = this.#maxMessages + MAX_SEGMENTS;
     this.#tag[slot] = this.#tag[group] as number;
     this.#paths[slot] = this.#paths[group] as UnderlayPath;
     let refused = 0;
-    for (let piece = 0; piece < (this.#pieces[group] as number); piece++) {
+    for (let piece = 0; piece < (this.#iovecCounts[group] as number); piece++) {
       const start = this.#address[group * MAX_SEGMENTS + piece] as number;
       const end = start + (this.#bytes[group * MAX_SEGMENTS + piece] as number);
       for (let at = start; at < end; at += segment) {
-        this.#setPiece(slot, at, Math.min(segment, end - at));
+        this.#setIovec(slot, at, Math.min(segment, end - at));
         this.#segmentBytes[slot] = this.#totalBytes[slot] as number;
         this.#write(slot);
         const sent = this.#send(slot, 1);
@@ -361,7 +364,7 @@ export class SendBatch {
     }
     if (refused > 0) return;
     this.counters.groupRefusals++;
-    this.#gsoFailures.record((this.#paths[group] as UnderlayPath).remote.ip, this.#nowMs());
+    this.#gsoFailures.recordFailure((this.#paths[group] as UnderlayPath).remote.ip, this.#nowMs());
   }
 
   #fail(slot: number, errorNumber: number, onFailure: SendFailureHandler): void {

@@ -85,7 +85,7 @@ export class DataPlaneRig {
   constructor(cipher: DataCipher, ciphers: RigCiphers) {
     this.#cipher = cipher;
     this.#ciphers = ciphers;
-    const deps = { ...ciphers, datagrams: this.#port, tap: this.#tap };
+    const deps = { ...ciphers, datagramPort: this.#port, tap: this.#tap };
     this.plane = new DataPlane({ localPeer: LOCAL, maxMacs: 256 }, deps);
     this.plane.setForwarding({
       peers: new Set([LOCAL, REMOTE, FAR, BEHIND]),
@@ -114,9 +114,9 @@ export class DataPlaneRig {
     writeU48(bytes, 0, name);
     bytes.set(records, link.headerBytes);
     link.sendKeys?.seal(bytes, 0, records.length);
-    if (link.boxKeys !== null) {
+    if (link.secretboxKeys !== null) {
       const nonce = link.sendNonce;
-      writeU32(nonce, NONCE_SEQUENCE_OFFSET + 4, link.nextNonDf++);
+      writeU32(nonce, NONCE_SEQUENCE_OFFSET + 4, link.nextNonDfSequence++);
       bytes.set(nonce.subarray(NONCE_SEQUENCE_OFFSET), NACL_SEQUENCE_NUMBER_OFFSET);
       this.#ciphers.secretbox.seal(bytes, NACL_SECRETBOX_OFFSET, records.length, nonce, KEY);
     }
@@ -139,7 +139,7 @@ export class DataPlaneRig {
   send(datagrams: readonly Uint8Array[], isExactFit = true, { port } = this.#remote): number {
     const openedBefore = this.plane.status(this.#nowMs).datagramsOpened;
     for (const datagram of datagrams) {
-      port.arena.set(datagram, port.reserve(datagram.length));
+      port.sendBuffer.set(datagram, port.reserve(datagram.length));
       port.commit(datagram.length, datagram.length, this.#toLocal, false, 0);
     }
     port.flush();
@@ -277,7 +277,16 @@ export class DataPlaneRig {
           if (mayBePartial) checksum.complete(buffer, offset, bytes);
           return true;
         },
-        writeJoined: (buffer, { header, headerBytes, pieceOffsets, pieceBytes, pieceCount }) => {
+        writeCoalesced: (
+          buffer,
+          {
+            header,
+            headerBytes,
+            payloadOffsets: pieceOffsets,
+            payloadBytes: pieceBytes,
+            segmentCount: pieceCount,
+          },
+        ) => {
           this.reached.coalescedFrames++;
           checkPiece(header, 0, headerBytes);
           for (let i = 0; i < pieceCount; i++) checkPiece(buffer, pieceOffsets[i]!, pieceBytes[i]!);

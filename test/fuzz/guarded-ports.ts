@@ -64,7 +64,7 @@ export class GuardedPort implements DatagramPort {
   #reserved: Uint8Array = new Uint8Array(0);
   readonly address = SocketAddress.of({ ip: parseIp('127.0.0.1'), port: this.#sockets.port });
   readonly families: readonly Family[] = [4];
-  readonly arena = this.#outbound.whole.bytes;
+  readonly sendBuffer = this.#outbound.whole.bytes;
   onSendFailure: (failure: SendFailure) => void = () => {};
 
   constructor() {
@@ -74,7 +74,7 @@ export class GuardedPort implements DatagramPort {
   reserve(bytes: number): number {
     assert.ok(bytes <= MAX_UDP_PAYLOAD_BYTES, `reserved ${bytes} bytes`);
     this.#reserved = this.#outbound.take(bytes).bytes;
-    return this.arena.length - bytes;
+    return this.sendBuffer.length - bytes;
   }
 
   commit(bytes: number, segmentBytes: number, path: UnderlayPath, df: boolean, connId: number) {
@@ -83,7 +83,7 @@ export class GuardedPort implements DatagramPort {
       this.#failures.push({ connId, errno: Errno.EMSGSIZE, pathMtuBytes: PATH_MTU });
       return;
     }
-    this.#port.arena.set(this.#reserved.subarray(0, bytes), this.#port.reserve(bytes));
+    this.#port.sendBuffer.set(this.#reserved.subarray(0, bytes), this.#port.reserve(bytes));
     this.#port.commit(bytes, segmentBytes, path, df, connId);
   }
 
@@ -95,7 +95,7 @@ export class GuardedPort implements DatagramPort {
   /** Waits for a datagram, because a busy kernel can defer delivery even on loopback. */
   waitForDatagram(): void {
     this.#readable.wait(DELIVERY_TIMEOUT_MS);
-    assert.notEqual(this.#readable.ready(0), 0, 'a datagram was lost on loopback');
+    assert.notEqual(this.#readable.readyEvents(0), 0, 'a datagram was lost on loopback');
   }
 
   /**

@@ -167,9 +167,9 @@ const all = [...states.map(encodeIpamState), encodeIpamState(vote), ...unicasts]
 function splitMessages(input: Uint8Array): Uint8Array[] {
   const reader = new ByteReader(input);
   const payloads: Uint8Array[] = [];
-  while (reader.remaining >= 2) {
+  while (reader.remainingBytes >= 2) {
     const wanted = reader.u16be();
-    payloads.push(reader.bytes(Math.min(wanted, reader.remaining)));
+    payloads.push(reader.bytes(Math.min(wanted, reader.remainingBytes)));
   }
   return payloads;
 }

@@ -77,7 +77,7 @@ function decodeWithEverySchema(input: Uint8Array): void {
   for (const schema of SCHEMAS) {
     ignoreExpectedErrors(() => {
       const decoder = new GobDecoder(input);
-      while (!decoder.atEnd) decoder.next(schema);
+      while (!decoder.isAtEnd) decoder.next(schema);
     });
   }
 }
@@ -174,7 +174,7 @@ const CANDIDATES: readonly NatCandidate[] = ['198.51.100.1', '2001:db8::1'].map(
   return { ip: parseIp(ip), port: 6783, isObserved: i === 0 };
 });
 
-const [ours, theirs] = [1, 2].map((number) => hostKeyOf(number as PeerName).agreement) as [
+const [ours, theirs] = [1, 2].map((number) => hostKeyOf(number as PeerName).agreementKeyPair) as [
   X25519KeyPair,
   X25519KeyPair,
 ];
@@ -182,11 +182,11 @@ const [ours, theirs] = [1, 2].map((number) => hostKeyOf(number as PeerName).agre
 const handshakeTargets = [NOISE_XX_PATTERN, NOISE_KK_PATTERN].map((pattern): FuzzTarget => {
   const begin = (initiator: boolean): NoiseHandshake => {
     const [own, other] = initiator ? [ours, theirs] : [theirs, ours];
-    const secret = pattern.knowsKeys
+    const secret = pattern.hasPreknownStaticKeys
       ? { remoteStatic: other.publicKey }
       : { psks: [new Uint8Array(32)] };
     const options = {
-      initiator,
+      isInitiator: initiator,
       prologue: new Uint8Array(0),
       localStatic: own,
       random: new SeededRandom(1),

@@ -181,7 +181,7 @@ export const DATA_PLANE_ATTACKS = {
 /** The cipher libraries that a router would choose on this machine. */
 export const ROUTER_CIPHERS: RigCiphers = {
   secretbox: await loadSecretbox(),
-  aead: loadAesGcmBackend(),
+  aesGcm: loadAesGcmBackend(),
   aegis: loadAndTestAegisBackend(),
 };
 

@@ -90,9 +90,9 @@ function applyAndUse(payloads: readonly Uint8Array[]): void {
 function splitUpdates(input: Uint8Array): Uint8Array[] {
   const reader = new ByteReader(input);
   const payloads: Uint8Array[] = [];
-  while (reader.remaining >= 2) {
+  while (reader.remainingBytes >= 2) {
     const wanted = reader.u16be();
-    payloads.push(reader.bytes(Math.min(wanted, reader.remaining)));
+    payloads.push(reader.bytes(Math.min(wanted, reader.remainingBytes)));
   }
   return payloads;
 }

@@ -150,7 +150,7 @@ test('a multicast stream is not interrupted when two hosts switch from a relay t
     const isListener = (name: PeerName): boolean => name === h4.node.name;
     for (const { path } of scenario.hosts) {
       for (const name of NAMES) {
-        path.plane.setGroups(name, isListener(name) ? [parseMac(macs.to)] : []);
+        path.plane.setMulticastSubscriptions(name, isListener(name) ? [parseMac(macs.to)] : []);
       }
     }
     let copies = 0;

@@ -72,7 +72,7 @@ class Host {
     this.table.onAction = (action) => {
       if (action.type === 'ask') this.#answer(action.question.group);
       if (action.type !== 'needs') return;
-      this.#path?.plane.setGroups(action.host, action.macs);
+      this.#path?.plane.setMulticastSubscriptions(action.host, action.macs);
       if (action.macs === null) this.needs.delete(action.host);
       else this.needs.set(action.host, new Set(action.macs));
     };

@@ -119,7 +119,13 @@ test('an attacker with a memory dump of a router can decrypt traffic only until 
     // in key exchanges.
     const tap = new FakeTap();
     const datagrams = new FakeDatagrams();
-    const deps = { datagrams, tap, secretbox: plainSecretbox, aead, aegis: aead };
+    const deps = {
+      datagramPort: datagrams,
+      tap,
+      secretbox: plainSecretbox,
+      aesGcm: aead,
+      aegis: aead,
+    };
     const copy = new DataPlane({ localPeer: 2 as PeerName }, deps);
     const { connId, localPeer, remotePeer } = peering as OverlayConnectionParams;
     const peers = [localPeer, remotePeer];

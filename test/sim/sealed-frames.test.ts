@@ -114,7 +114,7 @@ function connect(path: (typeof PATHS)[number], minVersion: 2 | 3 = 2) {
     };
     const [from, to] = [h1, h3].map(({ node }) => node.mesh.topology.self.shortId);
     const vni = makeVni(from as number, to as number);
-    h2.path.plane.handleFromKernel(vni, frame, 0, frame.length, network.nowMs);
+    h2.path.plane.handlePuntedFrame(vni, frame, 0, frame.length, network.nowMs);
     h2.path.plane.flush(network.nowMs);
     network.run(1_000);
     return isDelivered;

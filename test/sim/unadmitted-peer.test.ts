@@ -222,7 +222,10 @@ const MEMBERSHIP_MESSAGES: Record<MembershipMessage['kind'], Surface> = {
     }
     // The signing half of a host key is not authenticated by the handshake.
     const { hostKey } = attack.identity;
-    const mixed = { agreement: hostKey.agreement, publicKey: bystander.members.hostKey.publicKey };
+    const mixed = {
+      agreementKeyPair: hostKey.agreementKeyPair,
+      publicKey: bystander.members.hostKey.publicKey,
+    };
     attack.connect({ hostKey: mixed as HostKey }).send(attack.hello(), { kind: 'accept' });
   },
   records: (attack) => {

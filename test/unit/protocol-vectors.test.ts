@@ -64,7 +64,7 @@ type Input = any;
 
 const FILE = 'protocol-3.json';
 const vectors = loadVectors<Record<string, { input: Input; output?: unknown }[]>>(FILE);
-const ciphers = { aead: loadAesGcmBackend(), aegis: loadAndTestAegisBackend() };
+const ciphers = { aesGcm: loadAesGcmBackend(), aegis: loadAndTestAegisBackend() };
 
 const keyOf = ({ seed }: Input): HostKey => new HostKey(fromHex(seed));
 const passwordOf = ({ password }: Input) => parseNetworkPassword(encodeUtf8(password));
@@ -302,7 +302,7 @@ function datagram(input: Input): object {
   }
   const opener = new ReceiveKeys(keys(), getAeadFactory(ciphers, cipher));
   assert.equal(opener.open(sealed.slice(), 0, sealed.length), DropReason.none);
-  return { key: keys().key, salt: keys().salt, datagram: sealed };
+  return { key: keys().key, salt: keys().nonceSalt, datagram: sealed };
 }
 
 /**

@@ -206,7 +206,7 @@ export class AddressService implements IpamOperations {
     const { workloads } = this;
     const { engines } = this.#deps.hostDeps;
     const isRunning = (): Promise<boolean> =>
-      engines.find(ident).then(
+      engines.findRunning(ident).then(
         (found) => found !== null,
         (error) => errorCode(error) !== 'container-not-running',
       );

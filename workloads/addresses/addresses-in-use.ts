@@ -62,7 +62,7 @@ export async function findExistingAllocations(
 ): Promise<{ readonly claims: ExistingAllocation[]; readonly ports: ReadonlyMap<string, string> }> {
   const claims: ExistingAllocation[] = [];
   const ports = new Map<string, string>();
-  const addressesIn = (cidrs: readonly string[]) => ipv6Mapping.allocated(cidrs.map(parseCidr));
+  const addressesIn = (cidrs: readonly string[]) => ipv6Mapping.toIpamCidrs(cidrs.map(parseCidr));
   for (const cidr of addressesIn((await host.bridgeState()).cidrs)) {
     claims.push({ ident: EXPOSED_HOST_OWNER_ID, cidr: toIpv4Cidr(cidr), watched: false });
   }
@@ -100,7 +100,7 @@ export async function findConfiguredAddresses(
 ): Promise<ReadonlyMap<string, readonly Ip[]>> {
   const used = new Map<string, Ip[]>();
   const note = (ident: string, cidrs: readonly string[]): void => {
-    const addresses = ipv6Mapping.allocated(cidrs.map(parseCidr)).map(({ address }) => address);
+    const addresses = ipv6Mapping.toIpamCidrs(cidrs.map(parseCidr)).map(({ address }) => address);
     used.set(ident, [...(used.get(ident) ?? []), ...addresses]);
   };
   note(EXPOSED_HOST_OWNER_ID, (await host.bridgeState()).cidrs);

@@ -49,9 +49,9 @@ export class IpamFileStore implements IpamStore {
   constructor(options: { dbPrefix: string }, deps: { log: Logger }) {
     this.#journalPath = `${options.dbPrefix}${StateFileName.addressJournal}`;
     const path = `${options.dbPrefix}${StateFileName.addresses}`;
-    const content = snapshotSchema;
-    this.#file = new DurableFile({ path, content }, deps);
-    this.#previousFile = new DurableFile({ path: previous(path), content }, deps);
+    const schema = snapshotSchema;
+    this.#file = new DurableFile({ path, schema }, deps);
+    this.#previousFile = new DurableFile({ path: previous(path), schema }, deps);
     this.#log = deps.log;
   }
 

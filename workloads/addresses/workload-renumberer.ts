@@ -56,7 +56,7 @@ export interface WorkloadRenumbererDeps {
     attachments(): Promise<readonly AttachedWorkload[]>;
     exposures(): readonly ExposedAddressRecord[];
   };
-  readonly engines: Pick<ContainerEngines, 'names'>;
+  readonly engines: Pick<ContainerEngines, 'listNames'>;
   readonly ipam: {
     freeIfOwnedBy(ident: string, address: Ip): Promise<void>;
   };
@@ -172,7 +172,7 @@ export class WorkloadRenumberer {
     const { control, engines, registry, names } = this.#deps;
     // The name by which a container was attached may since have passed to another container.
     const id = registry.ports().get(attachment.portName) ?? attachment.ident;
-    const isContainer = id === conflict.ident && (await engines.names()).has(id);
+    const isContainer = id === conflict.ident && (await engines.listNames()).has(id);
     const target = isContainer ? id : attachment.target;
     const spec = registry.getSpec(conflict.ident);
     const options = {
@@ -218,7 +218,7 @@ export class WorkloadRenumberer {
   }
 
   async #nameOf({ ident, target }: AttachedWorkload): Promise<string> {
-    return (await this.#deps.engines.names()).get(ident) ?? target;
+    return (await this.#deps.engines.listNames()).get(ident) ?? target;
   }
 
   #record(workload: string, before: string, after: string | null): void {

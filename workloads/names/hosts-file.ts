@@ -56,7 +56,7 @@ export class HostsFile {
       const state = (): string => [versionOf(path), ...lines].join('\n');
       if (state() !== this.#written) {
         editFile(path, (text) => replaceManagedHostsLines(text, lines), {
-          create: lines.length > 0,
+          createIfMissing: lines.length > 0,
           encoding: 'latin1',
         });
         this.#written = state();

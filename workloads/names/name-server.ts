@@ -6,7 +6,7 @@
 import { cidrListIncludesCidr } from '../../core/cidr-validation.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import type { ResolverConfig } from '../../core/io/netns-resolv-conf.js';
+import type { ResolvConfSettings } from '../../core/io/netns-resolv-conf.js';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
 import { DnsServer } from '../../dns/io/dns-server.js';
@@ -133,11 +133,13 @@ export class NameServer {
    * port 53.
    * @param gateway This host's address in the workload's subnet.
    */
-  resolverForGateway(gateway: string): ResolverConfig | null {
+  resolverForGateway(gateway: string): ResolvConfSettings | null {
     const { host, clientPort } = this.#options.config.listen;
     const address = isSpecificAddress(host) ? host : gateway;
     const isServed = this.#server.status().addresses.includes(address);
-    return clientPort === 53 && isServed ? { address, search: this.#domain } : null;
+    return clientPort === 53 && isServed
+      ? { nameserver: address, searchDomain: this.#domain }
+      : null;
   }
 
   /**

@@ -20,7 +20,7 @@ export function createContainerEngines(
 ): ContainerEngines {
   return {
     description: sockets.length === 0 ? 'no engine configured' : `asked: ${sockets.join(', ')}`,
-    async find(id): Promise<RunningContainer | null> {
+    async findRunning(id): Promise<RunningContainer | null> {
       for (const socketPath of sockets.filter((path) => isContainerEngineAvailable(path))) {
         const response = await getContainerEngineJson(
           socketPath,
@@ -30,11 +30,11 @@ export function createContainerEngines(
       }
       return null;
     },
-    async names(): Promise<ReadonlyMap<string, string>> {
+    async listNames(): Promise<ReadonlyMap<string, string>> {
       const pods = await podNames().catch(() => []);
       return new Map([...pods, ...namesOf(await listContainers(sockets))]);
     },
-    async sidecars(): Promise<readonly SidecarContainer[]> {
+    async listSidecars(): Promise<readonly SidecarContainer[]> {
       return (await listContainers(sockets)).flatMap((container) => {
         const [, ownerId] =
           /^container:(.+)$/.exec(String(container.HostConfig?.NetworkMode)) ?? [];

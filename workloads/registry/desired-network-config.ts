@@ -3,7 +3,7 @@
  * current state. reconciler.ts applies the result when the workload is attached, and whenever the
  * entry or the host's state changes.
  */
-import type { ResolverConfig } from '../../core/io/netns-resolv-conf.js';
+import type { ResolvConfSettings } from '../../core/io/netns-resolv-conf.js';
 import { type Cidr, cidrContains, type Ip, ipFamily, parseCidr } from '../../core/ip.js';
 import type { GatewayRoute, StoredWorkload } from './workload-registry.js';
 
@@ -18,12 +18,12 @@ export interface HostGatewayState {
    * Returns the resolv.conf settings for a workload that uses the given gateway, or null if the
    * workload cannot use this host's DNS server.
    */
-  readonly resolverForGateway: (gateway: Ip) => ResolverConfig | null;
+  readonly resolverForGateway: (gateway: Ip) => ResolvConfSettings | null;
 }
 
 export interface WorkloadNetworkConfig {
   readonly routes: readonly GatewayRoute[];
-  readonly resolver: ResolverConfig | null;
+  readonly resolver: ResolvConfSettings | null;
 }
 
 /** The IPv4 and IPv6 default routes, with no gateway chosen yet. */

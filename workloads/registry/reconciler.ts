@@ -10,7 +10,7 @@ import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni-endpoint.js';
 import { isContainerId } from '../../core/container-types.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { ResolverConfig } from '../../core/io/netns-resolv-conf.js';
+import type { ResolvConfSettings } from '../../core/io/netns-resolv-conf.js';
 import {
   type Cidr,
   cidrContains,
@@ -65,7 +65,7 @@ export interface ReconcilerDeps {
    * Writes or removes a named namespace's resolv.conf. Returns an error message, or null on
    * success.
    */
-  readonly setResolver: (name: string, resolver: ResolverConfig | null) => string | null;
+  readonly setResolver: (name: string, resolver: ResolvConfSettings | null) => string | null;
 }
 
 interface DesiredState {

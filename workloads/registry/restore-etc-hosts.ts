@@ -25,7 +25,9 @@ export async function restoreContainerEtcHosts(
       sendContainerEngineRequest(socket, { path }),
     );
     const addresses = own ? cidrs.map(stripPrefixLength) : [];
-    hosts?.change((text) => addHostsFileEntries(text, { names: hosts.names, addresses, others }));
+    hosts?.editContent((text) =>
+      addHostsFileEntries(text, { hostnames: hosts.hostnames, addresses, extraLines: others }),
+    );
   } catch (error) {
     log.warn('failed to restore /etc/hosts entries in a restarted container', {
       container: container.slice(0, 12),

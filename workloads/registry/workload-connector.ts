@@ -252,7 +252,7 @@ export class WorkloadConnector {
     { port, link }: WorkloadVeth,
     requested: readonly Cidr[],
   ): Promise<void> {
-    const { missing, stale } = this.#deps.ipv6Mapping.diff(link.addresses, requested);
+    const { missing, stale } = this.#deps.ipv6Mapping.diffDerived(link.addresses, requested);
     const place = { netns, interfaceName: link.name, port, guardsMulticast: true };
     const all = [...link.addresses, ...missing];
     if (missing.length > 0) await this.#setUp(place, all, missing);

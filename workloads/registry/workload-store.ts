@@ -134,7 +134,7 @@ export class WorkloadStore {
     const empty: Content = Object.assign({}, EMPTY, ...sections.map((section) => section.empty));
     this.#sections = sections;
     this.#file = new DurableFile(
-      { path, content: z.object({ ...shape, ...content.shape }) },
+      { path, schema: z.object({ ...shape, ...content.shape }) },
       { log },
     );
     this.#save = new DebouncedSaver('workload names and attachments', {
@@ -198,7 +198,7 @@ export class WorkloadStore {
    * on success.
    */
   saved(): Promise<string | null> {
-    return this.#save.saved();
+    return this.#save.saveNow();
   }
 
   /** Writes pending changes now. */

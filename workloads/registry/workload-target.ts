@@ -119,7 +119,7 @@ async function find(target: string, { netns, engines }: WorkloadTargetDeps): Pro
     const ofProcess = netns.findProcess(Number(target));
     if (ofProcess !== null) return plain(ofProcess);
   }
-  const running = await engines.find(target);
+  const running = await engines.findRunning(target);
   if (running === null) {
     throw new RequestError(
       'target-not-found',

@@ -180,7 +180,7 @@ const unlessZero = (bytes: Uint8Array): Ip | null => {
 
 function readOptions(reader: ByteReader): Map<number, Uint8Array> {
   const options = new Map<number, Uint8Array>();
-  while (reader.remaining > 0) {
+  while (reader.remainingBytes > 0) {
     const option = reader.u8();
     if (option === Option.end) break;
     if (option !== 0) options.set(option, reader.bytes(reader.u8()));

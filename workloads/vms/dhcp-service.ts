@@ -420,8 +420,8 @@ export class DhcpService {
     const frame = buildDhcpReply(message, { mac: parseMac(mac), address: hostAddress }, address, {
       prefixLength: cidr?.prefixLength ?? 0,
       gateway: (routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null) as Ip | null,
-      nameServer: (resolver?.address ?? null) as Ip | null,
-      domain: resolver?.search.replace(/\.$/, '') ?? null,
+      nameServer: (resolver?.nameserver ?? null) as Ip | null,
+      domain: resolver?.searchDomain.replace(/\.$/, '') ?? null,
       mtuBytes: mtu,
     });
     sendFrame(this.#options.bridge, frame);

@@ -36,7 +36,7 @@ export class PortFrameReader {
     try {
       this.#reader ??= new NflogReader(this.#group, MAX_PACKET_BYTES);
       for (let reads = 0; reads < MAX_READS; reads++) {
-        const packets = this.#reader.take();
+        const packets = this.#reader.readPackets();
         if (packets === null) break;
         if (packets === 'lost') continue;
         for (const { ingress, payload } of packets) {

@@ -47,8 +47,8 @@ const pendingJoinSchema = z.object({
 /** The result of a successful join. It contains secrets. */
 export type PendingJoin = z.infer<typeof pendingJoinSchema>;
 
-const openFile = <T>(path: string, content: z.ZodType<T>): DurableFile<T> =>
-  new DurableFile({ path, content }, { log: silentLogger });
+const openFile = <T>(path: string, schema: z.ZodType<T>): DurableFile<T> =>
+  new DurableFile({ path, schema }, { log: silentLogger });
 
 const pendingJoinFile = (dbPrefix: string): DurableFile<PendingJoin> =>
   openFile(`${dbPrefix}${StateFileName.pendingJoin}`, pendingJoinSchema);

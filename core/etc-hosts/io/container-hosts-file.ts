@@ -11,7 +11,7 @@ import { editFile } from '../../io/edit-file.js';
 import { toSafeWord } from '../../untrusted-text.js';
 import { type ContainerHostsFile, HostsFileError } from '../container-entries.js';
 
-interface Inspection {
+interface ContainerInspectResponse {
   readonly HostsPath?: string;
   readonly Config?: { readonly Hostname?: string; readonly Domainname?: string };
   readonly Mounts?: readonly { readonly Destination?: string }[] | null;
@@ -48,7 +48,11 @@ export async function findContainerHostsFile(
     }
     if (response?.status !== 200) continue;
     const { body } = response;
-    const { HostsPath: file = '', Config: config, Mounts: mounts } = JSON.parse(body) as Inspection;
+    const {
+      HostsPath: file = '',
+      Config: config,
+      Mounts: mounts,
+    } = JSON.parse(body) as ContainerInspectResponse;
     if (mounts?.some(({ Destination }) => Destination === '/etc/hosts')) {
       const text = `${container} mounts a custom file as /etc/hosts; edit that file instead`;
       throw new HostsFileError(text);
@@ -56,8 +60,8 @@ export async function findContainerHostsFile(
     const { Hostname: host = '', Domainname: domain = '' } = config ?? {};
     if (file === '' || host === '') return null;
     const full = toSafeWord(domain === '' ? host : `${host}.${domain}`, 255);
-    const names = [...new Set([full, full.split('.')[0] as string])];
-    return { names, change: (edit) => changeFile(file, edit) };
+    const hostnames = [...new Set([full, full.split('.')[0] as string])];
+    return { hostnames, editContent: (edit) => changeFile(file, edit) };
   }
   if (failures.length > 0) throw failures[0];
   return null;

@@ -54,7 +54,7 @@ export interface HttpApplication {
    * Handles a request that matches no route. `isKnown` is true if the path exists for another
    * method.
    */
-  readonly onUnknown: (path: string, isKnown: boolean, response: HttpResponse) => void;
+  readonly onNoRoute: (path: string, isKnown: boolean, response: HttpResponse) => void;
   /**
    * Sends the response for an error thrown while reading or handling a request. `path` is the
    * route's path pattern.
@@ -95,7 +95,7 @@ interface RouteMatch {
 }
 
 export function createRequestListener(application: HttpApplication): RequestListener {
-  const { routes, admit, onUnknown, onError } = application;
+  const { routes, admit, onNoRoute, onError } = application;
   const fixed = new Map<string, HttpRoute>();
   const matching: { route: HttpRoute; matches: MatchFunction<Record<string, string>> }[] = [];
   for (const route of routes) {
@@ -119,7 +119,7 @@ export function createRequestListener(application: HttpApplication): RequestList
     try {
       if (admit?.(message, response) === false) return;
       const found = find(path, method === 'HEAD' ? 'GET' : method);
-      if (found === null) return onUnknown(path, isKnown(path), response);
+      if (found === null) return onNoRoute(path, isKnown(path), response);
       const { route, params } = found;
       routePath = route.path;
       const text = route.method === 'GET' ? null : await readBody(message, application);

@@ -41,15 +41,15 @@ export class LaneTransport implements OverlayTransport {
   readonly isPartial = true;
   readonly isLane = true;
   onEvent: (event: OverlayEvent) => void = () => {};
-  readonly #number: number;
-  readonly #plane: SleeveTransport;
+  readonly #laneIndex: number;
+  readonly #sleeve: SleeveTransport;
   readonly #steering: TapQueueSteering;
   /** The state of this thread's link for each connection, keyed by connection ID, oldest first. */
   readonly #links = new Map<number, LaneLink>();
   /** Peers that are reachable without a relay. */
-  #direct: ReadonlyMap<PeerName, PeerName> = new Map();
+  #directPeers: ReadonlyMap<PeerName, PeerName> = new Map();
   /** Peers whose flows the eBPF program currently steers to this thread. */
-  #steered: ReadonlySet<PeerName> = new Set();
+  #steeredPeers: ReadonlySet<PeerName> = new Set();
   /** The reason this data plane thread stopped, or null while it is running. */
   #stopReason: string | null = null;
 
@@ -59,15 +59,15 @@ export class LaneTransport implements OverlayTransport {
    */
   constructor(number: number, plane: SleeveTransport, steering: TapQueueSteering) {
     this.name = `lane${number}`;
-    this.#number = number;
-    this.#plane = plane;
+    this.#laneIndex = number;
+    this.#sleeve = plane;
     this.#steering = steering;
     plane.onEvent = (event) => this.#handleEvent(event);
   }
 
   prepare(peering: OverlayConnectionParams): void {
     const { connId, remotePeer: peer, remotePort, alternativeEndpoints: others = [] } = peering;
-    const port = remotePort === null ? null : getLaneUdpPort(remotePort, this.#number);
+    const port = remotePort === null ? null : getLaneUdpPort(remotePort, this.#laneIndex);
     const failureReason =
       (port ?? 0) > MAX_PORT
         ? "the peer's UDP port for this data plane thread would exceed 65535"
@@ -80,39 +80,39 @@ export class LaneTransport implements OverlayTransport {
     this.#links.set(connId, { peer, isUpLocally: false, isUpRemotely: false, hasMtu: false });
     const moved = others.map(({ ip, port }) => ({
       ip,
-      port: getLaneUdpPort(port, this.#number),
+      port: getLaneUdpPort(port, this.#laneIndex),
     }));
     const usable = moved.filter(({ port }) => port <= MAX_PORT);
-    this.#plane.prepare({ ...peering, remotePort: port, alternativeEndpoints: usable });
-    this.#steer();
+    this.#sleeve.prepare({ ...peering, remotePort: port, alternativeEndpoints: usable });
+    this.#updateSteering();
   }
 
   confirm(connId: number): void {
-    this.#plane.confirm(connId);
+    this.#sleeve.confirm(connId);
   }
 
   handleControl(connId: number, subTag: number, data: Uint8Array): void {
     if (subTag === LinkControlMessageType.laneState)
-      this.#change(connId, { isUpRemotely: data[0] === 1 });
-    else this.#plane.handleControl(connId, subTag, data);
+      this.#updateLink(connId, { isUpRemotely: data[0] === 1 });
+    else this.#sleeve.handleControl(connId, subTag, data);
   }
 
   renewKey(connId: number, epoch: number, key: Uint8Array): void {
-    this.#plane.renewKey(connId, epoch, key);
+    this.#sleeve.renewKey(connId, epoch, key);
   }
 
   useNewKey(connId: number): void {
-    this.#plane.useNewKey(connId);
+    this.#sleeve.useNewKey(connId);
   }
 
   testPath(connId: number): void {
-    this.#plane.testPath(connId);
+    this.#sleeve.testPath(connId);
   }
 
   stop(connId: number): void {
     this.#links.delete(connId);
-    this.#steer();
-    this.#plane.stop(connId);
+    this.#updateSteering();
+    this.#sleeve.stop(connId);
   }
 
   /**
@@ -121,20 +121,20 @@ export class LaneTransport implements OverlayTransport {
    */
   setForwarding({ peers, unicast, sealed }: ForwardingTables): void {
     const direct = [...unicast].filter(([peer, hop]) => hop === peer && sealed?.has(peer) !== true);
-    this.#direct = new Map(direct);
-    this.#plane.setForwarding({ peers, unicast: this.#direct, broadcast: new Map() });
-    this.#steer();
+    this.#directPeers = new Map(direct);
+    this.#sleeve.setForwarding({ peers, unicast: this.#directPeers, broadcast: new Map() });
+    this.#updateSteering();
   }
 
   forgetPeer(peer: PeerName): void {
-    this.#plane.forgetPeer(peer);
+    this.#sleeve.forgetPeer(peer);
   }
 
   /** Stops this lane permanently. Connections and rekeying continue without it. */
   end(failureReason: string): void {
     this.#stopReason = failureReason;
     for (const connId of [...this.#links.keys()]) this.#fail(connId, failureReason);
-    void this.#plane.close();
+    void this.#sleeve.close();
   }
 
   #fail(connId: number, reason: string): void {
@@ -156,18 +156,18 @@ export class LaneTransport implements OverlayTransport {
     if (event.type === 'established' || event.type === 'held') {
       const isUpLocally = event.type === 'established';
       this.#sendLaneState(event.connId, isUpLocally);
-      this.#change(event.connId, { isUpLocally });
+      this.#updateLink(event.connId, { isUpLocally });
     }
-    if (event.type === 'attributes') this.#change(event.connId, { hasMtu: true });
+    if (event.type === 'attributes') this.#updateLink(event.connId, { hasMtu: true });
     if (event.type !== 'established') this.onEvent(event);
   }
 
-  #change(connId: number, update: Partial<LaneLink>): void {
+  #updateLink(connId: number, update: Partial<LaneLink>): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
     const wasUsable = isLinkUsable(link);
     if (isLinkUsable(Object.assign(link, update)) === wasUsable) return;
-    this.#steer();
+    this.#updateSteering();
     if (!wasUsable) {
       this.onEvent({ type: 'established', connId });
       return;
@@ -183,19 +183,19 @@ export class LaneTransport implements OverlayTransport {
     this.onEvent({ type: 'path-in-doubt', connId });
   }
 
-  #steer(): void {
+  #updateSteering(): void {
     // If there are several links to the same peer, use only the newest link. The data plane applies
     // the same rule.
     const newest = new Map([...this.#links.values()].map((link) => [link.peer, link]));
     const usable = [...newest.values()].filter(
-      (link) => isLinkUsable(link) && this.#direct.has(link.peer),
+      (link) => isLinkUsable(link) && this.#directPeers.has(link.peer),
     );
-    const before = this.#steered;
+    const before = this.#steeredPeers;
     const now = new Set(usable.map(({ peer }) => peer));
-    this.#steered = now;
+    this.#steeredPeers = now;
     for (const peer of new Set([...before, ...now])) {
       if (before.has(peer) === now.has(peer)) continue;
-      this.#steering.setLane(peer, this.#number, now.has(peer));
+      this.#steering.setLaneUsable(peer, this.#laneIndex, now.has(peer));
     }
   }
 }

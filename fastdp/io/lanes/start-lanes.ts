@@ -52,13 +52,13 @@ export function startLanes(
 ): Lanes {
   const planes = Array.from({ length: count }, (_, index) => {
     const lane = index + 1;
-    const port = getLaneUdpPort(options.port, lane);
-    return new SleeveTransport({ ...options, lane, port, offloadsTested: true }, log);
+    const udpPort = getLaneUdpPort(options.udpPort, lane);
+    return new SleeveTransport({ ...options, lane, udpPort, offloadsTested: true }, log);
   });
   primary.lanes = planes;
   const lanes = planes.map((plane, index) => new LaneTransport(index + 1, plane, steering));
   for (const [index, plane] of planes.entries()) {
-    plane.onHeard = (heard) => primary.learnFromLane(heard);
+    plane.onMacObserved = (heard) => primary.learnMacFromLane(heard);
     plane.onDeviceEvent = (event) => {
       if (event.type === 'tap-opened') planes[index + 1]?.reopenTap();
       if (event.type !== 'loop-ended') return;

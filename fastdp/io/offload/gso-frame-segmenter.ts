@@ -52,7 +52,7 @@ export class GsoFrameSegmenter {
     if (frameBytes < 14) return -1;
     const gsoType = view.getUint8(VnetHeaderOffset.gsoType) & ~GSO_ECN;
     if (gsoType !== GSO_NONE) {
-      if (!this.#describe(buffer, view, gsoType, frameBytes)) return -1;
+      if (!this.#parseGsoFrame(buffer, view, gsoType, frameBytes)) return -1;
       return onGsoFrame?.(this.#gsoFrame) || this.#segment(view, sink);
     }
     if ((view.getUint8(VnetHeaderOffset.flags) & VNET_FLAG_NEEDS_CHECKSUM) !== 0) {
@@ -62,36 +62,27 @@ export class GsoFrameSegmenter {
     return 1;
   }
 
-  #describe(buffer: Uint8Array, view: DataView, gsoType: number, frameBytes: number): boolean {
+  #parseGsoFrame(buffer: Uint8Array, view: DataView, gsoType: number, frameBytes: number): boolean {
     const transport = gsoType === GSO_UDP ? UDP : TCP;
     if (transport === TCP && gsoType !== GSO_TCPV4 && gsoType !== GSO_TCPV6) return false;
     const at = VNET_HEADER_BYTES;
     const ip = findNetworkHeaderOffset(view, at, frameBytes);
     const start = view.getUint16(VnetHeaderOffset.checksumStart, true);
     const segmentBytes = view.getUint16(VnetHeaderOffset.gsoSize, true);
-    return this.#gsoFrame.describe(
-      buffer,
-      view,
-      at,
-      frameBytes,
-      transport,
-      ip,
-      start,
-      segmentBytes,
-    );
+    return this.#gsoFrame.parse(buffer, view, at, frameBytes, transport, ip, start, segmentBytes);
   }
 
   #segment(view: DataView, sink: FrameSink): number {
     const gsoFrame = this.#gsoFrame;
-    const { buffer, headerBytes, count, allowsPartialChecksum } = gsoFrame;
-    for (let index = 0; index < count; index++) {
+    const { buffer, headerBytes, segmentCount, allowsPartialChecksum } = gsoFrame;
+    for (let index = 0; index < segmentCount; index++) {
       const payload = gsoFrame.payloadBytesOf(index);
       const start = gsoFrame.payloadOffsetOf(index) - headerBytes;
       gsoFrame.writeHeader(view, start, index, payload);
-      if (!allowsPartialChecksum) gsoFrame.complete(view, start, payload);
+      if (!allowsPartialChecksum) gsoFrame.completeChecksum(view, start, payload);
       if (!sink(buffer, start, headerBytes + payload)) return index + 1;
     }
-    return count;
+    return segmentCount;
   }
 
   /**
@@ -104,8 +95,8 @@ export class GsoFrameSegmenter {
     const field = view.getUint16(VnetHeaderOffset.checksumOffset, true);
     if (start + field + 2 > frameBytes) return false;
     const open = this.#partialChecksum;
-    if (open.find(buffer, VNET_HEADER_BYTES, frameBytes)) {
-      if (open.transport === start && open.field === field) return true;
+    if (open.detect(buffer, VNET_HEADER_BYTES, frameBytes)) {
+      if (open.transportOffset === start && open.checksumFieldOffset === field) return true;
     }
     // Complete the checksum now, because later stages of the data plane would not detect that it is
     // partial. This happens with tunnelled packets, for example.

@@ -49,9 +49,9 @@ export interface CoalescedFrame {
   readonly header: Uint8Array;
   readonly headerBytes: number;
   /** Offset of each segment's payload in the source buffer. */
-  readonly pieceOffsets: Int32Array;
-  readonly pieceBytes: Int32Array;
-  readonly pieceCount: number;
+  readonly payloadOffsets: Int32Array;
+  readonly payloadBytes: Int32Array;
+  readonly segmentCount: number;
 }
 
 export interface CoalescedFrameSink {
@@ -62,57 +62,57 @@ export interface CoalescedFrameSink {
     frameBytes: number,
     mayBePartial: boolean,
   ): boolean;
-  writeJoined(buffer: Uint8Array, frame: CoalescedFrame): boolean;
+  writeCoalesced(buffer: Uint8Array, frame: CoalescedFrame): boolean;
 }
 
 export class SegmentCoalescer {
   readonly #sink: CoalescedFrameSink;
-  readonly #joinsUdp: boolean;
+  readonly #coalescesUdp: boolean;
   readonly #header = new Uint8Array(VNET_HEADER_BYTES + MAX_HEADER_BYTES);
   readonly #headerView = new DataView(this.#header.buffer);
-  readonly #pieceOffsets = new Int32Array(MAX_COALESCED_SEGMENTS);
-  readonly #pieceBytes = new Int32Array(MAX_COALESCED_SEGMENTS);
-  readonly #joined = {
+  readonly #payloadOffsets = new Int32Array(MAX_COALESCED_SEGMENTS);
+  readonly #payloadBytes = new Int32Array(MAX_COALESCED_SEGMENTS);
+  readonly #coalescedFrame = {
     header: this.#header,
     headerBytes: 0,
-    pieceOffsets: this.#pieceOffsets,
-    pieceBytes: this.#pieceBytes,
-    pieceCount: 0,
+    payloadOffsets: this.#payloadOffsets,
+    payloadBytes: this.#payloadBytes,
+    segmentCount: 0,
   };
   // The following fields describe the segments that are waiting to be coalesced. `#buffer` contains
-  // the segments, and `#count` is their number.
+  // the segments, and `#segmentCount` is their number.
   #buffer: Uint8Array | null = null;
   #view: DataView = new DataView(new ArrayBuffer(0));
-  #count = 0;
-  #firstAt = 0;
+  #segmentCount = 0;
+  #firstFrameOffset = 0;
   #frameBytes = 0;
   #headerBytes = 0;
   #transport: TransportProtocol = TCP;
   /** Offset of the transport header within a frame. */
-  #start = 0;
+  #transportHeaderOffset = 0;
   #isIpv6 = false;
   #segmentBytes = 0;
   /** Expected TCP sequence number of the next segment. */
   #nextSequence = 0;
-  #flags = 0;
-  #firstVerified = false;
+  #tcpFlags = 0;
+  #isFirstChecksumVerified = false;
   /** Whether the first segment may have a partial checksum. */
-  #mayBePartial = false;
+  #mayHavePartialChecksum = false;
   /**
    * The part of the TCP or UDP pseudo-header checksum that is the same for every segment: the sum
    * of the IP addresses and the protocol number.
    */
-  #flowSum = 0;
+  #pseudoHeaderBaseSum = 0;
   /**
    * The part of the IPv4 header checksum that is the same for every segment. It excludes the
    * length, identification and checksum fields.
    */
-  #ipSum = 0;
+  #ipHeaderBaseSum = 0;
 
   /** Creates a coalescer. `joinsUdp` must be true only if the device accepts UDP GSO frames. */
   constructor(sink: CoalescedFrameSink, joinsUdp: boolean) {
     this.#sink = sink;
-    this.#joinsUdp = joinsUdp;
+    this.#coalescesUdp = joinsUdp;
   }
 
   /**
@@ -127,11 +127,11 @@ export class SegmentCoalescer {
   /** Writes a frame, or queues it for coalescing. Returns false if an immediate write failed. */
   write(buffer: Uint8Array, offset: number, frameBytes: number, mayBePartial: boolean): boolean {
     if (buffer === this.#buffer) {
-      if (this.#count > 0 && this.#append(offset, frameBytes, mayBePartial)) return true;
-      const start = this.#transportOffset(offset, frameBytes);
+      if (this.#segmentCount > 0 && this.#append(offset, frameBytes, mayBePartial)) return true;
+      const start = this.#findTransportOffset(offset, frameBytes);
       if (start > 0) {
         this.flush();
-        this.#begin(offset, frameBytes, start, mayBePartial);
+        this.#beginGsoFrame(offset, frameBytes, start, mayBePartial);
         return true;
       }
     }
@@ -141,19 +141,24 @@ export class SegmentCoalescer {
 
   /** Writes the pending segments. */
   flush(): void {
-    const count = this.#count;
+    const count = this.#segmentCount;
     if (count === 0) return;
-    this.#count = 0;
+    this.#segmentCount = 0;
     const buffer = this.#buffer as Uint8Array;
     if (count === 1) {
-      this.#sink.writeSingle(buffer, this.#firstAt, this.#frameBytes, this.#mayBePartial);
+      this.#sink.writeSingle(
+        buffer,
+        this.#firstFrameOffset,
+        this.#frameBytes,
+        this.#mayHavePartialChecksum,
+      );
       return;
     }
     this.#finishHeader();
-    const joined = this.#joined;
+    const joined = this.#coalescedFrame;
     joined.headerBytes = VNET_HEADER_BYTES + this.#headerBytes;
-    joined.pieceCount = count;
-    this.#sink.writeJoined(buffer, joined);
+    joined.segmentCount = count;
+    this.#sink.writeCoalesced(buffer, joined);
   }
 
   /**
@@ -161,9 +166,9 @@ export class SegmentCoalescer {
    * must have a payload and must not be an IP fragment. It must not contain VLAN tags, padding,
    * IPv4 options or IPv6 extension headers. The only TCP flags allowed are ACK and PSH.
    */
-  #transportOffset(at: number, frameBytes: number): number {
+  #findTransportOffset(at: number, frameBytes: number): number {
     const view = this.#view;
-    if (frameBytes <= ETHERNET_BYTES + IPV4_BYTES + UDP.headerBytes) return 0;
+    if (frameBytes <= ETHERNET_BYTES + IPV4_BYTES + UDP.minHeaderBytes) return 0;
     const type = view.getUint16(at + 12);
     const ip = at + ETHERNET_BYTES;
     let start: number;
@@ -175,42 +180,44 @@ export class SegmentCoalescer {
       protocol = view.getUint8(ip + 9);
     } else if (type === ETHERTYPE_IPV6) {
       start = ETHERNET_BYTES + IPV6_HEADER_BYTES;
-      if (frameBytes <= start + UDP.headerBytes || view.getUint8(ip) >>> 4 !== 6) return 0;
+      if (frameBytes <= start + UDP.minHeaderBytes || view.getUint8(ip) >>> 4 !== 6) return 0;
       if (view.getUint16(ip + 4) !== frameBytes - start) return 0;
       protocol = view.getUint8(ip + 6);
     } else {
       return 0;
     }
     if (protocol === UDP.protocol) {
-      return this.#joinsUdp && view.getUint16(at + start + 4) === frameBytes - start ? start : 0;
+      return this.#coalescesUdp && view.getUint16(at + start + 4) === frameBytes - start
+        ? start
+        : 0;
     }
-    if (protocol !== TCP.protocol || frameBytes <= start + TCP.headerBytes) return 0;
+    if (protocol !== TCP.protocol || frameBytes <= start + TCP.minHeaderBytes) return 0;
     const flags = view.getUint8(at + start + 13);
     if ((flags & ~TCP_PSH) !== TCP_ACK) return 0;
     const headerBytes = (view.getUint8(at + start + 12) >>> 4) * 4;
-    return headerBytes >= TCP.headerBytes && start + headerBytes < frameBytes ? start : 0;
+    return headerBytes >= TCP.minHeaderBytes && start + headerBytes < frameBytes ? start : 0;
   }
 
-  #begin(at: number, frameBytes: number, start: number, mayBePartial: boolean): void {
+  #beginGsoFrame(at: number, frameBytes: number, start: number, mayBePartial: boolean): void {
     const view = this.#view;
-    this.#start = start;
+    this.#transportHeaderOffset = start;
     this.#isIpv6 = start !== ETHERNET_BYTES + IPV4_BYTES;
     this.#transport = findTransportProtocol(
       view.getUint8(at + (this.#isIpv6 ? 20 : 23)),
     ) as TransportProtocol;
     const isTcp = this.#transport === TCP;
-    const transportBytes = isTcp ? (view.getUint8(at + start + 12) >>> 4) * 4 : UDP.headerBytes;
+    const transportBytes = isTcp ? (view.getUint8(at + start + 12) >>> 4) * 4 : UDP.minHeaderBytes;
     this.#headerBytes = start + transportBytes;
-    this.#count = 1;
-    this.#firstAt = at;
+    this.#segmentCount = 1;
+    this.#firstFrameOffset = at;
     this.#frameBytes = frameBytes;
     this.#segmentBytes = frameBytes - this.#headerBytes;
     if (isTcp) this.#nextSequence = (view.getInt32(at + start + 4) + this.#segmentBytes) | 0;
-    this.#flags = isTcp ? view.getUint8(at + start + 13) : 0;
-    this.#firstVerified = false;
-    this.#mayBePartial = mayBePartial;
-    this.#pieceOffsets[0] = at + this.#headerBytes;
-    this.#pieceBytes[0] = this.#segmentBytes;
+    this.#tcpFlags = isTcp ? view.getUint8(at + start + 13) : 0;
+    this.#isFirstChecksumVerified = false;
+    this.#mayHavePartialChecksum = mayBePartial;
+    this.#payloadOffsets[0] = at + this.#headerBytes;
+    this.#payloadBytes[0] = this.#segmentBytes;
   }
 
   /**
@@ -219,33 +226,34 @@ export class SegmentCoalescer {
    */
   #append(at: number, frameBytes: number, mayBePartial: boolean): boolean {
     const payload = frameBytes - this.#headerBytes;
-    const last = this.#pieceBytes[this.#count - 1] as number;
+    const last = this.#payloadBytes[this.#segmentCount - 1] as number;
     if (
       payload <= 0 ||
       payload > this.#segmentBytes ||
       last !== this.#segmentBytes ||
-      this.#count === MAX_COALESCED_SEGMENTS ||
+      this.#segmentCount === MAX_COALESCED_SEGMENTS ||
       // Stop coalescing after PSH, because the sender wants the data delivered immediately.
-      (this.#flags & TCP_PSH) !== 0 ||
+      (this.#tcpFlags & TCP_PSH) !== 0 ||
       this.#frameBytes + payload - ETHERNET_BYTES > MAX_PACKET_BYTES ||
-      !this.#sameHeader(at, frameBytes)
+      !this.#hasSameHeader(at, frameBytes)
     ) {
       return false;
     }
-    if (!this.#firstVerified) {
-      this.#sumFlow();
+    if (!this.#isFirstChecksumVerified) {
+      this.#computeBaseSums();
       const firstBytes = this.#headerBytes + this.#segmentBytes;
-      if (!this.#isChecksumValid(this.#firstAt, firstBytes, this.#mayBePartial)) return false;
-      this.#firstVerified = true;
+      if (!this.#isChecksumValid(this.#firstFrameOffset, firstBytes, this.#mayHavePartialChecksum))
+        return false;
+      this.#isFirstChecksumVerified = true;
     }
     if (!this.#isChecksumValid(at, frameBytes, mayBePartial)) return false;
-    this.#pieceOffsets[this.#count] = at + this.#headerBytes;
-    this.#pieceBytes[this.#count] = payload;
-    this.#count++;
+    this.#payloadOffsets[this.#segmentCount] = at + this.#headerBytes;
+    this.#payloadBytes[this.#segmentCount] = payload;
+    this.#segmentCount++;
     this.#frameBytes += payload;
     if (this.#transport === TCP) {
       this.#nextSequence = (this.#nextSequence + payload) | 0;
-      this.#flags |= this.#view.getUint8(at + this.#start + 13);
+      this.#tcpFlags |= this.#view.getUint8(at + this.#transportHeaderOffset + 13);
     }
     return true;
   }
@@ -255,23 +263,23 @@ export class SegmentCoalescer {
    * checksums. The length fields must match the frame, and the sequence number must be consecutive.
    * Without the DF bit, the IPv4 ID must also be consecutive.
    */
-  #sameHeader(at: number, frameBytes: number): boolean {
+  #hasSameHeader(at: number, frameBytes: number): boolean {
     const view = this.#view;
-    const first = this.#firstAt;
-    const start = this.#start;
+    const first = this.#firstFrameOffset;
+    const start = this.#transportHeaderOffset;
     // Compare the MAC addresses, the EtherType and the first two bytes of the IP header.
-    if (!this.#sameWords(at, first, 0, 16)) return false;
+    if (!this.#hasSameWords(at, first, 0, 16)) return false;
     if (this.#isIpv6) {
       if (view.getUint16(at + 16) !== view.getUint16(first + 16)) return false;
       if (view.getUint16(at + 18) !== frameBytes - start) return false;
       if (view.getUint16(at + 20) !== view.getUint16(first + 20)) return false;
-      if (!this.#sameWords(at, first, 22, 54)) return false;
+      if (!this.#hasSameWords(at, first, 22, 54)) return false;
     } else {
       if (view.getUint16(at + 16) !== frameBytes - ETHERNET_BYTES) return false;
       if (view.getInt32(at + 20) !== view.getInt32(first + 20)) return false;
-      if (!this.#sameWords(at, first, 26, 34)) return false;
+      if (!this.#hasSameWords(at, first, 26, 34)) return false;
       const passed = view.getUint16(at + 18) - view.getUint16(first + 18);
-      if (view.getUint16(at + 20) !== DF && (passed & 0xffff) !== this.#count) return false;
+      if (view.getUint16(at + 20) !== DF && (passed & 0xffff) !== this.#segmentCount) return false;
     }
     if (view.getInt32(at + start) !== view.getInt32(first + start)) return false;
     if (this.#transport === UDP) return view.getUint16(at + start + 4) === frameBytes - start;
@@ -281,7 +289,7 @@ export class SegmentCoalescer {
       view.getInt32(at + start + 8) === view.getInt32(first + start + 8) &&
       (flags & ~(TCP_PSH << 16)) === 0 &&
       view.getUint16(at + start + 18) === view.getUint16(first + start + 18) &&
-      this.#sameWords(at, first, start + 20, this.#headerBytes)
+      this.#hasSameWords(at, first, start + 20, this.#headerBytes)
     );
   }
 
@@ -289,7 +297,7 @@ export class SegmentCoalescer {
    * Returns true if two frames have identical bytes from offset `from` up to, but excluding, offset
    * `to`. The length of the range must be a multiple of four.
    */
-  #sameWords(at: number, first: number, from: number, to: number): boolean {
+  #hasSameWords(at: number, first: number, from: number, to: number): boolean {
     const view = this.#view;
     for (let i = from; i < to; i += 4) {
       if (view.getInt32(at + i) !== view.getInt32(first + i)) return false;
@@ -305,12 +313,12 @@ export class SegmentCoalescer {
       // hide any corruption.
       const perSegmentSum =
         view.getUint16(at + 16) + view.getUint16(at + 18) + view.getUint16(at + 24);
-      if (foldChecksum(this.#ipSum + perSegmentSum) !== 0xffff) return false;
+      if (foldChecksum(this.#ipHeaderBaseSum + perSegmentSum) !== 0xffff) return false;
     }
-    const start = at + this.#start;
-    const bytes = frameBytes - this.#start;
-    const pseudo = this.#flowSum + bytes;
-    const checksum = view.getUint16(start + this.#transport.checksumField);
+    const start = at + this.#transportHeaderOffset;
+    const bytes = frameBytes - this.#transportHeaderOffset;
+    const pseudo = this.#pseudoHeaderBaseSum + bytes;
+    const checksum = view.getUint16(start + this.#transport.checksumFieldOffset);
     if (mayBePartial && checksum === foldChecksum(pseudo)) return true;
     // Do not coalesce UDP datagrams that have no checksum, because coalescing would add a checksum.
     if (checksum === 0 && this.#transport === UDP) return false;
@@ -318,19 +326,19 @@ export class SegmentCoalescer {
   }
 
   /** Precomputes the checksum terms that all segments of the flow share. */
-  #sumFlow(): void {
+  #computeBaseSums(): void {
     const view = this.#view;
-    const at = this.#firstAt;
-    this.#flowSum = this.#pseudoSum(view, at);
+    const at = this.#firstFrameOffset;
+    this.#pseudoHeaderBaseSum = this.#pseudoHeaderSum(view, at);
     if (this.#isIpv6) return;
-    this.#ipSum =
+    this.#ipHeaderBaseSum =
       view.getUint16(at + 14) +
       onesComplementSum(view, at + 20, 4) +
       onesComplementSum(view, at + 26, 8);
   }
 
   /** Returns the pseudo-header sum of the addresses and protocol, excluding the length. */
-  #pseudoSum(view: DataView, at: number): number {
+  #pseudoHeaderSum(view: DataView, at: number): number {
     const ip = at + ETHERNET_BYTES;
     const addresses = this.#isIpv6
       ? onesComplementSum(view, ip + 8, 32)
@@ -344,11 +352,11 @@ export class SegmentCoalescer {
     const source = this.#buffer as Uint8Array;
     const at = VNET_HEADER_BYTES;
     for (let i = 0; i < this.#headerBytes; i++) {
-      header[at + i] = source[this.#firstAt + i] as number;
+      header[at + i] = source[this.#firstFrameOffset + i] as number;
     }
-    const start = at + this.#start;
+    const start = at + this.#transportHeaderOffset;
     const ip = at + ETHERNET_BYTES;
-    const bytes = this.#frameBytes - this.#start;
+    const bytes = this.#frameBytes - this.#transportHeaderOffset;
     if (this.#isIpv6) {
       view.setUint16(ip + 4, bytes);
     } else {
@@ -358,18 +366,21 @@ export class SegmentCoalescer {
     }
     let gsoType: number = GSO_UDP;
     if (this.#transport === TCP) {
-      view.setUint8(start + 13, this.#flags);
+      view.setUint8(start + 13, this.#tcpFlags);
       gsoType = this.#isIpv6 ? GSO_TCPV6 : GSO_TCPV4;
     } else {
       view.setUint16(start + 4, bytes);
     }
-    const { checksumField } = this.#transport;
-    view.setUint16(start + checksumField, foldChecksum(this.#pseudoSum(view, at) + bytes));
+    const { checksumFieldOffset } = this.#transport;
+    view.setUint16(
+      start + checksumFieldOffset,
+      foldChecksum(this.#pseudoHeaderSum(view, at) + bytes),
+    );
     view.setUint8(VnetHeaderOffset.flags, VNET_FLAG_NEEDS_CHECKSUM);
     view.setUint8(VnetHeaderOffset.gsoType, gsoType);
     view.setUint16(VnetHeaderOffset.headerBytes, this.#headerBytes, true);
     view.setUint16(VnetHeaderOffset.gsoSize, this.#segmentBytes, true);
-    view.setUint16(VnetHeaderOffset.checksumStart, this.#start, true);
-    view.setUint16(VnetHeaderOffset.checksumOffset, checksumField, true);
+    view.setUint16(VnetHeaderOffset.checksumStart, this.#transportHeaderOffset, true);
+    view.setUint16(VnetHeaderOffset.checksumOffset, checksumFieldOffset, true);
   }
 }

@@ -45,7 +45,7 @@ export class BpfMacAddressMap implements BpfMacMapOperations {
     this.#map.delete(keyOf(mac));
   }
 
-  takeSeen(mac: number): boolean {
+  takeSeenFlag(mac: number): boolean {
     const key = keyOf(mac);
     const value = this.#map.get(key);
     if (value === null || value[MAC_ADDRESS_MAP_LAYOUT.seen] === 0) return false;

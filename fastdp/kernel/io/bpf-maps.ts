@@ -48,7 +48,7 @@ export class BpfMaps implements FastPathMapOperations {
   }
 
   setRoute(shortId: number, route: VxlanPeerRoute): void {
-    const { remoteIp, localIp, vni, maxFrameBytes, clamps = false } = route;
+    const { remoteIp, localIp, vni, maxFrameBytes, needsMssClamping = false } = route;
     const value = new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes);
     const view = viewOf(value);
     const family = isIpv6(remoteIp) ? TunnelFlag.ipv6 : TunnelFlag.noChecksum;
@@ -58,7 +58,7 @@ export class BpfMaps implements FastPathMapOperations {
     value.set(tunnelAddress(localIp), ROUTES_MAP_LAYOUT.key + BPF_TUNNEL_KEY_LAYOUT.local);
     view.setUint32(ROUTES_MAP_LAYOUT.flags, family | TunnelFlag.dontFragment, true);
     view.setUint32(ROUTES_MAP_LAYOUT.maxFrame, maxFrameBytes, true);
-    view.setUint32(ROUTES_MAP_LAYOUT.clamps, clamps ? 1 : 0, true);
+    view.setUint32(ROUTES_MAP_LAYOUT.clamps, needsMssClamping ? 1 : 0, true);
     this.#maps.routes.set(encodeU32s(shortId), value);
   }
 
@@ -95,13 +95,13 @@ export class BpfMaps implements FastPathMapOperations {
    * is the sender's short peer ID. It must match the source ID encoded in the VNI, unless the VNI
    * is ANY_VNI.
    */
-  allow(pair: VxlanSender, shortId: number): void {
+  allowSender(pair: VxlanSender, shortId: number): void {
     const key = pairKey(pair);
     this.#maps.pairs.set(key, encodeU32s(shortId));
     if (pair.vni !== ANY_VNI) this.#maps.senders.set(encodeU32s(shortId), key);
   }
 
-  refuse(pair: VxlanSender): void {
+  removeSender(pair: VxlanSender): void {
     const key = pairKey(pair);
     const index = encodeU32s(getSourcePeerIdFromVni(pair.vni));
     const last = this.#maps.senders.get(index);
@@ -112,7 +112,7 @@ export class BpfMaps implements FastPathMapOperations {
   }
 
   /** Returns all allowed senders. */
-  pairs(): VxlanSender[] {
+  allowedSenders(): VxlanSender[] {
     return this.#maps.pairs.keys().map((key) => {
       const vni = viewOf(key).getUint32(ALLOWED_SENDERS_MAP_LAYOUT.vni, true);
       return { remoteIp: ipFromBytes(key.subarray(0, ALLOWED_SENDERS_MAP_LAYOUT.vni)), vni };
@@ -141,7 +141,7 @@ export class BpfMaps implements FastPathMapOperations {
       remoteIp: ipFromBytes(
         value.subarray(HEARTBEATS_MAP_LAYOUT.remote, HEARTBEATS_MAP_LAYOUT.rest),
       ),
-      rest: value.subarray(HEARTBEATS_MAP_LAYOUT.rest),
+      lengthAndVersion: value.subarray(HEARTBEATS_MAP_LAYOUT.rest),
     };
   }
 
@@ -160,7 +160,7 @@ export class BpfMaps implements FastPathMapOperations {
     this.#maps.traffic.set(encodeU32s(shortId), new Uint8Array(TRAFFIC_MAP_LAYOUT.valueBytes));
   }
 
-  refusals(): Record<KernelDropReason, number> {
+  dropCounts(): Record<KernelDropReason, number> {
     const counts = KERNEL_DROP_REASONS.map((reason, index) => {
       const view = viewOf(this.#maps.refused.get(encodeU32s(index)));
       return [reason, Number(view?.getBigUint64(0, true) ?? 0n)];

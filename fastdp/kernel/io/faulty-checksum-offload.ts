@@ -24,11 +24,11 @@ const STANDARD_PORT = 4789;
  */
 export function disableFaultyChecksumOffload(
   netlink: RouteNetlink,
-  { name, port }: { readonly name: string; readonly port: number },
+  { name, udpPort }: { readonly name: string; readonly udpPort: number },
   log: Logger,
   faultyDrivers: readonly string[] = FAULTY_DRIVERS,
 ): string | null {
-  if (port === STANDARD_PORT) return null;
+  if (udpPort === STANDARD_PORT) return null;
   const isFaulty = (driver: string | null): driver is string =>
     driver !== null && faultyDrivers.includes(driver);
   const driver = netlink.links().map(tryDriver).find(isFaulty);

@@ -48,7 +48,7 @@ function test(): string | null {
     } finally {
       netlink.close();
     }
-    const options = { name: VXLAN, port: PORT, tapName: TAP, mayAdopt: false };
+    const options = { name: VXLAN, udpPort: PORT, tapName: TAP, mayReuseMaps: false };
     const device = VxlanDevice.open(options, silentLogger);
     try {
       new BpfMacAddressMap(device.maps.addresses).setAddress(MAC, SHORT_ID);
@@ -69,7 +69,7 @@ function sendAround(tap: Tap, tables: BpfMaps): string | null {
     vni,
     maxFrameBytes: FRAME_BYTES,
   });
-  tables.allow({ remoteIp: LOOPBACK, vni }, SHORT_ID);
+  tables.allowSender({ remoteIp: LOOPBACK, vni }, SHORT_ID);
   const frame = new Uint8Array(FRAME_BYTES).fill(SHORT_ID);
   new DataView(frame.buffer).setUint16(0, Math.floor(MAC / 2 ** 32));
   new DataView(frame.buffer).setUint32(2, MAC % 2 ** 32);

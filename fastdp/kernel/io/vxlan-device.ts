@@ -76,23 +76,23 @@ export type FastPathBpfMaps = Readonly<Record<keyof FastPathMapFds, BpfMap>>;
 export interface VxlanDeviceOptions {
   readonly name: string;
   /** The VXLAN UDP port, which must be the same on all peers. */
-  readonly port: number;
+  readonly udpPort: number;
   readonly tapName: string;
   /**
    * Whether to reuse the eBPF maps left by the previous router process. Reusing them lets the
    * kernel keep forwarding during a restart.
    */
-  readonly mayAdopt: boolean;
+  readonly mayReuseMaps: boolean;
 }
 
 export class VxlanDevice {
-  readonly index: number;
+  readonly interfaceIndex: number;
   readonly maps: FastPathBpfMaps;
   /**
    * Whether the eBPF maps were reused from the previous router process instead of being newly
    * created.
    */
-  readonly adopted: boolean;
+  readonly hasReusedMaps: boolean;
   readonly #options: VxlanDeviceOptions;
   #tapIndex = 0;
   /**
@@ -108,9 +108,9 @@ export class VxlanDevice {
     adopted: boolean,
   ) {
     this.#options = options;
-    this.index = index;
+    this.interfaceIndex = index;
     this.maps = maps;
-    this.adopted = adopted;
+    this.hasReusedMaps = adopted;
   }
 
   /**
@@ -123,16 +123,16 @@ export class VxlanDevice {
     let createdLink: NetlinkLink | null = null;
     try {
       const present = findLink(netlink, options.name);
-      const isReusable = present?.kind === 'vxlan' && present.vxlanPort === options.port;
-      const inherited = isReusable && options.mayAdopt ? inheritMaps(present.index, log) : null;
+      const isReusable = present?.kind === 'vxlan' && present.vxlanPort === options.udpPort;
+      const inherited = isReusable && options.mayReuseMaps ? inheritMaps(present.index, log) : null;
       let link = inherited === null ? null : present;
       // If a VXLAN device exists but its eBPF maps cannot be reused, delete the device and create
       // it again. Its old programs would otherwise run before the new programs, and detaching them
       // requires extra privileges.
       if (present !== null && link === null) netlink.deleteLink(present.index);
       if (link === null) {
-        removeLegacyDevice(netlink, options.port, log);
-        netlink.addVxlan({ name: options.name, port: options.port, mtu: VXLAN_MTU });
+        removeLegacyDevice(netlink, options.udpPort, log);
+        netlink.addVxlan({ name: options.name, port: options.udpPort, mtu: VXLAN_MTU });
         link = netlink.link(options.name);
         createdLink = link;
       }
@@ -174,9 +174,9 @@ export class VxlanDevice {
       }
       attachPoints.push([name, device, direction]);
     };
-    attach(this.index, 'out', 'weave_out', buildEgressProgram(fds, tap));
-    attach(this.index, 'in', 'weave_in', buildIngressProgram(fds, tap));
-    attach(tap, 'in', INJECT, buildTapToBridgeBpfProgram(this.index));
+    attach(this.interfaceIndex, 'out', 'weave_out', buildEgressProgram(fds, tap));
+    attach(this.interfaceIndex, 'in', 'weave_in', buildIngressProgram(fds, tap));
+    attach(tap, 'in', INJECT, buildTapToBridgeBpfProgram(this.interfaceIndex));
     this.#tapIndex = tap;
     this.#attachPoints = attachPoints;
   }
@@ -210,7 +210,7 @@ export class VxlanDevice {
     try {
       const { mtu } = netlink.link(this.#options.name);
       if (mtu === VXLAN_MTU) return null;
-      netlink.setMtu(this.index, VXLAN_MTU);
+      netlink.setMtu(this.interfaceIndex, VXLAN_MTU);
       return `the MTU of the VXLAN device was changed to ${mtu}`;
     } finally {
       netlink.close();
@@ -247,7 +247,7 @@ export function removeVxlanDevice(name: string, tapName: string): void {
 export function supportsTunnelSourceAddress(): boolean {
   const program = BpfProgram.load('weave_test', buildTunnelSourceIpFeatureProbe());
   try {
-    return program.test(new Uint8Array(64)).result === 0;
+    return program.testRun(new Uint8Array(64)).result === 0;
   } finally {
     program.close();
   }
@@ -266,9 +266,9 @@ function findLink(netlink: RouteNetlink, name: string): NetlinkLink | null {
  * Deletes the VXLAN device that Weave Net 2 leaves behind, because two VXLAN devices cannot share
  * the UDP port.
  */
-function removeLegacyDevice(netlink: RouteNetlink, port: number, log: Logger): void {
-  const link = findLink(netlink, `vxlan-${port}`);
-  if (link?.kind !== 'vxlan' || link.vxlanPort !== port) return;
+function removeLegacyDevice(netlink: RouteNetlink, udpPort: number, log: Logger): void {
+  const link = findLink(netlink, `vxlan-${udpPort}`);
+  if (link?.kind !== 'vxlan' || link.vxlanPort !== udpPort) return;
   netlink.deleteLink(link.index);
   log.info('removed the VXLAN device left by Weave Net 2', { device: link.name });
 }
@@ -277,12 +277,12 @@ function removeLegacyDevice(netlink: RouteNetlink, port: number, log: Logger): v
 function explainPortConflict(
   error: unknown,
   netlink: RouteNetlink,
-  { name, port }: VxlanDeviceOptions,
+  { name, udpPort }: VxlanDeviceOptions,
 ): unknown {
   if (!hasErrno(error, Errno.EEXIST) && !hasErrno(error, Errno.EADDRINUSE)) return error;
-  const other = netlink.links().find((link) => link.vxlanPort === port && link.name !== name);
+  const other = netlink.links().find((link) => link.vxlanPort === udpPort && link.name !== name);
   const portOwner = other === undefined ? 'another process' : `the VXLAN device "${other.name}"`;
-  const text = `UDP port ${port} is needed for VXLAN but is already in use by ${portOwner}`;
+  const text = `UDP port ${udpPort} is needed for VXLAN but is already in use by ${portOwner}`;
   return new WeaveError('vxlan-port-in-use', text, { cause: error });
 }
 
@@ -332,7 +332,7 @@ function inheritMaps(device: number, log: Logger): FastPathBpfMaps | null {
 }
 
 const matchesSpec = (map: BpfMap, shape: BpfMapSpec): boolean =>
-  map.shape.type === shape.type &&
-  map.shape.keyBytes === shape.keyBytes &&
-  map.shape.valueBytes === shape.valueBytes &&
-  map.shape.maxEntries === shape.maxEntries;
+  map.spec.type === shape.type &&
+  map.spec.keyBytes === shape.keyBytes &&
+  map.spec.valueBytes === shape.valueBytes &&
+  map.spec.maxEntries === shape.maxEntries;

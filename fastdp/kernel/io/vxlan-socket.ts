@@ -30,7 +30,7 @@ const IPV6_MTU_DISCOVER = 23;
 const PMTUDISC_PROBE = 3;
 
 export class VxlanSocket {
-  readonly #port: number;
+  readonly #vxlanPort: number;
   readonly #log: Logger;
   readonly #sockets = new Map<Family, { readonly fd: number; readonly batch: SendBatch }>();
 
@@ -39,7 +39,7 @@ export class VxlanSocket {
    * @throws {SysError}
    */
   constructor(port: number, log: Logger) {
-    this.#port = port;
+    this.#vxlanPort = port;
     this.#log = log;
     for (const family of [4, 6] as const) {
       const fd = openSocket(family);
@@ -61,7 +61,7 @@ export class VxlanSocket {
     const memory = new NativeMemory(length);
     memory.bytes.set(datagram);
     const batch = this.#sockets.get(ipFamily(remoteIp))?.batch;
-    const remote = { ip: remoteIp, port: this.#port };
+    const remote = { ip: remoteIp, port: this.#vxlanPort };
     const way = createUnderlayPath(remote, localIp ?? ANY_ADDRESS[ipFamily(remoteIp)]);
     batch?.add(memory.address, length, length, way, 0);
     batch?.flush((_, errorNumber) => {

@@ -37,7 +37,7 @@ const NO_TRAFFIC: KernelTrafficCounters = {
 export interface VxlanTransportOptions {
   readonly localPeer: PeerName;
   /** The TCP port for peer connections. VXLAN uses UDP port `port + 1`. */
-  readonly port: number;
+  readonly meshPort: number;
   /** MTU of workload interfaces. */
   readonly workloadMtu: number;
   readonly deviceName: string;
@@ -47,7 +47,7 @@ export interface VxlanTransportOptions {
    * This must be false if any connection needs encryption, because an old route could send that
    * connection's traffic in plaintext.
    */
-  readonly mayInherit: boolean;
+  readonly mayInheritRoutes: boolean;
 }
 
 /** A snapshot of the kernel fast path's counters. */
@@ -67,18 +67,21 @@ export class VxlanTransport implements OverlayTransport {
   readonly inheritedShortId: number | null;
   readonly #options: VxlanTransportOptions;
   readonly #device: VxlanDevice;
-  readonly #tables: BpfMaps;
+  readonly #maps: BpfMaps;
   readonly #socket: VxlanSocket;
-  readonly #paths: VxlanTunnelManager;
+  readonly #tunnels: VxlanTunnelManager;
   readonly #log: Logger;
   /**
    * Baseline values of the kernel's traffic counters for each neighbour. The counters are indexed
    * by short peer ID, and IDs can be reused, so `status` reports only the increase since the
    * baseline.
    */
-  readonly #traffic = new Map<PeerName, { shortId: number; before: KernelTrafficCounters }>();
+  readonly #trafficBaselines = new Map<
+    PeerName,
+    { shortId: number; before: KernelTrafficCounters }
+  >();
   /** Each neighbour's total frame count when this host last checked for activity. */
-  #framesSeen = new Map<PeerName, number>();
+  #lastFrameCounts = new Map<PeerName, number>();
   readonly #activityTimer: NodeJS.Timeout;
   #timer: NodeJS.Timeout | null = null;
   #isClosed = false;
@@ -94,10 +97,10 @@ export class VxlanTransport implements OverlayTransport {
     this.#log = log;
     this.#device = device;
     this.#socket = socket;
-    this.#tables = new BpfMaps(device.maps);
+    this.#maps = new BpfMaps(device.maps);
     const choosesSource = supportsTunnelSourceAddress();
-    this.#paths = new VxlanTunnelManager(options, {
-      tables: this.#tables,
+    this.#tunnels = new VxlanTunnelManager(options, {
+      maps: this.#maps,
       // Send heartbeats from the same address as data frames, because the peer only accepts frames
       // from that address.
       sendHeartbeat: (endpoint, uid, frameBytes) =>
@@ -108,15 +111,17 @@ export class VxlanTransport implements OverlayTransport {
         ),
       underlayMtu,
     });
-    const inherited = device.adopted ? this.#tables.routes() : new Map<number, VxlanPeerRoute>();
-    this.#tables.forgetHeartbeats();
-    for (const shortId of inherited.keys()) this.#tables.resetTraffic(shortId);
-    this.#paths.inherit(inherited, this.#tables.pairs(), performance.now());
+    const inherited = device.hasReusedMaps
+      ? this.#maps.routes()
+      : new Map<number, VxlanPeerRoute>();
+    this.#maps.forgetHeartbeats();
+    for (const shortId of inherited.keys()) this.#maps.resetTraffic(shortId);
+    this.#tunnels.inheritRoutes(inherited, this.#maps.allowedSenders(), performance.now());
     const [first] = inherited.values();
     this.inheritedShortId = first === undefined ? null : getSourcePeerIdFromVni(first.vni);
     // Start the timer last, so that it does not outlive a constructor that throws.
     this.#activityTimer = setInterval(
-      () => this.#reportActive(),
+      () => this.#reportActivePeers(),
       PEER_ACTIVITY_REPORT_INTERVAL_MS,
     ).unref();
   }
@@ -127,10 +132,10 @@ export class VxlanTransport implements OverlayTransport {
    * @throws {WeaveError} If a kernel operation fails.
    */
   static open(options: VxlanTransportOptions, log: Logger): VxlanTransport {
-    const { port, deviceName: name, tapName, mayInherit: mayAdopt } = options;
-    const socket = new VxlanSocket(port + 1, log);
+    const { meshPort, deviceName: name, tapName, mayInheritRoutes: mayReuseMaps } = options;
+    const socket = new VxlanSocket(meshPort + 1, log);
     try {
-      const device = VxlanDevice.open({ name, port: port + 1, tapName, mayAdopt }, log);
+      const device = VxlanDevice.open({ name, udpPort: meshPort + 1, tapName, mayReuseMaps }, log);
       return new VxlanTransport(options, device, socket, log);
     } catch (error) {
       socket.close();
@@ -139,7 +144,7 @@ export class VxlanTransport implements OverlayTransport {
   }
 
   /** File descriptor of the eBPF map in which the data plane stores learnt MAC addresses. */
-  get addressesFd(): number {
+  get macMapFd(): number {
     return this.#device.maps.addresses.fd;
   }
 
@@ -166,34 +171,34 @@ export class VxlanTransport implements OverlayTransport {
   }
 
   prepare(peering: OverlayConnectionParams): void {
-    this.#run((nowMs) => this.#paths.prepare(peering, nowMs));
+    this.#runAndDeliverEvents((nowMs) => this.#tunnels.prepare(peering, nowMs));
   }
 
   confirm(connId: number): void {
-    this.#run((nowMs) => this.#paths.confirm(connId, nowMs));
+    this.#runAndDeliverEvents((nowMs) => this.#tunnels.confirm(connId, nowMs));
   }
 
   handleControl(connId: number, subTag: number, data: Uint8Array): void {
-    this.#run((nowMs) => this.#paths.handleControl(connId, subTag, data, nowMs));
+    this.#runAndDeliverEvents((nowMs) => this.#tunnels.handleControl(connId, subTag, data, nowMs));
   }
 
   renewKey(connId: number, epoch: number, key: Uint8Array): void {
-    this.#run(() => this.#paths.renewKey(connId, epoch));
+    this.#runAndDeliverEvents(() => this.#tunnels.renewKey(connId, epoch));
     key.fill(0);
   }
 
   useNewKey(): void {}
 
   setPathMtu(connId: number, pathMtu: number): void {
-    this.#run((nowMs) => this.#paths.setPathMtu(connId, pathMtu, nowMs));
+    this.#runAndDeliverEvents((nowMs) => this.#tunnels.setPathMtu(connId, pathMtu, nowMs));
   }
 
   stop(connId: number, isFinal = false): void {
-    this.#run((nowMs) => this.#paths.stop(connId, nowMs, isFinal));
+    this.#runAndDeliverEvents((nowMs) => this.#tunnels.stop(connId, nowMs, isFinal));
   }
 
   setForwarding(tables: ForwardingTables): void {
-    this.#run((nowMs) => this.#paths.setForwarding(tables, nowMs));
+    this.#runAndDeliverEvents((nowMs) => this.#tunnels.setForwarding(tables, nowMs));
   }
 
   /**
@@ -201,7 +206,7 @@ export class VxlanTransport implements OverlayTransport {
    * stays in the kernel until it expires, because the peer may only be restarting.
    */
   forgetPeer(peer: PeerName): void {
-    this.#traffic.delete(peer);
+    this.#trafficBaselines.delete(peer);
   }
 
   /**
@@ -216,7 +221,7 @@ export class VxlanTransport implements OverlayTransport {
         error: errorText(error),
       });
     }
-    this.#run(() => this.#paths.abandon(reason));
+    this.#runAndDeliverEvents(() => this.#tunnels.abandon(reason));
   }
 
   /**
@@ -224,12 +229,12 @@ export class VxlanTransport implements OverlayTransport {
    * @throws {SysError}
    */
   status(): FastPathCounters {
-    const traffic = [...this.#paths.neighbours()].map(([peer, shortId]) => {
-      const now = this.#tables.traffic(shortId);
-      let known = this.#traffic.get(peer);
+    const traffic = [...this.#tunnels.neighbourShortIds()].map(([peer, shortId]) => {
+      const now = this.#maps.traffic(shortId);
+      let known = this.#trafficBaselines.get(peer);
       if (known?.shortId !== shortId) {
         known = { shortId, before: known === undefined ? NO_TRAFFIC : now };
-        this.#traffic.set(peer, known);
+        this.#trafficBaselines.set(peer, known);
       }
       const { before } = known;
       return {
@@ -240,7 +245,7 @@ export class VxlanTransport implements OverlayTransport {
         bytesReceived: now.bytesReceived - before.bytesReceived,
       };
     });
-    return { traffic, refused: this.#tables.refusals() };
+    return { traffic, refused: this.#maps.dropCounts() };
   }
 
   /**
@@ -260,14 +265,14 @@ export class VxlanTransport implements OverlayTransport {
    * Emits an `active` event for each neighbour whose kernel traffic counters have changed. The
    * user-space data plane cannot report this activity, because it never sees fast path frames.
    */
-  #reportActive(): void {
-    const before = this.#framesSeen;
-    this.#framesSeen = new Map();
-    this.#run(() => {
-      for (const [peer, shortId] of this.#paths.neighbours()) {
-        const { framesSent, framesReceived } = this.#tables.traffic(shortId);
+  #reportActivePeers(): void {
+    const before = this.#lastFrameCounts;
+    this.#lastFrameCounts = new Map();
+    this.#runAndDeliverEvents(() => {
+      for (const [peer, shortId] of this.#tunnels.neighbourShortIds()) {
+        const { framesSent, framesReceived } = this.#maps.traffic(shortId);
         const frames = framesSent + framesReceived;
-        this.#framesSeen.set(peer, frames);
+        this.#lastFrameCounts.set(peer, frames);
         if (frames !== (before.get(peer) ?? frames)) this.onEvent({ type: 'active', peer });
       }
     });
@@ -277,7 +282,7 @@ export class VxlanTransport implements OverlayTransport {
    * Runs `work`, delivers the resulting events and reschedules the timer. A failure to update an
    * eBPF map is only logged, because frames without a map entry are still forwarded in user space.
    */
-  #run(work: (nowMs: number) => void): void {
+  #runAndDeliverEvents(work: (nowMs: number) => void): void {
     if (this.#isClosed) return;
     try {
       work(performance.now());
@@ -285,20 +290,20 @@ export class VxlanTransport implements OverlayTransport {
       const fields = { code: errorCode(error), error: errorText(error) };
       this.#log.error('failed to update the kernel forwarding table', fields);
     }
-    for (let event = this.#paths.pollEvent(); event !== null; event = this.#paths.pollEvent()) {
+    for (let event = this.#tunnels.pollEvent(); event !== null; event = this.#tunnels.pollEvent()) {
       this.onEvent(event);
     }
-    this.#schedule();
+    this.#scheduleTimer();
   }
 
-  #schedule(): void {
+  #scheduleTimer(): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
-    const timeout = this.#paths.nextTimeout();
+    const timeout = this.#tunnels.nextTimeout();
     if (timeout === null || this.#isClosed) return;
     const waitMs = Math.max(1, Math.ceil(timeout.atMs - performance.now()));
     this.#timer = setTimeout(() => {
-      this.#run((nowMs) => this.#paths.handleTimeout(nowMs));
+      this.#runAndDeliverEvents((nowMs) => this.#tunnels.handleTimeout(nowMs));
     }, waitMs);
     this.#timer.unref();
   }

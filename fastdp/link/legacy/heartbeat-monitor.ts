@@ -55,8 +55,8 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
    */
   #firstProbeMs: number | null = null;
   #probeAtMs: number | null = null;
-  #framesSent = 0;
-  #received = 0;
+  #lastFramesSent = 0;
+  #lastDatagramsReceived = 0;
   /**
    * Actions waiting to be returned by `pollAction`. The caller empties the queue after every event.
    */
@@ -72,7 +72,7 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     return this.#path;
   }
 
-  get works(): boolean {
+  get isReachable(): boolean {
     return this.#isInboundWorking && this.#isOutboundWorking;
   }
 
@@ -108,7 +108,7 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     this.#actions.push({ type: 'control', subTag: LinkControlMessageType.established, data });
   }
 
-  handleOtherPort(): void {}
+  handleUnexpectedPort(): void {}
 
   handleControl(subTag: number, _data: Uint8Array, nowMs: number): void {
     if (subTag === LinkControlMessageType.established) this.#recordAck(nowMs);
@@ -116,14 +116,14 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
       this.#recordAck(nowMs);
   }
 
-  watch(nowMs: number): void {
+  checkForSilence(nowMs: number): void {
     const { framesSent, datagramsReceived } = this.#options.traffic;
-    const hasReceived = datagramsReceived !== this.#received;
-    const isSending = framesSent !== this.#framesSent;
-    this.#framesSent = framesSent;
-    this.#received = datagramsReceived;
+    const hasReceived = datagramsReceived !== this.#lastDatagramsReceived;
+    const isSending = framesSent !== this.#lastFramesSent;
+    this.#lastFramesSent = framesSent;
+    this.#lastDatagramsReceived = datagramsReceived;
     if (hasReceived) this.#lastHeardMs = nowMs;
-    else if (this.works && isSending && this.#firstProbeMs === null) this.#sendProbe(nowMs);
+    else if (this.isReachable && isSending && this.#firstProbeMs === null) this.#sendProbe(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {

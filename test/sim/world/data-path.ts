@@ -45,7 +45,7 @@ export class DataPath implements OverlayTransport {
     };
     this.plane = new DataPlane(
       { localPeer: name },
-      { datagrams, tap, secretbox: plainSecretbox, aead, aegis: aead },
+      { datagramPort: datagrams, tap, secretbox: plainSecretbox, aesGcm: aead, aegis: aead },
     );
     this.#driver = new Driver(events, {
       dueMs: () => Math.ceil(this.plane.nextTimeout()?.atMs ?? Infinity),

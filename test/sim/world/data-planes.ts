@@ -26,7 +26,7 @@ export const aead = loadAesGcmBackend();
 
 /** In-place secretbox implementation that wraps the control plane's copying functions. */
 export const plainSecretbox: Secretbox = {
-  library: 'libsodium-wrappers',
+  libraryName: 'libsodium-wrappers',
   seal(buffer, offset, plaintextBytes, nonce, key) {
     const message = buffer.slice(offset + 16, offset + 16 + plaintextBytes);
     buffer.set(secretboxSeal(message, nonce, key), offset);
@@ -54,7 +54,7 @@ export interface SentDatagram {
  */
 export class FakeDatagrams implements DatagramPort {
   families: readonly Family[] = [4, 6];
-  readonly arena = new Uint8Array(300_000);
+  readonly sendBuffer = new Uint8Array(300_000);
   readonly sent: SentDatagram[] = [];
   #groups = 0;
   #next = 7;
@@ -69,7 +69,7 @@ export class FakeDatagrams implements DatagramPort {
 
   reserve(bytes: number): number {
     if (bytes > 65_507) throw new Error(`region of ${bytes} bytes`);
-    if (this.#next + bytes > this.arena.length) {
+    if (this.#next + bytes > this.sendBuffer.length) {
       this.flush();
       this.#next = 0;
     }
@@ -84,7 +84,7 @@ export class FakeDatagrams implements DatagramPort {
     df: boolean,
     connId: number,
   ): void {
-    const region = this.arena.subarray(this.#region, this.#region + bytes);
+    const region = this.sendBuffer.subarray(this.#region, this.#region + bytes);
     this.#next = this.#region + bytes;
     const group = bytes > segmentBytes ? ++this.#groups : 0;
     for (let at = 0; at < bytes; at += segmentBytes) {
@@ -202,7 +202,7 @@ export class DataPlaneNetwork {
   addNode(
     name: number,
     { lane = 0 } = {},
-    ciphers: AeadCiphers = { aead, aegis: aead },
+    ciphers: AeadCiphers = { aesGcm: aead, aegis: aead },
   ): DataPlaneNode {
     const datagrams = new FakeDatagrams();
     const tap = new FakeTap();
@@ -210,7 +210,7 @@ export class DataPlaneNetwork {
     const plane = new DataPlane(
       { localPeer, lane },
       // By default, AES-GCM stands in for AEGIS because libaegis may not be installed.
-      { datagrams, tap, secretbox: plainSecretbox, ...ciphers },
+      { datagramPort: datagrams, tap, secretbox: plainSecretbox, ...ciphers },
     );
     const node: DataPlaneNode = {
       name: localPeer,

@@ -42,12 +42,16 @@ class Tables implements FastPathMapOperations {
     this.routes.delete(shortId);
   }
 
-  allow(): void {}
+  allowSender(): void {}
 
-  refuse(): void {}
+  removeSender(): void {}
 
   expectHeartbeats(uid: bigint): void {
-    this.noted.set(uid, { count: 0, remoteIp: UNSPECIFIED_IP, rest: new Uint8Array(8) });
+    this.noted.set(uid, {
+      count: 0,
+      remoteIp: UNSPECIFIED_IP,
+      lengthAndVersion: new Uint8Array(8),
+    });
   }
 
   ignoreHeartbeats(uid: bigint): void {
@@ -84,9 +88,9 @@ export class KernelPath implements OverlayTransport {
     this.#ip = ipOfName(name);
     others.set(this.#ip, this);
     this.#paths = new VxlanTunnelManager(
-      { localPeer: name, port: 6783, workloadMtu: WORKLOAD_MTU },
+      { localPeer: name, meshPort: 6783, workloadMtu: WORKLOAD_MTU },
       {
-        tables: this.#tables,
+        maps: this.#tables,
         underlayMtu: () => 1500,
         sendHeartbeat: (to, uid, bytes) => this.#sendHeartbeat(to, uid, bytes),
       },
@@ -149,7 +153,7 @@ export class KernelPath implements OverlayTransport {
       const noted = beats.get(uid);
       if (noted === undefined) return;
       const rest = Uint8Array.of(bytes >> 8, bytes & 0xff, ...MARK, 0, 0);
-      beats.set(uid, { count: noted.count + 1, remoteIp: this.#ip, rest });
+      beats.set(uid, { count: noted.count + 1, remoteIp: this.#ip, lengthAndVersion: rest });
     });
   }
 

@@ -20,7 +20,7 @@ const SETTINGS_INTERVAL_MS = 50;
 
 const [netnsA, netnsB, name = '', seed, settingsPath = ''] = process.argv.slice(2);
 const [tapA, tapB] = [netnsA, netnsB].map((netns) =>
-  withNetns(`/run/netns/${netns}`, () => Tap.open({ name, offloads: true })),
+  withNetns(`/run/netns/${netns}`, () => Tap.open({ name, hasOffloads: true })),
 ) as [Tap, Tap];
 const directions = [
   { from: tapA, to: tapB, link: new ImpairedDirection(2 * Number(seed)) },
@@ -49,7 +49,7 @@ for (;;) {
   poll.wait(Math.max(0, Math.ceil(dueMs - performance.now())));
   for (const [slot, { from, to, link }] of directions.entries()) {
     const nowMs = performance.now();
-    for (let count = 0; count < BURST && poll.ready(slot) !== 0; count++) {
+    for (let count = 0; count < BURST && poll.readyEvents(slot) !== 0; count++) {
       const bytes = from.read(bufferAddress, buffer.length);
       if (bytes <= 0) break;
       link.send(buffer.subarray(0, bytes), impairments, nowMs);

@@ -204,7 +204,7 @@ export class FakeHost implements HostActions {
     const change = (edit: (text: string) => string): void => {
       this.hosts = edit(this.hosts);
     };
-    return { names: ['c1.weave.local', 'c1'], change };
+    return { hostnames: ['c1.weave.local', 'c1'], editContent: change };
   }
 
   collected: [title: string, content: string][] = [['a file', 'content']];

@@ -42,7 +42,7 @@ test('an IPv4 address and its derived IPv6 address count as a single allocation'
     '10.32.0.5/12',
     'fd00:1:2::a20:6/108',
   ]);
-  assert.deepEqual(texts(ipv6Mapping.allocated(present)), ['10.32.0.5/12', '10.32.0.6/12']);
+  assert.deepEqual(texts(ipv6Mapping.toIpamCidrs(present)), ['10.32.0.5/12', '10.32.0.6/12']);
   assert.deepEqual(texts(off.withoutDerived(present)), ['10.32.0.5/12']);
   const refused = { code: 'ipv6-outside' };
   assert.throws(() => ipv6Mapping.requireIpv4Cidr(parseCidr('2001:db8::a20:7/108')), refused);

@@ -15,7 +15,7 @@ test('a SocketAddress round-trips any IP address and compares by address and por
       const a = ipFromBytes(first);
       const b = ipFromBytes(other);
       const address = SocketAddress.of({ ip: a, port });
-      const { family, w0, w1, w2, w3 } = address;
+      const { family, word0: w0, word1: w1, word2: w2, word3: w3 } = address;
       const again = new SocketAddress(family, port, w0, w1, w2, w3);
       assert.deepEqual([again.ip, again.port], [a, port]);
       assert.ok(again.equals(address));
@@ -29,6 +29,6 @@ test('an IPv4 and an IPv6 socket address with the same leading bytes are not equ
   const [ipv4, ipv6] = ['1.2.3.4', '102:304::'].map((ip) =>
     SocketAddress.of({ ip: parseIp(ip), port: 1 }),
   ) as [SocketAddress, SocketAddress];
-  assert.equal(ipv4.w0, ipv6.w0);
+  assert.equal(ipv4.word0, ipv6.word0);
   assert.equal(ipv4.hasSameIp(ipv6), false);
 });

@@ -7,7 +7,7 @@ import type { AeadFactory } from '../../../core/crypto/datagram-ciphers.js';
  * destroyed.
  */
 export class RecordingAead implements AeadFactory {
-  readonly library = 'recording';
+  readonly libraryName = 'recording';
   readonly #inner: AeadFactory;
   /** The key, salt and counter of every seal operation, concatenated in hex. */
   readonly nonces: string[] = [];

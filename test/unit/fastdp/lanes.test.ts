@@ -31,8 +31,8 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
     for (let lane = 0; lane <= MAX_LANES; lane++) {
       // Only the lane number varies. Peer names, connection UID and session keys are identical.
       const network = new DataPlaneNetwork();
-      const a = network.addNode(A, { lane }, { aead: watched, aegis: watched });
-      const b = network.addNode(B, { lane }, { aead: watched, aegis: watched });
+      const a = network.addNode(A, { lane }, { aesGcm: watched, aegis: watched });
+      const b = network.addNode(B, { lane }, { aesGcm: watched, aegis: watched });
       const relayed = network.addNode(C);
       setRoutes(network, [
         [a, b],
@@ -78,7 +78,7 @@ test('a lane accepts only unicast frames that a neighbour addressed to this host
   b.plane.setForwarding({ peers, unicast: new Map([[A, A]]), broadcast: new Map() });
   network.connect(a, b, KEY, 'aes-256-gcm');
   network.run(400);
-  a.plane.learnFromLane({ mac: MAC_C, peer: c, isMove: true }, network.nowMs);
+  a.plane.learnMacFromLane({ mac: MAC_C, peer: c, isMove: true }, network.nowMs);
   const unicastToB = udp(100, true);
   network.capture(a, arp(MAC_A), udp(100, true, MAC_A, MAC_C), unicastToB);
   network.run(5);
@@ -138,7 +138,7 @@ test("a data plane thread's report moves a MAC to another peer only if the repor
   const { plane } = network.addNode(A);
   plane.setForwarding({ peers: new Set([A, B, C]), unicast: new Map(), broadcast: new Map() });
   const hear = (peer: PeerName, isMove: boolean): readonly PeerName[] => {
-    plane.learnFromLane({ mac: MAC_B, peer, isMove }, network.nowMs);
+    plane.learnMacFromLane({ mac: MAC_B, peer, isMove }, network.nowMs);
     return plane.status(network.nowMs).macs.map((entry) => entry.peer);
   };
   assert.deepEqual(hear(B, true), [B]);

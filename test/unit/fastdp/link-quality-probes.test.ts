@@ -17,7 +17,7 @@ test('a lossy uplink with 200 active links carries fewer than 100 probes per sec
   });
   const links = Array.from({ length: 200 }, (_, remotePeer) => {
     const traffic = { framesSent: 0, framesReceived: 0, bytesSent: 0, bytesReceived: 0 };
-    return { remotePeer, traffic, meter: {} } as unknown as Link;
+    return { remotePeer, traffic, rttProber: {} } as unknown as Link;
   });
   for (const link of links) monitor.handleEstablished(link, nowMs);
   for (; nowMs < 60_000; nowMs += QUALITY_TICK_MS) {
@@ -26,7 +26,7 @@ test('a lossy uplink with 200 active links carries fewer than 100 probes per sec
       traffic.framesSent += 1;
       traffic.bytesSent += 100;
     }
-    monitor.wake(nowMs);
+    monitor.ensureTimerRunning(nowMs);
   }
   assert.ok(probes > 30 * 60 && probes < 100 * 60, `${Math.round(probes / 60)} probes per second`);
 });

@@ -35,7 +35,7 @@ test('the MAC table moves an address to a remote peer as soon as that peer sends
   table.learnLocal(MAC_B, 2);
   table.learnRemote(MAC_B, P, 3);
   assert.equal(table.lookup(MAC_B), P);
-  assert.equal(table.moves, 2);
+  assert.equal(table.moveCount, 2);
   table.forgetPeer(P);
   assert.equal(table.lookup(MAC_B), -1);
   assert.equal(table.size, 1);
@@ -51,25 +51,25 @@ test('the MAC table reports an address that flaps between two hosts, but not one
   };
   table.learnLocal(MAC_A, nowMs);
   for (let i = 0; i < 5; i++) moveOnce();
-  assert.deepEqual(table.contested(nowMs), []);
+  assert.deepEqual(table.flappingMacs(nowMs), []);
   moveOnce();
-  assert.deepEqual(table.contested(nowMs), [{ mac: MAC_A, peers: [LOCAL, P] }]);
+  assert.deepEqual(table.flappingMacs(nowMs), [{ mac: MAC_A, peers: [LOCAL, P] }]);
   // The report expires five minutes after the flapping stops.
   nowMs += 5 * 60_000 + 1;
-  assert.deepEqual(table.contested(nowMs), []);
+  assert.deepEqual(table.flappingMacs(nowMs), []);
   // Move the MAC every two minutes, like a VM that migrates back and forth.
   for (let i = 0; i < 20; i++) {
     nowMs += 2 * 60_000;
     moveOnce();
   }
-  assert.deepEqual(table.contested(nowMs), []);
+  assert.deepEqual(table.flappingMacs(nowMs), []);
 });
 
 test('a VRRP virtual MAC is never reported as flapping', () => {
   const table = new MacTable({ localPeer: LOCAL });
   for (let i = 0; i < 20; i++) table.learnRemote(0x5e_0001_34, i % 2 === 0 ? P : Q, i);
-  assert.equal(table.moves, 19);
-  assert.deepEqual(table.contested(20), []);
+  assert.equal(table.moveCount, 19);
+  assert.deepEqual(table.flappingMacs(20), []);
 });
 
 test('a remote MAC address is relearned as local only after frames from it stop arriving from the remote peer', () => {
@@ -84,7 +84,7 @@ test('a remote MAC address is relearned as local only after frames from it stop 
   assert.equal(table.lookup(MAC_A), P);
   assert.equal(table.learnLocal(MAC_A, lastMs + MAC_MOVE_HOLD_DOWN_MS), true);
   assert.equal(table.lookup(MAC_A), LOCAL);
-  assert.equal(table.moves, 1);
+  assert.equal(table.moveCount, 1);
 });
 
 test('MAC entries expire ten minutes after their last refresh', () => {
@@ -127,11 +127,11 @@ test('MAC learning is rate-limited separately for each peer', () => {
   const table = new MacTable({ localPeer: LOCAL });
   for (let i = 1; i <= 5000; i++) assert.ok(table.learnLocal(i, 0), 'the frame passes');
   assert.equal(table.size, 2048);
-  assert.equal(table.notLearnt, 5000 - 2048);
+  assert.equal(table.notLearntCount, 5000 - 2048);
   assert.equal(table.lookup(2049), -1);
-  const { changes } = table;
+  const { changeCount: changes } = table;
   table.learnLocal(5001, 0);
-  assert.equal(table.changes, changes, 'cached lookups stay valid');
+  assert.equal(table.changeCount, changes, 'cached lookups stay valid');
   table.learnRemote(MAC_A, P, 0);
   assert.equal(table.lookup(MAC_A), P);
   table.learnLocal(5001, 10);
@@ -186,7 +186,7 @@ test('addresses that stopped flapping long ago do not hide a new duplicate', () 
   };
   for (let mac = 1; mac <= 8; mac++) flap(mac, 0);
   flap(MAC_A, 3_600_000);
-  assert.deepEqual(table.contested(3_600_000), [{ mac: MAC_A, peers: [P, Q] }]);
+  assert.deepEqual(table.flappingMacs(3_600_000), [{ mac: MAC_A, peers: [P, Q] }]);
 });
 
 test('the kernel stops using the old host of an address that moved to a peer without a short ID', () => {
@@ -194,7 +194,7 @@ test('the kernel stops using the old host of an address that moved to a peer wit
   const map: BpfMacMapOperations = {
     setAddress: (mac, shortId) => entries.set(mac, shortId).has(mac),
     deleteAddress: (mac) => void entries.delete(mac),
-    takeSeen: () => false,
+    takeSeenFlag: () => false,
     addresses: () => [...entries.keys()],
   };
   entries.set(MAC_B, 7);

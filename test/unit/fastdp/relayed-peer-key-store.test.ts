@@ -19,7 +19,7 @@ function make() {
   const onWanted = (name: PeerName): void => void wanted.push(name);
   const pairs = new RelayedPeerKeyStore(
     { localPeer: LOCAL },
-    { aead: recording, counters, onWanted },
+    { aesGcm: recording, counters, onKeyNeeded: onWanted },
   );
   return { pairs, recording, wanted, counters };
 }
@@ -36,27 +36,27 @@ const keyOf = (index: number) => {
 test('the least recently used end-to-end key is wiped when keys are held for more than 1,024 peers', () => {
   const { pairs, recording } = make();
   for (let i = 0; i < 1024; i++) pairs.install(peer(i), keyOf(i), i);
-  assert.notEqual(pairs.toSeal(peer(0), 2_000), null);
+  assert.notEqual(pairs.findSealingState(peer(0), 2_000), null);
   pairs.install(peer(1024), keyOf(1), 2_000);
   assert.equal(recording.alive, 2 * 1024);
-  assert.notEqual(pairs.toSeal(peer(0), 2_000), null);
-  assert.equal(pairs.toSeal(peer(1), 2_000), null);
+  assert.notEqual(pairs.findSealingState(peer(0), 2_000), null);
+  assert.equal(pairs.findSealingState(peer(1), 2_000), null);
 });
 
 test('at most 1,024 frames are queued, for up to 3 s, while waiting for end-to-end keys', () => {
   const { pairs, wanted, counters } = make();
   const results = Array.from({ length: 1100 }, (_, i) => {
     const name = peer(i % 20);
-    assert.equal(pairs.toSeal(name, 0), null);
-    return pairs.hold(name, FRAME, 0);
+    assert.equal(pairs.findSealingState(name, 0), null);
+    return pairs.queueUntilKeyed(name, FRAME, 0);
   });
   assert.equal(results.filter((reason) => reason === DropReason.none).length, 1024);
   assert.equal(wanted.length, 20);
-  assert.equal(pairs.takeWaiting(peer(0)).length, 52);
+  assert.equal(pairs.takeWaitingFrames(peer(0)).length, 52);
   assert.equal(pairs.nextTimeout()?.atMs, 3_000);
   pairs.handleTimeout(3_000);
   assert.equal(counters.drops[DropReason.noPairKey], 1024 - 52);
-  assert.equal(pairs.takeWaiting(peer(1)).length, 0);
+  assert.equal(pairs.takeWaitingFrames(peer(1)).length, 0);
 });
 
 test('frames from spoofed peer names trigger at most ten key requests per second', () => {

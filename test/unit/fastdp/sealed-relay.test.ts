@@ -344,7 +344,7 @@ test('a VXLAN frame must be encrypted end to end if it was relayed, unless its s
   });
   const relayed = 0xff00_0000;
   const delivered = [makeVni(1, 2), relayed + makeVni(1, 2), relayed + makeVni(3, 2)].map((vni) => {
-    b.plane.handleFromKernel(vni, marked(), 0, marked().length, network.nowMs);
+    b.plane.handlePuntedFrame(vni, marked(), 0, marked().length, network.nowMs);
     return b.tap.frames.splice(0).length;
   });
   assert.deepEqual(delivered, [1, 0, 1]);

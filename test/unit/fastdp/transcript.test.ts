@@ -35,7 +35,10 @@ function run(transcript: Transcript, here: 'outbound' | 'inbound') {
   const tap = new FakeTap();
   const localPeer = nameFromHex(NAMES[here]);
   const remotePeer = nameFromHex(NAMES[there]);
-  const plane = new DataPlane({ localPeer }, { datagrams, tap, secretbox: plainSecretbox, aead });
+  const plane = new DataPlane(
+    { localPeer },
+    { datagramPort: datagrams, tap, secretbox: plainSecretbox, aesGcm: aead },
+  );
   plane.prepare({
     connId: 1,
     localPeer,

@@ -56,7 +56,7 @@ function linkFor(senderIsOutbound: boolean, key: string | null, atSender: boolea
       cipher: key === null ? 'none' : 'nacl',
       sessionKey: key === null ? null : fromHex(key),
     },
-    { traffic: counters.trafficOf(nameFromHex('820000000002')), aead },
+    { traffic: counters.trafficOf(nameFromHex('820000000002')), aesGcm: aead },
   );
   return link;
 }
@@ -65,11 +65,11 @@ function linkFor(senderIsOutbound: boolean, key: string | null, atSender: boolea
 function build(shape: Shape): Uint8Array {
   const datagrams = new FakeDatagrams();
   const counters = new DataPlaneCounters();
-  const deps = { datagrams, secretbox: plainSecretbox, counters };
+  const deps = { datagramPort: datagrams, secretbox: plainSecretbox, counters };
   const sealer = new OutboundDatagramBuilder({ localPeer: nameFromHex(shape.sender) }, deps);
   const link = linkFor(shape.senderIsOutbound, shape.key, true);
-  link.nextDf = shape.sequence;
-  link.nextNonDf = shape.sequence;
+  link.nextDfSequence = shape.sequence;
+  link.nextNonDfSequence = shape.sequence;
   for (const vector of shape.frames) {
     const frame = vectorFrameBytes(vector);
     const source = nameFromHex(vector.src_name);
@@ -216,11 +216,11 @@ const parse = (bytes: Uint8Array): Frame => parseFrame(new Frame(), bytes, 0, by
 test('the data plane classifies frames the same way as Weave Net 2', () => {
   for (const { name, frame_hex, result } of sleeveVectors.classification) {
     const frame = parse(fromHex(frame_hex));
-    const isPlainIpv4 = frame.kind === FrameKind.ipv4 && frame.tagBytes === 0;
+    const isPlainIpv4 = frame.kind === FrameKind.ipv4 && frame.vlanTagBytes === 0;
     const layers = frame.kind === FrameKind.tooShort ? 0 : isPlainIpv4 ? 2 : 1;
     assert.equal(layers, result.layers_decoded, name);
-    assert.equal(frame.special, result.special, name);
-    assert.equal(isPlainIpv4 && frame.df, result.df, name);
+    assert.equal(frame.isControlFrame, result.special, name);
+    assert.equal(isPlainIpv4 && frame.dontFragment, result.df, name);
     if (layers === 0) continue;
     assert.equal(formatMac(frame.sourceMac as Mac), result.src_mac, name);
     assert.equal(formatMac(frame.destinationMac as Mac), result.dst_mac, name);

@@ -70,7 +70,7 @@ class Bridge {
 
   #answer(): void {
     for (let query = this.table.pollQuery(); query !== null; query = this.table.pollQuery()) {
-      const { group, family, to } = query as MulticastMembershipQuery;
+      const { group, family, destinationMac: to } = query as MulticastMembershipQuery;
       const about = group === null ? 'all' : formatMulticastGroup(group);
       this.journal.push(`${this.nowMs} IPv${family} ${about}${to === null ? '' : ` of ${to}`}`);
       if (family === 6) continue;

@@ -12,8 +12,8 @@ test('a signalled eventfd stays readable until it is cleared', (t) => {
   event.signal();
   event.signal();
   assert.equal(poll.wait(1000), 1);
-  assert.equal(poll.ready(0), 0);
-  assert.equal(poll.ready(1), POLLIN);
+  assert.equal(poll.readyEvents(0), 0);
+  assert.equal(poll.readyEvents(1), POLLIN);
   event.clear();
   assert.equal(poll.wait(0), 0);
 });

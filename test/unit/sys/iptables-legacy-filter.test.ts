@@ -31,14 +31,21 @@ test('iptables-legacy rules with negations or source ports are not mistaken for 
   run('-A INPUT -p udp ! --dport 53 -j ACCEPT');
   run('-A INPUT -p udp --sport 53 -j ACCEPT');
   run('-A INPUT -p udp --dport 6783:6784 -j ACCEPT');
-  const { acceptedFrom, droppedTo, openPorts } = withNetns(netns.path, readIptablesLegacyFilter);
+  const { acceptedInputInterfaces, droppedOutputInterfaces, allowedUdpPorts } = withNetns(
+    netns.path,
+    readIptablesLegacyFilter,
+  );
   const named = (names: ReadonlySet<string>): string[] => [...names].filter((name) => name !== '');
   assert.deepEqual(
-    { acceptedFrom: named(acceptedFrom), droppedTo: named(droppedTo), openPorts },
     {
-      acceptedFrom: ['docker0'],
-      droppedTo: ['docker0'],
-      openPorts: [{ from: '', first: 6783, last: 6784 }],
+      acceptedInputInterfaces: named(acceptedInputInterfaces),
+      droppedOutputInterfaces: named(droppedOutputInterfaces),
+      allowedUdpPorts,
+    },
+    {
+      acceptedInputInterfaces: ['docker0'],
+      droppedOutputInterfaces: ['docker0'],
+      allowedUdpPorts: [{ inputInterface: '', first: 6783, last: 6784 }],
     },
   );
 });

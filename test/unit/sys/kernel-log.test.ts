@@ -24,7 +24,8 @@ test('the kernel log reader starts at the end of the log and never blocks', (t) 
   }
   // The kernel may log messages at any time, but the number must be small.
   const texts: string[] = [];
-  for (let text = log.next(); text !== null; text = log.next()) texts.push(text);
+  for (let text = log.readNextMessage(); text !== null; text = log.readNextMessage())
+    texts.push(text);
   assert.ok(texts.length < 1_000);
   assert.ok(!texts.some((text) => text.includes('weave-net test')));
   log.close();

@@ -26,12 +26,14 @@ test('Memory.low allocates below 2^31 even if its preferred address is already m
   const PRIVATE_ANONYMOUS = 0x22;
   const bytes = 2 ** 28;
   const taken = mmap(2 ** 30, bytes, NOTHING, PRIVATE_ANONYMOUS, -1, 0);
-  assert.ok(NativeMemory.low(2 ** 24).address < 2 ** 31);
+  assert.ok(NativeMemory.allocateBelow2GiB(2 ** 24).address < 2 ** 31);
   munmap(taken, bytes);
 });
 
 test('Memory.low returns zeroed, non-overlapping buffers below 2^31', () => {
-  const memories = Array.from({ length: 5 }, (_, i) => NativeMemory.low(100_000 * (i + 1)));
+  const memories = Array.from({ length: 5 }, (_, i) =>
+    NativeMemory.allocateBelow2GiB(100_000 * (i + 1)),
+  );
   for (const [index, memory] of memories.entries()) {
     assert.equal(memory.bytes.length, 100_000 * (index + 1));
     assert.ok(memory.address + memory.bytes.length < 2 ** 31);
@@ -45,7 +47,7 @@ test('Memory.low returns zeroed, non-overlapping buffers below 2^31', () => {
 });
 
 test('Memory.low falls back to a high address if the buffer does not fit below 2^31', () => {
-  const large = NativeMemory.low(2 ** 30 + 2 ** 29);
+  const large = NativeMemory.allocateBelow2GiB(2 ** 30 + 2 ** 29);
   assert.equal(large.bytes.length, 2 ** 30 + 2 ** 29);
   large.bytes[large.bytes.length - 1] = 7;
   assert.equal(large.view.getUint8(large.bytes.length - 1), 7);

@@ -136,7 +136,7 @@ test('rejects a host that has the token secret but sends an invalid ML-KEM key',
   const psks = [deriveKey(TOKEN.secret, KeyDerivationLabel.join)];
   const hello = new NoiseHandshake(
     { ...NOISE_XX_PATTERN, messages: ['psk e s'] },
-    { initiator: true, prologue: head, localStatic: own, psks, random: systemRandom },
+    { isInitiator: true, prologue: head, localStatic: own, psks, random: systemRandom },
   ).write();
   const responder = router();
   const length = Uint8Array.of(hello.length >> 8, hello.length & 0xff);
@@ -167,8 +167,8 @@ test('an attacker who knows a join token cannot impersonate the router that issu
   assert.throws(() => join(impostor), { code: 'join-impostor' });
   assert.equal(impostor.result, null, "the impostor did not learn the client's identity");
   // This attacker has the issuer's public key but not its private key.
-  const { publicKey, agreement } = ISSUER.hostKey;
-  const agreeWith = (key: Uint8Array) => NEWCOMER.hostKey.agreement.agreeWith(key);
+  const { publicKey, agreementKeyPair: agreement } = ISSUER.hostKey;
+  const agreeWith = (key: Uint8Array) => NEWCOMER.hostKey.agreementKeyPair.agreeWith(key);
   const fake = { publicKey: agreement.publicKey, agreeWith };
   const hostKey = { publicKey, agreement: fake } as unknown as HostKey;
   const copy = router({ identity: { name: ISSUER.name, hostKey } });

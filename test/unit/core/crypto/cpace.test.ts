@@ -25,16 +25,16 @@ const ISK =
 
 const vectorA = (): CpaceOptions => ({
   generator,
-  initiator: true,
-  scalar: fromHex('21b4f4bd9e64ed355c3eb676a28ebedaf6d8f17bdc365995b319097153044080'),
-  data: encodeUtf8('ADa'),
+  isInitiator: true,
+  secretScalar: fromHex('21b4f4bd9e64ed355c3eb676a28ebedaf6d8f17bdc365995b319097153044080'),
+  associatedData: encodeUtf8('ADa'),
   sessionId,
 });
 const vectorB = (): CpaceOptions => ({
   generator,
-  initiator: false,
-  scalar: fromHex('848b0779ff415f0af4ea14df9dd1d3c29ac41d836c7808896c4eba19c51ac40a'),
-  data: encodeUtf8('ADb'),
+  isInitiator: false,
+  secretScalar: fromHex('848b0779ff415f0af4ea14df9dd1d3c29ac41d836c7808896c4eba19c51ac40a'),
+  associatedData: encodeUtf8('ADb'),
   sessionId,
 });
 
@@ -45,10 +45,16 @@ test('the CPace generator matches the IETF draft test vector', () => {
 test('CPace public shares and the session key match the IETF draft test vectors', () => {
   const a = new Cpace(vectorA());
   const b = new Cpace(vectorB());
-  assert.equal(toHex(a.share), '1d13c89278cdadd826f6d8d7f887701430f8380ddc17611cdd6dc989ce0c9f32');
-  assert.equal(toHex(b.share), '248cccf6d5cdc3646f0ad593f9e6cef4e69d4945f8372e623512ecea32185623');
-  const fromA = a.finish(b.share, encodeUtf8('ADb'));
-  const fromB = b.finish(a.share, encodeUtf8('ADa'));
+  assert.equal(
+    toHex(a.publicShare),
+    '1d13c89278cdadd826f6d8d7f887701430f8380ddc17611cdd6dc989ce0c9f32',
+  );
+  assert.equal(
+    toHex(b.publicShare),
+    '248cccf6d5cdc3646f0ad593f9e6cef4e69d4945f8372e623512ecea32185623',
+  );
+  const fromA = a.finish(b.publicShare, encodeUtf8('ADb'));
+  const fromB = b.finish(a.publicShare, encodeUtf8('ADa'));
   assert.equal(toHex(fromA), ISK);
   assert.equal(toHex(fromB), ISK);
 });
@@ -95,7 +101,11 @@ test('X25519 ignores the top bit of a public value, as the CPace draft requires'
 const exchange = (passwords: readonly [string, string], data: readonly [string, string]) => {
   const [a, b] = passwords.map((password, index) => {
     const scalar = new Uint8Array(randomBytes(32));
-    const options = { initiator: index === 0, scalar, data: encodeUtf8(data[index] as string) };
+    const options = {
+      isInitiator: index === 0,
+      secretScalar: scalar,
+      associatedData: encodeUtf8(data[index] as string),
+    };
     return new Cpace({
       generator: deriveCpaceGenerator(encodeUtf8(password), encodeUtf8('test')),
       ...options,
@@ -109,15 +119,15 @@ test('CPace session keys match if and only if the passwords and associated data 
   fc.assert(
     fc.property(word, word, word, (password, other, data) => {
       const { a, b } = exchange([password, password], [data, 'b']);
-      const result = a.finish(b.share, encodeUtf8('b'));
-      assert.deepEqual(b.finish(a.share, encodeUtf8(data)), result);
+      const result = a.finish(b.publicShare, encodeUtf8('b'));
+      assert.deepEqual(b.finish(a.publicShare, encodeUtf8(data)), result);
       const differ = exchange([password, other], [data, 'b']);
-      const isk = differ.a.finish(differ.b.share, encodeUtf8('b'));
-      const same = toHex(isk) === toHex(differ.b.finish(differ.a.share, encodeUtf8(data)));
+      const isk = differ.a.finish(differ.b.publicShare, encodeUtf8('b'));
+      const same = toHex(isk) === toHex(differ.b.finish(differ.a.publicShare, encodeUtf8(data)));
       assert.equal(same, toHex(encodeUtf8(password)) === toHex(encodeUtf8(other)));
       const changed = exchange([password, password], [data, 'b']);
-      const seen = changed.a.finish(changed.b.share, encodeUtf8('c'));
-      assert.notDeepEqual(changed.b.finish(changed.a.share, encodeUtf8(data)), seen);
+      const seen = changed.a.finish(changed.b.publicShare, encodeUtf8('c'));
+      assert.notDeepEqual(changed.b.finish(changed.a.publicShare, encodeUtf8(data)), seen);
     }),
     { numRuns: 40 },
   );
@@ -125,7 +135,9 @@ test('CPace session keys match if and only if the passwords and associated data 
 
 test('CPace rejects its own public share if an attacker reflects it, and safely handles random shares', () => {
   const { a } = exchange(['x', 'x'], ['', '']);
-  assert.throws(() => a.finish(a.share.slice(), encodeUtf8('')), { code: 'public-key-invalid' });
+  assert.throws(() => a.finish(a.publicShare.slice(), encodeUtf8('')), {
+    code: 'public-key-invalid',
+  });
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 40 }), (share) => {
       try {

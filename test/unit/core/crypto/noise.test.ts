@@ -63,7 +63,7 @@ function parsePattern(protocol: string): NoisePattern {
     if (place === '0') messages[0] = `psk ${messages[0]}`;
     else messages[Number(place) - 1] += ' psk';
   }
-  return { name, knowsKeys: base.startsWith('K'), messages };
+  return { name, hasPreknownStaticKeys: base.startsWith('K'), messages };
 }
 
 function createHandshake(vector: Vector, initiator: boolean): NoiseHandshake {
@@ -73,7 +73,7 @@ function createHandshake(vector: Vector, initiator: boolean): NoiseHandshake {
   const theirs = given('remote_static');
   const psks = given('psks') as readonly string[] | undefined;
   return new NoiseHandshake(parsePattern(vector.protocol_name), {
-    initiator,
+    isInitiator: initiator,
     prologue: fromHex(given('prologue') ?? ''),
     ...(own !== undefined && { localStatic: new X25519KeyPair(fromHex(own)) }),
     ...(theirs !== undefined && { remoteStatic: fromHex(theirs) }),
@@ -117,10 +117,10 @@ for (const [name, pattern] of Object.entries({ MEET: NOISE_XX_PATTERN, RENEW: NO
     const ends = ([0, 1] as const).map((side) => {
       const values = [...fills[side === 0 ? 'initiator' : 'responder']];
       return new NoiseHandshake(pattern, {
-        initiator: side === 0,
+        isInitiator: side === 0,
         prologue: fromHex(prologue),
         localStatic: statics[side],
-        ...(pattern.knowsKeys
+        ...(pattern.hasPreknownStaticKeys
           ? { remoteStatic: statics[1 - side]?.publicKey as Uint8Array }
           : { psks: [fill(fills['psk'])] }),
         random: { ...systemRandom, bytes: (count) => fill(values.shift(), count) },
@@ -148,7 +148,7 @@ const renew = (
 ): NoiseHandshake => {
   const keys = { localStatic: own as X25519KeyPair, remoteStatic: theirs.publicKey };
   return new NoiseHandshake(NOISE_KK_PATTERN, {
-    initiator,
+    isInitiator: initiator,
     prologue,
     ...keys,
     random: systemRandom,
@@ -213,7 +213,7 @@ test("an attacker who steals a host's private key cannot impersonate other peers
 test("knowing the pre-shared key does not let a man in the middle claim another host's static Noise key", () => {
   const meet = (initiator: boolean, own: X25519KeyPair): NoiseHandshake => {
     const options: NoiseOptions = {
-      initiator,
+      isInitiator: initiator,
       localStatic: own,
       prologue: PROLOGUE,
       random: systemRandom,

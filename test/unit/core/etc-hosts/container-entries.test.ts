@@ -14,7 +14,7 @@ import { requireRoot } from '../../../support/requirements.js';
 test("a container's own entries are disabled while it is attached, however many it has", () => {
   const lines = Array.from({ length: 100_000 }, (_, index) => `fd00::1 web # ${100_000 + index}\n`);
   const before = `127.0.0.1 localhost web\n${lines.join('')}`;
-  const change = { names: ['web'], addresses: ['10.32.0.1'], others: [] };
+  const change = { hostnames: ['web'], addresses: ['10.32.0.1'], extraLines: [] };
   const after = addHostsFileEntries(before, change);
   assert.deepEqual(after.match(/^[^#\n].*/gm), ['127.0.0.1 localhost web', '10.32.0.1\tweb']);
   assert.ok(removeHostsFileEntries(after, change) === before);
@@ -31,7 +31,9 @@ test('a stopped container engine does not hide the containers of another engine'
     if (socket === stopped) throw new Error('ECONNREFUSED');
     return { status: 200, body };
   };
-  assert.deepEqual((await findContainerHostsFile('web', [stopped, running], get))?.names, ['web']);
+  assert.deepEqual((await findContainerHostsFile('web', [stopped, running], get))?.hostnames, [
+    'web',
+  ]);
   await assert.rejects(findContainerHostsFile('web', [stopped], get), /ECONNREFUSED/);
 });
 

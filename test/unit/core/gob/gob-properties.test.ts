@@ -65,7 +65,7 @@ test('arbitrary values survive a gob encode and decode round trip', () => {
       const decoder = new GobDecoder(bytes);
       assert.deepEqual(decoder.next(everything), first);
       assert.deepEqual(decoder.next(everything), second);
-      assert.ok(decoder.atEnd);
+      assert.ok(decoder.isAtEnd);
     }),
   );
 });

@@ -143,7 +143,7 @@ for (const item of vectors.cases) {
         values.map((value, i) => describe(value, schemas[i]!.node)),
         item.values,
       );
-      assert.ok(decoder.atEnd);
+      assert.ok(decoder.isAtEnd);
       // The encoder assigns type IDs in the same order as a fresh Go process, so the bytes must
       // match.
       const encoder = new GobEncoder();

@@ -25,7 +25,7 @@ test('splitting a gob stream keeps each group of related values in one part', ()
       const found: unknown[] = [];
       for (const part of splitGobValues(encoder.finish(), partBytes, 2)) {
         const decoder = new GobDecoder(part);
-        while (!decoder.atEnd) {
+        while (!decoder.isAtEnd) {
           assert.equal(decoder.next(item).Name, 'head');
           found.push(decoder.next(items));
         }

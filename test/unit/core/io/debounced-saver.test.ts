@@ -35,7 +35,7 @@ test('state changes made during a slow disk write are saved by a second write', 
   await waitFor('write', 5000, () => disk.writes.length === 1);
   change();
   change();
-  const saved = save.saved();
+  const saved = save.saveNow();
   const flushed = save.flush();
   await nextTurn();
   assert.equal(disk.writes.length, 1, 'only one write at a time');
@@ -74,11 +74,11 @@ test('a failed state write is retried even if the state does not change again', 
   change();
   t.mock.timers.tick(5);
   disk.writes[0]?.(new Error('ENOSPC'));
-  assert.equal(await save.saved(), 'ENOSPC');
+  assert.equal(await save.saveNow(), 'ENOSPC');
   t.mock.timers.tick(10_000);
   assert.equal(disk.writes.length, 2);
   disk.writes[1]?.();
-  assert.equal(await save.saved(), null);
+  assert.equal(await save.saveNow(), null);
   assert.equal(disk.content, 1);
 });
 
@@ -99,10 +99,10 @@ test('a caller that waits for a write is not delayed by the debounce timer', asy
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const { disk, save, change } = createFixture();
   change();
-  const first = save.saved();
+  const first = save.saveNow();
   assert.equal(disk.writes.length, 1);
   change();
-  const later = [save.saved(), save.saved()];
+  const later = [save.saveNow(), save.saveNow()];
   disk.writes[0]?.();
   assert.equal(await first, null);
   disk.writes[1]?.();

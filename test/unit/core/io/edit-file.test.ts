@@ -25,7 +25,7 @@ test('editFile keeps the inode, preserves non-UTF-8 bytes and rejects symlinks',
   const before = process.umask(0o077);
   t.after(() => process.umask(before));
   assert.throws(() => editFile(path, () => 'a'), { code: 'ENOENT' });
-  editFile(path, () => 'first line\n', { create: true });
+  editFile(path, () => 'first line\n', { createIfMissing: true });
   const { ino, mode } = statSync(path);
   assert.equal(mode & 0o777, 0o644);
   const bytes = Buffer.from([0x23, 0xfc, 0x0a]);

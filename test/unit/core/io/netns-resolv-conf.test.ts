@@ -15,14 +15,14 @@ import {
 test('the resolv.conf of a network namespace is updated only if weave attach wrote it', (t) => {
   const root = mkdtempSync(join(tmpdir(), 'weave-netns-'));
   t.after(() => rmSync(root, { recursive: true }));
-  const resolver = { address: '10.32.0.1', search: 'weave.local.' };
+  const resolver = { nameserver: '10.32.0.1', searchDomain: 'weave.local.' };
   const path = join(root, 'etc/netns/blue/resolv.conf');
   assert.equal(writeNetnsResolvConf('blue', resolver, root), null);
   assert.throws(() => readFileSync(path), { code: 'ENOENT' }, 'there is no such namespace');
   mkdirSync(join(root, 'run/netns/blue'), { recursive: true });
-  for (const address of ['10.32.0.1', '10.40.0.2']) {
-    assert.equal(writeNetnsResolvConf('/run/netns/blue', { ...resolver, address }, root), null);
-    assert.match(readFileSync(path, 'utf8'), new RegExp(`^nameserver ${address}$`, 'm'));
+  for (const nameserver of ['10.32.0.1', '10.40.0.2']) {
+    assert.equal(writeNetnsResolvConf('/run/netns/blue', { ...resolver, nameserver }, root), null);
+    assert.match(readFileSync(path, 'utf8'), new RegExp(`^nameserver ${nameserver}$`, 'm'));
   }
   assert.deepEqual(listManagedResolvConfs(root), [path]);
   writeFileSync(path, 'nameserver 9.9.9.9\n');

@@ -25,19 +25,19 @@ test('the inbound flow cache matches only frames with the same peers, MAC addres
     return record;
   };
   const at = 14;
-  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW), 7), false);
-  run.begin(first, at, from(LINK, 1, NOW), 7);
-  assert.ok(run.continues(again(), at, 66, from(LINK, 1, NOW), 7));
+  assert.equal(run.matches(again(), at, 66, from(LINK, 1, NOW), 7), false);
+  run.store(first, at, from(LINK, 1, NOW), 7);
+  assert.ok(run.matches(again(), at, 66, from(LINK, 1, NOW), 7));
   for (let i = 0; i < 28; i++) {
     const isLength = i === 12 || i === 13;
-    assert.equal(run.continues(again(i), at, 66, from(LINK, 1, NOW), 7), isLength, `byte ${i}`);
+    assert.equal(run.matches(again(i), at, 66, from(LINK, 1, NOW), 7), isLength, `byte ${i}`);
   }
-  assert.equal(run.continues(again(), at, 13, from(LINK, 1, NOW), 7), false);
-  assert.equal(run.continues(again(), at, 66, from(OTHER, 1, NOW), 7), false);
-  assert.equal(run.continues(again(), at, 66, from(LINK, 2, NOW), 7), false);
-  assert.ok(run.continues(again(), at, 66, from(LINK, 1, NOW + FLOW_CACHE_TTL_MS - 1), 7));
-  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW + FLOW_CACHE_TTL_MS), 7), false);
-  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW), 8), false);
-  run.end();
-  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW), 7), false);
+  assert.equal(run.matches(again(), at, 13, from(LINK, 1, NOW), 7), false);
+  assert.equal(run.matches(again(), at, 66, from(OTHER, 1, NOW), 7), false);
+  assert.equal(run.matches(again(), at, 66, from(LINK, 2, NOW), 7), false);
+  assert.ok(run.matches(again(), at, 66, from(LINK, 1, NOW + FLOW_CACHE_TTL_MS - 1), 7));
+  assert.equal(run.matches(again(), at, 66, from(LINK, 1, NOW + FLOW_CACHE_TTL_MS), 7), false);
+  assert.equal(run.matches(again(), at, 66, from(LINK, 1, NOW), 8), false);
+  run.invalidate();
+  assert.equal(run.matches(again(), at, 66, from(LINK, 1, NOW), 7), false);
 });

@@ -46,18 +46,23 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
   t.after(() => wake.close());
   const secretbox = await loadSecretbox();
   const loop = withNetns(netns.path, () => {
-    const options = { localPeer, port: 0, tapName: 'wtap', disabled: ['busy-poll'] as const };
+    const options = {
+      localPeer,
+      udpPort: 0,
+      tapName: 'wtap',
+      disabledFeatures: ['busy-poll'] as const,
+    };
     return new DataPlaneLoop(options, {
-      udp: [UdpSocketPair.open({ port: 0 })],
+      udpSockets: [UdpSocketPair.open({ port: 0 })],
       offloads: new OffloadStateTracker(),
-      wake,
+      wakeEventFd: wake,
       secretbox,
-      aead: loadAesGcmBackend(),
+      aesGcm: loadAesGcmBackend(),
       log: silentLogger,
       nowMs: () => Math.floor(performance.now()),
       nextCommand: () => commands.shift(),
       report: (report) => reports.push(report),
-      beat: () => {},
+      markAlive: () => {},
     });
   });
   t.after(() => loop.close());

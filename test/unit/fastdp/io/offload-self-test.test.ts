@@ -47,18 +47,18 @@ const isUdp = ([frame]: readonly TestPacket[]): boolean =>
   frame?.[frame[12] === 0x86 ? 20 : 23] === UDP.protocol;
 
 function off(offloads: OffloadStateTracker): OffloadName[] {
-  return OFFLOAD_NAMES.filter((name) => !offloads.enabled(name));
+  return OFFLOAD_NAMES.filter((name) => !offloads.isEnabled(name));
 }
 
 test('the offload self-test disables only the UDP offload that corrupts, drops or reorders datagrams', () => {
-  const good = { cut: copies, joined: copies };
+  const good = { sendWithoutGro: copies, sendWithGro: copies };
   const cases: [Parameters<typeof verifyUdpOffloads>[1], OffloadName[]][] = [
     [good, []],
-    [{ ...good, cut: flipped }, ['udp-segment']],
-    [{ ...good, cut: () => [] }, ['udp-segment']],
-    [{ ...good, joined: shortened }, ['udp-gro']],
-    [{ ...good, joined: swapped }, ['udp-gro']],
-    [{ cut: swapped, joined: flipped }, ['udp-segment', 'udp-gro']],
+    [{ ...good, sendWithoutGro: flipped }, ['udp-segment']],
+    [{ ...good, sendWithoutGro: () => [] }, ['udp-segment']],
+    [{ ...good, sendWithGro: shortened }, ['udp-gro']],
+    [{ ...good, sendWithGro: swapped }, ['udp-gro']],
+    [{ sendWithoutGro: swapped, sendWithGro: flipped }, ['udp-segment', 'udp-gro']],
   ];
   for (const [exchanges, expected] of cases) {
     const offloads = new OffloadStateTracker();
@@ -72,33 +72,43 @@ test('the offload self-test disables only the UDP offload that corrupts, drops o
     asked.push(grouped);
     return copies(sent);
   };
-  verifyUdpOffloads(offloads, { cut: () => assert.fail('called although disabled'), joined });
+  verifyUdpOffloads(offloads, {
+    sendWithoutGro: () => assert.fail('called although disabled'),
+    sendWithGro: joined,
+  });
   assert.deepEqual(asked, [false]);
 });
 
 test('the offload self-test disables only the TAP offloads that the device handles incorrectly', () => {
-  const good = { toPlain: completed, toCutting: completed };
+  const good = { sendToPlainTap: completed, sendToOffloadingTap: completed };
   const all: OffloadName[] = ['tap-checksum', 'tap-segmentation', 'tap-join', 'tap-udp'];
   const cases: [Parameters<typeof verifyTapOffloads>[1], OffloadName[]][] = [
     [good, []],
-    [{ ...good, toPlain: copies }, all],
+    [{ ...good, sendToPlainTap: copies }, all],
     [
-      { ...good, toPlain: (sent) => (isSingle(sent) ? completed(sent) : flipped(sent)) },
+      { ...good, sendToPlainTap: (sent) => (isSingle(sent) ? completed(sent) : flipped(sent)) },
       ['tap-join', 'tap-udp'],
     ],
-    [{ ...good, toCutting: shortened }, ['tap-segmentation', 'tap-udp']],
+    [{ ...good, sendToOffloadingTap: shortened }, ['tap-segmentation', 'tap-udp']],
     [
-      { ...good, toCutting: (sent) => (sent[0]?.[12] === 0x86 ? flipped(sent) : copies(sent)) },
+      {
+        ...good,
+        sendToOffloadingTap: (sent) => (sent[0]?.[12] === 0x86 ? flipped(sent) : copies(sent)),
+      },
       ['tap-segmentation', 'tap-udp'],
     ],
     [
       {
         ...good,
-        toPlain: (sent) => (isUdp(sent) && !isSingle(sent) ? swapped(sent) : completed(sent)),
+        sendToPlainTap: (sent) =>
+          isUdp(sent) && !isSingle(sent) ? swapped(sent) : completed(sent),
       },
       ['tap-udp'],
     ],
-    [{ ...good, toCutting: (sent) => (isUdp(sent) ? flipped(sent) : copies(sent)) }, ['tap-udp']],
+    [
+      { ...good, sendToOffloadingTap: (sent) => (isUdp(sent) ? flipped(sent) : copies(sent)) },
+      ['tap-udp'],
+    ],
   ];
   for (const [exchanges, expected] of cases) {
     const offloads = new OffloadStateTracker();
@@ -107,7 +117,7 @@ test('the offload self-test disables only the TAP offloads that the device handl
   }
   const plain = new OffloadStateTracker(['tap-checksum']);
   const never = (): TestPacket[] => assert.fail('called although disabled');
-  verifyTapOffloads(plain, { toPlain: never, toCutting: never });
+  verifyTapOffloads(plain, { sendToPlainTap: never, sendToOffloadingTap: never });
 });
 
 test('a self-test failure reports which packet was lost, truncated or corrupted', () => {
@@ -123,7 +133,7 @@ test('a self-test failure reports which packet was lost, truncated or corrupted'
     /^test packet 0 arrived with 387 bytes instead of 1255$/,
   );
   const offloads = new OffloadStateTracker();
-  verifyTapOffloads(offloads, { toPlain: copies, toCutting: copies });
+  verifyTapOffloads(offloads, { sendToPlainTap: copies, sendToOffloadingTap: copies });
   const [checksum] = offloads.status().filter(({ name }) => name === 'tap-checksum');
   assert.match(
     checksum?.reason ?? '',
@@ -184,9 +194,9 @@ test('on Linux 6.1, TAP UDP segmentation offload is reported as unsupported rath
 
 test('segmentation is not reported as tested if broken coalescing prevented its test', () => {
   const offloads = new OffloadStateTracker();
-  const toPlain = (sent: readonly TestPacket[]): TestPacket[] =>
+  const sendToPlainTap = (sent: readonly TestPacket[]): TestPacket[] =>
     isSingle(sent) || isUdp(sent) ? completed(sent) : flipped(sent);
-  verifyTapOffloads(offloads, { toPlain, toCutting: completed });
+  verifyTapOffloads(offloads, { sendToPlainTap, sendToOffloadingTap: completed });
   const passed = offloads.status().flatMap(({ name, passed }) => (passed ? name : []));
   assert.deepEqual(passed, ['tap-checksum', 'tap-udp']);
   assert.deepEqual(off(offloads), ['tap-join']);

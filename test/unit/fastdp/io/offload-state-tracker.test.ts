@@ -9,7 +9,7 @@ import {
 } from '../../../../fastdp/io/offload-state-tracker.js';
 
 const enabled = (offloads: OffloadStateTracker): OffloadName[] =>
-  OFFLOAD_NAMES.filter((name) => offloads.enabled(name));
+  OFFLOAD_NAMES.filter((name) => offloads.isEnabled(name));
 
 test('disabling an offload also disables the offloads that depend on it, without marking them as failed', () => {
   const cases: [DataPathFeature[], OffloadName[]][] = [
@@ -28,11 +28,11 @@ test('disabling an offload also disables the offloads that depend on it, without
 
 test('when an offload fails, its dependent offloads are marked as failed for the same reason', () => {
   const offloads = new OffloadStateTracker(['udp-gro', 'tap-join']);
-  offloads.fail('udp-gro', 'never seen');
-  offloads.confirm('udp-gro', 'never seen');
-  offloads.confirm('udp-segment', 'tested');
-  offloads.withdraw('tap-udp', 'needs Linux 6.2');
-  offloads.fail('tap-checksum', 'wrong sum');
+  offloads.markFailed('udp-gro', 'never seen');
+  offloads.setStatusText('udp-gro', 'never seen');
+  offloads.setStatusText('udp-segment', 'tested');
+  offloads.markUnavailable('tap-udp', 'needs Linux 6.2');
+  offloads.markFailed('tap-checksum', 'wrong sum');
   const off = { enabled: false, failed: false };
   assert.deepEqual(offloads.status(), [
     { name: 'udp-segment', enabled: true, reason: 'tested', failed: false },

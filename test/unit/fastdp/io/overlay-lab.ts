@@ -42,7 +42,7 @@ async function addHost(
   const netnsPath = host.path;
   const localPeer = index as PeerName;
   const overlay = await SleeveTransport.start(
-    { localPeer, port: 6783, tapName: 'wtap', netnsPath, disabled },
+    { localPeer, udpPort: 6783, tapName: 'wtap', netnsPath, disabledFeatures: disabled },
     { log: silentLogger },
   );
   t.after(() => overlay.close());

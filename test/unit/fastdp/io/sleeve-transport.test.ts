@@ -248,7 +248,7 @@ test('if the TAP device is deleted, the router reports it, recreates the device 
 test('if the sleeve transport fails to start, it reports the cause and releases its UDP port and TAP device', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
-  const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
+  const options = { localPeer, udpPort: 6783, tapName: 'wtap', netnsPath: netns.path };
   const portOwner = withNetns(netns.path, () => UdpSocketPair.open({ port: 6783 }));
   await assert.rejects(SleeveTransport.start(options, deps), {
     code: 'udp-port-in-use',
@@ -264,14 +264,14 @@ test('if the sleeve transport fails to start, it reports the cause and releases 
   });
   const first = await SleeveTransport.start(options, deps);
   t.after(() => first.close());
-  const second = { ...options, port: 6784 };
+  const second = { ...options, udpPort: 6784 };
   await assert.rejects(SleeveTransport.start(second, deps), { message: /in use by another/ });
 });
 
 test('closing the sleeve transport frees its UDP port, and calls made after closing do not throw', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
-  const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
+  const options = { localPeer, udpPort: 6783, tapName: 'wtap', netnsPath: netns.path };
   for (let round = 0; round < 2; round++) {
     const overlay = await SleeveTransport.start(options, deps);
     assert.equal(overlay.tapName, 'wtap');
@@ -290,7 +290,7 @@ test('closing the sleeve transport frees its UDP port, and calls made after clos
 test('the data plane loop does not crash on a command with an unknown connection or an invalid address', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
-  const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
+  const options = { localPeer, udpPort: 6783, tapName: 'wtap', netnsPath: netns.path };
   const overlay = await SleeveTransport.start(options, deps);
   t.after(() => overlay.close());
   const failed: string[] = [];
@@ -321,13 +321,13 @@ test('the data plane loop does not crash on a command with an unknown connection
 test('the sleeve transport opens its TAP device only when `open` is called', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'g');
-  const options = { localPeer, port: 6783, tapName: 'weave-tap', netnsPath: netns.path };
+  const options = { localPeer, udpPort: 6783, tapName: 'weave-tap', netnsPath: netns.path };
   const unopened = new SleeveTransport(options, deps.log);
   await unopened.close();
   await assert.rejects(unopened.open(), { code: 'start-cancelled' });
   const overlay = new SleeveTransport(options, deps.log);
   t.after(() => overlay.close());
-  await overlay.loaded();
+  await overlay.waitUntilLoaded();
   const [, before] = await run(netns, 'ip', 'link', 'show');
   assert.ok(!before.includes('weave-tap'), before);
   await overlay.open();

@@ -26,11 +26,11 @@ function setUp(t: TestContext) {
   const steering = new TapQueueSteering();
   t.after(() => steering.close());
   const macs = new SharedMacTable(A, steering.handles);
-  macs.placed(MAC_A, A);
-  macs.placed(MAC_B, B);
+  macs.onMacLearnt(MAC_A, A);
+  macs.onMacLearnt(MAC_B, B);
   // BPF_PROG_TEST_RUN strips an Ethernet header, unlike the TAP device, so prepend a dummy one.
   const queueOf = (frame: Uint8Array): number =>
-    steering.program.test(concatBytes(new Uint8Array(14), frame)).result;
+    steering.program.testRun(concatBytes(new Uint8Array(14), frame)).result;
   return { steering, macs, queueOf };
 }
 
@@ -54,7 +54,7 @@ test('flows are spread across the working TAP queues, with both directions of a 
   if (!requireBpf(t)) return;
   const { steering, queueOf } = setUp(t);
   for (const lanes of [[], [1], [1, 2, 3], [3, 1], []]) {
-    for (const lane of [3, 1, 2]) steering.setLane(B, lane, lanes.includes(lane));
+    for (const lane of [3, 1, 2]) steering.setLaneUsable(B, lane, lanes.includes(lane));
     for (const family of [4, 6] as const) {
       const queues = Array.from({ length: FLOWS }, (_, index) => queueOf(flow(family, index)));
       assert.deepEqual(new Set(queues), new Set([0, ...lanes]));
@@ -73,7 +73,7 @@ test('flows are spread across the working TAP queues, with both directions of a 
 test('only TCP and UDP unicast frames from a local MAC to a remote MAC are steered away from TAP queue 0', (t) => {
   if (!requireBpf(t)) return;
   const { steering, macs, queueOf } = setUp(t);
-  steering.setLane(B, 1, true);
+  steering.setLaneUsable(B, 1, true);
   const inLane = (family: 4 | 6): Uint8Array =>
     Array.from({ length: FLOWS }, (_, index) => flow(family, index)).find(queueOf) as Uint8Array;
   const changed = (family: 4 | 6, at: number, ...bytes: number[]): Uint8Array => {
@@ -98,8 +98,8 @@ test('only TCP and UDP unicast frames from a local MAC to a remote MAC are steer
   };
   for (const [name, frame] of Object.entries(others)) assert.equal(queueOf(frame), 0, name);
   const tcp = changed(6, 20, 6);
-  const { changes } = macs;
+  const { changeCount: changes } = macs;
   assert.deepEqual([queueOf(tcp), macs.lookup(MAC_B)], [1, B]);
-  macs.removed(MAC_B);
-  assert.deepEqual([queueOf(tcp), macs.lookup(MAC_B), macs.changes], [0, -1, changes + 1]);
+  macs.onMacRemoved(MAC_B);
+  assert.deepEqual([queueOf(tcp), macs.lookup(MAC_B), macs.changeCount], [0, -1, changes + 1]);
 });

@@ -23,7 +23,7 @@ function open(t: TestContext, family: Family, port = 0): UdpSocketPair {
 
 function send(port: UdpPort, bytes: number, fill: number, way: UnderlayPath, connId: number): void {
   const at = port.reserve(bytes);
-  port.arena.fill(fill, at, at + bytes);
+  port.sendBuffer.fill(fill, at, at + bytes);
   port.commit(bytes, bytes, way, true, connId);
 }
 
@@ -38,7 +38,7 @@ test('interleaved datagrams to IPv4 and IPv6 hosts are sent as one ordered batch
     for (const [connId, way] of ways.entries()) send(port, 900, number, way, connId);
   }
   port.flush();
-  assert.deepEqual([port.count('datagrams'), port.count('messages')], [48, 4]);
+  assert.deepEqual([port.sumCounter('datagrams'), port.sumCounter('messages')], [48, 4]);
   for (const { plainFd } of hosts) {
     const got: number[] = [];
     const poll = new PollSet([plainFd]);

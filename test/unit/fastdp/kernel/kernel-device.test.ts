@@ -78,7 +78,12 @@ function addSide(t: TestContext, role: string, number: number, family: Family = 
   const { tap, device } = withNetns(host.path, () => {
     const made = Tap.open({ name: 'vethwe-tap' });
     host.ip('link', 'set', 'vethwe-tap', 'mtu', '65521', 'up');
-    const options = { name: 'vethwe-vxlan', port: PORT, tapName: 'vethwe-tap', mayAdopt: true };
+    const options = {
+      name: 'vethwe-vxlan',
+      udpPort: PORT,
+      tapName: 'vethwe-tap',
+      mayReuseMaps: true,
+    };
     return { tap: made, device: VxlanDevice.open(options, silentLogger) };
   });
   for (const port of ['pod', 'vethwe-vxlan']) host.ip('link', 'set', port, 'master', 'weave');
@@ -120,8 +125,8 @@ function routeTo(from: Side, to: Side): VxlanPeerRoute {
 function connect(a: Side, b: Side): void {
   a.tables.setRoute(SHORT_B, routeTo(a, b));
   b.tables.setRoute(SHORT_A, routeTo(b, a));
-  a.tables.allow({ remoteIp: b.ip, vni: makeVni(SHORT_B, SHORT_A) }, SHORT_B);
-  b.tables.allow({ remoteIp: a.ip, vni: makeVni(SHORT_A, SHORT_B) }, SHORT_A);
+  a.tables.allowSender({ remoteIp: b.ip, vni: makeVni(SHORT_B, SHORT_A) }, SHORT_B);
+  b.tables.allowSender({ remoteIp: a.ip, vni: makeVni(SHORT_A, SHORT_B) }, SHORT_A);
   a.addresses.setAddress(b.mac, SHORT_B);
   b.addresses.setAddress(a.mac, SHORT_A);
 }
@@ -174,8 +179,8 @@ for (const family of [4, 6] as const) {
     assert.equal(traffic.framesSent, 6);
     assert.equal(traffic.framesReceived, 6);
     assert.equal(traffic.bytesSent, 3 * 98 + 3 * 1390);
-    assert.ok(a.addresses.takeSeen(b.mac));
-    assert.ok(!a.addresses.takeSeen(b.mac));
+    assert.ok(a.addresses.takeSeenFlag(b.mac));
+    assert.ok(!a.addresses.takeSeenFlag(b.mac));
   });
 
   test(`on a multihomed host, VXLAN packets use the same source address as the peer connection (${over})`, (t) => {
@@ -190,8 +195,8 @@ for (const family of [4, 6] as const) {
       const vni = makeVni(SHORT_A, SHORT_B);
       a.tables.setRoute(SHORT_B, { ...routeTo(a, b), localIp: ip });
       b.tables.setRoute(SHORT_A, { ...routeTo(b, a), remoteIp: ip });
-      b.tables.refuse({ remoteIp: ip === second ? a.ip : second, vni });
-      b.tables.allow({ remoteIp: ip, vni }, SHORT_A);
+      b.tables.removeSender({ remoteIp: ip === second ? a.ip : second, vni });
+      b.tables.allowSender({ remoteIp: ip, vni }, SHORT_A);
       assert.equal(pings(a, 2), 3, ip);
     }
   });
@@ -201,7 +206,9 @@ for (const family of [4, 6] as const) {
     const [a, b] = twoSides(t, family);
     connect(a, b);
     assert.deepEqual(a.tables.routes(), new Map([[SHORT_B, routeTo(a, b)]]));
-    assert.deepEqual(a.tables.pairs(), [{ remoteIp: b.ip, vni: makeVni(SHORT_B, SHORT_A) }]);
+    assert.deepEqual(a.tables.allowedSenders(), [
+      { remoteIp: b.ip, vni: makeVni(SHORT_B, SHORT_A) },
+    ]);
     a.tables.deleteRoute(SHORT_B);
     assert.equal(a.tables.route(SHORT_B), null);
     assert.equal(pings(a, 2), 0);
@@ -223,8 +230,8 @@ for (const family of [4, 6] as const) {
     assert.equal(pings(a, 2), 0);
     assert.equal(readFrames(b).length, 3);
     // A frame is marked as relayed if only the wildcard allows its sender.
-    b.tables.refuse({ remoteIp: a.ip, vni: makeVni(SHORT_A, SHORT_B) });
-    b.tables.allow({ remoteIp: a.ip, vni: ANY_VNI }, 0x333);
+    b.tables.removeSender({ remoteIp: a.ip, vni: makeVni(SHORT_A, SHORT_B) });
+    b.tables.allowSender({ remoteIp: a.ip, vni: ANY_VNI }, 0x333);
     assert.equal(pings(a, 2), 0);
     const relayed = new DataView((readFrames(b)[0] as Uint8Array).buffer);
     assert.equal(relayed.getUint32(10, true), 0xff00_0000 + makeVni(SHORT_A, SHORT_B));
@@ -237,13 +244,13 @@ for (const family of [4, 6] as const) {
     const vni = makeVni(SHORT_A, SHORT_B);
     const second = parseIp(`${UNDERLAYS[family]}9`);
     // Adding and removing a second address of the peer must not affect its first address.
-    b.tables.allow({ remoteIp: second, vni }, SHORT_A);
+    b.tables.allowSender({ remoteIp: second, vni }, SHORT_A);
     assert.equal(pings(a, 2), 3);
-    b.tables.refuse({ remoteIp: second, vni });
+    b.tables.removeSender({ remoteIp: second, vni });
     assert.equal(pings(a, 2), 3);
-    b.tables.refuse({ remoteIp: a.ip, vni });
+    b.tables.removeSender({ remoteIp: a.ip, vni });
     assert.equal(pings(a, 2), 0);
-    assert.equal(b.tables.refusals()['unknown-sender'], 3);
+    assert.equal(b.tables.dropCounts()['unknown-sender'], 3);
     assert.equal(readFrames(b).length, 0);
   });
 
@@ -348,7 +355,7 @@ test('the kernel data path drops VXLAN packets from unspecified or unknown sourc
   const inner = ethernet(macs, 0x88b5, Buffer.alloc(46));
   const payload = Buffer.concat([Buffer.from([8, 0, 0, 0, 0, 0, 0, 0]), inner]);
   const toAll = { from: macs.from, to: BROADCAST };
-  const refused = (): number => b.tables.refusals()['unknown-sender'];
+  const refused = (): number => b.tables.dropCounts()['unknown-sender'];
   const before = framesOf(b.pod, 'eth0');
   const overIpv4 = { from: '0.0.0.0', to: '255.255.255.255' };
   const overIpv6 = { from: 'fd00::1', to: 'fd00::2' };
@@ -382,7 +389,7 @@ test('the kernel passes a crafted GSO frame with tiny segments to the router ins
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
-  const attacker = withNetns(a.host.path, () => Tap.open({ name: 'forger', offloads: true }));
+  const attacker = withNetns(a.host.path, () => Tap.open({ name: 'forger', hasOffloads: true }));
   t.after(() => attacker.close());
   a.host.ip('link', 'set', 'forger', 'master', 'weave', 'up');
   const ips = { from: '10.40.0.3', to: '10.40.0.2' };
@@ -435,19 +442,24 @@ test('the VXLAN device, eBPF programs and eBPF maps stay in the kernel across a 
   a.device.close();
   a.tap.close();
   assert.equal(pings(a, 2), 3, 'frames pass without a process');
-  const options = { name: 'vethwe-vxlan', port: PORT, tapName: 'vethwe-tap', mayAdopt: true };
+  const options = {
+    name: 'vethwe-vxlan',
+    udpPort: PORT,
+    tapName: 'vethwe-tap',
+    mayReuseMaps: true,
+  };
   withNetns(a.host.path, () => {
     const tap = Tap.open({ name: 'vethwe-tap' });
     t.after(() => tap.close());
     const next = VxlanDevice.open(options, silentLogger);
     t.after(() => next.close());
-    assert.ok(next.adopted);
-    assert.equal(next.index, a.device.index);
+    assert.ok(next.hasReusedMaps);
+    assert.equal(next.interfaceIndex, a.device.interfaceIndex);
     assert.equal(new BpfMaps(next.maps).route(SHORT_B)?.remoteIp, b.ip);
     assert.equal(pings(a, 2), 3);
-    const fresh = VxlanDevice.open({ ...options, mayAdopt: false }, silentLogger);
+    const fresh = VxlanDevice.open({ ...options, mayReuseMaps: false }, silentLogger);
     t.after(() => fresh.close());
-    assert.ok(!fresh.adopted);
+    assert.ok(!fresh.hasReusedMaps);
     assert.equal(pings(a, 2), 0);
     removeVxlanDevice('vethwe-vxlan', 'vethwe-tap');
     removeVxlanDevice('vethwe-vxlan', 'vethwe-tap');
@@ -484,7 +496,7 @@ test('VXLAN checksum offload is disabled if the NIC driver is known to corrupt c
     withNetns(a.host.path, () => {
       const netlink = new RouteNetlink();
       try {
-        const device = { name: 'vethwe-vxlan', port };
+        const device = { name: 'vethwe-vxlan', udpPort: port };
         return disableFaultyChecksumOffload(netlink, device, silentLogger, drivers);
       } finally {
         netlink.close();
@@ -512,7 +524,12 @@ test('an existing VXLAN device on the same UDP port is replaced only if Weave Ne
   };
   const open = (): VxlanDevice =>
     withNetns(host.path, () => {
-      const options = { name: 'vethwe-vxlan', port: PORT, tapName: 'vethwe-tap', mayAdopt: true };
+      const options = {
+        name: 'vethwe-vxlan',
+        udpPort: PORT,
+        tapName: 'vethwe-tap',
+        mayReuseMaps: true,
+      };
       return VxlanDevice.open(options, silentLogger);
     });
   const tap = withNetns(host.path, () => Tap.open({ name: 'vethwe-tap' }));

@@ -45,16 +45,20 @@ class Tables implements FastPathMapOperations {
     this.routes.delete(shortId);
   }
 
-  allow({ remoteIp, vni }: VxlanSender, shortId: number): void {
+  allowSender({ remoteIp, vni }: VxlanSender, shortId: number): void {
     this.pairs.set(`${remoteIp} ${vni}`, shortId);
   }
 
-  refuse({ remoteIp, vni }: VxlanSender): void {
+  removeSender({ remoteIp, vni }: VxlanSender): void {
     this.pairs.delete(`${remoteIp} ${vni}`);
   }
 
   expectHeartbeats(uid: bigint): void {
-    this.noted.set(uid, { count: 0, remoteIp: UNSPECIFIED_IP, rest: new Uint8Array(8) });
+    this.noted.set(uid, {
+      count: 0,
+      remoteIp: UNSPECIFIED_IP,
+      lengthAndVersion: new Uint8Array(8),
+    });
   }
 
   ignoreHeartbeats(uid: bigint): void {
@@ -123,9 +127,9 @@ class Network {
    */
   makePaths(end: End): VxlanTunnelManager {
     return new VxlanTunnelManager(
-      { localPeer: end.peer, port: 6783, workloadMtu: 1376 },
+      { localPeer: end.peer, meshPort: 6783, workloadMtu: 1376 },
       {
-        tables: end.tables,
+        maps: end.tables,
         underlayMtu: () => 1500,
         sendHeartbeat: ({ vni }, uid, frameBytes) => {
           const other = end.other();
@@ -136,7 +140,7 @@ class Network {
           const mark = end.isLegacy ? [0, 0, 0, 0] : [0x57, 0x4e, 0x4b, 1];
           const rest = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff, ...mark, 0, 0);
           const remoteIp = this.ipOf(end.peer);
-          other.tables.noted.set(uid, { count: noted.count + 1, remoteIp, rest });
+          other.tables.noted.set(uid, { count: noted.count + 1, remoteIp, lengthAndVersion: rest });
         },
       },
     );
@@ -240,7 +244,7 @@ for (const { family, ips, maxFrameBytes } of [
         localIp: ips(end.peer),
         vni,
         maxFrameBytes,
-        clamps: false,
+        needsMssClamping: false,
       });
       const answers = makeVni(SHORT.get(other) ?? 0, SHORT.get(end.peer) ?? 0);
       assert.deepEqual([...end.tables.pairs.keys()], [`${ips(other)} ${answers}`]);
@@ -348,7 +352,7 @@ test('the kernel data path lowers its frame size limit only while large frames a
   a.maxDeliveredBytes = 1300;
   network.run(15_000);
   assert.equal(routeTo(a)?.maxFrameBytes, 1294);
-  assert.equal(routeTo(a)?.clamps, true);
+  assert.equal(routeTo(a)?.needsMssClamping, true);
 });
 
 test('the kernel data path to a legacy peer survives up to 60 s without heartbeats', () => {
@@ -421,7 +425,7 @@ test('the kernel data path keeps working when the control connection drops and t
   const before = routeTo(b);
   a.paths.stop(first, network.nowMs);
   b.paths = network.makePaths(b);
-  b.paths.inherit(new Map(b.tables.routes), [{ remoteIp: ipOf(C), vni: 7 }], network.nowMs);
+  b.paths.inheritRoutes(new Map(b.tables.routes), [{ remoteIp: ipOf(C), vni: 7 }], network.nowMs);
   network.run(VXLAN_ROUTE_REPLACEMENT_DELAY_MS * 2);
   assert.ok(routeTo(a), 'the route is kept while there is no alternative');
   assert.deepEqual(routeTo(b), before);
@@ -528,7 +532,7 @@ test('a legacy host that returns under a new name may still relay after its old 
   a.paths.prepare({ ...peering, ...addresses, cipher: 'none', sessionKey: null }, network.nowMs);
   a.paths.confirm(connId, network.nowMs);
   const rest = Uint8Array.of(5, 110, 0, 0, 0, 0, 0, 0);
-  a.tables.noted.set(100n, { count: 1, remoteIp: ipOf(B), rest });
+  a.tables.noted.set(100n, { count: 1, remoteIp: ipOf(B), lengthAndVersion: rest });
   a.paths.handleTimeout(network.nowMs);
   a.paths.stop(old, network.nowMs);
   a.paths.handleTimeout(network.nowMs + 20_000);

@@ -51,7 +51,7 @@ class KeyEndpoints {
 
   changeKey(): void {
     this.addKey();
-    this.send.use();
+    this.send.useNewestKey();
   }
 
   seal(text = 'x'): Uint8Array {
@@ -101,7 +101,7 @@ test('datagrams in flight during a rekey can still be decrypted', () => {
   ends.addKey();
   const between = ends.seal('between');
   assert.equal(readU16(between, 6), 1, 'the other end may not have the new key yet');
-  ends.send.use();
+  ends.send.useNewestKey();
   const after = ends.seal('after');
   assert.equal(readU16(after, 6), 2);
   for (const [datagram, text] of [
@@ -133,7 +133,7 @@ test('a key is exhausted after 2^40 bytes or 2^30 datagrams', () => {
   const datagrams = make();
   for (let i = 0; i < 2 ** 10; i++) {
     assert.equal(datagrams.send.isExhausted, false);
-    datagrams.send.sealGroup(buffer, 0, 2 ** 20, 0, 1, 1);
+    datagrams.send.sealBatch(buffer, 0, 2 ** 20, 0, 1, 1);
   }
   assert.equal(datagrams.send.isExhausted, true);
 });
@@ -146,7 +146,7 @@ test('batch decryption accepts the current or previous key and authenticates eac
   const group = Buffer.concat(texts.map((text, i) => ends.seal(i === 4 ? 'short' : text)));
   const openAll = (buffer: Buffer): DropReason[] => {
     const results = new Uint8Array(64);
-    receive.openGroup(buffer, 0, buffer.length, STRIDE, results);
+    receive.openBatch(buffer, 0, buffer.length, STRIDE, results);
     assert.ok(results[0] !== 0, 'opened as a batch');
     return texts.map((_, i) => {
       const bytes = Math.min(STRIDE, buffer.length - i * STRIDE);
@@ -165,7 +165,7 @@ test('batch decryption accepts the current or previous key and authenticates eac
   assert.deepEqual(openAll(again), [replayed, none, replayed, replayed, replayed]);
   assert.equal(again.subarray(STRIDE + 16, STRIDE + 56).toString(), texts[1]);
   const results = new Uint8Array(64);
-  receive.openGroup(other, 0, other.length, STRIDE, results);
+  receive.openBatch(other, 0, other.length, STRIDE, results);
   assert.deepEqual([...results.subarray(0, 5)], [1, 2, 1, 0, 0]);
 });
 
@@ -236,7 +236,7 @@ test('a nonce is never reused under the same key, regardless of when rekeys happ
       for (const step of steps) {
         if (step === 'seal') assert.equal(ends.open(ends.seal()), 'x');
         else if (step === 'use') {
-          ends.send.use();
+          ends.send.useNewestKey();
           hasNext = false;
         } else if (!hasNext) {
           ends.addKey();

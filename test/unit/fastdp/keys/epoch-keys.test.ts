@@ -36,11 +36,11 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const)
       const extracted = hmac(uid, sessionKey);
       const first = hmac(extracted, info, Uint8Array.of(1));
       const second = hmac(extracted, first, info, Uint8Array.of(2));
-      const { key, salt, context } = deriveEpochKeys(
-        { ...direction, cipher, lane },
-        epoch,
-        sessionKey,
-      );
+      const {
+        key,
+        nonceSalt: salt,
+        associatedData: context,
+      } = deriveEpochKeys({ ...direction, cipher, lane }, epoch, sessionKey);
       assert.equal(toHex(key), toHex(first));
       assert.equal(toHex(salt), toHex(second.subarray(0, 4)));
       assert.equal(toHex(context), `820000000001000${epoch & 0xffff}574e01`);
@@ -56,5 +56,5 @@ test('changing the direction, connection UID or session key yields a different k
     deriveEpochKeys(direction, 1, new Uint8Array(32).fill(8)),
   ];
   assert.equal(new Set(made.map(({ key }) => toHex(key))).size, 4);
-  assert.equal(new Set(made.map(({ salt }) => toHex(salt))).size, 4);
+  assert.equal(new Set(made.map(({ nonceSalt: salt }) => toHex(salt))).size, 4);
 });

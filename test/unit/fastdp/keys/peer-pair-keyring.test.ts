@@ -8,7 +8,7 @@ import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { PairKeyring } from '../../../../fastdp/keys/peer-pair-keyring.js';
-import { aead } from '../../../sim/world/data-planes.js';
+import { aead as aesGcm } from '../../../sim/world/data-planes.js';
 import { NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { RecordingAead } from '../fake-aead.js';
 
@@ -23,8 +23,8 @@ const FRAME = Uint8Array.from({ length: 60 }, (_, i) => i);
 const A = NAME_A as PeerName;
 const B = NAME_B as PeerName;
 
-function ends(factory: AeadFactory = aead): [PairKeyring, PairKeyring] {
-  const deps = { aead: factory };
+function ends(factory: AeadFactory = aesGcm): [PairKeyring, PairKeyring] {
+  const deps = { aesGcm: factory };
   return [
     new PairKeyring({ localPeer: A, remotePeer: B }, deps),
     new PairKeyring({ localPeer: B, remotePeer: A }, deps),
@@ -54,7 +54,7 @@ test('frames encrypted with an end-to-end key match the output of an independent
 });
 
 test('AEGIS-256 and AES-256-GCM derive different cipher keys from the same end-to-end key', () => {
-  const ciphers = { aead, aegis: aead };
+  const ciphers = { aesGcm, aegis: aesGcm };
   const [a, b] = [A, B].map((name, i) => {
     const keys = new PairKeyring({ localPeer: name, remotePeer: i === 0 ? B : A }, ciphers);
     keys.install({ cipher: 'aegis-256', key: PAIR_KEY, epoch: 33, isReady: true }, 0);
@@ -79,7 +79,7 @@ test('the responder starts using a new end-to-end key only after it receives a f
 });
 
 test('the previous end-to-end key can decrypt delayed frames for one minute after a rekey', () => {
-  const recording = new RecordingAead(aead);
+  const recording = new RecordingAead(aesGcm);
   const [a, b] = ends(recording);
   a.install({ ...AES, key: PAIR_KEY, epoch: 255, isReady: true }, 0);
   b.install({ ...AES, key: PAIR_KEY, epoch: 255, isReady: false }, 0);
@@ -114,7 +114,7 @@ test('no frames are lost when both peers request a new end-to-end key in quick s
 
 test('an unconfirmed end-to-end key survives up to three later key requests', () => {
   for (const later of [1, 3, 4]) {
-    const recording = new RecordingAead(aead);
+    const recording = new RecordingAead(aesGcm);
     const [a, b] = ends(recording);
     a.install({ ...AES, key: PAIR_KEY, epoch: 0, isReady: true }, 0);
     b.install({ ...AES, key: PAIR_KEY, epoch: 0, isReady: false }, 0);

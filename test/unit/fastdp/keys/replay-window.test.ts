@@ -6,7 +6,7 @@ import { REPLAY_WINDOW_SIZE, ReplayWindow } from '../../../../fastdp/keys/replay
 
 function offer(window: ReplayWindow, number: number): boolean {
   if (!window.isFresh(number)) return false;
-  window.note(number);
+  window.markSeen(number);
   return true;
 }
 

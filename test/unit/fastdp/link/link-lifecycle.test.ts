@@ -50,7 +50,7 @@ const hear = (
   from: SocketAddress,
   nowMs: number,
   frameBytes: number = ReachabilityFrame.heartbeat,
-): boolean => link.handleContact(frameBytes, HIGH, LOW, from, nowMs);
+): boolean => link.handleReachabilityFrame(frameBytes, HIGH, LOW, from, nowMs);
 
 function actions(lifecycle: LinkLifecycle): LinkAction[] {
   const out: LinkAction[] = [];
@@ -66,8 +66,8 @@ test('the accepting side of a connection waits for the first heartbeat and ackno
   const lifecycle = make(0);
   lifecycle.confirm(0);
   assert.deepEqual(types(lifecycle), []);
-  assert.equal(lifecycle.handleContact(22, HIGH, LOW ^ 1, at(6783), 1), false);
-  assert.equal(lifecycle.way === null, true);
+  assert.equal(lifecycle.handleReachabilityFrame(22, HIGH, LOW ^ 1, at(6783), 1), false);
+  assert.equal(lifecycle.sendPath === null, true);
   assert.ok(hear(lifecycle, at(40_000), 2));
   assert.deepEqual(actions(lifecycle), [
     { type: 'send-contact', frameBytes: 22, way: { remote: at(40_000), source: SOURCE } },
@@ -75,17 +75,17 @@ test('the accepting side of a connection waits for the first heartbeat and ackno
   ]);
   hear(lifecycle, at(40_001), 3);
   assert.deepEqual(types(lifecycle), []);
-  assert.equal(lifecycle.way?.remote.port, 40_001);
+  assert.equal(lifecycle.sendPath?.remote.port, 40_001);
 });
 
 test("on an unencrypted link in a trusted subnet, the peer's port may change but its IP address may not", () => {
   for (const remotePort of [6783, 0]) {
-    const lifecycle = makeV3Link({ remote: at(remotePort), isPinned: true });
+    const lifecycle = makeV3Link({ remote: at(remotePort), isRemoteIpPinned: true });
     lifecycle.confirm(0);
     assert.equal(hear(lifecycle, at(6783, '198.51.100.3'), 10), false);
-    assert.equal(lifecycle.way?.remote.ip, remotePort === 0 ? undefined : '198.51.100.2');
+    assert.equal(lifecycle.sendPath?.remote.ip, remotePort === 0 ? undefined : '198.51.100.2');
     assert.equal(hear(lifecycle, at(7000), 20), true);
-    assert.deepEqual(lifecycle.way, { remote: at(7000), source: SOURCE });
+    assert.deepEqual(lifecycle.sendPath, { remote: at(7000), source: SOURCE });
   }
 });
 
@@ -93,7 +93,7 @@ test('a link ignores heartbeats that arrive over a different IP address family',
   const lifecycle = make(6783);
   lifecycle.confirm(0);
   assert.equal(hear(lifecycle, at(6783, '2001:db8::2'), 10), false);
-  assert.deepEqual(lifecycle.way, { remote: at(6783), source: SOURCE });
+  assert.deepEqual(lifecycle.sendPath, { remote: at(6783), source: SOURCE });
 });
 
 const probedEndpoints = (link: LinkLifecycle): string[] =>
@@ -112,7 +112,7 @@ const runTo = (link: LinkLifecycle, untilMs: number): void => {
 
 test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint does not reply', () => {
   const others = [at(6783, '2001:db8::2')];
-  const link = makeV3Link({ others });
+  const link = makeV3Link({ otherAddresses: others });
   link.confirm(0);
   runTo(link, 200);
   assert.deepEqual(
@@ -124,7 +124,7 @@ test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint d
   assert.ok(probedEndpoints(link).includes('2001:db8::2:6783'));
   hear(link, at(6783, '2001:db8::2'), 1_010, ReachabilityFrame.answer);
   assert.equal(link.state, 'established');
-  assert.deepEqual(link.way, { remote: others[0], source: null });
+  assert.deepEqual(link.sendPath, { remote: others[0], source: null });
   const heartbeats = actions(link).filter((next) => next.type === 'send-contact');
   assert.deepEqual(
     heartbeats.map(({ frameBytes }) => frameBytes),
@@ -139,7 +139,7 @@ test('when frames arrive from a new remote UDP port, the link probes that port w
   hear(link, at(6783), 10, ReachabilityFrame.answer);
   actions(link);
   const asks = (port: number, nowMs: number): number => {
-    link.handleOtherPort(at(port), nowMs);
+    link.handleUnexpectedPort(at(port), nowMs);
     return probedEndpoints(link).length;
   };
   assert.deepEqual([asks(40_001, 1_000), asks(40_001, 1_500)], [1, 0]);
@@ -148,7 +148,7 @@ test('when frames arrive from a new remote UDP port, the link probes that port w
   const probes = [2, 3, 4, 5, 6, 14, 15, 16].map((second) => asks(40_001, second * 1_000));
   assert.deepEqual(probes, [1, 1, 1, 1, 0, 0, 1, 0]);
   hear(link, at(40_001), 16_100, ReachabilityFrame.answer);
-  assert.equal(link.way?.remote.port, 40_001);
+  assert.equal(link.sendPath?.remote.port, 40_001);
   assert.deepEqual([asks(40_002, 17_100), asks(40_002, 18_100)], [1, 1]);
 });
 
@@ -165,7 +165,7 @@ function lossOf(
   hear(link, at(6783), 0, ReachabilityFrame.answer);
   for (let ms = 0; ms < 60_000; ms += 50) {
     traffic.framesSent += ms % 100 === 0 ? 1 : 0;
-    if (ms % 250 === 0) link.watch(ms);
+    if (ms % 250 === 0) link.checkForSilence(ms);
     runTo(link, ms);
     for (const _ of probedEndpoints(link)) if (answers()) traffic.datagramsReceived += 1;
     if (link.state !== 'established') return ms;
@@ -194,7 +194,7 @@ test('a link probes its neighbour when it sends frames but receives none', () =>
     hear(link, at(6783), 0, ReachabilityFrame.answer);
     actions(link);
     Object.assign(traffic, { framesSent: 1 }, heard);
-    for (const ms of [250, 500]) link.watch(ms);
+    for (const ms of [250, 500]) link.checkForSilence(ms);
     return probedEndpoints(link).length;
   };
   assert.equal(probesAfter({}), 1);
@@ -205,7 +205,7 @@ test('a link probes its neighbour when it sends frames but receives none', () =>
 
 test('an idle link sends about two keepalive probes per minute', () => {
   const traffic = new PeerTrafficCounters();
-  const link = makeV3Link({ traffic, isLeader: true });
+  const link = makeV3Link({ traffic, winsPathConflicts: true });
   link.confirm(0);
   hear(link, at(6783), 0, ReachabilityFrame.answer);
   actions(link);
@@ -261,21 +261,21 @@ test('a link uses kernel IP fragmentation only if its latest probe showed that f
   lifecycle.confirm(0);
   hear(lifecycle, at(6783), 0);
   lifecycle.handleControl(2, new Uint8Array(0), 1);
-  assert.equal(lifecycle.stackFragmentationTrusted, false, 'no probe was sent');
+  assert.equal(lifecycle.isKernelFragmentationTrusted, false, 'no probe was sent');
   lifecycle.handleControl(1, new Uint8Array(0), 2);
   lifecycle.handleControl(2, new Uint8Array(0), 3);
-  assert.ok(lifecycle.stackFragmentationTrusted);
+  assert.ok(lifecycle.isKernelFragmentationTrusted);
   for (let ms = 10_000; ms < 300_002; ms += 10_000) {
     hear(lifecycle, at(6783), ms);
     lifecycle.handleTimeout(ms);
   }
   actions(lifecycle);
   lifecycle.handleTimeout(300_002);
-  assert.ok(lifecycle.stackFragmentationTrusted, 'an idle link is not probed again');
+  assert.ok(lifecycle.isKernelFragmentationTrusted, 'an idle link is not probed again');
   traffic.framesSent += 1;
   hear(lifecycle, at(6783), 600_000);
   lifecycle.handleTimeout(600_002);
-  assert.equal(lifecycle.stackFragmentationTrusted, false);
+  assert.equal(lifecycle.isKernelFragmentationTrusted, false);
   assert.ok(
     actions(lifecycle).some((next) => next.type === 'send-test' && next.frameBytes === 60_001),
   );
@@ -289,15 +289,15 @@ test('a decrease in the path MTU triggers a new fragmentation probe', () => {
   lifecycle.handleControl(2, new Uint8Array(0), 1);
   lifecycle.handleTooBig(1500, 2);
   lifecycle.handleControl(3, new Uint8Array([0x05, 0x9e]), 3);
-  assert.ok(lifecycle.stackFragmentationTrusted, 'initial MTU discovery changes nothing');
+  assert.ok(lifecycle.isKernelFragmentationTrusted, 'initial MTU discovery changes nothing');
   actions(lifecycle);
   lifecycle.handleTooBig(1300, 4);
   lifecycle.handleControl(3, new Uint8Array([0x04, 0xd6]), 5);
-  assert.equal(lifecycle.stackFragmentationTrusted, false);
+  assert.equal(lifecycle.isKernelFragmentationTrusted, false);
   const sent = actions(lifecycle).filter((next) => next.type === 'send-test');
   assert.ok(sent.some(({ frameBytes, df }) => frameBytes === 60_001 && !df));
   lifecycle.handleControl(2, new Uint8Array(0), 6);
-  assert.ok(lifecycle.stackFragmentationTrusted);
+  assert.ok(lifecycle.isKernelFragmentationTrusted);
 });
 
 test('a fragmentation probe never fits the path, even if the MTU search takes several rounds', () => {
@@ -319,22 +319,22 @@ test('a fragmentation probe never fits the path, even if the MTU search takes se
 
 test('a link acknowledges MTU and fragmentation probes, subject to a rate limit', () => {
   const lifecycle = make(6783, 'nacl');
-  assert.ok(lifecycle.handleMtuTest(1414, 0));
+  assert.ok(lifecycle.handleMtuProbe(1414, 0));
   assert.deepEqual(types(lifecycle), [], 'not before confirmation');
   lifecycle.confirm(0);
   actions(lifecycle);
-  assert.ok(lifecycle.handleMtuTest(1414, 0));
+  assert.ok(lifecycle.handleMtuProbe(1414, 0));
   assert.deepEqual(actions(lifecycle), [
     { type: 'control', subTag: 3, data: new Uint8Array([0x05, 0x86]) },
   ]);
-  assert.ok(lifecycle.handleMtuTest(0, 0));
+  assert.ok(lifecycle.handleMtuProbe(0, 0));
   assert.deepEqual(types(lifecycle), [], '0 is never sent');
   assert.ok(lifecycle.handleFragmentationTest(0));
   assert.deepEqual(actions(lifecycle), [{ type: 'control', subTag: 2, data: new Uint8Array(0) }]);
   let answered = 0;
-  for (let i = 0; i < 100; i++) if (lifecycle.handleMtuTest(1000, 0)) answered += 1;
+  for (let i = 0; i < 100; i++) if (lifecycle.handleMtuProbe(1000, 0)) answered += 1;
   assert.equal(answered, 62);
-  assert.ok(lifecycle.handleMtuTest(1000, 100));
+  assert.ok(lifecycle.handleMtuProbe(1000, 100));
 });
 
 test('a link tolerates control messages with any tag and length', () => {

@@ -28,14 +28,14 @@ class Path {
     const endMs = this.nowMs + forMs;
     for (;;) {
       const tests: number[] = [];
-      for (let bytes = this.pmtu.pollTest(); bytes !== 0; bytes = this.pmtu.pollTest()) {
+      for (let bytes = this.pmtu.pollProbeSize(); bytes !== 0; bytes = this.pmtu.pollProbeSize()) {
         tests.push(bytes - 14);
       }
       for (const mtu of tests) {
         this.sentProbes.push(mtu);
         if (mtu + this.#overhead > this.systemMtu) {
           this.pmtu.handleTooBig(this.systemMtu, this.nowMs);
-        } else if (mtu <= this.passes && answers) this.pmtu.handleVerified(mtu, this.nowMs);
+        } else if (mtu <= this.passes && answers) this.pmtu.handleProbeAck(mtu, this.nowMs);
       }
       if (tests.length > 0) continue;
       const next = this.pmtu.nextTimeout();
@@ -59,8 +59,8 @@ test('PMTU discovery finds the same MTU as Weave Net 2 on the test vectors', () 
     // that.
     if (vector.final_mtu > 552) assert.equal(path.pmtu.mtu, vector.final_mtu, label);
     else assert.equal(path.pmtu.mtu, largest_overlay_mtu_that_passes, label);
-    assert.equal(path.pmtu.pollChange(), path.pmtu.mtu);
-    assert.equal(path.pmtu.pollChange(), 0);
+    assert.equal(path.pmtu.pollMtuChange(), path.pmtu.mtu);
+    assert.equal(path.pmtu.pollMtuChange(), 0);
   }
 });
 
@@ -78,7 +78,7 @@ test('PMTU discovery picks a working MTU within 4 s and converges on the exact v
         if (passes >= 576 - overhead) assert.ok(path.pmtu.mtu <= passes);
         path.run(60_000);
         assert.equal(path.pmtu.mtu, Math.max(68, real));
-        assert.ok(path.pmtu.known);
+        assert.ok(path.pmtu.isMtuKnown);
       },
     ),
     { numRuns: 60 },
@@ -117,7 +117,7 @@ test('the MTU stays at 65,535 on a path without a size limit', () => {
   const path = new Path(86, 70_000, 65_535);
   path.pmtu.start(0);
   path.run(10);
-  assert.equal(path.pmtu.pollChange(), 65_535);
+  assert.equal(path.pmtu.pollMtuChange(), 65_535);
   assert.equal(path.pmtu.maxPayloadBytes, 65_507);
 });
 
@@ -167,14 +167,14 @@ test('PMTU discovery ignores a kernel-reported MTU that probes have shown to be 
 
 test('PMTU discovery tolerates unsolicited acknowledgements and EMSGSIZE errors without a valid MTU', () => {
   const path = new Path(62, 1500, 1438);
-  path.pmtu.handleVerified(1438, 0);
-  path.pmtu.handleVerified(0, 0);
+  path.pmtu.handleProbeAck(1438, 0);
+  path.pmtu.handleProbeAck(0, 0);
   assert.equal(path.pmtu.mtu, 65_535);
   path.pmtu.handleTooBig(0, 0);
   path.run(100);
   assert.equal(path.pmtu.mtu, 1438);
-  path.pmtu.handleVerified(9000, path.nowMs);
-  path.pmtu.handleVerified(0, path.nowMs);
+  path.pmtu.handleProbeAck(9000, path.nowMs);
+  path.pmtu.handleProbeAck(0, path.nowMs);
   assert.equal(path.pmtu.mtu, 1438);
   path.pmtu.handleTooBig(20, path.nowMs);
   assert.ok(path.pmtu.mtu >= 68);
@@ -191,7 +191,7 @@ test('the PMTU state machine stays within bounds and terminates for any input se
       let nowMs = 0;
       for (const { kind, value } of inputs) {
         if (kind === 'big') pmtu.handleTooBig(value, nowMs);
-        else if (kind === 'verified') pmtu.handleVerified(value, nowMs);
+        else if (kind === 'verified') pmtu.handleProbeAck(value, nowMs);
         else if (kind === 'traffic') pmtu.noteLargeTraffic();
         else if (kind === 'start') pmtu.start(nowMs);
         else if (kind === 'path') pmtu.handlePathChange(nowMs);
@@ -199,7 +199,7 @@ test('the PMTU state machine stays within bounds and terminates for any input se
           nowMs = Math.max(nowMs, pmtu.nextTimeout()?.atMs ?? nowMs);
           pmtu.handleTimeout(nowMs);
         }
-        for (let tests = 0; pmtu.pollTest() !== 0; tests++) assert.ok(tests < 40);
+        for (let tests = 0; pmtu.pollProbeSize() !== 0; tests++) assert.ok(tests < 40);
         assert.ok(pmtu.mtu >= 68 && pmtu.mtu <= 65_535);
         assert.ok(pmtu.maxPayloadBytes <= 65_507);
       }

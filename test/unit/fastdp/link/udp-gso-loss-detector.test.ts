@@ -16,14 +16,14 @@ function run(days: number, isLost: (isGrouped: boolean, place: number) => boolea
   for (let nowMs = 0; nowMs < days * 86_400_000; ) {
     groups.noteLargeTraffic();
     const probes = groups.handleTimeout(nowMs);
-    if (groups.isBroken) return nowMs;
+    if (groups.isGsoBroken) return nowMs;
     if (probes === null) {
       nowMs += 10_000;
       continue;
     }
-    const { firstNumber, isGrouped } = probes;
+    const { firstProbeNumber: firstNumber, usesGso: isGrouped } = probes;
     for (let i = 0; i < GSO_PROBE_COUNT; i++) {
-      if (!isLost(isGrouped, i)) groups.handleAnswer(firstNumber + i);
+      if (!isLost(isGrouped, i)) groups.handleReply(firstNumber + i);
     }
     nowMs += 500;
   }

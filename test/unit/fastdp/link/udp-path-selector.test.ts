@@ -13,14 +13,14 @@ import { UdpPathSelector } from '../../../../fastdp/link/udp-path-selector.js';
 test('a silent hole-punched link without an RTT sample fails after twice its setup time', () => {
   const remote = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
   const traffic = new PeerTrafficCounters();
-  const selector = new UdpPathSelector({ remote, source: null, traffic, isDirect: true });
+  const selector = new UdpPathSelector({ remote, source: null, traffic, lacksTcpConnection: true });
   selector.start(10_000);
   selector.handleFrame(ReachabilityFrame.answer, remote, 10_500);
-  selector.doubt(11_000);
+  selector.probeNow(11_000);
   selector.handleTimeout(11_900);
-  assert.equal(selector.works, true);
+  assert.equal(selector.isReachable, true);
   selector.handleTimeout(12_000);
-  assert.equal(selector.works, false);
+  assert.equal(selector.isReachable, false);
 });
 
 test('a request for probes does not postpone the search for a path', () => {

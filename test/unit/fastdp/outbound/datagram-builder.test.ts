@@ -42,7 +42,7 @@ function linkTo(
       cipher,
       sessionKey: cipher === 'none' ? null : KEY,
     },
-    { traffic: counters.trafficOf(remotePeer), aead },
+    { traffic: counters.trafficOf(remotePeer), aesGcm: aead },
   );
 }
 
@@ -50,12 +50,12 @@ const routeOf = (link: Link) => ({ link, source: LOCAL, destination: link.remote
 
 /** Completes PMTU discovery for an underlay MTU of 1,500. */
 function settleMtu(link: Link): void {
-  link.path.confirm(0);
-  link.path.handleControl(1, new Uint8Array(0), 0);
-  link.path.handleTooBig(1500, 0);
-  const mtu = link.path.mtu;
-  link.path.handleControl(3, new Uint8Array([mtu >>> 8, mtu & 255]), 0);
-  assert.ok(link.path.mtuKnown);
+  link.lifecycle.confirm(0);
+  link.lifecycle.handleControl(1, new Uint8Array(0), 0);
+  link.lifecycle.handleTooBig(1500, 0);
+  const mtu = link.lifecycle.mtu;
+  link.lifecycle.handleControl(3, new Uint8Array([mtu >>> 8, mtu & 255]), 0);
+  assert.ok(link.lifecycle.isMtuKnown);
 }
 
 const frames = fc.array(
@@ -80,7 +80,7 @@ test('frames of any size arrive intact and in order for each combination of next
       const counters = new DataPlaneCounters();
       const sealer = new OutboundDatagramBuilder(
         { localPeer: LOCAL },
-        { datagrams, secretbox: plainSecretbox, counters },
+        { datagramPort: datagrams, secretbox: plainSecretbox, counters },
       );
       const links = Array.from({ length: 25 }, (_, i) => linkTo(i, true, cipher, counters));
       if (known) for (const link of links) settleMtu(link);
@@ -91,7 +91,7 @@ test('frames of any size arrive intact and in order for each combination of next
         const source = (index + 7) as PeerName;
         const route = { link, source, destination: link.remotePeer };
         const reason = sealer.append(route, df, { buffer: frame, offset: 0, bytes });
-        const limit = (df ? link.path.maxPayloadBytes : 65_507) - link.overheadBytes - 14;
+        const limit = (df ? link.lifecycle.maxPayloadBytes : 65_507) - link.overheadBytes - 14;
         assert.equal(reason, bytes <= limit ? DropReason.none : DropReason.exceedsDatagram);
         const lane = `${to} ${df}`;
         if (reason === DropReason.none) {
@@ -106,7 +106,7 @@ test('frames of any size arrive intact and in order for each combination of next
       for (const datagram of datagrams.sent) {
         const link = receivers[datagram.connId] as Link;
         const sender = links[datagram.connId] as Link;
-        if (datagram.df) assert.ok(datagram.bytes.length <= sender.path.maxPayloadBytes);
+        if (datagram.df) assert.ok(datagram.bytes.length <= sender.lifecycle.maxPayloadBytes);
         const { bytes } = datagram;
         assert.equal(
           openDatagram(link, makeReceivedDatagram(bytes), plainSecretbox),
@@ -132,7 +132,7 @@ test('small frames share a datagram, with separate sequence numbers for DF and n
   const counters = new DataPlaneCounters();
   const sealer = new OutboundDatagramBuilder(
     { localPeer: LOCAL },
-    { datagrams, secretbox: plainSecretbox, counters },
+    { datagramPort: datagrams, secretbox: plainSecretbox, counters },
   );
   const link = linkTo(1, true, 'nacl', counters);
   settleMtu(link);
@@ -150,8 +150,8 @@ test('small frames share a datagram, with separate sequence numbers for DF and n
       [false, 30 + 5 * 114],
     ],
   );
-  assert.equal(link.nextDf, 1);
-  assert.equal(link.nextNonDf, 1);
+  assert.equal(link.nextDfSequence, 1);
+  assert.equal(link.nextNonDfSequence, 1);
   assert.equal(link.traffic.framesSent, 10);
   assert.equal(link.traffic.datagramsSent, 2);
 });
@@ -161,7 +161,7 @@ test('discard() drops only the frames queued for the given link', () => {
   const counters = new DataPlaneCounters();
   const sealer = new OutboundDatagramBuilder(
     { localPeer: LOCAL },
-    { datagrams, secretbox: plainSecretbox, counters },
+    { datagramPort: datagrams, secretbox: plainSecretbox, counters },
   );
   const a = linkTo(1, true, 'none', counters);
   const b = linkTo(2, true, 'none', counters);

@@ -9,19 +9,19 @@ const NOW = 1000;
 test('the outbound flow cache matches only frames with the same MACs and EtherType', () => {
   const run = new OutboundFlowCache();
   const frame = Uint8Array.from({ length: 60 }, (_, i) => i);
-  assert.equal(run.continues(frame, 0, 60, NOW, 7), false);
-  run.begin(frame, 0, NOW, 7);
-  assert.ok(run.continues(frame, 0, 60, NOW, 7));
-  assert.equal(run.continues(frame, 0, 13, NOW, 7), false);
-  assert.equal(run.continues(frame, 0, 65536, NOW, 7), false);
+  assert.equal(run.matches(frame, 0, 60, NOW, 7), false);
+  run.store(frame, 0, NOW, 7);
+  assert.ok(run.matches(frame, 0, 60, NOW, 7));
+  assert.equal(run.matches(frame, 0, 13, NOW, 7), false);
+  assert.equal(run.matches(frame, 0, 65536, NOW, 7), false);
   for (let i = 0; i < 20; i++) {
     const changed = frame.slice();
     changed[i] = 0xff;
-    assert.equal(run.continues(changed, 0, 60, NOW, 7), i >= 14, `byte ${i}`);
+    assert.equal(run.matches(changed, 0, 60, NOW, 7), i >= 14, `byte ${i}`);
   }
-  assert.ok(run.continues(frame, 0, 60, NOW + FLOW_CACHE_TTL_MS - 1, 7));
-  assert.equal(run.continues(frame, 0, 60, NOW + FLOW_CACHE_TTL_MS, 7), false);
-  assert.equal(run.continues(frame, 0, 60, NOW, 8), false);
-  run.end();
-  assert.equal(run.continues(frame, 0, 60, NOW, 7), false);
+  assert.ok(run.matches(frame, 0, 60, NOW + FLOW_CACHE_TTL_MS - 1, 7));
+  assert.equal(run.matches(frame, 0, 60, NOW + FLOW_CACHE_TTL_MS, 7), false);
+  assert.equal(run.matches(frame, 0, 60, NOW, 8), false);
+  run.invalidate();
+  assert.equal(run.matches(frame, 0, 60, NOW, 7), false);
 });

@@ -70,22 +70,22 @@ test('multicast goes to subscribed hosts and to hosts whose subscriptions are un
   const { nodes, reached } = star();
   const [a, b, c, d] = nodes as [DataPlaneNode, DataPlaneNode, DataPlaneNode, DataPlaneNode];
   assert.equal(reached(stream()), 'bcd');
-  a.plane.setGroups(b.name, [GROUP as Mac]);
-  a.plane.setGroups(c.name, []);
+  a.plane.setMulticastSubscriptions(b.name, [GROUP as Mac]);
+  a.plane.setMulticastSubscriptions(c.name, []);
   assert.equal(reached(stream()), 'bd');
-  a.plane.setGroups(d.name, [OTHER as Mac]);
+  a.plane.setMulticastSubscriptions(d.name, [OTHER as Mac]);
   assert.equal(reached(stream()), 'b');
   assert.equal(reached(stream(4)), 'd');
   assert.equal(reached(stream(5)), '');
-  a.plane.setGroups(d.name, [OTHER as Mac, GROUP as Mac]);
+  a.plane.setMulticastSubscriptions(d.name, [OTHER as Mac, GROUP as Mac]);
   assert.equal(reached(stream()), 'bd');
-  a.plane.setGroups(b.name, null);
+  a.plane.setMulticastSubscriptions(b.name, null);
   assert.equal(reached(stream(5)), 'b');
 });
 
 test('link-local multicast, broadcast and non-IP multicast reach every host regardless of subscriptions', () => {
   const { nodes, reached } = star();
-  for (const { name } of nodes) nodes[0]?.plane.setGroups(name, []);
+  for (const { name } of nodes) nodes[0]?.plane.setMulticastSubscriptions(name, []);
   const all: readonly Uint8Array[] = [
     ethernet(0x0800, packet(17, 251, 224), MAC_A, 0x0100_5e00_00fb),
     ethernet(0x0806, new Uint8Array(28), MAC_A, 0xffff_ffff_ffff),
@@ -99,10 +99,10 @@ test('IGMP reports are forwarded only to hosts that have asked for all multicast
   const { nodes, reached } = star();
   const [a, b] = nodes as [DataPlaneNode, DataPlaneNode];
   assert.equal(reached(igmp(REPORT)), 'bcd');
-  b.plane.setReportDelivery(false);
+  b.plane.setIgmpReportDelivery(false);
   assert.equal(reached(igmp(REPORT)), 'cd');
-  b.plane.setReportDelivery(true);
-  a.plane.setGroups(b.name, [GROUP as Mac]);
+  b.plane.setIgmpReportDelivery(true);
+  a.plane.setMulticastSubscriptions(b.name, [GROUP as Mac]);
   assert.equal(reached(igmp(REPORT)), 'cd');
   assert.equal(reached(igmp(QUERY)), 'bcd');
   // The destination MAC is rewritten to broadcast so that the bridge does not treat the sender as
@@ -116,7 +116,7 @@ test('snooped IGMP messages are passed to the control plane through a bounded qu
   const { plane } = nodes[0] as DataPlaneNode;
   const drainMessages = (): unknown[] => {
     const messages: unknown[] = [];
-    for (let next = plane.pollGroupMessage(); next !== null; next = plane.pollGroupMessage()) {
+    for (let next = plane.pollSnoopingEvent(); next !== null; next = plane.pollSnoopingEvent()) {
       messages.push(next);
     }
     return messages;
@@ -141,8 +141,8 @@ test('snooped IGMP messages are passed to the control plane through a bounded qu
 test('the data plane counts multicast traffic per workload and group', () => {
   const { network, nodes, reached } = star();
   const [a, b, c] = nodes as [DataPlaneNode, DataPlaneNode, DataPlaneNode];
-  a.plane.setGroups(b.name, [GROUP as Mac]);
-  a.plane.setGroups(c.name, []);
+  a.plane.setMulticastSubscriptions(b.name, [GROUP as Mac]);
+  a.plane.setMulticastSubscriptions(c.name, []);
   for (let i = 0; i < 300; i++) reached(stream());
   const [first, ...more] = a.plane.status(network.nowMs).streams;
   assert.deepEqual(more, []);
@@ -173,9 +173,9 @@ test('heavy multicast traffic is rate-limited only towards hosts that have not s
   const localPeer = here as PeerName;
   const groups = new MulticastLinkSelector(
     { localPeer },
-    { routes, active: new ActivePeerTracker(() => {}) },
+    { routes, activePeers: new ActivePeerTracker(() => {}) },
   );
-  groups.setNeeds(listener as PeerName, [GROUP as Mac]);
+  groups.setSubscriptions(listener as PeerName, [GROUP as Mac]);
   const bytes = stream();
   const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
   const copies = (nowMs: number) => groups.selectLinks(frame, localPeer, nowMs)?.length;
@@ -184,6 +184,6 @@ test('heavy multicast traffic is rate-limited only towards hosts that have not s
   for (let i = 0; i < 100_000; i++) assert.equal(copies(0), 3);
   assert.equal(copies(0), 1);
   assert.equal(copies(1), 3);
-  const [counted] = groups.traffic.status(1);
+  const [counted] = groups.counters.status(1);
   assert.deepEqual([counted?.unaskedCopies, counted?.droppedCopies], [200_002, 2]);
 });

@@ -128,7 +128,7 @@ test('generated IGMP and MLD queries have a format that Linux responds to', () =
   const queryHex = (overrides: Partial<MulticastMembershipQuery>): string =>
     toHex(
       buildMembershipQuery(
-        { family: 4, group: null, to: null, responseMs: 500, ...overrides },
+        { family: 4, group: null, destinationMac: null, maxResponseMs: 500, ...overrides },
         from,
       ),
     );
@@ -139,7 +139,7 @@ test('generated IGMP and MLD queries have a format that Linux responds to', () =
       '940400001105ecfa0000000002000000',
   );
   assert.equal(
-    queryHex({ group: v4, responseMs: 800 }),
+    queryHex({ group: v4, maxResponseMs: 800 }),
     'ffffffffffff8a0000000001080046c00024000000000102331000000000ef010203' +
       '940400001108fbf2ef01020302000000',
   );
@@ -147,7 +147,10 @@ test('generated IGMP and MLD queries have a format that Linux responds to', () =
     '8a000000000186dd6000000000240001fe80000000000000880000fffe000001ff020000000000000000000000000001' +
     '3a000502000001008200f52e01f400000000000000000000000000000000000002000000';
   assert.equal(queryHex({ family: 6 }), `ffffffffffff${general6}`);
-  assert.equal(queryHex({ family: 6, to: 0x0200_0000_0001 as Mac }), `020000000001${general6}`);
+  assert.equal(
+    queryHex({ family: 6, destinationMac: 0x0200_0000_0001 as Mac }),
+    `020000000001${general6}`,
+  );
   assert.equal(kindOf(queryHex({})), MulticastFrameKind.router);
   assert.equal(kindOf(queryHex({ family: 6 })), MulticastFrameKind.router);
 });

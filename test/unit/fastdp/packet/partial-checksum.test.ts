@@ -27,8 +27,8 @@ test('a partial TCP checksum is detected and completed at any buffer offset', ()
         pseudoHeaderSum(bytes, ipAt, transportAt),
       );
       const open = new PartialChecksum();
-      assert.ok(open.find(buffer, lead, bytes.length));
-      assert.deepEqual([open.transport, open.field], [transportAt, 16]);
+      assert.ok(open.detect(buffer, lead, bytes.length));
+      assert.deepEqual([open.transportOffset, open.checksumFieldOffset], [transportAt, 16]);
       open.complete(buffer, lead, bytes.length);
       assert.deepEqual(buffer.subarray(lead, lead + bytes.length), bytes);
       assert.ok(buffer.subarray(0, lead).every((byte) => byte === 0xee));
@@ -62,17 +62,17 @@ test('completes a partial UDP checksum and writes zero as 0xffff', () => {
 test('no partial checksum is detected in frames that are fully checksummed, fragmented, padded or truncated', () => {
   const open = new PartialChecksum();
   const built = buildIpFrame({ payload: Uint8Array.of(1, 2, 3, 4) });
-  assert.equal(open.find(built.bytes, 0, built.bytes.length), false);
+  assert.equal(open.detect(built.bytes, 0, built.bytes.length), false);
   const frame = built.bytes.slice();
   const view = new DataView(frame.buffer);
   view.setUint16(built.transportAt + 16, pseudoHeaderSum(frame, built.ipAt, built.transportAt));
-  assert.ok(open.find(frame, 0, frame.length));
-  assert.equal(open.find(frame, 0, frame.length - 1), false);
+  assert.ok(open.detect(frame, 0, frame.length));
+  assert.equal(open.detect(frame, 0, frame.length - 1), false);
   const padded = new Uint8Array([...frame, 0]);
-  assert.equal(open.find(padded, 0, padded.length), false);
+  assert.equal(open.detect(padded, 0, padded.length), false);
   for (const fragment of [0x2000, 0x0001]) {
     view.setUint16(built.ipAt + 6, fragment);
-    assert.equal(open.find(frame, 0, frame.length), false);
+    assert.equal(open.detect(frame, 0, frame.length), false);
   }
 });
 
@@ -89,7 +89,7 @@ test('checksum completion never throws on random input and changes only the chec
   fc.assert(
     fc.property(any, (bytes) => {
       const frame = bytes.slice();
-      const found = open.find(frame, 0, frame.length);
+      const found = open.detect(frame, 0, frame.length);
       open.complete(frame, 0, frame.length);
       const changed = frame.filter((byte, i) => byte !== bytes[i]).length;
       assert.ok(changed <= (found ? 2 : 0));

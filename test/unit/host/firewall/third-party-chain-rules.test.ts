@@ -32,7 +32,12 @@ interface Place {
   readonly type: string;
   readonly drops: boolean;
 }
-const rule = (...steps: string[]) => ({ handle: 1, comment: null, digest: '', steps });
+const rule = (...steps: string[]) => ({
+  handle: 1,
+  comment: null,
+  digest: '',
+  expressionSummaries: steps,
+});
 /** Returns the match expressions of the accept rules in a script. */
 const rulesIn = (script: string): string[] =>
   [...script.matchAll(/^add rule \S+ \S+ \S+ (.*) accept$/gm)].map(([, text = '']) => text);

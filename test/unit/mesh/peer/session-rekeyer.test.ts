@@ -38,7 +38,7 @@ class Endpoint {
       : [RESPONDER_KEY, INITIATOR_KEY];
     this.machine = new SessionRekeyer(
       {
-        initiator,
+        isInitiator: initiator,
         localStatic: own,
         remoteStatic: other.publicKey,
         binding,

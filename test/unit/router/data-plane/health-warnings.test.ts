@@ -9,7 +9,7 @@ import { problemLines } from '../../../support/problems.js';
 
 test('the router warns about an offload that failed but not about one that was disabled', () => {
   const offloads = new OffloadStateTracker(['udp-segment']);
-  offloads.fail('tap-join', 'a joined frame arrived changed');
+  offloads.markFailed('tap-join', 'a joined frame arrived changed');
   const board = newHealth();
   const dataPlane = { offloads: offloads.status(), contestedMacs: [] };
   updateDataPlaneWarnings(board, dataPlane, { peers: [] });

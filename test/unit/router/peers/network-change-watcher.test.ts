@@ -27,7 +27,7 @@ test('the network change monitor recovers from EMFILE and reports the address ch
           kernel.hasNews = false;
           return hasNews;
         };
-        return { take, close: () => {} };
+        return { pollHasChanged: take, close: () => {} };
       },
       localAddresses: () => {
         check();

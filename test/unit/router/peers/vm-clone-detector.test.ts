@@ -21,7 +21,7 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
     {
       openLog: () => {
         if (!has.log) throw new Error('EPERM');
-        return { next: () => machine.texts.shift() ?? null, close: () => {} };
+        return { readNextMessage: () => machine.texts.shift() ?? null, close: () => {} };
       },
       hardwareMs: () => {
         if (!has.hardware) throw new Error('ENOENT');

@@ -138,9 +138,9 @@ test('all values of an eBPF array map can be read in one call', (t) => {
 test('an eBPF program processes packets and updates a map shared with user space', (t) => {
   if (!requireBpf(t)) return;
   const { map, program } = countingProgram(t);
-  assert.equal(program.test(FRAME).result, TcVerdict.pass);
-  assert.equal(program.test(FRAME).result, TcVerdict.pass);
-  assert.equal(program.test(new Uint8Array(65)).result, TcVerdict.drop);
+  assert.equal(program.testRun(FRAME).result, TcVerdict.pass);
+  assert.equal(program.testRun(FRAME).result, TcVerdict.pass);
+  assert.equal(program.testRun(new Uint8Array(65)).result, TcVerdict.drop);
   assert.deepEqual(map.get(key(FRAME.length)), Uint8Array.of(2, 0, 0, 0, 0, 0, 0, 0));
 });
 
@@ -168,7 +168,7 @@ test('an eBPF program can be attached to an interface, inspected, replaced and d
     assert.deepEqual(listAttachedPrograms(index, 'out'), []);
     const maps = openProgramMaps(first?.id ?? 0);
     assert.deepEqual(
-      maps.map(({ name, shape }) => [name, shape.valueBytes]),
+      maps.map(({ name, spec: shape }) => [name, shape.valueBytes]),
       [['test_lengths', 8]],
     );
     for (const map of maps) map.close();

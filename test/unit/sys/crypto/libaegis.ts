@@ -28,7 +28,7 @@ export function openAegis(
     ...[open, text.address, text.address, textBytes, text.address + textBytes, TAG_BYTES],
     ...[aadAt.address, aad.length, nonceAt.address, keyAt.address],
   ].forEach((value, word) => {
-    calls.set(0, word, value);
+    calls.setCallWord(0, word, value);
   });
   calls.run(1);
   return calls.result(0) === 0 ? text.bytes.subarray(0, textBytes) : null;

@@ -63,13 +63,13 @@ function reference(sealed: Uint8Array, library: string): Uint8Array {
 }
 
 test('the OpenSSL library bundled with Node can be called directly through FFI', () => {
-  assert.match(loadOpensslGcmBackend()?.library ?? '', /^OpenSSL 3/);
-  assert.notEqual(loadAesGcmBackend().library, 'node:crypto');
+  assert.match(loadOpensslGcmBackend()?.libraryName ?? '', /^OpenSSL 3/);
+  assert.notEqual(loadAesGcmBackend().libraryName, 'node:crypto');
 });
 
 test('encrypting and decrypting a batch gives the same result as processing each datagram separately', () => {
   const STRIDE = 150;
-  for (const { makeSealer, makeOpener, library } of available) {
+  for (const { makeSealer, makeOpener, libraryName: library } of available) {
     for (const [count, lastBytes] of [
       [1, 100],
       [2, 7],
@@ -117,7 +117,7 @@ test('interleaving batches with different keys does not mix up cipher state', ()
   const keys = [0, 1, 2].map((i) => KEY.map((byte) => byte + i));
   fc.assert(
     fc.property(fc.array(step, { minLength: 2, maxLength: 12 }), (steps) => {
-      for (const { makeSealer, makeOpener, library } of available) {
+      for (const { makeSealer, makeOpener, libraryName: library } of available) {
         const sealers = keys.map((key) => makeSealer(key, SALT, CONTEXT));
         const openers = keys.map((key) => makeOpener(key, SALT, CONTEXT));
         const references = keys.map((key) => otherOf(library).makeOpener(key, SALT, CONTEXT));
@@ -153,7 +153,7 @@ test('encrypted datagrams of all sizes match the reference cipher, with counters
   );
   fc.assert(
     fc.property(sizes, (list) => {
-      for (const { makeSealer, makeOpener, library } of available) {
+      for (const { makeSealer, makeOpener, libraryName: library } of available) {
         const sealer = makeSealer(KEY, SALT, CONTEXT);
         const opener = makeOpener(KEY, SALT, CONTEXT);
         list.forEach((textBytes, counter) => {
@@ -187,11 +187,11 @@ test('each AEAD implementation decrypts the datagrams of the others, even if the
       return buffer;
     });
     for (const to of available) {
-      if (isAegis(to.library) !== isAegis(from.library)) continue;
+      if (isAegis(to.libraryName) !== isAegis(from.libraryName)) continue;
       const opener = to.makeOpener(KEY, SALT, CONTEXT);
       for (const i of [4, 0, 0, 3, 1]) {
         const copy = (sealed[i] as Uint8Array).slice();
-        assert.ok(opener.open(copy, 0, copy.length), `${from.library} to ${to.library}`);
+        assert.ok(opener.open(copy, 0, copy.length), `${from.libraryName} to ${to.libraryName}`);
         assert.ok(copy.subarray(8, 18).every((byte) => byte === i));
       }
     }
@@ -199,7 +199,7 @@ test('each AEAD implementation decrypts the datagrams of the others, even if the
 });
 
 test('decryption fails if a datagram is modified or truncated, or if the key, salt or context differs', () => {
-  for (const { makeOpener, library } of available) {
+  for (const { makeOpener, libraryName: library } of available) {
     const sealed = new Uint8Array(24 + 50);
     otherOf(library).makeSealer(KEY, SALT, CONTEXT).seal(sealed, 0, 50);
     const opener = makeOpener(KEY, SALT, CONTEXT);
@@ -225,7 +225,7 @@ test('decryption fails if a datagram is modified or truncated, or if the key, sa
 });
 
 test('a cipher keeps its own copy of the key and stops working once destroyed', () => {
-  for (const { makeSealer, makeOpener, library } of available) {
+  for (const { makeSealer, makeOpener, libraryName: library } of available) {
     const given = [Buffer.from(KEY), Buffer.from(SALT), Buffer.from(CONTEXT)] as const;
     const sealer = makeSealer(...given);
     const opener = makeOpener(...given);

@@ -32,8 +32,8 @@ test('every secretbox library produces the reference ciphertext and can decrypt 
           buffer.set(text, OFFSET + 16);
           box.seal(buffer, OFFSET, text.length, nonce, key);
           const sealed = buffer.slice(OFFSET, OFFSET + expected.length);
-          assert.deepEqual(sealed, expected, box.library);
-          assert.ok(box.open(buffer, OFFSET, expected.length, nonce, key), box.library);
+          assert.deepEqual(sealed, expected, box.libraryName);
+          assert.ok(box.open(buffer, OFFSET, expected.length, nonce, key), box.libraryName);
           assert.deepEqual(buffer.slice(OFFSET + 16, OFFSET + expected.length), text);
           // Bytes outside the box are not modified.
           assert.ok(buffer.subarray(0, OFFSET).every((byte) => byte === 0));
@@ -53,10 +53,10 @@ test('secretbox decryption fails if the message is modified or truncated, or if 
     for (const at of [0, 15, 16, 115]) {
       const forged = sealed.slice();
       forged[at] = (forged[at] as number) ^ 1;
-      assert.equal(box.open(forged, 0, forged.length, nonce, key), false, box.library);
+      assert.equal(box.open(forged, 0, forged.length, nonce, key), false, box.libraryName);
     }
     for (const bytes of [0, 1, 15, 16, 99]) {
-      assert.equal(box.open(sealed.slice(), 0, bytes, nonce, key), false, box.library);
+      assert.equal(box.open(sealed.slice(), 0, bytes, nonce, key), false, box.libraryName);
     }
     const wrongKey = new Uint8Array(32).fill(4);
     assert.equal(box.open(sealed.slice(), 0, sealed.length, nonce, wrongKey), false);
@@ -77,5 +77,5 @@ test('the secretbox wrapper rejects offsets and lengths that are out of bounds',
 });
 
 test('a libsodium implementation of secretbox is always available', async () => {
-  assert.match((await loadSecretbox()).library, /sodium/);
+  assert.match((await loadSecretbox()).libraryName, /sodium/);
 });

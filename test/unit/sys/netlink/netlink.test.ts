@@ -13,7 +13,7 @@ const message = (type: number, text: string, flags = 0): NetlinkMessage => ({
   type,
   flags,
   sequence: 1,
-  port: 0,
+  portId: 0,
   body: Buffer.from(text),
 });
 const a = message(RTM_NEWLINK, 'a');

@@ -103,7 +103,7 @@ test('rules created by nft and by iptables-nft are listed with their matches and
     readNftablesRules(IPV4, 'filter', 'FORWARD'),
   );
   assert.deepEqual(
-    rules.map(({ comment, steps }) => [comment, ...steps]),
+    rules.map(({ comment, expressionSummaries: steps }) => [comment, ...steps]),
     [
       ['of ours', 'meta', '== weave', 'accept'],
       [null, 'counter', 'jump USER'],

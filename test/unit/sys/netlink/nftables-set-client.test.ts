@@ -24,27 +24,27 @@ test('nftables set elements are updated atomically and listed with their comment
     key: keyOf(name),
     ...more,
   });
-  elements.change(
+  elements.changeElements(
     [element('nobody')],
     [element('a', { comment: 'x' }), element('b', { timeoutMs: 60_000 })],
   );
-  const listed = elements.list('s', 't').map(({ key, comment, expires }) => ({
+  const listed = elements.listElements('s', 't').map(({ key, comment, hasTimeout }) => ({
     name: key.toString('latin1').replace(/\0+$/, ''),
     comment,
-    expires,
+    hasTimeout,
   }));
   const byName = listed.toSorted((a, b) => a.name.localeCompare(b.name));
   assert.deepEqual(byName, [
-    { name: 'a', comment: 'x', expires: false },
-    { name: 'b', comment: '', expires: true },
+    { name: 'a', comment: 'x', hasTimeout: false },
+    { name: 'b', comment: '', hasTimeout: true },
   ]);
   const missing = { ...element('c'), set: 'other' };
-  assert.throws(() => elements.change([], [element('c'), missing]), { code: 'ENOENT' });
-  assert.equal(elements.list('s', 't').length, 2);
+  assert.throws(() => elements.changeElements([], [element('c'), missing]), { code: 'ENOENT' });
+  assert.equal(elements.listElements('s', 't').length, 2);
   // This transaction is larger than a socket's default send buffer.
   const many = Array.from({ length: 4000 }, (_, index) => element(`port${index}`));
-  elements.change([], many);
-  assert.equal(elements.list('s', 't').length, 4002);
+  elements.changeElements([], many);
+  assert.equal(elements.listElements('s', 't').length, 4002);
 });
 
 test('attaching a chain to a netfilter hook and detaching it are both idempotent', async (t) => {
@@ -54,11 +54,11 @@ test('attaching a chain to a netfilter hook and detaching it are both idempotent
   const elements = withNetns(`/run/netns/${netns}`, () => new NftablesSetClient(BRIDGE));
   t.after(() => elements.close());
   lab.nft(netns, `${ONE}add chain bridge t inner\n`);
-  const hook = { table: 't', name: 'outer', hook: 4, priority: -250, chain: 'inner' };
+  const hook = { table: 't', name: 'outer', hook: 4, priority: -250, gotoChain: 'inner' };
   const chain = async (): Promise<string> =>
     (await lab.exec(netns, ['nft', 'list', 'chain', 'bridge', 't', 'outer'])).stdout;
   for (const isHooked of [false, true, true, false, false, true]) {
-    elements.change([], [], { chains: [hook], isHooked });
+    elements.changeElements([], [], { chains: [hook], isHooked });
     const text = await chain();
     assert.equal(text.includes('hook postrouting priority -250'), isHooked);
     assert.equal(text.split('goto inner').length - 1, isHooked ? 1 : 0);

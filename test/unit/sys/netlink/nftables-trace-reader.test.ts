@@ -1,7 +1,7 @@
 /** Tests reading nftables packet traces, which workloads can generate in unlimited numbers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NetfilterSocket } from '../../../../sys/netlink/netlink-event-socket.js';
+import { NetlinkEventSocket } from '../../../../sys/netlink/netlink-event-socket.js';
 import { NftablesTraceReader } from '../../../../sys/netlink/nftables-trace-reader.js';
 
 test('a flood of traced packets does not block the event loop', (t) => {
@@ -11,6 +11,6 @@ test('a flood of traced packets does not block the event loop', (t) => {
     assert.ok(reads < 100_000, 'the read loop does not terminate');
     return 'lost';
   };
-  t.mock.method(NetfilterSocket, 'open', () => ({ receive }) as unknown as NetfilterSocket);
+  t.mock.method(NetlinkEventSocket, 'open', () => ({ receive }) as unknown as NetlinkEventSocket);
   assert.deepEqual(new NftablesTraceReader().read(), []);
 });

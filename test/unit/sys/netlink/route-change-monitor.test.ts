@@ -22,24 +22,24 @@ test('the netlink monitor reports address, route and link changes but ignores br
   netns.ip('link', 'set', 'v0', 'master', 'br0');
   const events = withNetns(netns.path, () => new RouteChangeMonitor());
   t.after(() => events.close());
-  assert.equal(events.take(), false);
+  assert.equal(events.pollHasChanged(), false);
   netns.ip('link', 'set', 'v0', 'alias', 'some-container');
-  assert.equal(events.take(), false);
+  assert.equal(events.pollHasChanged(), false);
   // Simulate a container that starts and stops.
   const pod = addNetns(t, 'pod');
   const pair = ['type', 'veth', 'peer', 'name', 'eth0', 'netns', pod.name];
   netns.ip('link', 'add', 'v2', 'master', 'br0', ...pair);
   netns.ip('link', 'set', 'v2', 'up');
   netns.ip('link', 'del', 'v2');
-  assert.equal(events.take(), false);
+  assert.equal(events.pollHasChanged(), false);
   netns.ip('link', 'set', 'v1', 'up');
-  assert.equal(events.take(), true);
+  assert.equal(events.pollHasChanged(), true);
   // The kernel reports asynchronously that the veth peer is down.
   const state = /state LOWERLAYERDOWN/;
   await waitFor('the link state to settle', 10_000, () =>
     state.test(netns.ip('link', 'show', 'v1')),
   );
-  events.take();
+  events.pollHasChanged();
   for (const change of [
     ['addr', 'add', '10.9.0.1/24', 'dev', 'v1'],
     ['route', 'add', '10.10.0.0/16', 'via', '10.9.0.2'],
@@ -49,15 +49,15 @@ test('the netlink monitor reports address, route and link changes but ignores br
     ['addr', 'del', 'fd00:9::1/64', 'dev', 'v1'],
   ]) {
     netns.ip(...change);
-    assert.equal(events.take(), true, change.join(' '));
-    assert.equal(events.take(), false);
+    assert.equal(events.pollHasChanged(), true, change.join(' '));
+    assert.equal(events.pollHasChanged(), false);
   }
   const lifetime = (seconds: string): string[] => ['valid_lft', seconds, 'preferred_lft', seconds];
   netns.ip('addr', 'add', 'fd00:9::5/64', 'dev', 'v1', 'nodad', ...lifetime('600'));
-  assert.equal(events.take(), true);
+  assert.equal(events.pollHasChanged(), true);
   await delay(1100);
   netns.ip('addr', 'change', 'fd00:9::5/64', 'dev', 'v1', ...lifetime('1200'));
-  assert.equal(events.take(), false, 'a lifetime refresh, as by a router advertisement');
+  assert.equal(events.pollHasChanged(), false, 'a lifetime refresh, as by a router advertisement');
   netns.ip('addr', 'add', '10.9.0.5/24', 'dev', 'v1');
   const netlink = withNetns(netns.path, () => new RouteNetlink());
   t.after(() => netlink.close());

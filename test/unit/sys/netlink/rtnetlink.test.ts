@@ -34,7 +34,7 @@ test("the kernel sends a gratuitous ARP for an interface's address when asked to
   // A new link may drop its first frames, because the kernel processes the carrier change
   // asynchronously.
   for (let attempt = 0; attempt < 10; attempt++) {
-    netlink.announce(link);
+    netlink.triggerGratuitousArp(link);
     if (arrived.wait(WAIT_MS) === 1) break;
   }
   const memory = new NativeMemory(100);
@@ -44,7 +44,7 @@ test("the kernel sends a gratuitous ARP for an interface's address when asked to
   assert.equal(memory.view.getUint32(28), parseIpv4('10.8.0.1'));
   assert.equal(memory.view.getUint32(38), parseIpv4('10.8.0.1'));
   assert.equal(netlink.link('e0').mac, link.mac);
-  assert.throws(() => netlink.announce({ ...link, index: 9999 }), { code: 'ENODEV' });
+  assert.throws(() => netlink.triggerGratuitousArp({ ...link, index: 9999 }), { code: 'ENODEV' });
 });
 
 test('deleting a link group removes only the interfaces in that group', async (t) => {
@@ -81,7 +81,7 @@ for (const { family, own, gateway, far, any } of [
     const addressesOnLink = (): string[] =>
       netlink
         .addresses(family)
-        .filter((entry) => entry.isGlobal && entry.device === device)
+        .filter((entry) => entry.isGlobal && entry.interfaceIndex === device)
         .map(formatCidr);
     netlink.addAddress(device, cidr);
     assert.deepEqual(addressesOnLink(), [own]);
@@ -89,14 +89,18 @@ for (const { family, own, gateway, far, any } of [
     // The address is usable immediately, because duplicate address detection is skipped.
     assert.doesNotMatch(left.ip('addr', 'show', 'dev', 'e0'), new RegExp(`${own} .*tentative`));
 
-    const route = { destination: parseCidr(far), device, gateway: parseIp(gateway) };
-    const onLink = { destination: networkOf(cidr), device, gateway: null };
+    const route = {
+      destination: parseCidr(far),
+      interfaceIndex: device,
+      gateway: parseIp(gateway),
+    };
+    const onLink = { destination: networkOf(cidr), interfaceIndex: device, gateway: null };
     netlink.addRoute(route);
     const isOurs = ({ destination }: KernelRouteEntry): boolean => !isLinkLocal(destination);
     assert.deepEqual(netlink.routes(family).filter(isOurs), [onLink, route]);
-    assert.equal(netlink.deviceTo(parseCidr(far).address), device);
+    assert.equal(netlink.findOutputInterface(parseCidr(far).address), device);
     const elsewhere = parseIp(family === 4 ? '192.0.2.1' : '2001:db8::1');
-    assert.throws(() => netlink.deviceTo(elsewhere), { code: 'ENETUNREACH' });
+    assert.throws(() => netlink.findOutputInterface(elsewhere), { code: 'ENETUNREACH' });
     netlink.deleteRoute(route);
     assert.deepEqual(netlink.routes(family).filter(isOurs), [onLink]);
     const defaultRoute = { ...route, destination: parseCidr(any) };

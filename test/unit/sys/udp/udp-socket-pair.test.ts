@@ -91,9 +91,12 @@ for (const family of FAMILIES) {
       for (const [index, size] of sizes.entries()) {
         batch.add(memory.address + (offsets[index] as number), size, size, toB, 7);
       }
-      assert.ok(batch.count < sizes.length, 'consecutive datagrams of equal size share a message');
+      assert.ok(
+        batch.messageCount < sizes.length,
+        'consecutive datagrams of equal size share a message',
+      );
       batch.flush(none);
-      assert.equal(batch.count, 0);
+      assert.equal(batch.messageCount, 0);
       const got = receive(b, sizes.length);
       assert.deepEqual(
         got.map((datagram) => [datagram.bytes.length, datagram.bytes[0], datagram.bytes.at(-1)]),
@@ -129,10 +132,10 @@ for (const grouping of [true, false]) {
     const batch = new SendBatch(a.plainFd, 2, grouping);
     const toB = way(LOOPBACK[4], b.port);
     batch.add(memory.address, 50, 50, toB, 1);
-    assert.equal(batch.full, false);
+    assert.equal(batch.isFull, false);
     batch.add(memory.address + (offsets[1] as number), groupBytes, 900, toB, 1);
-    assert.equal(batch.count, grouping ? 2 : 65, 'the batch fits with or without GSO');
-    assert.ok(batch.full);
+    assert.equal(batch.messageCount, grouping ? 2 : 65, 'the batch fits with or without GSO');
+    assert.ok(batch.isFull);
     batch.flush(none);
     assert.equal(batch.counters.datagrams, sizes.length);
     assert.deepEqual(
@@ -216,7 +219,7 @@ for (const family of FAMILIES) {
       batch.add(memory.address + (offsets[index] as number), size, size, to, 1);
     }
     // The short datagram ends its GSO batch, so a third message is needed.
-    assert.equal(batch.count, 3);
+    assert.equal(batch.messageCount, 3);
     batch.flush(none);
     const numbers = (pair: UdpSocketPair) =>
       receive(pair, 5).map(({ bytes }) => [bytes[0], bytes.length]);
@@ -243,7 +246,7 @@ for (const family of FAMILIES) {
     for (const [index, offset] of offsets.entries()) {
       df.add(memory.address + offset, 1400, 1400, toB, index % 2);
     }
-    assert.equal(df.count, 2);
+    assert.equal(df.messageCount, 2);
     const failed: number[] = [];
     df.flush((tag) => failed.push(tag));
     assert.deepEqual(failed, [0, 0, 1, 1]);
@@ -389,16 +392,17 @@ test('if UDP GSO keeps failing for one destination, it is disabled for that dest
 test('the list of destinations where GSO failed is bounded and its entries expire', () => {
   const refused = new GsoFailureTracker();
   const host = (number: number): Ip => parseIp(`10.0.${number >> 8}.${number & 255}`);
-  assert.equal(refused.any, false);
+  assert.equal(refused.hasFailures, false);
   for (let round = 0; round < 4; round++) {
-    for (let number = 0; number < 64; number++) refused.record(host(number), round);
+    for (let number = 0; number < 64; number++) refused.recordFailure(host(number), round);
   }
-  for (let number = 0; number < 64; number++) assert.equal(refused.has(host(number), 10), true);
-  refused.record(host(1000), 10);
-  assert.equal(refused.has(host(0), 10), false, 'the oldest entry is evicted');
-  assert.equal(refused.has(host(1), 10), true);
-  assert.equal(refused.has(host(1000), 10), false, 'one refusal is not enough');
-  assert.equal(refused.has(host(1), 60_003), false, 'the entry has expired');
+  for (let number = 0; number < 64; number++)
+    assert.equal(refused.isGsoDisabledFor(host(number), 10), true);
+  refused.recordFailure(host(1000), 10);
+  assert.equal(refused.isGsoDisabledFor(host(0), 10), false, 'the oldest entry is evicted');
+  assert.equal(refused.isGsoDisabledFor(host(1), 10), true);
+  assert.equal(refused.isGsoDisabledFor(host(1000), 10), false, 'one refusal is not enough');
+  assert.equal(refused.isGsoDisabledFor(host(1), 60_003), false, 'the entry has expired');
 });
 
 test('a flush waits only once for a send buffer that does not drain', (t) => {

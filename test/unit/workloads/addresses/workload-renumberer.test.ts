@@ -69,7 +69,7 @@ async function replace(given: Case) {
           : []),
       ],
     },
-    engines: { names: async () => new Map([[CONTAINER, 'web']]) },
+    engines: { listNames: async () => new Map([[CONTAINER, 'web']]) },
     ipam: {
       freeIfOwnedBy: async (ident, address: Ip) => note(`free ${ident.slice(0, 5)} ${address}`),
     },

@@ -21,7 +21,7 @@ test('a workload uses its gateway as its DNS server unless the server listens on
       { config, bridge: 'weave', dockerBridges: [] } as unknown as NameServerOptions,
       { env: testEnv() } as NameServerDeps,
     );
-    return server.resolverForGateway('10.2.0.1')?.address;
+    return server.resolverForGateway('10.2.0.1')?.nameserver;
   };
   for (const host of [null, '0.0.0.0', '::']) assert.equal(resolverFor(host), '10.2.0.1');
   assert.equal(resolverFor('172.17.0.1'), '172.17.0.1');

@@ -32,16 +32,16 @@ test('a container is found by name or ID prefix in any configured engine', async
   const { first, second, engines } = await rig(t);
   first.containers.push({ id: A, name: 'blue', pid: 11 });
   second.containers.push({ id: B, name: 'green', pid: 12 });
-  assert.deepEqual(await engines.find('green'), { id: B, pid: 12 });
-  assert.deepEqual(await engines.find(A.slice(0, 12)), { id: A, pid: 11 });
-  assert.equal(await engines.find('red'), null);
+  assert.deepEqual(await engines.findRunning('green'), { id: B, pid: 12 });
+  assert.deepEqual(await engines.findRunning(A.slice(0, 12)), { id: A, pid: 11 });
+  assert.equal(await engines.findRunning('red'), null);
 });
 
 test('listing container names skips stopped containers and failing engines', async (t) => {
   const { first, second, engines } = await rig(t);
   first.containers.push({ id: A, name: 'blue', pid: 11, links: ['/other/alias'] });
   second.containers.push({ id: B, name: 'green', pid: 0 });
-  assert.deepEqual([...(await engines.names())], [[A, 'blue']]);
+  assert.deepEqual([...(await engines.listNames())], [[A, 'blue']]);
   first.failure = 500;
-  assert.deepEqual([...(await engines.names())], []);
+  assert.deepEqual([...(await engines.listNames())], []);
 });

@@ -15,14 +15,17 @@ function gateways(own: string, exposed: string, forwardsIpv6: boolean): string {
   const host = {
     addresses: cidrs(exposed),
     forwardsIpv6,
-    resolverForGateway: (address: string) => ({ address, search: 'weave.local.' }),
+    resolverForGateway: (address: string) => ({
+      nameserver: address,
+      searchDomain: 'weave.local.',
+    }),
   };
   const { routes, resolver } = computeDesiredNetworkConfig(
     { routes: DEFAULT_ROUTES },
     cidrs(own),
     host,
   );
-  return [...routes.map(({ gateway }) => gateway), resolver?.address].join(' ');
+  return [...routes.map(({ gateway }) => gateway), resolver?.nameserver].join(' ');
 }
 
 test("a workload uses the host's first address in the workload's subnet as its gateway and nameserver", () => {
@@ -43,7 +46,7 @@ test('when the address range changes, derived IPv6 addresses are updated and oth
   const present = cidrs('10.2.1.5/24 fd00::a02:105/120 10.2.1.7/24 fd00::5/64 fd77::a02:107/120');
   const derivedAddressesFor = (range: string | null) => {
     const ipv6Mapping = new Ipv4ToIpv6Mapping(range === null ? null : parseCidr(range));
-    const { missing, stale } = ipv6Mapping.diff(present, cidrs('10.2.1.5/24'));
+    const { missing, stale } = ipv6Mapping.diffDerived(present, cidrs('10.2.1.5/24'));
     return [missing, stale].map((list) => list.map(formatCidr).join());
   };
   assert.deepEqual(derivedAddressesFor('fd00::/96'), ['', '']);

@@ -43,9 +43,9 @@ function deps(open: string[]): WorkloadTargetDeps {
   const pids: Record<string, number> = { '123456789012': 43, dead: 99 };
   const engines = {
     description: 'none',
-    names: async () => new Map(),
-    sidecars: async () => [],
-    find: async (id: string) => {
+    listNames: async () => new Map(),
+    listSidecars: async () => [],
+    findRunning: async (id: string) => {
       const pid = pids[id];
       return pid === undefined ? null : { pid, id: CONTAINER };
     },

@@ -31,7 +31,7 @@ function application(routes: readonly HttpRoute[] = []) {
     ],
     maxBodyBytes: 100,
     parseBody: (text) => text,
-    onUnknown: (_path, isKnown, response) => sendResponse(response, isKnown ? 405 : 404, '', null),
+    onNoRoute: (_path, isKnown, response) => sendResponse(response, isKnown ? 405 : 404, '', null),
     onError: (error, path, response) => {
       errors.push(`${path} ${errorCode(error)}`);
       sendResponse(response, 400, 'text/plain', 'failed');

@@ -139,7 +139,7 @@ export function buildGsoFrame(shape: GsoFrameSpec): GsoFrame {
   const large = new GsoFrame();
   const transport = shape.udp === true ? UDP : TCP;
   const parts = [transport, ipAt, transportAt, shape.segmentBytes] as const;
-  const isGood = large.describe(buffer, view, lead, bytes.length, ...parts);
+  const isGood = large.parse(buffer, view, lead, bytes.length, ...parts);
   if (!isGood) throw new Error('no such frame');
   return large;
 }

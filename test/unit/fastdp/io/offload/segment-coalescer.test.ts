@@ -41,7 +41,7 @@ function join(
       writes.push(1);
       return true;
     },
-    writeJoined(from, joined) {
+    writeCoalesced(from, joined) {
       writes.push(resegment(from, joined, frames));
       return true;
     },
@@ -61,9 +61,9 @@ function join(
 
 function resegment(from: Uint8Array, joined: CoalescedFrame, frames: Uint8Array[]): number {
   const parts: Uint8Array[] = [joined.header.slice(0, joined.headerBytes)];
-  for (let i = 0; i < joined.pieceCount; i++) {
-    const offset = joined.pieceOffsets[i] as number;
-    parts.push(from.slice(offset, offset + (joined.pieceBytes[i] as number)));
+  for (let i = 0; i < joined.segmentCount; i++) {
+    const offset = joined.payloadOffsets[i] as number;
+    parts.push(from.slice(offset, offset + (joined.payloadBytes[i] as number)));
   }
   const whole = new Uint8Array(Buffer.concat(parts));
   const view = new DataView(whole.buffer);
@@ -78,7 +78,7 @@ function resegment(from: Uint8Array, joined: CoalescedFrame, frames: Uint8Array[
       return true;
     },
   );
-  assert.equal(count, joined.pieceCount);
+  assert.equal(count, joined.segmentCount);
   return count;
 }
 
