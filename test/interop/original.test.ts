@@ -145,7 +145,7 @@ const chains: readonly (readonly [string, readonly RouterKind[]])[] = [
   ['a legacy peer relays between a legacy peer and a v3 peer', [legacy, legacy, v3]],
 ];
 for (const [name, kinds] of chains) {
-  for (const [password, version] of [[PASSWORD, 3] as const, [null, 1] as const]) {
+  for (const [password, version] of [[PASSWORD, 3] as const, [null, 2] as const]) {
     interop(`${name} (${password === null ? 'unencrypted' : 'encrypted'})`, async (lab) => {
       const scenario = { password, version, apart: [0, 2] as const };
       const { hosts, workloads } = await startAll(lab, kinds, scenario);
